@@ -252,6 +252,22 @@ def test_aggregates_count_each_event_once(define):
         group.write("t", changes=True)
     group.write("t", replace=True)
     assert total() == 2
+    group.write(DeltaTable("t").to_pyarrow_table(), replace=True)
+    with pytest.raises(InvalidInput, match="unknown version of this table"):
+        group.write("t")
+    assert total() == 2
+
+
+def test_changes_need_a_starting_point_if_there_are_rows(define):
+    group, _ = define(X)
+    group.write(put(id=[1, 2], x=[1, 2]).to_pyarrow_table())
+    DeltaTable("t").delete("id = 2")
+    with pytest.raises(InvalidInput, match="unknown version of this table"):
+        group.write("t", changes=True)
+    group.write("t", replace=True)
+    put(id=[3], x=[3])
+    group.write("t", changes=True)
+    assert stored(group) == {1: 1, 3: 3}
 
 
 @full

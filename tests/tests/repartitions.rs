@@ -140,14 +140,20 @@ async fn partitions_merge_while_they_are_empty_and_split_under_a_load() -> anyho
     }
     std::fs::write(cluster.dir().join("items.csv"), file)?;
     let load = async || {
-        run(&cluster, &["load", GROUP, "items.csv", "--rows-per-batch", "100", "--json"]).await?.succeeded()?.json()
+        run(&cluster, &["load", GROUP, "items.csv", "--name=items", "--rows-per-batch=100", "--json"])
+            .await?
+            .succeeded()?
+            .json()
     };
     let loaded = load().await?;
     until("partitions that fit", async || count(|count| count >= 3).await).await?;
     let found = read(&client, &Vec::from_iter(LOADED), None).await?;
     ensure!(found.values().all(|units| *units == 2), "{loaded:?}");
     let again = load().await?;
-    ensure!(loaded["began"].is_string() && again["began"] == loaded["began"], "it is the same load: {loaded}, {again}");
+    ensure!(
+        loaded["loaded_before"] == false && again["loaded_before"] == true,
+        "it is the same load: {loaded}, {again}"
+    );
     Ok(())
 }
 

@@ -15,6 +15,8 @@ use stoa_protocol::loads::{Loads, TablePosition, public_location};
 use super::LoadCommand;
 use super::buckets::Buckets;
 
+const RELOAD_EVENTS: &str = "Use --replace, or a new --name without --changes if all of its events are new";
+
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Delta tables")]
 pub struct TableArgs {
@@ -84,7 +86,26 @@ impl LoadCommand {
             if changes && let Some(why) = why_no_changes(&loads, known, &location, &table) {
                 bail!("{}: {why}. {RELOAD_TABLE}", file.display());
             }
+            if follows && known.is_none() {
+                // Positions are in no backup, and do not follow a move.
+                let is_unknown = why_no_changes(&loads, None, &location, &table).is_some()
+                    || (changes && !self.dry_run && self.has_untracked_rows(client, &loads).await?);
+                let remedy = if counts_events { RELOAD_EVENTS } else { RELOAD_TABLE };
+                ensure!(!is_unknown, "{} may have rows of an unknown version of this table. {remedy}", self.group);
+            }
+            ensure!(
+                !changes || client.generations(&self.group).await?.staged.is_none(),
+                "a replacement or restore has not finished; finish it, or run `stoa rollback {} --discard staged`",
+                self.group
+            );
             let known = known.filter(|of| of.table_id == table.id);
+            if let Some(version) = known.and_then(|of| of.loaded).filter(|version| *version != table.version)
+                && !(counts_events || changes || self.replace)
+            {
+                crate::note(&format!(
+                    "note: keys deleted from the table since version {version} stay; --replace removes them"
+                ));
+            }
             if let Some(version) = known.and_then(|of| of.pending.or(of.loaded)).filter(|_| follows && !changes) {
                 ensure!(
                     version == table.version,
@@ -100,6 +121,11 @@ impl LoadCommand {
             tables.interrupted = pending;
         }
         Ok(tables)
+    }
+
+    async fn has_untracked_rows(&self, client: &Client<QuicTransport>, loads: &Loads) -> anyhow::Result<bool> {
+        let is_tracked = loads.tables.iter().any(|of| of.generation == loads.generation);
+        Ok(!is_tracked && client.group(&self.group).await?.count_rows(None).await? > 0)
     }
 
     pub(super) async fn settle(&self, client: &Client<QuicTransport>, reading: u64) -> anyhow::Result<u8> {

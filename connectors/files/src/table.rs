@@ -127,6 +127,9 @@ impl TableReader<'_> {
         if rows_removed > 0 && !is_whole {
             notes.push("the table lacks some features, so removed keys keep those and get null for the others".into());
         }
+        if rows_removed > 0 && self.group.event_time.is_some() {
+            notes.push("removed keys also become null in training sets, from their last event time on".into());
+        }
         let op = if is_whole { RowOp::Delete } else { RowOp::Upsert };
         files.extend(removed.into_iter().map(|file| file.into_removal(self.columns, op)));
         files.retain(|file| file.rows() > 0);

@@ -6,6 +6,7 @@ use stoa_client::{AdminError, CONFIRM_LIMIT, Client, Group};
 use stoa_env::{Transport, spawn};
 use stoa_protocol::about::FullName;
 use stoa_protocol::generation::{Activation, FILL_SCHEMA, Fill, GenerationCommand, Generations};
+use stoa_protocol::loads::{Load, LoadMode};
 use stoa_protocol::source_status::{REPORT_EXPIRY_US, SourceState};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{FeatureGroup, OnExpired};
@@ -182,8 +183,8 @@ impl<T: Transport> Replacement<T> {
             let is_aged = group.ttl.is_some_and(|ttl| self.started_us - earlier.started_us > ttl.after_us / TTL_PARTS);
             // The rows of another load were copied, but this later command is meant to replace them.
             let loads = client.loads(&name).await?.loads;
-            let is_overtaken =
-                loads.iter().any(|load| load.started_us > earlier.started_us && load.identity != fill.input);
+            let is_other = |load: &Load| load.identity != fill.input || load.mode != LoadMode::Replace;
+            let is_overtaken = loads.iter().any(|load| load.started_us > earlier.started_us && is_other(load));
             if is_overtaken || (is_aged && renews_ttl(group, request.at_us)) {
                 client.change_generation(&GenerationCommand::Discard(id)).await?;
             }

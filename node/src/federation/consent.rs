@@ -40,7 +40,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return Ok(());
         }
         if !state.refused_takeovers(cluster).contains(project) {
-            if lock(&self.federated.rounds).get(cluster).is_none_or(|rounds| *rounds < REPORT_ROUNDS_MAX) {
+            // Older CLIs fail over in the member even if it can reach home.
+            let owner = &known.definition.cluster;
+            let heard = lock(&self.federated.members).get(owner).map(|(at, _)| *at);
+            let is_owner_lost = state.catalog.federation().is_some_and(|of| of.home != *owner)
+                && heard.is_none_or(|at| self.now().since(at) > CUT_OFF_AFTER);
+            if is_owner_lost
+                || lock(&self.federated.rounds).get(cluster).is_none_or(|rounds| *rounds < REPORT_ROUNDS_MAX)
+            {
                 return Ok(());
             }
             let check = MemberCheck::Refused(Takeover::new(project, cluster, known.term));

@@ -220,6 +220,13 @@ impl Join {
             losses.redundant.push((name.clone(), project.clone()));
             for (group, found) in counts {
                 losses.add(name, group, found.rows, format!("cluster {primary} has the same or newer rows"));
+                losses.warnings.extend((found.overtaken > 0).then(|| {
+                    format!(
+                        "the aggregates of {} cannot be compared event by event. If cluster {name} has accepted \
+                         events since its restore, write them to cluster {primary} again",
+                        group.full_name()
+                    )
+                }));
             }
         }
         Ok(())
