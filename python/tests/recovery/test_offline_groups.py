@@ -2,12 +2,17 @@
 
 import json
 import re
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import stoa
+from stoa.offline._live_rows import count_live
+from stoa.offline._retention import apply_retention
+from stoa.offline._storage import Storage
+from stoa.offline._table import Table
 
 from .cluster import Cluster, stop
 from .documents import CUSTOMER, SUMS, N, ago, group, project, table
@@ -114,6 +119,87 @@ def test_rows_are_archived_before_they_are_deleted_and_served_only_after_a_refil
         assert cluster.read(name, KEYS) == values
         handle.history.refill(progress=False)
         assert cluster.read(name, KEYS) == trained(cluster, name) == values
+
+
+@pytest.mark.parametrize("end", ["refill", pytest.param("replace", marks=pytest.mark.full)])
+def test_nothing_counts_as_served_until_reads_resume(cluster: Cluster, end: str) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(NAME, history=True))
+    cluster.archiver()
+    scores = cluster.client().group(FULL)
+    scores.write(rows({1: 10}, 60))
+    moments = [ago()]
+    cluster.apply(group(NAME, **OFFLINE))
+    scores.write(rows({1: 11}, 50))
+    moments.append(ago())
+    scores.rollback(to=moments[0])
+    moments.append(ago())
+    cluster.apply(group(NAME))
+    cluster.write(NAME, {2: 20})
+    moments.append(ago())
+    if end == "refill":
+        scores.history.refill(progress=False)
+    else:
+        cluster.must("load", FULL, csv("a.csv", {1: 10, 2: 20}), "--replace")
+    labels = [(key, at) for at in [*moments, ago()] for key in (1, 2)]
+    assert cluster.train(NAME, labels, wait=True, as_served=True) == [10, *[None] * 7, 10, 20]
+    assert cluster.train(NAME, labels[2:4], as_served=True) == [None, None]
+
+
+def test_the_later_write_wins_a_tie_whether_online_or_offline(cluster: Cluster) -> None:
+    def write(values: dict[int, int]) -> None:
+        scores.write([row | {"at": at} for row in rows(values)])
+
+    cluster.apply(project("shop"), CUSTOMER, *table(NAME, history=True), *table("shop/heir", history=True))
+    cluster.archiver()
+    client, at = cluster.client(), datetime.fromisoformat(ago(60))
+    scores = client.group(FULL)
+    write({1: 10, 2: 20, 3: 30})
+    cluster.apply(group(NAME, **OFFLINE))
+    write({1: 11, 2: 21})
+    scores.delete([3], at=at)
+    assert trained(cluster) == [11, 21, None]
+    stored = Table(Storage(scores.history.location))
+    assert count_live(stored) == 2
+    apply_retention(stored, 0, scores._open().now_us())
+    client.group("shop/heir@1").history.backfill(FULL, progress=False)
+    assert trained(cluster) == trained(cluster, "shop/heir") == [11, 21, None]
+
+    cluster.apply(group(NAME))
+    scores.history.refill(progress=False)
+    write({2: 22})
+    assert cluster.read(NAME, KEYS) == [11, 22, "not_found"]
+    assert trained(cluster) == [11, 22, None]
+
+
+@pytest.mark.full
+def test_a_rollback_undoes_every_attempt_at_a_load_without_event_times(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(NAME, event_time="none", ttl="1d", **OFFLINE))
+    cluster.archiver()
+    scores = cluster.client().group(FULL)
+    for good, replace in ((1, False), (2, True)):
+        for n in (good, 666, 666, 666):
+            assert not scores.write({"customer_id": [1], "n": [n]}, replace=replace).loaded_before
+        scores.rollback()
+        assert trained(cluster) == [good, None, None]
+
+
+@pytest.mark.full
+def test_the_json_of_a_load_has_the_fields_of_an_online_one(cluster: Cluster) -> None:
+    def report(name: str, files: list[Path]) -> Any:
+        lines = cluster.run("load", name, *files, "--json").output.splitlines()
+        return json.loads(next(line for line in lines if line.startswith("{")))
+
+    cluster.apply(project("shop"), CUSTOMER, group(NAME, **OFFLINE), group("shop/online"))
+    cluster.archiver()
+    a, b, c, bad = csv("a.csv", {1: 1}), csv("b.csv", {2: 2, 3: 3}), csv("c.csv", {4: 4}), csv("bad.csv", {5: "x"})
+    for files in ([a], [b, c], [bad]):
+        online, offline = report("shop/online@1", files), report(FULL, files)
+        for theirs, ours in zip(*([one, *one.get("files", [])] for one in (online, offline)), strict=True):
+            assert theirs.keys() <= ours.keys() and bool(theirs["error"]) == bool(ours["error"])
+            for field in theirs.keys() & {"file", "rows_read", "rows_written", "rows_acknowledged", "rows_bad", "bad"}:
+                assert ours[field] == theirs[field], field
+    failed = report(FULL, [b, bad])
+    assert (failed["rows_read"], [one["rows_written"] for one in failed["files"]]) == (3, [0, 0])
 
 
 @pytest.mark.full

@@ -3,6 +3,7 @@
 import re
 import shlex
 import shutil
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 import stoa
 from stoa._load_job import LoadJob
+from stoa.offline import _rollback
 from stoa.offline._storage import Storage
 from stoa.offline._table import Table
 
@@ -205,6 +207,51 @@ def test_a_rollback_keeps_each_kafka_record_once(cluster: Cluster, testbed: Test
     expect()
     for as_served in (False, True):
         check(cluster, [observe(cluster)], wait=True, as_served=as_served)
+
+
+@pytest.mark.full
+def test_a_refill_is_not_taken_for_kafka_records(cluster: Cluster) -> None:
+    source = {"kind": "source", "project": "shop", "name": "s", "group": f"{SCORES}@1", "topic": "t", "format": "json"}
+    cluster.apply(*DEFINITIONS[:4], *table("shop/other", history=True), source)
+    cluster.archiver()
+    client = cluster.client()
+    scores, other = client.group(f"{SCORES}@1"), client.group("shop/other@1")
+    cluster.write(SCORES, {1: 1})
+    before = ago()
+    other._open().put(["n"], [[1]], [(other._open().now_us(), 1 << 16, [666])])
+    other.history.flush()
+    scores.history.refill(location=other.history.location, progress=False)
+    assert cluster.read(SCORES, [1]) == [666]
+    assert "drop its sources" in refusal(cluster, "--to", before)
+    cluster.must("drop", "source", "shop/s")
+    scores.rollback(to=before)
+    assert cluster.read(SCORES, [1]) == [1]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("has_neighbor", [False, True])
+def test_rows_dated_before_the_start_of_their_load_are_undone(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, has_neighbor: bool
+) -> None:
+    cluster.apply(*DEFINITIONS[:4])
+    cluster.archiver()
+    client = cluster.client()
+    scores = client.group(f"{SCORES}@1")
+    load(cluster, {1: 1}, *["--replace"] * (not has_neighbor), groups=[SCORES])
+    load(cluster, {1: 666, 2: 666}, groups=[SCORES])
+    # As if the metadata leader's clock were ahead by the duration of the load.
+    last = scores.loads()[0]
+    monkeypatch.setattr(stoa.Group, "loads", lambda _: [replace(last, started_us=last.ended_us)])
+    monkeypatch.setattr(_rollback, "_SKEW_US_MAX", 600 * 10**6)
+    job = dict.fromkeys(("offline", "previous", "dry_run", "json"), False)
+    job |= {"group": scores.name, "to_us": last.ended_us, "undoes": "the load", "yes": True}
+    if has_neighbor:
+        with pytest.raises(stoa.Conflict, match="clocks may differ") as refused:
+            _rollback.run_command(client, job)
+        follow(cluster, str(refused.value))
+    else:
+        _rollback.run_command(client, job)
+    assert cluster.read(SCORES, [1, 2]) == [1, "not_found"]
 
 
 @pytest.mark.full

@@ -105,6 +105,10 @@ class PartWriter:
         self._rows = _native.BackfillRows(native, first_order_of(token.block) + index * self._rows_max)
         self._part = BackfillPart(index)
 
+    @property
+    def rows_added(self) -> int:
+        return self._part.rows_added
+
     def add_frame(self, frame: Any) -> None:
         """Invalid rows are counted, so that the driver can report those of all parts."""
         token, part = self._token, self._part

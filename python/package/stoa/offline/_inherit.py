@@ -179,7 +179,8 @@ class _Copy:
         rows = selection.rows(engine, engine.scan(self._source, files, columns))
         # With the origin that a refill sends, an event counts once even if it was also refilled.
         origin = f"unhex({origin_of(self._source)})" if spec.aggregates else "NULL::BLOB"
-        rank = "row_number() OVER (PARTITION BY _period ORDER BY _order) - 1"
+        order = Segments(self._source.state).write_order()
+        rank = f"row_number() OVER (PARTITION BY _period ORDER BY {order}, _order) - 1"
         new = f"{first_order_of(block)} + _period::BIGINT * {BLOCK_ROWS} + {rank}"
         return engine.store(f"""
             SELECT _order, _period, {origin} AS _origin, {new} AS _new

@@ -170,6 +170,7 @@ class _Source:
         # A period is joined like a part of the key.
         self._keys += ["_period"] * (len(selection.periods) > 1)
         self._repeated = segments.repeated()
+        self._write_order = "_order" if as_served else segments.write_order()
         self._files = self._prune(selection.files(pin.table.files))
         if not self._files:
             return
@@ -261,6 +262,8 @@ class _Source:
         engine, keys = self._engine, ", ".join(self._keys)
         columns = [f"{column} AS {key}" for key, column in self._key_columns().items()]
         columns += [f"{engine.microseconds('_event_time')} AS _event", "_order"]
+        if self._write_order != "_order":
+            columns.append(f"{self._write_order} AS _write_order")
         if self._has_sequences:
             # Moved so that signed comparison gives the unsigned order.
             moved = f"CASE WHEN _sequence < 0 THEN _sequence - {_INT64_MIN} ELSE _sequence + {_INT64_MIN} END"
@@ -283,6 +286,8 @@ class _Source:
     def _winners(self, labels: str, events: str, sets: int, share: float) -> list[str]:
         engine, keys, stored = self._engine, self._keys, []
         ties = ["_sequence", "_order"] if self._has_sequences and not self._as_served else ["_order"]
+        if self._write_order != "_order":
+            ties.insert(-1, "_write_order")
         if self._as_served:
             share /= 2
             events = replay(engine, events, keys, sets, self._horizon_us if self._has_deletes else None, share)

@@ -17,7 +17,7 @@ def count_live(table: Table, spans: list[Span] | None = None, files: list[DataFi
     with closing(DuckDB(background_memory())) as engine:
         columns = [*table.spec.keys, *table.spec.span_columns, "_event_time", "_sequence", "_deleted"]
         rows, keys = selection.rows(engine, engine.scan(table, files, columns)), map(engine.quote, table.spec.keys)
-        order = "_event_time, _sequence < 0, _sequence, _order"
+        order = f"_event_time, _sequence < 0, _sequence, {Segments(table.state).write_order()}, _order"
         is_last = f"lead(_order) OVER (PARTITION BY {', '.join(keys)} ORDER BY {order}) IS NULL"
         [(count,)] = engine.fetch(f"SELECT count(*) FROM (SELECT 1 FROM {rows} QUALIFY {is_last} AND NOT _deleted)")
     return int(count)

@@ -38,6 +38,7 @@ def merge(earlier: Table, later: Table, generations: Generations, now_us: int) -
         blocks=base.blocks + theirs.blocks,
         backfills=(*base.backfills, *(replace(one, block=base.blocks + one.block) for one in theirs.backfills)),
         inherited=(*base.inherited, *(replace(one, block=base.blocks + one.block) for one in theirs.inherited)),
+        refills_us=base.refills_us + theirs.refills_us,
         erasures=base.erasures,
         retained_from_us=max(filter(None, [base.retained_from_us, theirs.retained_from_us]), default=None),
         switches=(*base.switches, *(_shifted(switch, base) for switch in theirs.switches)),

@@ -4,8 +4,7 @@ import json
 import math
 import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -20,13 +19,14 @@ from .._program import Ended
 from .._progress import Meter
 from .._reports import WriteReport
 from .._write import WriteOptions, arguments_of, is_direct
-from ..errors import Conflict, InvalidInput, Unavailable
+from ..errors import BadRows, Conflict, InvalidInput, Unavailable
 from ._backfill import Attempt, BackfillPart, BackfillReport, CompletedBefore, Target, _backfill, run_attempts
 from ._conversion import EndedWithFlags, convert_file
 from ._files import DataFile
 from ._join_history import files_of_span, overlaps
 from ._live_rows import count_live
 from ._locate import current_tables
+from ._offline_json import FileReport, load_json
 from ._offline_table import tracking
 from ._row_hash import MODULUS, hash_rows
 from ._segments import END_US, START_US, Segments, span_of_block
@@ -40,9 +40,10 @@ _EMPTYING_S = 30.0
 # The exit statuses of `stoa load`.
 _ROWS_LEFT_OUT, _NOTHING_READABLE = 3, 4
 _TIES_NOTE = (
-    "rows that were written online win over these if they have the same key and event time; to correct such rows, use "
-    "a later event time or replace all rows"
+    "Kafka records and other rows with a sequence win over these if they have the same key and event time; to correct "
+    "such rows, use a later event time or replace all rows"
 )
+_SKIPPED = WriteReport(0, 0, 0, 0, 0, 0, 0, [], [], [], loaded_before=True, warning=None, dry_run=False)
 
 _Fill = Callable[[Attempt], BackfillPart]
 
@@ -76,14 +77,24 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
     options = {name: value for name, value in job.items() if name in WriteOptions.__annotations__}
     options["on_bad"] = "abort" if job["on_bad"] == "abort" else "skip"
     target, files = _OfflineGroup(group, cast(WriteOptions, options), Meter(not job["json"])), job["files"]
-    if len(files) == 1:
-        report = target.load(files[0], EndedWithFlags)
-    elif job.get("changes") or job.get("table_version") is not None:
+    if len(files) > 1 and (job.get("changes") or job.get("table_version") is not None):
         raise InvalidInput("--changes and --table-version take a single Delta table")
-    else:
-        report = target.run(partial(_add_files, target, files), ", ".join(files))
-    bad = [{"line": row.row, "reason": row.reason} for row in report.bad[:20]]
-    print(json.dumps(asdict(report) | {"bad": bad, "error": None}) if job["json"] else report)
+    started, each = time.monotonic(), [FileReport(file, _SKIPPED, 0.0) for file in files if len(files) > 1]
+
+    def as_json(report: WriteReport, error: str | None = None) -> str:
+        report = replace(report, dry_run=bool(job.get("dry_run")))
+        return json.dumps(load_json(FileReport(files[0], report, time.monotonic() - started, error), each))
+
+    try:
+        if len(files) == 1:
+            report = target.load(files[0], EndedWithFlags)
+        else:
+            report = target.run(partial(_add_files, target, files, each), ", ".join(files))
+    except BadRows as error:
+        if job["json"]:
+            print(as_json(error.report, str(error)))
+        raise
+    print(as_json(report) if job["json"] else report)
     if report.warning:
         return _NOTHING_READABLE
     return _ROWS_LEFT_OUT if report.rows_bad and job["on_bad"] == "report" else 0
@@ -150,6 +161,7 @@ class _Load(Attempt):
         super().__init__(target, native, table, options)
         self._target, self._replaces = target, target.mode == "replace"
         self._is_named, self._began_after_us = bool(options.get("name")), last_change_us(table.state)
+        self._repeats_us: int | None = None
         if target.is_new:
             self.name = str(uuid4())
 
@@ -183,18 +195,17 @@ class _Load(Attempt):
     def _recognize_retry(self, whole: BackfillPart) -> None:
         """Rows that get the time of the load have a new fingerprint in each run, so they are compared instead."""
         state = self.table.state
-        if (
-            not self._target.has_load_time
-            or self._applies_once
-            or self.spec.ttl_us
-            or self.spec.schema != state.spec.schema
-        ):
+        last = next((one for one in reversed(state.backfills) if one.at_us), None)
+        if not self._target.has_load_time or self._is_named or not (last and whole.files):
             return
-        for last in state.backfills[-1:]:
-            if whole.files and self.is_repeat(state, last.name, whole.rows_added):
-                stored = files_of_span(self.table.files, span_of_block(last.block))
-                if self._hash(stored, last.block) == self._hash(whole.files, self._block):
-                    raise CompletedBefore
+        if last.rows != whole.rows_added:
+            return
+        stored = files_of_span(self.table.files, span_of_block(last.block))
+        if self._hash(stored, last.block) == self._hash(whole.files, self._block):
+            self._repeats_us = last.at_us
+            has_effect = self._applies_once or self.spec.ttl_us or self.spec.schema != state.spec.schema
+            if not has_effect and self.is_repeat(state, last.name, last.rows):
+                raise CompletedBefore
 
     def _hash(self, files: Iterable[DataFile], block: int) -> int:
         span, total = span_of_block(block), 0
@@ -206,6 +217,7 @@ class _Load(Attempt):
     def _publish(self, state: State, done: Backfill) -> State:
         if self._replaces and last_change_us(state) != self._began_after_us:
             raise Conflict(f"{self.spec.name} was written meanwhile, so nothing was replaced; run the load again")
+        done = replace(done, repeats_us=self._repeats_us)
         return with_load(state, done, self._target._open().now_us(), replaces=self._replaces)
 
     def _check_shrink(self, whole: BackfillPart) -> None:
@@ -223,7 +235,8 @@ class _Load(Attempt):
         times = [file.bounds.get("_event_time", (START_US, END_US)) for file in whole.files]
         streamed = (span for span in Segments(self.table.state).recoverable() if 0 < span.first <= span.last)
         files = (file for span in streamed for file in files_of_span(self.table.files, span))
-        return not self.spec.aggregates and any(overlaps(file, "_event_time", times) for file in files)
+        sequenced = (file for file in files if file.bounds.get("_sequence") != (0, 0))
+        return not self.spec.aggregates and any(overlaps(file, "_event_time", times) for file in sequenced)
 
 
 def _await_switches(group: Group, meter: Meter) -> None:
@@ -251,8 +264,11 @@ def _add_batches(target: _OfflineGroup, batches: list[bytes], attempt: Attempt) 
     return part
 
 
-def _add_files(target: _OfflineGroup, files: list[str], attempt: Attempt) -> BackfillPart:
-    """The load is named after the fingerprints of all files, so that a later one recognizes the events of each."""
+def _add_files(target: _OfflineGroup, files: list[str], each: list[FileReport], attempt: Attempt) -> BackfillPart:
+    """The load is named after the fingerprints of all files, so that a later one recognizes the events of each.
+
+    The report of each file that is read replaces its entry in `each`.
+    """
     options = cast(WriteOptions, {"at": target._open().now_us(), **target.options})
     skips_known = bool(attempt.spec.aggregates) and target.mode == "merge" and not attempt.name
     fingerprints: list[str] = []
@@ -265,9 +281,18 @@ def _add_files(target: _OfflineGroup, files: list[str], attempt: Attempt) -> Bac
 
     convert = partial(convert_file, target._link.settings, target.name)
     with attempt.start(None).writer(target._open(), 0, target.meter) as writer:
-        for file in files:
-            with suppress(CompletedBefore):
-                reports.append(convert(file, options, EndedWithFlags, start, writer.add_batch))
+        for at, file in enumerate(files):
+            started, before = time.monotonic(), writer.rows_added
+            try:
+                reports.append(read := convert(file, options, EndedWithFlags, start, writer.add_batch))
+                added = writer.rows_added - before
+                read = replace(read, rows_written=added, rows_unchanged=read.rows_written - added)
+            except CompletedBefore:
+                read = _SKIPPED
+            except BadRows as error:
+                each[at:] = [FileReport(file, error.report, time.monotonic() - started, str(error))]
+                raise
+            each[at] = FileReport(file, read, time.monotonic() - started)
             if path := options.get("bad_rows"):
                 listed += Path(path).read_text("utf-8")
                 Path(path).write_text(listed, "utf-8")

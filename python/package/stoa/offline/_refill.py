@@ -3,8 +3,8 @@
 import json
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import closing
-from dataclasses import asdict, dataclass
+from contextlib import AbstractContextManager, closing, nullcontext
+from dataclasses import asdict, dataclass, replace
 from functools import reduce
 from operator import or_
 from typing import Any
@@ -18,11 +18,13 @@ from .._arrow import record_batch, type_of
 from .._client import Client
 from .._encodings import plain_array
 from .._group import Group
+from .._loads import Record, recording
 from .._progress import Meter, Progress
 from ..errors import Conflict, InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB, background_memory
 from ._files import DataFile
-from ._locate import current_tables, flush_if_live
+from ._join_history import overlaps
+from ._locate import current_tables, flush_if_live, statuses_of
 from ._refill_events import refill_events
 from ._schema import TIME, FeatureSpec, GroupSpec, decode_supplied
 from ._segments import Period, Segments, Span, merge_adjacent
@@ -35,6 +37,9 @@ from ._winners import Missing, Winners
 _SEQUENCE_MAX = np.uint64(2**64 - 2)
 # See `sequence_of` in connectors/kafka/src/batches.rs. Loads have the sequence 0.
 _KAFKA_SEQUENCE_MIN = 1 << 16
+
+REFILL_INPUT = "a refill from "
+"""Starts the input of the load record of a refill whose writes look like Kafka records."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -78,8 +83,13 @@ def refill(
         try:
             connection = group._link.for_project(group.name)
             native = group._reopen()
-            report = Refill(table, native, meter, Segments(table.state).recoverable()).run(connection)
+            job = Refill(table, native, meter, Segments(table.state).recoverable())
+            with _recording(group, table) as record:
+                report = job.run(connection)
+                written = report.rows_written + report.deletes_written
+                record.counts, record.skipped = {"read": written, "written": written}, not written
             if unserved and table.spec.name == group.name:
+                _record_served(group)
                 _native.finish_refill(native)
             elif unserved:
                 report.notes.append(unserved[1])
@@ -94,6 +104,27 @@ def run_command(client: Client, job: dict[str, Any]) -> int:
     report = refill(client.group(job["group"]), location=job.get("from"), wait=not job.get("no_wait"))
     print(json.dumps(asdict(report)) if job.get("json") else report)
     return 0
+
+
+def _recording(group: Group, table: Table) -> AbstractContextManager[Record]:
+    """Rows keep their sequences, so a rollback would take another feature group's Kafka records for this one's."""
+    is_foreign = table.spec.name != group.name or table.state.inherited
+    has_sequences = any(overlaps(file, "_sequence", [(_KAFKA_SEQUENCE_MIN, 1 << 63)]) for file in table.files)
+    if is_foreign and has_sequences and not group._open().has_aggregates():
+        return recording(group, "merge", REFILL_INPUT + table.spec.name)
+    return nullcontext(Record())
+
+
+def _record_served(group: Group) -> None:
+    """For `Segments.as_served`. It precedes the first read, so that repeating a failed refill makes up for it."""
+    try:
+        location = statuses_of(group._link, [group.name])[group.name]["location"]
+    except InvalidInput:
+        # History was turned off.
+        return
+    if location:
+        now_us = group._open().now_us()
+        Table(Storage(location)).update(lambda state: replace(state, refills_us=(*state.refills_us, now_us)))
 
 
 class Refill:
@@ -136,7 +167,7 @@ class Refill:
             if winners.history_rows:
                 if stored:
                     self._read_stored(stored, winners)
-                for done, total in winners.rank(now_us, self._table.spec.late_horizon_us):
+                for done, total in winners.rank(now_us, self._table.spec.late_horizon_us, Segments(self._table.state)):
                     self._meter.show(("ranking", done, total))
                 expired = winners.count_expired()
                 self._write(winners, ranges)

@@ -83,12 +83,13 @@ def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int
     columns = [*table.spec.keys, *table.spec.span_columns, "_event_time", "_sequence", "_supplied", "_deleted"]
     keys = ", ".join([*map(engine.quote, table.spec.keys), "_readers"])
     rows = _with_readers(engine, table.state, engine.scan(table, files, columns), cutoff)
+    order = f"_event_time, _sequence < 0, _sequence, {Segments(table.state).write_order()}, _order"
     of_deletes = "FILTER (_deleted AND _arrived) OVER of_key"
     query = f"""
         WITH ranked AS (
             SELECT {keys}, _order, _supplied, _deleted, _arrival_time IS NOT NULL AS _arrived,
                 epoch_us(_arrival_time) AS _arrival,
-                row_number() OVER (PARTITION BY {keys} ORDER BY _event_time, _sequence < 0, _sequence, _order) AS _rank
+                row_number() OVER (PARTITION BY {keys} ORDER BY {order}) AS _rank
             FROM {rows}
             WHERE epoch_us(_event_time) < {cutoff} AND coalesce(epoch_us(_arrival_time) < {cutoff}, TRUE)
         ), marked AS (

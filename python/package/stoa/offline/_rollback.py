@@ -7,9 +7,11 @@ from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import replace
 from datetime import datetime, timedelta
-from itertools import takewhile
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
+
+import pyarrow.compute as pc
 
 from .._client import Client
 from .._group import Group
@@ -18,9 +20,10 @@ from .._loads import Load, mark_rolled_back
 from .._progress import Meter
 from ..errors import Conflict, Forbidden, InvalidInput, StoaError, Unavailable
 from ._join_aggregates import IS_EVENT, has_offset
+from ._join_history import files_of_span
 from ._live_rows import count_live
 from ._locate import current_tables, statuses_of
-from ._refill import Refill
+from ._refill import REFILL_INPUT, Refill
 from ._refill_events import replay
 from ._schema import GroupSpec
 from ._segments import END_US, Segments, Span
@@ -34,6 +37,8 @@ _EARLY_US_MAX = 86_400 * 10**6
 _LATER_US = 3_600 * 10**6
 # As in cli/src/rollback/target.rs.
 _RETRY_WITHIN_US = 12 * 3_600 * 10**6
+# Five times the difference between nodes while cluster time follows a clock step.
+_SKEW_US_MAX = 250_000
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
@@ -56,13 +61,15 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
     table = _table(group, meter, wait=not is_offline)
     to_us = _before_last_change(group, table.state, job) if job["to_us"] is None else job["to_us"]
     _check(table, to_us)
-    if job["undoes"] and not job["previous"] and not group._open().sources():
-        check_is_last(
-            table,
-            to_us,
-            max([to_us, *(load.ended_us or 0 for load in group.loads() if load.started_us == to_us)]),
-            job["undoes"],
-        )
+    loads, has_sources = group.loads(), bool(group._open().sources())
+    if has_sources:
+        _check_refills(group.name, loads, to_us)
+    if job["undoes"] and not job["previous"]:
+        load = next((load for load in loads if load.started_us == to_us), None)
+        if not has_sources:
+            check_is_last(table, to_us, max(to_us, load.ended_us or 0) if load else to_us, job["undoes"])
+        if load:
+            to_us = before_first_write(table, load)
     report = _plan(group, table, to_us, job["undoes"]) | {"group": group.name, "dry_run": job["dry_run"]}
     if not job["json"]:
         print(report["summary"], flush=True)
@@ -99,10 +106,14 @@ def _before_last_change(group: Group, state: State, job: Mapping[str, Any]) -> i
         )
     if not any(one.at_us == last_us for one in state.backfills):
         raise InvalidInput(f"{name} has no load to undo; pass --to with the time to return to")
-    writes = [(one.name, one.at_us) for one in reversed(state.backfills) if one.at_us]
+    writes = [one for one in reversed(state.backfills) if one.at_us]
     since_us = max([last_us - _RETRY_WITHIN_US, *(one.at_us for one in state.switches if one.cause != "replace")])
-    attempts = takewhile(lambda write: write[0] == writes[0][0] and write[1] > since_us, writes)
-    to_us = min((at_us for _, at_us in attempts), default=last_us) - 1
+    to_us = last_us - 1
+    for retry, earlier in pairwise(writes):
+        at_us = earlier.at_us or 0
+        if at_us <= since_us or not (retry.name == earlier.name or retry.repeats_us == at_us):
+            break
+        to_us = at_us - 1
     if (loads := group.loads()) and loads[0].started_us > last_us and loads[0].outcome != "skipped":
         raise InvalidInput(
             f"the last load, of {loads[0].input}, is a backfill or has not changed the rows; to undo the change "
@@ -120,6 +131,42 @@ def check_is_last(table: Table, to_us: int, ended_us: int, load: str) -> None:
             f"{name} was written at {format_time(last_us)}, long after {load}; pass --to with the time to return to. "
             f"To undo both, run `stoa rollback {name} --to {_exact_time(to_us)}`"
         )
+
+
+def before_first_write(table: Table, load: Load) -> int:
+    """A partition leader whose clock is behind the metadata leader's dates the first rows before their load's start.
+
+    The history then has fewer rows after that start than the load has written.
+    """
+    state, started_us, segments = table.state, load.started_us, Segments(table.state)
+    at = segments.at(started_us)
+    since_us = max([started_us - _SKEW_US_MAX, *(switch.at_us + 1 for switch in state.switches[:at])])
+    span = Span(segments.streamed(at).first, state.order, since_us, (load.ended_us or started_us) + _SKEW_US_MAX)
+    missing, early = load.counts["written"], []
+    for rows in table.read_all(files_of_span(table.files, span), ["_order", "_arrival_time", "_sequence"]):
+        times = rows.filter(span.expression() & (pc.field("_sequence") == 0))["_arrival_time"].cast("int64").to_numpy()
+        missing -= int((times > started_us).sum())
+        early += times[times <= started_us].tolist()
+    if missing <= 0 or not early:
+        return started_us
+    to_us: int = sorted(early)[-missing:][0] - 1
+    # Erasures and gaps also leave fewer rows.
+    if len(early) != missing or state.erasures or any(gap.until_us > started_us for gap in state.gaps):
+        command = f"stoa rollback {table.spec.name} --to"
+        raise Conflict(
+            f"the nodes' clocks may differ, so rows from just before the load of {load.input} may belong to it. To "
+            f"undo them too, run `{command} {_exact_time(to_us)}`; to keep them, `{command} {_exact_time(started_us)}`"
+        )
+    return to_us
+
+
+def _check_refills(name: str, loads: list[Load], to_us: int) -> None:
+    for load in loads:
+        if load.input.startswith(REFILL_INPUT) and load.outcome != "skipped" and (load.ended_us or END_US) > to_us:
+            raise Conflict(
+                f"{load.input} at {format_time(load.started_us)} wrote rows that cannot be told from the Kafka records "
+                f"of {name}, which a rollback keeps; choose a later time, or drop its sources to undo their records too"
+            )
 
 
 def _check(table: Table, to_us: int) -> None:

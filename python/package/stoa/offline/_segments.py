@@ -9,9 +9,10 @@ rows of its own era survive. A row therefore counts in at most two eras: its own
 
 from bisect import bisect_right
 from collections import defaultdict
+from collections.abc import Container
 from dataclasses import dataclass, replace
 from functools import cached_property
-from itertools import pairwise
+from itertools import groupby, pairwise
 from typing import TYPE_CHECKING
 
 import pyarrow.compute as pc
@@ -99,6 +100,8 @@ class Segments:
         self._order = state.order if order is None else order
         self._switches = [switch for switch in state.switches if switch.order < self._order]
         self.newest = len(self._switches)
+        self._generations = [*(switch.from_generation for switch in state.switches), state.group["id"]]
+        self._refills_us = state.refills_us
         self._blocks: list[int] = []
         # By segment, the commit times and blocks of offline writes.
         self._loads: dict[int, list[tuple[int, int]]] = defaultdict(list)
@@ -123,8 +126,35 @@ class Segments:
         return [Period(times[at], times[at + 1], self._stored(at)[0]) for at in range(self.newest + 1)]
 
     def as_served(self) -> list[Period]:
-        """The same without offline writes."""
-        return [replace(one, spans=[span for span in one.spans if span.first > 0]) for one in self.as_written()]
+        """The same without offline writes. From going offline until the end of a refill, no rows count."""
+        refills = {self.at(at_us): at_us for at_us in reversed(self._refills_us)}
+        emptied, periods = self._emptied(refills), []
+        # A handover brings along the writes that preceded the refill.
+        roots = {at for at in emptied if at and self._switches[at - 1].cause != "handover"}
+        for at, period in enumerate(self.as_written()):
+            spans = [span for span in self._stored(at, roots=roots)[0] if span.first > 0]
+            if at in emptied and at in refills:
+                periods += [Period(period.since_us, refills[at], []), Period(refills[at], period.until_us, spans)]
+            else:
+                periods.append(replace(period, spans=[] if at in emptied and at < self.newest else spans))
+        return periods
+
+    def write_order(self, order: str = "_order") -> str:
+        """SQL that ranks rows with the same event time and sequence. The column `order` breaks its ties.
+
+        Offline writes have a negative `_order`, but follow the online writes of earlier segments.
+        """
+        places, place = dict.fromkeys([*self._blocks, *(one.block for one in self._inherited)], 0), 0
+        for at, switch in enumerate(self._switches, 1):
+            if switch.as_of_us == END_US or self.streamed(at - 1).first <= switch.order:
+                place = switch.order + 1
+            places |= {block: place for _, block in self._loads[at]}
+        cases = []
+        for place, run in groupby(sorted(places), places.__getitem__):
+            if place:
+                spans = list(map(span_of_block, run))
+                cases.append(f"WHEN {order} BETWEEN {spans[0].first} AND {spans[-1].last} THEN {place}")
+        return f"CASE {' '.join(cases)} ELSE {order} END" if cases else order
 
     def stored_at(self, time_us: int) -> list[Span]:
         """The rows that made up the feature group at a time."""
@@ -223,10 +253,20 @@ class Segments:
             return [replace(one, spans=one.spans + period.spans) for one in parts]
         return [replace(one, spans=one.spans + period.spans * (one.era_us == parts[-1].era_us)) for one in parts]
 
-    def _stored(self, at: int, as_of_us: int | None = None) -> tuple[list[Span], int]:
+    def _emptied(self, refilled: Container[int]) -> set[int]:
+        """The segments that began with their rows only in the table."""
+        found = {at for at, loads in self._loads.items() if loads}
+        for at, switch in enumerate(self._switches, 1):
+            is_offline_rollback = switch.cause == "history" and self._generations[at] == switch.from_generation
+            was_empty = at - 1 in found and at - 1 not in refilled
+            if switch.as_of_us == END_US or (was_empty and (is_offline_rollback or switch.cause == "handover")):
+                found.add(at)
+        return found
+
+    def _stored(self, at: int, as_of_us: int | None = None, roots: Container[int] = ()) -> tuple[list[Span], int]:
         """The rows that make up the online state of a segment, and the first block of the backfills that extend it."""
         spans = self._own(at, as_of_us)
-        while at:
+        while at and at not in roots:
             switch = self._switches[at - 1]
             if switch.parent is None or not switch.inherits:
                 # A baseline has the copied values, but no events.

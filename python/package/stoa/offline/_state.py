@@ -14,7 +14,7 @@ FORMAT = 3
 # A state that needs none of these is written in format 1, which earlier releases read.
 _FORMAT_2_FIELDS = ("switches", "columns", "switched_us", "anchor", "skip_before_us", "merged")
 # Likewise for format 2, which also lacks `Backfill.at_us` and the switches of loads.
-_FORMAT_3_FIELDS = ("fill", "inherited")
+_FORMAT_3_FIELDS = ("fill", "inherited", "refills_us")
 
 LOAD_CAUSES = ("replace", "history")
 """The switches of a replacing load, and of a rollback to a time."""
@@ -65,6 +65,8 @@ class Backfill:
     rows: int
     at_us: int | None = None
     """For a write to an offline-only feature group: when it was committed. Switches treat it as a streamed write."""
+    repeats_us: int | None = None
+    """The `at_us` of the write before it, if their rows differ only in having the time of each load."""
 
 
 @dataclass(frozen=True)
@@ -163,6 +165,8 @@ class State:
     """The IDs and directory names of the tables that were appended to this one."""
     fill: Fill | None = None
     inherited: tuple[Inherited, ...] = ()
+    refills_us: tuple[int, ...] = ()
+    """When refills made the feature group serve reads after it had been offline-only."""
 
     @property
     def spec(self) -> GroupSpec:
@@ -217,6 +221,7 @@ class State:
         fields["backfills"] = tuple(Backfill(**backfill) for backfill in fields["backfills"])
         fields["switches"] = tuple(Switch(**switch) for switch in fields.get("switches", ()))
         fields["inherited"] = tuple(Inherited(**one) for one in fields.get("inherited", ()))
+        fields["refills_us"] = tuple(fields.get("refills_us", ()))
         fields["fill"] = fields.get("fill") and Fill(**fields["fill"])
         return State(**fields | {"commits": tuple(fields["commits"])})
 

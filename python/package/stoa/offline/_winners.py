@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 from ._duckdb import DuckDB
 from ._join_served import fresh_starts
 from ._schema import GroupSpec
+from ._segments import Segments
 
 # Events that are ranked at a time.
 _BUCKET_ROWS = 2_000_000
@@ -23,7 +24,7 @@ _RANK = """
 INSERT INTO unsorted
 WITH newest AS (
     SELECT * FROM events WHERE bucket % {buckets} = {bucket}
-    QUALIFY row_number() OVER (PARTITION BY {keys}, kind ORDER BY time DESC, sequence DESC, ordinal DESC) = 1
+    QUALIFY row_number() OVER (PARTITION BY {keys}, kind ORDER BY {newest_first}) = 1
 ), ranked AS (
     SELECT position, is_delete, is_stored, arrival,
         coalesce(mask & ~bit_or(mask) OVER (by_key ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), mask) AS won,
@@ -33,7 +34,7 @@ WITH newest AS (
         bool_or(is_stored AND NOT is_delete) OVER (by_key ROWS BETWEEN CURRENT ROW AND UNBOUNDED FOLLOWING)
             AS hides_stored
     FROM newest JOIN kinds USING (kind)
-    WINDOW by_key AS (PARTITION BY {keys} ORDER BY time DESC, sequence DESC, ordinal DESC)
+    WINDOW by_key AS (PARTITION BY {keys} ORDER BY {newest_first})
 )
 SELECT position, CASE WHEN is_delete THEN '' ELSE won::VARCHAR END, is_delete AND is_tied, is_expired AND NOT is_delete
 FROM ranked
@@ -78,20 +79,21 @@ class Winners:
         kinds = pc.if_else(rows["_deleted"], self._kind(None, is_stored=True), self._kind(supplied, is_stored=True))
         self._add(rows, kinds, pa.repeat(_STORED_ORDER, len(rows)), pa.nulls(len(rows), pa.int64()))
 
-    def rank(self, now_us: int, horizon_us: int) -> Iterator[tuple[int, int]]:
+    def rank(self, now_us: int, horizon_us: int, segments: Segments) -> Iterator[tuple[int, int]]:
         """Yields the events ranked so far and their total. There must be some. `horizon_us` is the history's."""
         self._create_kinds()
         self._drop_forgotten(horizon_us)
         execute, target = self._engine.fetch, self._target
         execute("CREATE TABLE unsorted (position BIGINT, won VARCHAR, is_tied BOOLEAN, is_expired BOOLEAN)")
         buckets, forgotten_before = -(-self._events // _BUCKET_ROWS), now_us - target.late_horizon_us
-        limits = {
+        terms = {
+            "newest_first": f"time DESC, sequence DESC, {segments.write_order('ordinal')} DESC, ordinal DESC",
             "forgotten_before": forgotten_before,
             "removable_before": forgotten_before - target.ttl_us + 1 if target.ttl_us else -(2**63),
         }
         for bucket in range(buckets):
             yield self._events * bucket // buckets, self._events
-            execute(_RANK.format(keys=", ".join(self._keys.values()), buckets=buckets, bucket=bucket, **limits))
+            execute(_RANK.format(keys=", ".join(self._keys.values()), buckets=buckets, bucket=bucket, **terms))
         execute("DROP TABLE events")
         execute("CREATE TABLE missing AS SELECT * FROM unsorted WHERE NOT is_expired ORDER BY position")
 
