@@ -110,7 +110,7 @@ class _Snapshot:
         if not actions.num_rows:
             return {}
         names = ("modification_time", "path", "partition", "deletion_vector")
-        columns: list[list[Any]] = [
+        columns: list[Any] = [
             actions[name].to_pylist() if name in actions.column_names else [{}] * len(actions) for name in names
         ]
         files, root = {}, _path(self.delta.table_uri).rstrip("/")

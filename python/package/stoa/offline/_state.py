@@ -223,7 +223,8 @@ class State:
         fields["inherited"] = tuple(Inherited(**one) for one in fields.get("inherited", ()))
         fields["refills_us"] = tuple(fields.get("refills_us", ()))
         fields["fill"] = fields.get("fill") and Fill(**fields["fill"])
-        return State(**fields | {"commits": tuple(fields["commits"])})
+        fields["commits"] = tuple(fields["commits"])
+        return State(**fields)
 
 
 def with_gap(gaps: tuple[HistoryGap, ...], gap: HistoryGap) -> tuple[HistoryGap, ...]:

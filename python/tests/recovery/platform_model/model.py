@@ -76,7 +76,7 @@ class Group:
         return self.seen_at(now())
 
     def seen_at(self, at: datetime) -> list[Event]:
-        """The events between the replacements around a time, and later ones that are dated after the first of the two."""
+        """The events between the replacements around a time, and later ones dated after the first of the two."""
         bounds = {EPOCH, NEVER, *(event.until for event in self.events)}
         since, until = max(bound for bound in bounds if bound <= at), min(bound for bound in bounds if bound > at)
         return [event for event in self.events if event.until == until or (event.until > until and event.at >= since)]
