@@ -176,6 +176,8 @@ async fn what_changes_nothing_is_said(cluster: &LocalCluster) -> anyhow::Result<
     load(cluster, &["newer.csv"]).await?.succeeded()?;
     for (args, code, wanted) in [
         (&["older.csv"][..], 0, "1 rows read: 0 written, 1 older; "),
+        // Another load has run since, so only the second repeat is known to change nothing.
+        (&["newer.csv"], 0, "1 rows read: 1 written; "),
         (&["newer.csv"], 0, "1 rows read: 0 written, 1 unchanged; "),
         (&["bad.csv", "--on-bad", "skip"], 4, "warning: no rows from the file are readable: they were rejected"),
         (&["empty.csv"], 0, "warning: the file has no rows"),
