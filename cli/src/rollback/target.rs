@@ -50,7 +50,10 @@ impl Target {
 pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Result<Option<&'a Load>> {
     let (name, switched_us) = (&generations.name, generations.switched_us().unwrap_or(i64::MIN));
     let recent = Vec::from_iter(loads.iter().filter(|load| {
-        let has_switched = load.mode == LoadMode::Replace && load.generation == generations.current.id;
+        // A replacement of an offline-only feature group switches no generation.
+        let has_switched = load.mode == LoadMode::Replace
+            && load.generation == generations.current.id
+            && load.started_us <= switched_us;
         load.updated_us > switched_us
             && !has_switched
             && !load.input.starts_with(ROLLBACK_INPUT)
@@ -112,7 +115,8 @@ fn may_have_written(Load { mode, outcome, counts, .. }: &Load) -> bool {
         LoadOutcome::Failed => counts.bad == 0 || counts.written > 0,
         _ => true,
     };
-    has_rows && matches!(mode, LoadMode::Merge | LoadMode::Changes)
+    (has_rows && matches!(mode, LoadMode::Merge | LoadMode::Changes))
+        || matches!((mode, outcome), (LoadMode::Replace, LoadOutcome::Finished))
 }
 
 fn parse_age(text: &str) -> Option<i64> {

@@ -277,6 +277,19 @@ def test_an_offline_only_feature_group_is_replaced_and_rolled_back(cluster: Clus
 
 
 @pytest.mark.full
+def test_an_offline_replacement_is_rolled_back_after_going_online(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(SCORES, history=True, online=False))
+    cluster.archiver()
+    load(cluster, {1: 10, 2: 20}, groups=[SCORES])
+    for value in 11, 666:
+        load(cluster, {1: value}, "--replace", groups=[SCORES])
+    cluster.apply(*table(SCORES, history=True))
+    cluster.must("history", "refill", f"{SCORES}@1")
+    cluster.must("rollback", f"{SCORES}@1", "--yes")
+    assert cluster.read(SCORES, [1, 2]) == [11, "not_found"]
+
+
+@pytest.mark.full
 def test_a_replacement_can_be_larger_than_the_retained_logs(testbed: Testbed) -> None:
     cluster = testbed.cluster(memory={"max_mib": 128})
     cluster.apply(project("shop"), CUSTOMER, *table(SCORES, features=WIDE, history=True))

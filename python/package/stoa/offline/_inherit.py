@@ -222,6 +222,11 @@ class _Copy:
         theirs, ours, name = self._source.state, self._attempt.table.state, self._source.spec.name
         if self._earlier and not self._continues:
             yield f"these rows replace those that were inherited from {name} before"
+            if theirs.switches and ours.order:
+                yield (
+                    f"warning: if you refilled {ours.spec.name} before the last replacement or rollback of {name}, it "
+                    "keeps the outdated rows in serving and training; load the current rows into it with --replace"
+                )
         yield from (f"inherited a gap {gap}" for gap in self._new_gaps(ours))
         if theirs.retained_from_us is not None:
             yield f"retention has removed the history of {name} before {format_time(theirs.retained_from_us)}"
