@@ -16,7 +16,8 @@ from ._join_aggregates import IS_EVENT
 from ._join_engine import same_keys
 from ._join_history import files_by_event_time, files_of_span
 from ._schema import TIME, GroupSpec, decode_supplied, encode_supplied
-from ._segments import Segments
+from ._segments import END_US, START_US, Period, Segments, condition
+from ._selection import Selection
 from ._state import HistoryGap, State, with_gap
 from ._switch import uncertain_keys
 from ._table import CommitConflict, Table
@@ -41,14 +42,17 @@ class SwitchBaseline(Baseline):
             raise CommitConflict(f"an erasure changed {table.storage}")
         as_of_us = inherited_until(table, table.state, files, now_us)
         kept, was_overwritten = _as_of_switch(table, files)
+        is_partial = _lacks_restored_rows(table, files, now_us)
         self._discard(files)
 
         def complete(state: State) -> State:
             self._check(state)
+            if is_partial and not spec.aggregates:
+                state = state.with_last_switch(inherits=False)
             switch, gaps = state.switches[-1], state.gaps
             if switch.is_lossy and gaps and [gap.until_us for gap in gaps] == [gap.until_us for gap in self._gaps]:
                 gaps = (*gaps[:-1], replace(gaps[-1], repaired=True, until_us=now_us))
-            elif was_overwritten and not switch.inherits:
+            elif (was_overwritten and not switch.inherits) or (is_partial and spec.aggregates):
                 gaps = with_gap(gaps, HistoryGap("unrecorded", switch.at_us, now_us, repaired=True))
             return replace(state, gaps=gaps).with_last_switch(pending=None, as_of_us=as_of_us)
 
@@ -79,6 +83,30 @@ def inherited_until(table: Table, state: State, stored: Sequence[DataFile], now_
         wanted = f"{span.sql(engine)} AND {IS_EVENT} AND epoch_us(_event_time) > {first_us}"
         [(lost_us,)] = engine.fetch(f"SELECT min(epoch_us(_arrival_time)) FROM {events} WHERE {wanted}")
     return None if lost_us is None else int(lost_us) - 1
+
+
+def _lacks_restored_rows(table: Table, stored: list[DataFile], now_us: int) -> bool:
+    """Whether a live key that the switch inherits is neither stored nor written since, as after `restore --abandon`."""
+    switch, spec, segments = table.state.switches[-1], table.spec, Segments(table.state)
+    if (switch.cause, switch.pending) != ("restore", "all") or not switch.inherits or switch.as_of_us == END_US:
+        return False
+    spans = [span for span in segments.stored_at(END_US) if span.first > 0]
+    # The backup may have a delete from while it was taken, and its tombstone may be gone.
+    changed = [*segments.uncertain(), segments.streamed(segments.newest)]
+    if not (files := Selection([Period(None, None, spans + changed)]).files(table.files)):
+        return False
+    with closing(DuckDB(background_memory())) as engine:
+        keys = ", ".join(map(engine.quote, spec.keys))
+        rows = engine.scan(table, files, [*spec.keys, *spec.span_columns, "_event_time", "_sequence", "_deleted"])
+        if stored:
+            rows += f" h ANTI JOIN {engine.scan(table, stored, list(spec.keys))} s USING ({keys})"
+        query = f"""
+            SELECT 1 FROM {rows} WHERE {condition(engine, spans + changed)} GROUP BY {keys}
+            HAVING NOT arg_max(_deleted, (_event_time, _sequence < 0, _sequence, _order))
+                AND NOT bool_or({condition(engine, changed)})
+                AND max(epoch_us(_event_time)) > {now_us - spec.ttl_us if spec.ttl_us else START_US}
+            LIMIT 1"""
+        return bool(engine.fetch(query))
 
 
 def _as_of_switch(table: Table, files: list[DataFile]) -> tuple[list[DataFile], bool]:
