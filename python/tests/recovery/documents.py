@@ -28,12 +28,13 @@ def group(name: str, features: Sequence[Document] = (N,), **fields: Any) -> Docu
 
 
 def view(name: str, *features: str) -> Document:
-    """Features are PROJECT/GROUP.FEATURE[:ALIAS]. The default is `n` of the feature group with the view's name."""
+    """Features are PROJECT/GROUP[@VERSION].FEATURE[:ALIAS]. The default is `n` of the group with the view's name."""
     columns = []
     for reference in features or [f"{name}.n"]:
         source, column = reference.split(".")
+        source += "" if "@" in source else "@1"
         feature, _, alias = column.partition(":")
-        columns.append({"group": f"{source}@1", "feature": feature} | ({"as": alias} if alias else {}))
+        columns.append({"group": source, "feature": feature} | ({"as": alias} if alias else {}))
     return _named("feature_view", name, entities=["customer"], features=columns)
 
 

@@ -10,6 +10,7 @@ from .platform_model.violation import Invariant, Violation
 
 GROUP = "crm/scores"
 REGRESSIONS = {
+    "history_after_an_abandoned_restore": ("history restore", f"abandon_restore:{GROUP}"),
     "member_reverted_to_a_former_federation": ("rebuilds volumes", "rebuild:home:restore revert_volumes:ranking"),
     "erasure_after_a_members_volumes_were_reverted": ("erasure volumes", "forget:4 revert_volumes:ranking"),
     "mirror_after_features_were_reordered": (

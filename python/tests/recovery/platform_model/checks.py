@@ -73,11 +73,11 @@ def check_grants(world: World, exported: Exported) -> None:
         raise Violation(Invariant.FORWARD, f"the revoked grants of {sorted(returned)} are back")
 
 
-def check_history(world: World, name: str) -> None:
+def check_history(world: World, name: str, version: str | None = None) -> None:
     """A training set equals the model now and, unless a gap was reported, at the time of every event."""
     model, group = world.model, world.model.groups[name]
     view = f"{name}_training"
-    world.home.apply(documents.view(view, *(f"{name}.{feature}" for feature in group.live)))
+    world.home.apply(documents.view(view, *(f"{version or name}.{feature}" for feature in group.live)))
     times = [now(), *sorted({event.at for event in group.events} - {EPOCH})]
     table = poll(lambda: _train(world, name, view, times), lambda result: isinstance(result, dict), world.patience)
     if isinstance(table, str):

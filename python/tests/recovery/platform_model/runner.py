@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 
 from ..testbed import CAN_MOCK_CLOCKS, Testbed
 from ..waiting import WAIT_SECONDS_MAX
-from . import checks, faults, loads, operations, usage
+from . import batches, checks, faults, loads, operations, usage  # noqa: F401 (registers actions)
 from .model import CLUSTERS, GROUPS, Model, project_of
 from .registry import ACTIONS, Step, draw
 from .violation import Invariant, Violation
