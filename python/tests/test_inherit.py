@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import re
 import shutil
 from dataclasses import replace
 from datetime import datetime, timedelta, timezone
@@ -11,7 +12,7 @@ import pytest
 
 import stoa
 from offline_support import all_rows, append, create_table, definition_of
-from stoa import Aggregate, Feature
+from stoa import Aggregate, Feature, _program
 from stoa.offline._retention import apply_retention
 from stoa.offline._state import HistoryGap
 from support import command
@@ -132,6 +133,46 @@ def test_repeats_follow_new_writes_rollbacks_and_replacements(version, joiner):
     labels, table = {"id": [1, 2] * 3, "t": times([15, 15, 45, 45, 55, 55])}, table_of(new)
     found, expected = (joiner(view_of(one), pins_of(one), labels)["x"].to_pylist() for one in (table, old))
     assert found == expected and found[2:] == [2, None, 3, None]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("change", ["rollback", "removal", "correction", "events"])
+def test_a_repeat_that_contradicts_a_refill_is_refused_until_that_is_undone(client, version, change):
+    more = {"aggregates": [Aggregate("total", "sum", of="x", window="30d")]} if change == "events" else {}
+    (old, expected), (new, view) = version(X, **more), version(X, **more)
+    old.write({"id": [1, 2], "at": [ago(5)] * 2, "x": [1, 2]})
+    if change == "rollback":
+        old.write({"id": [1, 2], "at": [ago(3)] * 2, "x": [-1, -2]}, replace=True)
+    new.history.backfill(old.name)
+    new.history.refill()
+    if change == "rollback":
+        old.rollback()
+    else:
+        old.write({"id": [1, 3 if change == "removal" else 2], "at": [ago(5)] * 2, "x": [1, 7]}, replace=True)
+
+    with pytest.raises(stoa.Conflict, match="was refilled at") as refusal:
+        new.history.backfill(old.name)
+    [remedy] = re.findall("`stoa (.*?)`", str(refusal.value))
+    assert _program.run(client._link.settings, [*remedy.split(), "--yes", "--json"]).status == 0
+    new.history.backfill(old.name)
+    new.history.refill()
+    assert view.get([1, 2, 3], max_age=0).to_dict() == expected.get([1, 2, 3], max_age=0).to_dict()
+    assert train(view, [4, 2, -1], 2) == train(expected, [4, 2, -1], 2)
+
+
+@pytest.mark.full
+def test_a_repeat_that_only_supersedes_a_refill_keeps_other_writes(version):
+    features = X, Feature("tags", "Array<Int64>")
+    (old, _), (new, view) = version(*features), version(*features)
+    old.write({"id": [1, 2], "at": [ago(5)] * 2, "x": [1, 2], "tags": [[1], None]})
+    old.delete([4], at=ago(5))
+    new.history.backfill(old.name)
+    new.history.refill()
+    new.write([{"id": 3, "at": ago(4), "x": 3}])
+    old.write({"id": [1, 2], "at": [ago(5), ago(3)], "x": [1, 20], "tags": [[1], [2]]}, replace=True)
+    new.history.backfill(old.name)
+    new.history.refill()
+    assert view.get([1, 2, 3], max_age=0).to_dict() == {"x": [1, 20, 3], "tags": [[1], [2], None]}
 
 
 @pytest.mark.parametrize("refills_first", [True, pytest.param(False, marks=pytest.mark.full)])

@@ -18,15 +18,17 @@ from .. import _native
 from .._group import Group
 from .._progress import Meter
 from .._write import WriteOptions, arguments_of
-from ..errors import Forbidden, InvalidInput, NotFound, Unavailable
+from ..errors import Conflict, Forbidden, InvalidInput, NotFound, Unavailable
 from ._backfill import Attempt, BackfillReport, CompletedBefore, combined, run_attempts
 from ._backfill_part import BackfillPart, digest_of
 from ._duckdb import DuckDB, background_memory
 from ._files import DataFile, FileWriter
+from ._inherit_refills import first_outdated_us
 from ._inherit_rows import RowConverter
 from ._join_aggregates import origin_of, without_reloaded
 from ._join_history import overlaps
-from ._locate import current_tables, statuses_of
+from ._locate import current_tables, reported_table, statuses_of
+from ._rollback import _exact_time
 from ._schema import ORIGIN
 from ._segments import END_US, START_US, Segments
 from ._selection import Selection
@@ -50,7 +52,10 @@ def is_history(source: Any) -> bool:
 def inherit(group: Group, source: str, options: WriteOptions, meter: Meter) -> BackfillReport:
     if others := [name for name, value in arguments_of(options).items() if value and name not in _OPTIONS]:
         raise InvalidInput(f"{source} is a history, so the option {others[0]} does not apply")
-    native = group._reopen()
+    native, status = group._reopen(), statuses_of(group._link, [group.name])[group.name]
+    if status["may_archive"] and status["location"] and reported_table(status).state.inherited:
+        # The table must show every refill of an earlier copy, and every rollback of one.
+        current_tables(group._link, [group.name], meter=meter)
 
     def fill(attempt: Attempt) -> BackfillPart:
         table, live = _open_source(group, source, meter)
@@ -65,7 +70,7 @@ def inherit(group: Group, source: str, options: WriteOptions, meter: Meter) -> B
                 f"definition in {group.name}"
             )
         try:
-            return combined([_Copy(table, attempt, converter).run(meter)], options)
+            return combined([_Copy(table, attempt, converter).run(native, meter)], options)
         except (FileNotFoundError, Unavailable):
             _check_erasures(table)
             raise
@@ -128,7 +133,7 @@ class _Copy:
         self._after = self._earlier[-1].order if self._continues else START_US
         self._rows = {} if self._continues else dict.fromkeys(range(len(self._selection.periods)), 0)
 
-    def run(self, meter: Meter) -> BackfillPart:
+    def run(self, native: _native.Group, meter: Meter) -> BackfillPart:
         source, attempt, converter = self._source, self._attempt, self._converter
         if self._after >= source.state.order and not self._new_gaps(attempt.table.state):
             raise CompletedBefore
@@ -148,8 +153,29 @@ class _Copy:
                 writer.write(rows)
         part.files, part.rows_added = writer.close(), sum(self._rows.values())
         part.notes += [*converter.notes, *self._notes()]
+        if self._earlier and not self._continues and attempt.table.state.order:
+            if token.options.get("dry_run"):
+                part.notes.append("a dry run does not check whether these rows contradict an earlier refill")
+            elif not part.rows_bad or token.options.get("on_bad") == "skip":
+                self._check_refills(native, part.files, token.block)
         _check_erasures(source)
         return part
+
+    def _check_refills(self, native: _native.Group, files: list[DataFile], block: int) -> None:
+        table, blocks = self._attempt.table, range(block, block + len(self._selection.periods))
+        if (at_us := first_outdated_us(table, self._source, files, blocks)) is None:
+            return
+        remedy = "Inherit the history into a new version"
+        # A rollback keeps rows that look like Kafka records.
+        if not native.sources() and at_us > (table.state.retained_from_us or START_US):
+            remedy += (
+                f", or undo that refill and all later writes with `stoa rollback {table.spec.name} --to "
+                f"{_exact_time(at_us - 1)}`, and then repeat the backfill and the refill"
+            )
+        raise Conflict(
+            f"{table.spec.name} was refilled at {format_time(at_us)} with rows that {self._source.spec.name} no longer "
+            f"gives, and would keep them in serving and training, so nothing was added. {remedy}"
+        )
 
     def _read(self, files: list[DataFile], block: int, meter: Meter) -> Iterator[pa.Table]:
         """Each row once per `_period` that it counts in, with its new `_order` and its origin as an event."""
@@ -222,11 +248,6 @@ class _Copy:
         theirs, ours, name = self._source.state, self._attempt.table.state, self._source.spec.name
         if self._earlier and not self._continues:
             yield f"these rows replace those that were inherited from {name} before"
-            if theirs.switches and ours.order:
-                yield (
-                    f"warning: if you refilled {ours.spec.name} before the last replacement or rollback of {name}, it "
-                    "keeps the outdated rows in serving and training; load the current rows into it with --replace"
-                )
         yield from (f"inherited a gap {gap}" for gap in self._new_gaps(ours))
         if theirs.retained_from_us is not None:
             yield f"retention has removed the history of {name} before {format_time(theirs.retained_from_us)}"
