@@ -1,5 +1,6 @@
 """Feature groups with `online: false`, and the transitions to and from it."""
 
+import dataclasses
 import json
 import re
 from datetime import datetime
@@ -11,6 +12,7 @@ import pytest
 import stoa
 from stoa.offline._live_rows import count_live
 from stoa.offline._retention import apply_retention
+from stoa.offline._state import HistoryGap
 from stoa.offline._storage import Storage
 from stoa.offline._table import Table
 
@@ -128,6 +130,7 @@ def test_nothing_counts_as_served_until_reads_resume(cluster: Cluster, end: str)
     scores = cluster.client().group(FULL)
     scores.write(rows({1: 10}, 60))
     moments = [ago()]
+    scores.history.flush()
     cluster.apply(group(NAME, **OFFLINE))
     scores.write(rows({1: 11}, 50))
     moments.append(ago())
@@ -143,6 +146,42 @@ def test_nothing_counts_as_served_until_reads_resume(cluster: Cluster, end: str)
     labels = [(key, at) for at in [*moments, ago()] for key in (1, 2)]
     assert cluster.train(NAME, labels, wait=True, as_served=True) == [10, *[None] * 7, 10, 20]
     assert cluster.train(NAME, labels[2:4], as_served=True) == [None, None]
+    assert not re.search("WARNING.*(dropped or restored|was replaced|was recreated)", cluster.log("archiver"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("rows_are", ["deleted", "kept"])
+def test_nothing_counts_as_served_while_the_rows_await_deletion(cluster: Cluster, rows_are: str) -> None:
+    def served(*times: str, **options: Any) -> list[Any] | str:
+        return cluster.train(BUYS, [(1, at) for at in times], wait=True, as_served=True, **options)
+
+    cluster.apply(project("shop"), CUSTOMER, *table(BUYS, history=True, aggregates=SUMS))
+    archiver, buys = cluster.archiver(), cluster.client().group(f"{BUYS}@1")
+    buys.write(rows({1: 10}, 60))
+    before = ago()
+    buys.history.flush()
+    stop(archiver)
+    # An open gap makes the cluster keep the rows of aggregates.
+    gaps = (HistoryGap("overflow", 1, 2, repaired=True),)
+    Table(Storage(buys.history.location)).update(lambda state: dataclasses.replace(state, gaps=gaps))
+    cluster.apply(group(BUYS, aggregates=SUMS, **OFFLINE))
+    unobserved = ago()
+    cluster.archiver()
+    buys.history.flush()
+    emptying = ago()
+    assert states(cluster) == ["emptying"]
+    if rows_are == "deleted":
+        buys.history.accept_gaps()
+        until(lambda: states(cluster) == ["offline"])
+    cluster.apply(group(BUYS, aggregates=SUMS))
+    buys.history.accept_gaps()
+    unfilled = ago()
+    follow_remedy(cluster, BUYS)
+
+    [nothing] = served(ago(3600))
+    assert served(before, emptying, unfilled, ago()) == [[1, 10], nothing, nothing, [1, 10]]
+    assert "went offline at an unknown time" in served(before, unobserved)
+    assert served(unobserved, emptying, accept_gaps=True) == [[1, 10], nothing]
 
 
 def test_the_later_write_wins_a_tie_whether_online_or_offline(cluster: Cluster) -> None:

@@ -54,6 +54,9 @@ class DuckDBJob:
             self._joined = self._with_on_demand(Evaluator(view))
         return self._joined
 
+    def count_labels(self, after_us: int, before_us: int) -> int:
+        return self.table.count_between(self._engine, after_us, before_us)
+
     def profile(self) -> str:
         return _statistics.profile(self._engine.connection.sql(self._with_keys()), self._view)
 

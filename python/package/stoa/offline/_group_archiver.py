@@ -4,13 +4,16 @@ import math
 import threading
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from .._link import Link
-from ..errors import Conflict, StoaError, Unavailable
+from ..errors import Conflict, NotFound, StoaError, Unavailable
 from ._archiver import REPORT_EVERY_S, SILENT_S_MAX, Options, log
 from ._baseline import Baseline, GapBaseline
+from ._generations import Generations
 from ._maintenance import Maintenance
+from ._outages import OutageRecorder
 from ._placement import table_for
 from ._run import Run
 from ._table import CommitConflict, Table
@@ -24,6 +27,8 @@ _ONCE_PATIENCE_S = 30.0
 _IDLE_INTERVALS = 60
 # How long a commit that is due waits for its barrier.
 _BARRIER_S = 2.0
+# How precisely as-served training sets know when a feature group went offline.
+_OBSERVE_EVERY_S = 1.0
 
 
 class GroupArchiver(threading.Thread):
@@ -40,6 +45,7 @@ class GroupArchiver(threading.Thread):
         self.stopping = threading.Event()
         self._link, self._options = link, options
         self._maintenance = Maintenance(self.group, options.interval)
+        self._outages, self._observed, self._observed_status = OutageRecorder(link, self.group), -math.inf, status
         self._baseline: Baseline | None = None
         self._baseline_failed = False
         self._flush_done: int = status["flush_done"]
@@ -62,6 +68,10 @@ class GroupArchiver(threading.Thread):
             except CommitConflict as error:
                 log.debug("%s: %s; resuming from the table", self.group, error)
             except Exception as error:
+                if isinstance(error, NotFound) and self._is_superseded():
+                    # The `Archiver` starts a thread for the new generation, unless it runs only once.
+                    self.problem = "its rows were replaced meanwhile; run it again" if self._options.once else ""
+                    break
                 failing_s = self._fail(error)
                 if self._options.once and (failing_s > _ONCE_PATIENCE_S or not isinstance(error, Unavailable)):
                     break
@@ -74,6 +84,13 @@ class GroupArchiver(threading.Thread):
         if self._summary:
             # Lets the next archiver take over at once.
             self._report(name="")
+
+    def _is_superseded(self) -> bool:
+        """Whether the feature group has switched from this thread's generation to another."""
+        with suppress(StoaError):
+            generations, own = Generations(self._link.connection(), self.group), self.status["group_id"]
+            return generations.current != own and any(switch["from"] == own for switch in generations.switches)
+        return False
 
     def _stands_by(self) -> bool:
         """Whether another archiver is active. This only avoids wasted work: commits are safe without it."""
@@ -107,6 +124,7 @@ class GroupArchiver(threading.Thread):
             requested = self.status["flush_requested"]
             is_due = bool(self.problem) or run.age_s >= interval * (1 if run.has_changes else _IDLE_INTERVALS)
             is_wanted = is_due or requested > self._flush_done or run.needs_baseline or self._options.once
+            self._observe(run, is_flushing=ticket is None and (requested > self._flush_done or self._options.once))
             if self._is_repairing(run):
                 ticket, is_catching_up = None, self._catch_up(run, has_barrier=is_catching_up)
             elif ticket is None and (is_wanted or run.is_switching or run.is_redefined) and self._try_barrier(run):
@@ -134,6 +152,17 @@ class GroupArchiver(threading.Thread):
                 self._maintenance.start_if_due(run.table, self.status["retention_us"], run.now_us)
         if run.bytes and self._summary:
             self._commit(run)
+
+    def _observe(self, run: Run, *, is_flushing: bool) -> None:
+        # A new status shows that the metadata is available, so that asking will not hold up the rows.
+        is_due = self.status is not self._observed_status and time.monotonic() - self._observed >= _OBSERVE_EVERY_S
+        if (is_due or is_flushing) and not run.is_retired:
+            self._observed, self._observed_status = time.monotonic(), self.status
+            try:
+                self._outages.observe(run.table.storage)
+            except Unavailable:
+                if is_flushing:
+                    raise
 
     def _try_barrier(self, run: Run) -> bool:
         """A partition without a quorum must not keep the others from being archived."""

@@ -15,6 +15,8 @@ class Job(Protocol):
 
     def join(self, view: Mapping[str, Any], pins: Mapping[str, Pin], as_served: bool) -> Joined: ...
 
+    def count_labels(self, after_us: int, before_us: int) -> int: ...
+
     def profile(self) -> str:
         """The statistics of the joined features, as the cluster stores them."""
 

@@ -19,6 +19,7 @@ from ._join_aggregates import above_marks, aggregate, events_of, without_reloade
 from ._join_engine import NARROW_TYPES, Engine, same_keys
 from ._join_history import FeatureSet, Pin
 from ._join_served import replay
+from ._outages import without_outages
 from ._schema import FeatureSpec, GroupSpec
 from ._segments import condition
 from ._selection import Selection
@@ -44,6 +45,10 @@ class LabelTable:
     def of(engine: Engine, relation: str) -> "LabelTable":
         [(rows, first, last)] = engine.fetch(f"SELECT count(*), min(_time), max(_time) FROM {relation} l")
         return LabelTable(relation, rows, first or 0, last or 0)
+
+    def count_between(self, engine: Engine, after_us: int, before_us: int) -> int:
+        query = f"SELECT count(*) FROM {self.relation} l WHERE _time > {after_us} AND _time < {before_us}"
+        return int(engine.fetch(query)[0][0])
 
 
 @dataclass(frozen=True)
@@ -164,7 +169,9 @@ class _Source:
 
         segments = pin.segments
         whole = (
-            Selection(segments.as_served()) if as_served else Selection(segments.by_event_time(), segments.backdated())
+            Selection(without_outages(segments.as_served(), pin.table))
+            if as_served
+            else Selection(segments.by_event_time(), segments.backdated())
         )
         self._selection = selection = whole.for_labels(labels.first_us, labels.last_us)
         # A period is joined like a part of the key.
@@ -191,7 +198,7 @@ class _Source:
         takes_all = not (pin.table.state.switches or pin.table.state.inherited) and all(
             history.is_within(one, "_order", ranges) for one in self._files
         )
-        self._rows = self._scan if takes_all else selection.rows(engine, self._scan)
+        self._rows = self._scan if takes_all and selection.is_simple else selection.rows(engine, self._scan)
         self._size = labels.rows + selection.copies * sum(file.rows for file in self._files)
         self._has_sequences = len(history.constants_of(self._files, "_sequence") or ()) != 1
         self._patterns, self._has_deletes = self._survey()

@@ -6,6 +6,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ._generations import Generations
+from ._outages import outages_of
 from ._schema import GroupSpec, decode_supplied, encode_supplied
 from ._state import BLOCK_ROWS, State, Switch
 from ._switch import after_loss
@@ -45,6 +46,8 @@ def merge(earlier: Table, later: Table, generations: Generations, now_us: int) -
         fill=theirs.fill and replace(theirs.fill, base=base.order + theirs.fill.base),
         merged=base.merged | {later.id: later.storage.uri.rpartition("/")[2]},
     )
+    for outage in outages_of(later):
+        outage.save(earlier.storage)
     earlier.commit(state, files, list(filter(earlier.state.is_staged, earlier.files)))
 
 

@@ -139,6 +139,11 @@ class Segments:
                 periods.append(replace(period, spans=[] if at in emptied and at < self.newest else spans))
         return periods
 
+    def awaits_refill(self) -> bool:
+        """Whether the newest segment began with its rows only in the table, and has not been refilled."""
+        refilled = set(map(self.at, self._refills_us))
+        return self.newest in self._emptied(refilled) - refilled
+
     def write_order(self, order: str = "_order") -> str:
         """SQL that ranks rows with the same event time and sequence. The column `order` breaks its ties.
 

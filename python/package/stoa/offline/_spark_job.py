@@ -45,6 +45,9 @@ class SparkJob:
             self._joined = self._with_on_demand(Evaluator(view))
         return self._joined
 
+    def count_labels(self, after_us: int, before_us: int) -> int:
+        return self.table.count_between(self._engine, after_us, before_us)
+
     def profile(self) -> str:
         keys = [f"l._key_{at} AS {self._engine.quote(name)}" for at, (name, _) in enumerate(self._view["keys"])]
         joined = f"{self.table.relation} l JOIN {self._joined.relation} r ON l._row = r._row"

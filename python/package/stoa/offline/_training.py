@@ -21,6 +21,7 @@ from ._join_history import Pin
 from ._labels import SavedLabels
 from ._locate import current_tables, reported_table, statuses_of
 from ._named import Recipe, SavedTrainingSet
+from ._outages import outages_of
 from ._state import format_time
 from ._storage import Storage
 from ._table import Table
@@ -60,6 +61,8 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         definition = view._open().definition()
         if not options.accept_gaps:
             _check_gaps(tables)
+            if options.as_served:
+                _check_outages(tables, job)
         if name and any(not gap.repaired for table in tables.values() for gap in table.state.gaps):
             raise Conflict(f"a gap is still being repaired, so {name} would not be reproducible; wait for the archiver")
         pins = {group: Pin.of(table) for group, table in tables.items()}
@@ -179,6 +182,17 @@ def _check_gaps(tables: Mapping[str, Table]) -> None:
                 f"the history of {group} has a gap {gaps[0]}{more}. Values that were overwritten then are missing; "
                 f"accept that with `stoa history gaps {group} --accept`, or once with accept_gaps=True (--accept-gaps)"
             )
+
+
+def _check_outages(tables: Mapping[str, Table], job: Job) -> None:
+    for group, table in tables.items():
+        for served_us, unserved_us in outages_of(table):
+            if count := job.count_labels(served_us, unserved_us):
+                raise Conflict(
+                    f"{group} went offline at an unknown time between {format_time(served_us)} and "
+                    f"{format_time(unserved_us + 999_999)}, which affects {count:,} of the labels; leave out that "
+                    "interval, or treat it as served with accept_gaps=True (--accept-gaps)"
+                )
 
 
 def _check_retention(tables: Mapping[str, Table], job: Job) -> None:
