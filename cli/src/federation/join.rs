@@ -158,7 +158,7 @@ impl JoinCommand {
 }
 
 fn describe(Loss { cluster, name, rows, checkpoints, reason }: &Loss) -> (String, serde_json::Value) {
-    let count = if *rows > 0 { format!("{rows} rows") } else { format!("{checkpoints} checkpoints") };
+    let count = if *checkpoints == 0 { format!("{rows} rows") } else { format!("{checkpoints} checkpoints") };
     (
         format!("{count} of {name} in cluster {cluster} ({reason})"),
         serde_json::json!({"cluster": cluster, "name": name, "rows": rows, "checkpoints": checkpoints, "reason": reason}),

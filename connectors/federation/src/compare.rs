@@ -1,6 +1,7 @@
 //! Counts the rows that would be lost if one cluster's copy of a feature group were replaced by another's.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use stoa_client::WriteError;
 use stoa_env::Transport;
@@ -23,6 +24,8 @@ pub struct Comparison {
     pub unique: u64,
     /// Of those, the aggregates that have a newer event in the primary. It may well have counted the earlier ones too.
     pub overtaken: u64,
+    /// Changes if any of the rows does.
+    pub(crate) digest: u64,
 }
 
 /// Scans a feature group in both clusters. Without a primary, or if it lacks the feature group, all rows are unique.
@@ -65,6 +68,7 @@ pub(crate) async fn compare_as<T: Transport>(
                 let RowHeader { key, event, deleted_us, .. } = RowHeader::parse(row)?;
                 if deleted_us.is_none() && (serves_last || event.0 >= ours.expired_before(page.time_us)) {
                     rows.insert(key, (row, page.rows.layout()));
+                    total.digest ^= BuildHasherDefault::<DefaultHasher>::new().hash_one(row);
                 }
             }
         }

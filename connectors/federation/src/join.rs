@@ -7,6 +7,7 @@
 //!
 //! Before that, clusters that have been federated before learn from each other which projects have moved.
 
+mod events;
 mod losses;
 
 use std::collections::BTreeSet;
@@ -27,7 +28,7 @@ use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION, SPOKEN_VERSION
 pub use self::losses::{Loss, Losses};
 use crate::promotion::DEADLINE;
 use crate::sync::{Share, commands};
-use crate::{Client, Merge};
+use crate::{Client, Merge, compare};
 
 /// The first ID of a rehearsal. It is above all that a cluster issues.
 const REHEARSAL_ID: u64 = 1 << 52;
@@ -217,12 +218,13 @@ impl Join {
     /// If it has conflicts, or a cluster has changed or fails.
     pub async fn apply(self) -> anyhow::Result<()> {
         ensure!(self.plan.conflicts.is_empty() && self.losses.objections.is_empty(), "the join has conflicts");
+        let restored = Box::pin(self.restored_aggregates()).await?;
         for side in [&self.home, &self.member] {
             if let Some(assignment) = &side.assignment {
                 side.client.failover(&FailoverCommand::Assign(assignment.clone())).await?;
             }
         }
-        Box::pin(self.discard_redundant()).await?;
+        Box::pin(self.discard_redundant(&restored)).await?;
         Box::pin(self.release_mirrors()).await?;
         let Self { home, member, plan, losses } = self;
         home.client.federate(&FederationCommand::Create((OsEntropy.next_u128(), home.info.clone()))).await?;
@@ -239,7 +241,12 @@ impl Join {
         member.client.federate(&FederationCommand::Join(membership)).await?;
 
         let finish = async {
-            for group in losses.recreated {
+            for (group, (name, planned)) in losses.recreated {
+                // Nobody was asked to give up the rows of a feature group that was empty.
+                if planned == 0 {
+                    let rows = compare(&name, &member.client, None).await?.rows;
+                    ensure!(rows == 0, "{name} has received {rows} rows since the plan was made");
+                }
                 member.client.failover(&FailoverCommand::Recreate(group)).await?;
             }
             // Either catalog may have changed while the operator read the plan.

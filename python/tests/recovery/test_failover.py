@@ -1,6 +1,9 @@
 """A federation loses a cluster: forced promotions, fenced copies, and joins after a restore."""
 
+import os
+import pty
 import re
+from functools import partial
 
 import pyarrow.parquet as pq
 import pytest
@@ -8,7 +11,7 @@ import pytest
 from .cluster import Cluster, Result
 from .documents import CUSTOMER, SUMS, WIDE, ago, grant, group, project, table, view
 from .testbed import Testbed
-from .waiting import until
+from .waiting import WAIT_SECONDS_MAX, until
 
 Federation = tuple[Cluster, Cluster]
 SCORES = "shop/scores"
@@ -318,3 +321,45 @@ def test_a_project_with_aggregates_returns_to_its_restored_member(testbed: Testb
     moved = home.until_ok("federation", "promote", "shop", "--to", "ranking")
     assert f"deletes the previous generation of {SCORES}@1" in moved
     member.reads("shop/buys", {1: [2, 105]})
+
+
+@pytest.mark.full
+def test_a_join_keeps_what_a_restored_member_has_accepted(testbed: Testbed, federation: Federation) -> None:
+    home, member = federation
+    crm, buys = project("crm", cluster="ranking"), ("shop/buys", "web/buys")
+    home.apply(crm, CUSTOMER, group("crm/people", WIDE))
+    for name in buys:
+        home.apply(project(name.split("/")[0], cluster="ranking", mirrors=["home"]), *table(name, aggregates=SUMS))
+        member.write(name, {1: 5}, 60)
+        dump = "dump", f"{name}@1", "mirror.parquet", "--mirror", "--overwrite"
+        until(partial(home.run, *dump), lambda result: "wrote 1 rows" in result.output)
+    member.must("backup", testbed.backups)
+    home.must("apply", home.definitions(crm), "--delete-all")
+    home.apply(group("crm/people", [WIDE[0], {"name": "salary", "type": "Int64"}]))
+    member = replace(testbed, member)
+    for name in buys:
+        home.must("federation", "promote", name.split("/")[0], "--to", "home", "--force", "--yes")
+        home.write(name, {1: 100})
+    member.write("shop/buys", {1: 20}, 30)
+
+    ours, theirs = pty.openpty()
+    command = "federation", "join", "ranking", "--replace", "--home", home.seeds, "--home-certs", home.certs
+    join, plan = member.spawn("join", *command, stdin=theirs, stdout=theirs), ""
+    os.close(theirs)
+    with open(ours, "r+b", buffering=0) as terminal:
+        while "to continue" not in plan:
+            plan += terminal.readline().decode()
+        assert "it has accepted events since its restore" in plan and "fenced copy of project web" not in plan
+        assert "0 rows of crm/people@1 in cluster ranking" in plan
+        # These arrive while the operator reads the plan.
+        member.write("web/buys", {1: 20}, 30)
+        member.write("crm/people", {1: 1})
+        terminal.write(b"ranking\n")
+        assert join.wait(WAIT_SECONDS_MAX) == 1
+    assert "wrote 1 rows" in follow(member, member.join(home, "--replace"))
+    assert member.join(home, "--replace", "--discard-rows").code == 0
+    for name in buys:
+        home.write(name, {1: 20}, 30)
+        assert "discard 1 rows" in member.must("federation", "discard", name.split("/")[0], "--yes")
+        member.reads(name, {1: [3, 125]})
+    home.until_ok("federation", "status")

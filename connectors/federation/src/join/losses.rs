@@ -13,7 +13,7 @@ use stoa_protocol::{FeatureGroup, FeatureGroupId};
 use super::{Join, JoiningCluster, has_version};
 use crate::misfits::misfits;
 use crate::promotion::DEADLINE;
-use crate::{Client, Comparison, compare};
+use crate::{Client, compare};
 
 /// The destructive effects of a join.
 #[derive(Debug, Default)]
@@ -26,8 +26,8 @@ pub struct Losses {
     pub warnings: BTreeSet<String>,
     /// The clusters and projects whose fenced copies will have nothing that the primary lacks.
     redundant: Vec<(String, String)>,
-    /// The member's feature groups that start empty, with home's definition.
-    pub(super) recreated: Vec<FeatureGroupId>,
+    /// The member's feature groups that start empty, with home's definition, with their names and row counts.
+    pub(super) recreated: BTreeMap<FeatureGroupId, (String, u64)>,
     /// The mirrors that lose rows to their new source.
     overwritten: Vec<(ClusterInfo, FeatureGroupId)>,
 }
@@ -54,14 +54,6 @@ impl Losses {
     }
 }
 
-impl JoiningCluster {
-    /// The rows that are worth a fenced copy. The overtaken aggregates of a restored cluster are still in its backup.
-    fn at_risk(&self, found: Comparison) -> u64 {
-        let is_restored = self.share.catalog.federation().is_none_or(|federation| federation.clusters.len() == 1);
-        found.unique.saturating_sub(if is_restored { found.overtaken } else { 0 })
-    }
-}
-
 impl Join {
     pub(super) async fn find_losses(&self) -> anyhow::Result<Losses> {
         let mut losses = Losses::default();
@@ -77,13 +69,31 @@ impl Join {
         Ok(losses)
     }
 
+    /// The digests of the redundant aggregates that a backup still has. Logs cannot be read once they are fenced.
+    pub(super) async fn restored_aggregates(&self) -> anyhow::Result<BTreeMap<String, u64>> {
+        let mut digests = BTreeMap::new();
+        for (cluster, project) in &self.losses.redundant {
+            let side = if *cluster == self.home.info.name { &self.home } else { &self.member };
+            for group in side.share.catalog.groups_of_project(project).filter(|group| group.has_aggregates()) {
+                let digest = compare(&group.full_name(), &side.client, None).await?.digest;
+                if side.check_only_restored(group).await.is_ok() {
+                    digests.insert(group.full_name(), digest);
+                }
+            }
+        }
+        Ok(digests)
+    }
+
     /// Compares again, because the copies accepted writes until they were fenced.
-    pub(super) async fn discard_redundant(&self) -> anyhow::Result<()> {
+    pub(super) async fn discard_redundant(&self, restored: &BTreeMap<String, u64>) -> anyhow::Result<()> {
         for (cluster, project) in &self.losses.redundant {
             let side = if *cluster == self.home.info.name { &self.home } else { &self.member };
             let (primary, mut unique) = (self.rows_of(project).await, 0);
             for group in side.client.project_copy(project).await?.groups.iter().filter(|group| group.is_fenced) {
-                unique += side.at_risk(compare(&group.name.to_string(), &side.client, primary.as_ref()).await?);
+                let name = group.name.to_string();
+                let found = compare(&name, &side.client, primary.as_ref()).await?;
+                let in_backup = if restored.get(&name) == Some(&found.digest) { found.overtaken } else { 0 };
+                unique += found.unique.saturating_sub(in_backup);
             }
             if unique == 0 {
                 side.client.failover(&FailoverCommand::Discard(project.clone())).await?;
@@ -124,8 +134,9 @@ impl Join {
                 continue;
             }
             let rows = compare(&name, client, None).await?.rows;
-            losses.recreated.push(group.id);
-            losses.add(cluster, group, rows, "they do not fit the definition at home".to_owned());
+            losses.recreated.insert(group.id, (name.clone(), rows));
+            let reason = "they do not fit the definition at home, so the feature group is recreated".to_owned();
+            losses.deletions.push(Loss { cluster: cluster.clone(), name: name.clone(), rows, checkpoints: 0, reason });
             let other = if misfit.is_ahead { ", or apply their schema at home" } else { "" };
             losses.objections.extend((rows > 0).then(|| {
                 format!(
@@ -147,7 +158,7 @@ impl Join {
             let is_dropped = is_member && self.is_dropped(group);
             let is_removed = is_dropped || (is_member && self.removes(Subject::Group(name_of(group))));
             let source = self.member.share.catalog.group_named(project, &group.name, group.version);
-            let is_emptied = source.is_some_and(|known| losses.recreated.contains(&known.group.id));
+            let is_emptied = source.is_some_and(|known| losses.recreated.contains_key(&known.group.id));
             if !is_removed && !is_emptied && (primary == name || !self.has_new_source(catalog, project)) {
                 continue;
             }
@@ -207,9 +218,23 @@ impl Join {
         for project in side.ceded() {
             let (primary, client, mut counts) = (self.primary(project), self.rows_of(project).await, Vec::new());
             for group in side.share.catalog.groups_of_project(project) {
-                counts.push((group, compare(&group.full_name(), &side.client, client.as_ref()).await?));
+                let mut found = compare(&group.full_name(), &side.client, client.as_ref()).await?;
+                if found.overtaken > 0 {
+                    match side.check_only_restored(group).await {
+                        Ok(()) => found.unique = found.unique.saturating_sub(found.overtaken),
+                        Err(why) => {
+                            losses.warnings.insert(format!(
+                                "cluster {name} may have events in {} rows of {} that the newer aggregates in cluster \
+                                 {primary} lack: {why:#}. Write any such events to cluster {primary} again",
+                                found.overtaken,
+                                group.full_name()
+                            ));
+                        }
+                    }
+                }
+                counts.push((group, found));
             }
-            let unique: u64 = counts.iter().map(|(_, found)| side.at_risk(*found)).sum();
+            let unique: u64 = counts.iter().map(|(_, found)| found.unique).sum();
             if unique > 0 {
                 losses.warnings.insert(format!(
                     "cluster {name} keeps a fenced copy of project {project}, because {unique} of its rows may be missing \
@@ -220,13 +245,6 @@ impl Join {
             losses.redundant.push((name.clone(), project.clone()));
             for (group, found) in counts {
                 losses.add(name, group, found.rows, format!("cluster {primary} has the same or newer rows"));
-                losses.warnings.extend((found.overtaken > 0).then(|| {
-                    format!(
-                        "the aggregates of {} cannot be compared event by event. If cluster {name} has accepted \
-                         events since its restore, write them to cluster {primary} again",
-                        group.full_name()
-                    )
-                }));
             }
         }
         Ok(())
@@ -237,7 +255,7 @@ impl Join {
         for source in catalog.sources() {
             let (name, ours) = (source.definition.full_name(), &source.definition);
             let theirs = self.home.share.catalog.source(&name).map(|known| &known.definition);
-            let is_ended = losses.recreated.contains(&source.group)
+            let is_ended = losses.recreated.contains_key(&source.group)
                 || self.removes(Subject::Source(name.clone()))
                 || theirs.is_some_and(|theirs| (&theirs.topic, &theirs.group) != (&ours.topic, &ours.group))
                 || catalog.group(source.group).is_some_and(|known| self.is_dropped(&known.group));
