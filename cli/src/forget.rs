@@ -2,6 +2,7 @@
 
 mod history;
 mod keys;
+mod reapply;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -37,8 +38,9 @@ Exit status: 0 on success; 1 on failure or if the erasure was not confirmed; 3 i
 #[command(mut_arg("key_file", |arg| arg.help("File with the encryption key of the backups")))]
 pub struct ForgetCommand {
     /// Entity, such as household.
+    #[arg(required_unless_present = "reapply", default_value = "", hide_default_value = true)]
     entity: String,
-    #[arg(value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP, required_unless_present_any = ["from", "dry_run"])]
+    #[arg(value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP, required_unless_present_any = ["from", "dry_run", "reapply"])]
     keys: Vec<String>,
     /// Read the keys from a CSV or Parquet file that has the entity's key columns.
     #[arg(long, value_name = "FILE", conflicts_with = "keys")]
@@ -68,6 +70,10 @@ pub struct ForgetCommand {
     /// Erase nothing, and let feature groups without event time accept these erased keys again.
     #[arg(long, conflicts_with_all = ["history", "exclude_history", "backups", "receipt"])]
     lift: bool,
+    /// Repeat the erasures and lifts that the cluster has lost, as in a volume rollback. Reads the records at the
+    /// destinations that it knows, and at --backups and --history.
+    #[arg(long, conflicts_with_all = ["entity", "from", "include", "exclude", "exclude_history", "receipt", "lift"])]
+    reapply: bool,
     /// List the affected feature groups, and change nothing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -82,6 +88,9 @@ pub struct ForgetCommand {
 
 impl ForgetCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
+        if self.reapply {
+            return self.reapply().await;
+        }
         let erasure = Erasure::prepare(self.connect.client().await?, self.request()).await?;
         let plan = erasure.plan();
         let keys = match &self.from {

@@ -21,6 +21,7 @@ mod keys;
 mod load;
 mod load_job;
 mod load_records;
+mod lost_erasures;
 mod mailbox;
 mod on_demand;
 mod records;
@@ -53,6 +54,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::unserved::{delete_batches, finish_refill, unserved, unserved_in_view};
+
+    #[pymodule_export]
+    use crate::lost_erasures::RecordedErasures;
 
     #[pymodule_export]
     use crate::refill::{EventWriter, StoredEvents};

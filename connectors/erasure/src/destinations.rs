@@ -18,7 +18,7 @@ use crate::Request;
 use crate::remaining::open_backups;
 
 /// The time for a destination that the request does not name, and that this machine may have no route to.
-const UNNAMED_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const UNNAMED_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Recorded {

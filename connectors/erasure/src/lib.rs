@@ -12,6 +12,7 @@ mod history;
 mod keys;
 mod receipt;
 mod receipt_file;
+mod recorded;
 mod remaining;
 
 pub use copies::{Holder, Remaining, RemainingItem};
@@ -20,3 +21,5 @@ pub use error::ErasureError;
 pub use history::{HistoryJob, HistoryResult};
 pub use receipt::{GroupRows, Receipt, TableRows, count};
 pub use receipt_file::ReceiptFile;
+pub use recorded::{Search, decode_records};
+pub use stoa_backup::{Error as BackupError, RecordedErasures};

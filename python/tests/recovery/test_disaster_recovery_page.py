@@ -132,19 +132,23 @@ def test_lost_cluster(cluster, backups, next_block):
 @pytest.mark.full
 def test_rolled_back_volumes(cluster, backups, next_block):
     fill(cluster, backups, history=True)
+    cluster.write(SCORES, {4: 40}, 60)
     cluster.save_volumes()
     cluster.write(SCORES, {2: 21})
     cluster.must("backup", backups)
     assert cluster.archive().code == 0
+    assert cluster.forget(4).code == 0
     cluster.revert_volumes()
+    next_block(cluster)
+    assert cluster.read(SCORES, [4]) == ["not_found"]
     cluster.write(SCORES, {3: 30})
     next_block(cluster)
-    cluster.reads(SCORES, {1: 10, 2: 21, 3: 30})
+    cluster.reads(SCORES, {1: 10, 2: 21, 3: 30, 4: "not_found"})
     cluster.archiver()
-    labels = [(key, ago()) for key in (1, 2, 3)]
+    labels = [(key, ago()) for key in (1, 2, 3, 4)]
     until(lambda: cluster.train(SCORES, labels, wait=True), lambda result: "gap" in result)
     next_block(cluster)
-    assert cluster.train(SCORES, labels, wait=True) == [10, 21, 30]
+    assert cluster.train(SCORES, labels, wait=True) == [10, 21, 30, None]
 
 
 def lose_owner(home, owner, mirror, backups):

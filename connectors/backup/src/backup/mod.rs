@@ -31,7 +31,7 @@ use crate::manifest::{
 };
 use crate::repository::Contents;
 use crate::sources::{DEADLINE, statuses};
-use crate::{Error, JOBS, Phase, Repository};
+use crate::{Error, JOBS, Phase, RecordedErasures, Repository};
 
 /// Feature groups that are created during a backup are scanned in another round.
 const ROUNDS_MAX: usize = 16;
@@ -67,6 +67,7 @@ pub async fn back_up<T: Transport>(
     let last_rows = check_destination(repository, &before, client.map().cluster, options).await?;
     check_restored(&catalog.base)?;
     check_switched(client, options).await?;
+    Box::pin(reapply_erasures(client, repository, &catalog.base, options)).await?;
     let (claim, contents) = Claim::take(repository, &before).await?;
     let work = async {
         let earlier = if options.full { Earlier::default() } else { Earlier::find(repository, &contents).await? };
@@ -162,6 +163,21 @@ async fn check_switched<T: Transport>(client: &Client<T>, options: &BackupOption
         of.staged.as_ref().map(|_| format!(", or cancel it with `stoa rollback {} --discard staged`", of.name));
     let (name, cancel) = (&of.name, cancel.unwrap_or_default());
     Err(Error::Refused(format!("{name} is only partly restored; run `stoa restore` again to finish it{cancel}")))
+}
+
+/// After a volume rollback, the cluster has rows that were erased since its snapshot.
+async fn reapply_erasures<T: Transport>(
+    client: &Client<T>,
+    repository: &Repository,
+    CatalogExport { entries, .. }: &CatalogExport,
+    options: &BackupOptions,
+) -> Result<(), Error> {
+    let mut recorded = RecordedErasures::default();
+    recorded.add_backups(repository, client.map().cluster).await?;
+    let lost = recorded.lost(client, |list| options.project.is_none() || covers(list, entries, entries)).await?;
+    let warning = lost.reapply_before_copy(client, &format!("--backups {}", repository.location())).await?;
+    recorded.damage.iter().chain(&warning).for_each(|warning| repository.progress.warn(warning));
+    Ok(())
 }
 
 fn groups_of(catalog: &CatalogExport) -> impl Iterator<Item = (FeatureGroupId, String)> {

@@ -11,13 +11,16 @@ use stoa_storage::Storage;
 use super::{RestoreOptions, Selection};
 use crate::erasures::{ERASURES, HISTORY_DESTINATIONS, covers, merge};
 use crate::manifest::SavedCatalog;
-use crate::{Error, Manifest, Repository};
+use crate::{Error, LostErasures, Manifest, RecordedErasures, Repository};
 
 /// The newest readable backup, if that is not the chosen one.
 pub(super) type Newest = Option<(Manifest, SavedCatalog)>;
 
 pub(super) struct ErasurePlan {
     lists: Vec<ErasureChange>,
+    /// Those that this cluster has had before. They apply to all of its feature groups, not only to the restored ones.
+    own: RecordedErasures,
+    lost: LostErasures,
     /// The existing feature groups that the restore fills.
     existing: Vec<String>,
     /// Whether the cluster is the one that was backed up, and has not been rebuilt since.
@@ -27,8 +30,8 @@ pub(super) struct ErasurePlan {
 }
 
 impl Repository {
-    pub(super) async fn newest_after(&self, manifest: &Manifest) -> Result<Newest, Error> {
-        for number in self.contents().await?.complete.into_iter().rev().take_while(|of| *of > manifest.number) {
+    pub(crate) async fn newest_after(&self, after: u64) -> Result<Newest, Error> {
+        for number in self.contents().await?.complete.into_iter().rev().take_while(|of| *of > after) {
             let read = async {
                 let manifest = self.manifest(number).await?;
                 self.catalog(&manifest).await.map(|catalog| (manifest, catalog))
@@ -57,8 +60,14 @@ impl ErasurePlan {
         let recorded = repository.recorded_erasures(None).await?;
         let (mut lists, mut damage, mut warnings) = (recorded.lists, recorded.damage, Vec::new());
         let mut histories = std::collections::BTreeMap::new();
+        let (target, mut own) = (client.map().cluster, RecordedErasures::default());
+        own.add_records(repository, target).await?;
         for catalog in newest.iter().map(|(_, catalog)| catalog).chain([saved]) {
-            lists.extend(catalog.fields.value(ERASURES).ok().flatten().unwrap_or_default().lists);
+            let found = catalog.fields.value(ERASURES).ok().flatten().unwrap_or_default().lists;
+            if manifest.cluster == target {
+                own.lists = merge([&own.lists[..], &found].concat());
+            }
+            lists.extend(found);
             let known = catalog.fields.value(HISTORY_DESTINATIONS).ok().flatten().unwrap_or_default();
             // Unrelated clusters can share a history destination.
             histories.extend(known.locations.into_iter().map(|location| (location, Some(manifest.cluster))));
@@ -67,6 +76,7 @@ impl ErasurePlan {
         for (location, cluster) in histories {
             let read = async {
                 let history = Repository::new(Storage::open(&location)?, None, repository.progress.clone());
+                own.add_records(&history, target).await?;
                 history.recorded_erasures(cluster).await
             };
             match read.await {
@@ -93,7 +103,14 @@ impl ErasurePlan {
             ));
         }
         warnings.iter().for_each(|warning| repository.progress.warn(warning));
-        Ok(Self { lists: merge(lists), existing: Vec::new(), is_original, warnings })
+        Ok(Self {
+            lists: merge(lists),
+            own,
+            lost: LostErasures::default(),
+            existing: Vec::new(),
+            is_original,
+            warnings,
+        })
     }
 
     /// Keeps the lists that cover what is restored, and warns of other feature groups that they will cover.
@@ -107,6 +124,13 @@ impl ErasurePlan {
         self.lists.retain(|of| matches!(selection, Selection::All) || covers(&of.list, filled, saved));
         if self.lists.is_empty() {
             return Ok(());
+        }
+        let is_wanted = |list: &_| covers(list, live, live) && self.lists.iter().any(|of| of.list == *list);
+        self.lost = self.own.lost(client, is_wanted).await?;
+        if !self.lost.is_empty() {
+            let warning = format!("{}; the restore applies them again", self.lost);
+            repository.progress.warn(&warning);
+            self.warnings.push(warning);
         }
         let known = client.erasure_scopes().await?;
         for entry in live {
@@ -123,6 +147,7 @@ impl ErasurePlan {
 
     /// Merges the lists into the cluster's, and deletes the erased rows that a merge or rollback would keep.
     pub async fn apply<T: Transport>(&self, client: &Client<T>) -> Result<(), Error> {
+        self.lost.reapply(client).await?;
         for change in &self.lists {
             if client.change_erasures(change).await? == 0 && self.is_original {
                 continue;

@@ -239,7 +239,7 @@ async fn run<T: Transport>(
     manifest: &Manifest,
     given: &RestoreOptions,
 ) -> Result<RestoreReport, Error> {
-    let newest = repository.newest_after(manifest).await?;
+    let newest = repository.newest_after(manifest.number).await?;
     let prepare = || Prepared::new(client, repository, (manifest, newest.as_ref().map(|of| &of.1)), given);
     let prepared = prepare().await?;
     let Prepared { saved, options, target, federation, access, plan, .. } = &prepared;

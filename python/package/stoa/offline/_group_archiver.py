@@ -12,10 +12,12 @@ from ..errors import Conflict, NotFound, StoaError, Unavailable
 from ._archiver import REPORT_EVERY_S, SILENT_S_MAX, Options, log
 from ._baseline import Baseline, GapBaseline
 from ._generations import Generations
+from ._lost_erasures import reapply_lost_erasures
 from ._maintenance import Maintenance
 from ._outages import OutageRecorder
 from ._placement import table_for
 from ._run import Run
+from ._storage import Storage
 from ._table import CommitConflict, Table
 
 _COMMIT_BYTES = 32 << 20
@@ -112,7 +114,11 @@ class GroupArchiver(threading.Thread):
             # An erasure must be able to find every table that may get rows from before it.
             self._report(required=True)
             self._location = table.storage.uri
+        self._reapply_erasures()
         return table
+
+    def _reapply_erasures(self) -> None:
+        reapply_lost_erasures(self._link, Storage(self._options.to), self.group)
 
     def _follow(self, run: Run) -> None:
         """Each barrier proves that the table is complete up to some time, and answers the flush request before it."""
@@ -200,6 +206,7 @@ class GroupArchiver(threading.Thread):
         self._summarize(run.table)
 
     def _start_baseline(self, run: Run) -> None:
+        self._reapply_erasures()
         is_for_switch = run.needs_switch_baseline
         first_order = run.commit(reserve=not is_for_switch)
         if not self._baseline_failed:
