@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -11,7 +13,7 @@ import stoa
 from stoa.offline._state import State
 
 from .cluster import Cluster
-from .documents import CUSTOMER, grant, project, table, view
+from .documents import CUSTOMER, SUMS, ago, grant, project, table, view
 from .test_failover import SCORES, Federation, follow, wait_for_fence
 from .test_revocations import PERSONAL, exported, refuses, shop
 from .testbed import Testbed
@@ -112,6 +114,66 @@ def test_home_refuses_a_takeover_by_a_connected_member(federation: Federation) -
     home.must(*promote)
     follow(home, wait_for_fence(home), "--yes")
     home.until_ok("federation", "status")
+
+
+@pytest.mark.full
+def test_an_old_cli_fails_over_from_a_lost_member(testbed: Testbed, federation: Federation) -> None:
+    (home, member), owner = federation, testbed.cluster("people")
+    until(lambda: owner.join(home), lambda result: result.code == 0)
+    home.apply(project("shop", cluster="people", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
+    owner.write(SCORES, {1: 1})
+    member.reads(SCORES, {1: 1})
+    owner.kill()
+    until(lambda: home.run("federation", "status").output, lambda text: re.search("people.*no contact", text))
+    # After these synchronizations, home would refuse a takeover from an owner that it reaches.
+    for number in range(6):
+        home.apply(project(f"other{number}"))
+    with running(member, 15):
+        member.must("federation", "promote", "shop", "--to", "ranking", "--force", "--yes")
+    member.write(SCORES, {2: 2})
+    home.reads(SCORES, {1: 1, 2: 2})
+
+    owner.launch()
+    status = wait_for_fence(owner)
+    assert owner.try_write(SCORES, {3: 3}).status == 421
+    follow(owner, status, "--yes")
+    home.until_ok("federation", "status")
+
+
+@pytest.mark.full
+def test_a_rolling_upgrade_from_version_15_keeps_generations_and_erasures(testbed: Testbed, backups: str) -> None:
+    cluster = testbed.cluster(start=False)
+    old, new = released(15), cluster.program
+    with running(cluster, 15):
+        cluster.up()
+        cluster.apply(project("shop"), CUSTOMER, *table(SCORES), *table("shop/buys", aggregates=SUMS))
+        cluster.write(SCORES, {1: 1, 2: 2}, 60)
+        cluster.must("backup", backups)
+        cluster.write(SCORES, {1: 10})
+        cluster.must("restore", backups, f"--group={SCORES}@1", "--overwrite")
+        assert cluster.forget(2).code == 0
+
+    # The first node is also downgraded once.
+    for step, (node, program) in enumerate([(1, new), (1, old), (1, new), (2, new), (3, new)], 1):
+        cluster.until_ok("node", "can-stop", node)
+        cluster.kill(node, by=signal.SIGTERM)
+        cluster.program = program
+        cluster.up()
+        cluster.write("shop/buys", {step: step}, node=node)
+        cluster.write(SCORES, {2: 2}, 60, node=node)
+        for reader in cluster.nodes:
+            assert cluster.read(SCORES, [1, 2], node=reader) == [1, "not_found"]
+            cluster.reads("shop/buys", {key: [1, key] for key in range(1, step + 1)}, node=reader)
+
+    cluster.must("rollback", f"{SCORES}@1", "--yes")
+    cluster.reads(SCORES, {1: 10, 2: "not_found"})
+    # Replacing loads need version 16.
+    (cluster.dir / "rows.csv").write_text(f"customer_id,at,n\n3,{ago()},3\n")
+    cluster.until_ok("load", f"{SCORES}@1", "rows.csv", "--replace")
+    cluster.reads(SCORES, {1: "not_found", 3: 3})
+    with running(cluster, 15):
+        cluster.must("restore", backups, f"--group={SCORES}@1", "--overwrite")
+    cluster.reads(SCORES, {1: 1, 2: "not_found", 3: "not_found"})
 
 
 def test_positions_can_be_stored_for_clients_without_timelines(cluster: Cluster) -> None:
