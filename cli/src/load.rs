@@ -145,8 +145,8 @@ impl LoadCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let buckets = Buckets::open(&self.files)?;
         let client = crate::locate::client_for(&self.connect, &self.group).await?;
-        if let Some(reading) = self.table.settle {
-            return self.settle(&client, reading).await;
+        if self.run_offline_step(&client).await? {
+            return Ok(0);
         }
         // The load reports a failed lookup itself.
         if !self.convert && client.is_offline(&self.group).await.unwrap_or(false) {
@@ -162,7 +162,7 @@ impl LoadCommand {
         let status = match self.dry_run {
             _ if self.convert => self.convert(&client, &buckets, &bar).await,
             true => self.preview_all(&client, &buckets, &bar).await,
-            false => self.load_and_report(&client, &buckets, &bar).await,
+            false => self.exclusively(&client, Box::pin(self.load_and_report(&client, &buckets, &bar))).await,
         };
         bar.finish()?;
         status
@@ -325,6 +325,9 @@ impl LoadCommand {
         }
         bar.clear();
         let failed = files.iter().filter(|file| file.ended.failure.is_some()).count();
+        if self.table.changes && failed == 0 {
+            self.open(client, buckets, &self.files[0], tables.inputs[0].as_ref()).await?.check_changes().await?;
+        }
         let mut replaced = None;
         if let Some(max_shrink) = self.job_options().replace.filter(|_| failed == 0) {
             let mut inputs = Vec::with_capacity(self.files.len());

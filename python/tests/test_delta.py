@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
@@ -17,9 +18,10 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 import stoa
-from stoa._program import PROGRAM
+from stoa._program import PROGRAM, Ended
 from stoa.errors import BadRows, InvalidInput
 from stoa.offline._labels import open_labels
+from stoa.offline._offline_table import holding
 from stoa.offline._storage import Storage
 from support import variables
 
@@ -28,6 +30,7 @@ NOW = datetime.now(timezone.utc)
 FEED = {"delta.enableChangeDataFeed": "true"}
 X = {"x": "Int64"}
 full = pytest.mark.full
+OFFLINE = {"history": True, "online": False}
 
 
 def put(mode="append", feed=FEED, path="t", **columns):
@@ -53,9 +56,14 @@ def labels(path):
     return pa.concat_tables(open_labels(path, view, "at", Path.cwd()).parts()).to_pydict()
 
 
-def trained(view, *keys):
-    frame = {"id": list(keys), "at": [datetime.now(timezone.utc)] * len(keys)}
+def trained(view, *keys, at=None):
+    frame = {"id": list(keys), "at": [at or datetime.now(timezone.utc)] * len(keys)}
     return view.training_set(frame, time="at").to_arrow()["x"].to_pylist()
+
+
+def interrupt(phase, rows, _total):
+    if phase == "loading" and rows:
+        raise InterruptedError
 
 
 def extract_tables():
@@ -99,7 +107,7 @@ def test_deletion_vectors_and_column_mapping(define, mapped_tables, table):
     assert (report.table_version, report.rows_read, report.rows_removed) == (4, 2, 1)
     assert stored(group, "price") == {1: 10, 3: 31, 4: 40, 5: 50, 6: 60, 7: 70, 8: 80}
     # Dropping a column and adding it again changes rows without touching their files.
-    group.write(table, changes=True)
+    assert "all rows of the table are loaded, because its columns" in str(group.write(table, changes=True))
     assert stored(group, "note") == dict.fromkeys([1, 3, 4, 6, 7, 8]) | {9: "new"}
     assert stored(group, "country") == {1: "de", 3: "de", 4: "de", 6: "a b/%", 7: None, 8: None, 9: "a b/%"}
     assert json.loads(stored(group, "details")[1]) == [{"a": 1, "c": None}]
@@ -136,7 +144,8 @@ def test_changes_keep_the_newest_row_of_each_key(define, feed):
 def test_deleting_one_of_two_tied_rows_serves_the_other(define):
     group, _ = define(X)
     table = put(feed=None, id=[1, 1, 2], x=[1, 2, 3])
-    group.write("t")
+    with pytest.warns(UserWarning, match="compaction can change which one wins"):
+        group.write("t")
     table.delete("x = 2")
     assert group.write("t", changes=True).rows_read == 1
     assert stored(group) == {1: 1, 2: 3}
@@ -191,16 +200,13 @@ def test_an_interrupted_load_is_completed_before_later_changes(define):
     put(id=[-1], x=[1])
     group.write("t")
     table = put(id=range(5_000), x=range(5_000))
-
-    def interrupt(phase, rows, _total):
-        if phase == "loading" and rows:
-            raise InterruptedError
-
     with pytest.raises(InterruptedError):
         group.write("t", changes=True, rows_per_batch=1, progress=interrupt)
     assert len(stored(group)) > 1
     table.delete("id >= 0")
-    assert group.write("t", changes=True).rows_removed == 5_000
+    report = group.write("t", changes=True)
+    assert report.rows_removed == 5_000
+    assert "first completed the interrupted load of version 1: 5000 rows" in str(report)
     assert stored(group) == {-1: 1}
 
 
@@ -228,7 +234,9 @@ def test_two_tables_share_a_feature_group_whose_ttl_they_renew(define):
     group.write("t", changes=True)
     group.write("u", changes=True)
     table.delete("id = 2")
-    assert group.write("t", changes=True).rows_written == 2
+    report = group.write("t", changes=True)
+    assert report.rows_written == 2
+    assert "unchanged rows would expire" in str(report) and "get null for the others" in str(report)
     assert (stored(group), stored(group, "y")) == ({1: 1, 2: None}, {1: "a", 2: "b"})
 
 
@@ -326,6 +334,120 @@ def test_an_offline_feature_group_follows_a_table(client, define):
     assert json.loads(ended.stdout).items() >= {"rows_read": 2, "rows_removed": 1, "table_version": 2}.items()
     assert group.write("t", changes=True).rows_read == 0
     assert trained(view, 1, 2, 3) == [1, None, 30]
+    assert [load.mode for load in group.loads()] == ["changes", "changes", "replace"]
+
+
+@full
+def test_offline_changes_need_a_starting_point_if_there_are_rows(define):
+    group, view = define(X, **OFFLINE)
+    group.write(put(id=[1, 2], x=[1, 2]).to_pyarrow_table())
+    DeltaTable("t").delete("id = 2")
+    with pytest.raises(InvalidInput, match="unknown version of this table"):
+        group.write("t", changes=True)
+    group.write("t", replace=True)
+    put(id=[3], x=[3])
+    group.write("t", changes=True)
+    assert trained(view, 1, 2, 3) == [1, None, 3]
+
+
+def test_a_key_that_returns_older_than_its_delete_is_refused_until_a_replacement(define):
+    group, _ = define(X, event_time="at")
+    table = put(id=[1, 2], x=[1, 2], at=ago(2, 2))
+    group.write("t")
+    table.delete("id = 2")
+    group.write("t", changes=True)
+    put(id=[2, 3], x=[20, 3], at=ago(3, 3))
+    for dry_run in (False, True):
+        with pytest.raises(InvalidInput, match=r"older event time.* once with replace=True"):
+            group.write("t", changes=True, dry_run=dry_run)
+    assert stored(group) == {1: 1}
+    group.write("t", replace=True)
+    assert stored(group) == {1: 1, 2: 20, 3: 3}
+
+
+@full
+@pytest.mark.parametrize("online", [True, False])
+@pytest.mark.parametrize("features", [X, X | {"y": "Int64"}], ids=["whole", "partial"])
+def test_a_removal_counts_from_its_commit(define, features, online):
+    group, view = define(features, event_time="at", history=True, online=online)
+    table = put(id=[1, 2, 3], x=[1, 2, 3], at=ago(2, 2, 2))
+    group.write("t", changes=True)
+    table.delete("id > 1")
+    deleted = datetime.now(timezone.utc)
+    group.write("t", changes=True)
+    assert (trained(view, 1, 2, at=NOW), trained(view, 1, 2, at=deleted)) == ([1, 2], [1, None])
+    put(id=[1, 2], x=[0, 20], at=ago(3, 1))
+    for _ in range(2):
+        with pytest.raises(InvalidInput, match=r"key 2 was removed.*Give such rows a current event time"):
+            group.write("t", changes=True)
+    put(id=[2], x=[21], at=[datetime.now(timezone.utc)])
+    group.write("t", changes=True)
+    assert trained(view, 1, 2, 3) == [1, 21, None]
+    put(id=[3], x=[30], at=ago(1))
+    group.write("t", replace=True)
+    assert trained(view, 1, 2, 3) == [1, 21, 30]
+
+
+@full
+def test_erased_keys_do_not_block_changes_and_forgotten_deletes_are_noted(client, define):
+    group, _ = define(X, {"angler": "Int64"}, event_time="at", history=True)
+    put(angler=[1], x=[1], at=ago(2))
+    group.write("t")
+    client.forget(re.split("[/@]", group.name)[1], [1])
+    put(angler=[1, 2], x=[10, 2], at=ago(1, 30))
+    assert "before the late horizon" in str(group.write("t", changes=True))
+    assert stored(group, key="angler") == {2: 2}
+
+
+@full
+@pytest.mark.parametrize("online", [True, False])
+def test_changes_wait_for_a_running_load_of_changes(client, define, online):
+    group, view = define(X, history=True, online=online)
+    table = put(id=[1, 2], x=[1, 2])
+    with ThreadPoolExecutor() as pool:
+        with holding(group, Ended):
+            runs = [pool.submit(run, client, "load", group.name, "t", "--changes", "--json") for _ in range(2)]
+            # It prints this note after several seconds, in which the others have started.
+            other = [PROGRAM, "load", group.name, "t", "--changes", "--hold"]
+            with subprocess.Popen(other, env=variables(client), stderr=subprocess.PIPE, text=True) as waiting:
+                try:
+                    assert "waiting for another load" in waiting.stderr.readline()
+                finally:
+                    waiting.kill()
+            assert not group.loads()
+            table.delete("id = 2")
+        assert sorted(json.loads(one.result().stdout)["rows_read"] for one in runs) == [0, 1]
+    assert trained(view, 1, 2) == [1, None]
+
+
+@full
+def test_changes_are_refused_beside_staged_rows(client, define):
+    group, _ = define(X)
+    table = put(id=[1, 2], x=[1, 2])
+    group.write("t")
+    table.delete("id = 2")
+    with pytest.raises(InterruptedError):
+        group.write({"id": range(5_000), "x": range(5_000)}, replace=True, rows_per_batch=1, progress=interrupt)
+    with pytest.raises(InvalidInput, match="has not finished") as refusal:
+        group.write("t", changes=True)
+    ended = run(client, *re.search("`stoa (.*)`", str(refusal.value))[1].split(), "--yes")
+    assert ended.returncode == 0, ended.stderr
+    group.write("t", changes=True)
+    assert stored(group) == {1: 1}
+
+
+@full
+@pytest.mark.parametrize("more", [{}, OFFLINE], ids=["online", "offline"])
+def test_only_tied_rows_with_different_values_cause_a_warning(client, define, more):
+    group, _ = define(X, event_time="at", **more)
+    put(id=[1, 1, 1], x=[1, 1, 2], at=ago(1, 1, 2))
+    assert group.write("t").warning is None
+    put(id=[2, 1], x=[3, 3], at=ago(1, 2))
+    ended = run(client, "load", group.name, "t", "--json")
+    report = json.loads(ended.stdout)
+    assert ended.returncode == 0 and "compaction can change which one wins" in report["warning"]
+    assert sorted(re.findall(r"row (\d) of", str(report["notes"]))) == ["2", "3"]
+    assert "keys deleted from the table since version 0 stay" in str(report["notes"])
 
 
 def test_the_files_of_a_table_are_never_read_as_plain_parquet(define):

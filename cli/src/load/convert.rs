@@ -19,8 +19,14 @@ pub(super) fn run(
     interrupted: Option<u64>,
     progress: &dyn Progress,
 ) -> anyhow::Result<()> {
-    let table = conversion.table().map(|TableRead { version, reading, rows_removed, .. }| {
-        json!({"version": version, "reading": reading, "rows_removed": rows_removed, "interrupted": interrupted})
+    let table = conversion.table().map(|TableRead { version, reading, rows_removed, warning, .. }| {
+        json!({
+            "version": version,
+            "reading": reading,
+            "rows_removed": rows_removed,
+            "interrupted": interrupted,
+            "warning": warning,
+        })
     });
     let (fingerprint, mut out) = (conversion.fingerprint()?, io::stdout().lock());
     writeln!(out, "{}", json!({"fingerprint": fingerprint, "rows": conversion.rows_total(), "table": table}))?;

@@ -37,6 +37,7 @@ impl Ended {
         self.report
             .warning()
             .filter(|_| self.report.rows_read > 0 || self.table.is_none_or(|read| read.since.is_none()))
+            .or(self.table.and_then(|read| read.warning))
     }
 
     fn rows_history_only(&self) -> u64 {
@@ -83,9 +84,6 @@ fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
     lines.push(format!("{}; {:.1} s, {:.0} rows/s", became(report), load.seconds, load.rows_per_s()));
     if load.failure.is_none() {
         lines.extend(remarks(report));
-        if report.fates.deleted > 0 && load.table.is_some_and(|read| read.since.is_some()) {
-            lines.push("warning: the table has rows that are older than a delete; only --replace serves them".into());
-        }
         lines.extend(load.warning().map(|why| format!("warning: {why}")));
     }
     if let rows @ 1.. = load.rows_history_only() {

@@ -2,19 +2,24 @@
 
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
-use stoa_client::Client;
-use stoa_env::QuicTransport;
+use stoa_client::{AdminError, Client};
+use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_files::{RELOAD_TABLE, Since, Table};
 use stoa_load::TableInput;
+use stoa_protocol::ErrorCode;
+use stoa_protocol::about::FullName;
 use stoa_protocol::loads::{Loads, TablePosition, public_location};
 
 use super::LoadCommand;
 use super::buckets::Buckets;
 
+/// Long enough for a large load, but scheduled runs must not pile up behind one that hangs.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(3_600);
 const RELOAD_EVENTS: &str = "Use --replace, or a new --name without --changes if all of its events are new";
 
 #[derive(Debug, Args)]
@@ -34,7 +39,16 @@ pub struct TableArgs {
     pub mark_pending: bool,
     /// Only mark the version as loaded, with the hash that --convert reported.
     #[arg(long, hide = true, requires = "table_version")]
-    pub settle: Option<u64>,
+    settle: Option<u64>,
+    /// Only undo --mark-pending, because nothing was written.
+    #[arg(long, hide = true, requires = "table_version")]
+    clear_pending: bool,
+    /// With --track: the history has rows.
+    #[arg(long, hide = true, requires = "track")]
+    has_rows: bool,
+    /// Only take the lease, print a line, and keep it until standard input has a line or ends.
+    #[arg(long, hide = true, requires = "changes")]
+    hold: bool,
 }
 
 /// The tables among the inputs of a command.
@@ -51,6 +65,42 @@ pub(super) struct Tables {
 pub(crate) struct TableUnavailable(String);
 
 impl LoadCommand {
+    /// With --changes, holds the feature group's lease during `work`, so that each run starts where the last one ended.
+    pub(super) async fn exclusively<V>(
+        &self,
+        client: &Client<QuicTransport>,
+        mut work: impl Future<Output = anyhow::Result<V>> + Unpin,
+    ) -> anyhow::Result<V> {
+        if !self.table.changes {
+            return work.await;
+        }
+        let (name, start, mut is_waiting) = (self.full_name()?, RealClock.boot(), false);
+        loop {
+            // It waits for a few seconds before it reports a conflict.
+            let result = client.holding(vec![name.clone()], &mut work).await;
+            let Err(AdminError::Rejected { error, .. }) = &result else { return result? };
+            match error.to_body().code {
+                ErrorCode::WrongVersion => bail!("--changes needs cluster version 16; finish the upgrade first"),
+                ErrorCode::Conflict if RealClock.boot().since(start) < LEASE_WAIT_MAX => {}
+                _ => return result?,
+            }
+            if !std::mem::replace(&mut is_waiting, true) {
+                crate::note(&format!("waiting for another load, restore or rollback of {name}"));
+            }
+        }
+    }
+
+    /// Runs the step of an offline-only load that the Python package has asked for. False if there is none.
+    pub(super) async fn run_offline_step(&self, client: &Client<QuicTransport>) -> anyhow::Result<bool> {
+        match self.table {
+            TableArgs { settle: Some(reading), .. } => self.settle(client, reading).await?,
+            TableArgs { clear_pending: true, .. } => self.clear_pending(client).await?,
+            TableArgs { hold: true, .. } => self.exclusively(client, Box::pin(wait_for_caller())).await?,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
     pub(super) async fn tables(&self, client: &Client<QuicTransport>, buckets: &Buckets) -> anyhow::Result<Tables> {
         let TableArgs { table_version, changes, track, .. } = self.table;
         let needs_table = changes || table_version.is_some();
@@ -74,7 +124,7 @@ impl LoadCommand {
             let pending = known.and_then(|of| of.pending).filter(|_| changes && !self.dry_run);
             let since = known.filter(|of| follows && (pending.is_none() || of.pending_changes));
             let since = since.and_then(|of| Some(Since { version: of.loaded?, reading: of.reading }));
-            let table =
+            let mut table =
                 self.list(&location, pending.or(table_version), known, since).map_err(|error| match pending {
                     Some(version) if !error.is::<TableUnavailable>() => {
                         anyhow::anyhow!(
@@ -83,6 +133,9 @@ impl LoadCommand {
                     }
                     _ => error,
                 })?;
+            if table.removal_time_us.is_some() && client.history_settings(&[self.full_name()?]).await?.is_empty() {
+                table.removal_time_us = None;
+            }
             if changes && let Some(why) = why_no_changes(&loads, known, &location, &table) {
                 bail!("{}: {why}. {RELOAD_TABLE}", file.display());
             }
@@ -102,9 +155,9 @@ impl LoadCommand {
             if let Some(version) = known.and_then(|of| of.loaded).filter(|version| *version != table.version)
                 && !(counts_events || changes || self.replace)
             {
-                crate::note(&format!(
-                    "note: keys deleted from the table since version {version} stay; --replace removes them"
-                ));
+                table
+                    .notes
+                    .push(format!("keys deleted from the table since version {version} stay; --replace removes them"));
             }
             if let Some(version) = known.and_then(|of| of.pending.or(of.loaded)).filter(|_| follows && !changes) {
                 ensure!(
@@ -125,10 +178,24 @@ impl LoadCommand {
 
     async fn has_untracked_rows(&self, client: &Client<QuicTransport>, loads: &Loads) -> anyhow::Result<bool> {
         let is_tracked = loads.tables.iter().any(|of| of.generation == loads.generation);
-        Ok(!is_tracked && client.group(&self.group).await?.count_rows(None).await? > 0)
+        Ok(!is_tracked && (self.table.has_rows || client.group(&self.group).await?.count_rows(None).await? > 0))
     }
 
-    pub(super) async fn settle(&self, client: &Client<QuicTransport>, reading: u64) -> anyhow::Result<u8> {
+    fn full_name(&self) -> Result<FullName, AdminError> {
+        Ok(FullName::parse("the name of a feature group", &self.group)?)
+    }
+
+    async fn clear_pending(&self, client: &Client<QuicTransport>) -> anyhow::Result<()> {
+        let (loads, location) = (client.loads(&self.group).await?, public_location(&location_of(&self.files[0])?));
+        let known = loads.tables.into_iter().find(|of| of.generation == loads.generation && of.location == location);
+        if let Some(mut position) = known.filter(|of| of.pending == self.table.table_version) {
+            (position.pending, position.pending_changes) = (None, false);
+            client.set_table_position(&position).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle(&self, client: &Client<QuicTransport>, reading: u64) -> anyhow::Result<()> {
         let (loads, version) = (client.loads(&self.group).await?, self.table.table_version);
         let location = location_of(&self.files[0])?;
         let is_pending = |of: &TablePosition| of.location == public_location(&location) && of.pending == version;
@@ -138,7 +205,7 @@ impl LoadCommand {
             (position.loaded, position.reading) = (version, reading);
             client.set_table_position(&position).await?;
         }
-        Ok(0)
+        Ok(())
     }
 
     fn list(
@@ -162,6 +229,14 @@ impl LoadCommand {
             _ => bail!("{message}"),
         }
     }
+}
+
+async fn wait_for_caller() -> anyhow::Result<()> {
+    crate::say("held")?;
+    let (end, ended) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || end.send(std::io::stdin().read_line(&mut String::new())));
+    ended.await??;
+    Ok(())
 }
 
 fn why_no_changes(loads: &Loads, known: Option<&TablePosition>, location: &str, table: &Table) -> Option<String> {

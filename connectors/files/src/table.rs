@@ -3,6 +3,7 @@
 mod changes;
 mod data_file;
 mod schema;
+mod ties;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -31,6 +32,9 @@ use crate::{Frame, LoadError, LoadOptions, Remote};
 pub const RELOAD_TABLE: &str = "Load the table once with --replace instead of --changes, which makes the feature group \
     equal to it. If it has other writers, use neither option; keys that the table has lost then stay";
 
+const TIES: &str = "the table has rows with the same key and event time but different values, and compaction can \
+    change which one wins; delete all but one, or give them different event times";
+
 /// The files of a table version, as `python/package/stoa/offline/_delta_log.py` lists them.
 #[derive(Debug, Deserialize)]
 pub struct Table {
@@ -38,6 +42,12 @@ pub struct Table {
     pub id: String,
     /// The version that was listed.
     pub version: u64,
+    /// With history, the commit time of this version. Keys are removed as of then, so earlier labels keep their values.
+    /// Otherwise a removal has the event time of the removed row, which hides the fewest later inserts.
+    pub removal_time_us: Option<i64>,
+    /// What the caller adds to the notes of the report.
+    #[serde(skip)]
+    pub notes: Vec<String>,
     columns: Vec<Column>,
     files: Vec<ListedFile>,
     /// Equivalent descriptions of the changes since an earlier version, the cheapest first.
@@ -85,6 +95,8 @@ pub struct TableRead {
     pub reading: u64,
     /// Rows of the source that remove a key.
     pub rows_removed: u64,
+    /// Set if the result depends on the order of the table's files.
+    pub warning: Option<&'static str>,
 }
 
 /// A table whose columns fit a feature group.
@@ -118,6 +130,7 @@ impl Table {
 impl TableReader<'_> {
     /// The files to load: those of the snapshot, or the changes since an earlier load.
     pub fn read(&self, since: Option<Since>, notes: &mut Vec<String>) -> Result<(Vec<DataFile>, TableRead), LoadError> {
+        notes.extend_from_slice(&self.table.notes);
         let (mut files, removed) = match since {
             Some(since) => self.changes(since, notes)?,
             None => (self.snapshot()?, Vec::new()),
@@ -127,12 +140,12 @@ impl TableReader<'_> {
         if rows_removed > 0 && !is_whole {
             notes.push("the table lacks some features, so removed keys keep those and get null for the others".into());
         }
-        if rows_removed > 0 && self.group.event_time.is_some() {
-            notes.push("removed keys also become null in training sets, from their last event time on".into());
-        }
-        let op = if is_whole { RowOp::Delete } else { RowOp::Upsert };
-        files.extend(removed.into_iter().map(|file| file.into_removal(self.columns, op)));
         files.retain(|file| file.rows() > 0);
+        let tie = ties::find(self, &files)?;
+        notes.extend(tie.iter().map(|rows| format!("{rows} have the same key and event time; either can win")));
+        let op = if is_whole { RowOp::Delete } else { RowOp::Upsert };
+        files
+            .extend(removed.into_iter().filter(|file| file.rows() > 0).map(|file| file.into_removal(self.columns, op)));
         Ok((
             files,
             TableRead {
@@ -140,6 +153,7 @@ impl TableReader<'_> {
                 since: since.map(|since| since.version),
                 reading: self.reading(),
                 rows_removed,
+                warning: tie.map(|_| TIES),
             },
         ))
     }

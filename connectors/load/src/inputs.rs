@@ -113,6 +113,7 @@ async fn write_all<T: Transport>(
         progress.begin_input(&input.request.file);
         let table = input.table.clone().filter(|_| job.needs_rows());
         if let Some(table) = table.as_ref().filter(|_| options.replace.is_none()) {
+            input.check_changes().await?;
             table.begin(job.target()).await?;
         }
         let mut report = match job.needs_rows() {

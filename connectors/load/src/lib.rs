@@ -22,6 +22,7 @@ mod pacer;
 mod parts;
 mod preview;
 mod reading;
+mod reinserts;
 mod repeat;
 mod replacement;
 mod replay;

@@ -141,6 +141,18 @@ impl<T: Transport> OpenLoad<T> {
         self.bad_rows().map_or(Ok(survey.rows), Err)
     }
 
+    /// For the changes of a table, checks that no earlier removal would hide a key that the table has.
+    ///
+    /// # Errors
+    /// If one would, or the cluster cannot be asked.
+    pub async fn check_changes(&mut self) -> Result<(), LoadFailure> {
+        let Some(table) = &self.table else { return Ok(()) };
+        let check =
+            super::reinserts::check(&self.group, table, &self.request, self.source.clone(), self.session.now_us);
+        self.report.notes.extend(Box::pin(check).await?);
+        Ok(())
+    }
+
     /// Writes the rows of the file that can be written.
     ///
     /// # Errors

@@ -61,6 +61,9 @@ impl<'a> ColumnChunks<'a> {
         if self.source.parts[self.part].removal().is_some() {
             // A row with an invalid key or event time was never loaded.
             chunk.bad.clear();
+            // The clock of the table's writer may be ahead.
+            let removed_us = self.source.removal_time_us.unwrap_or(i64::MIN).min(self.check.load_time_us);
+            chunk.rows.event_times.iter_mut().for_each(|time_us| *time_us = removed_us.max(*time_us));
         }
         if self.source.parts.len() > 1 {
             let part = &self.source.parts[self.part].file.path;

@@ -21,13 +21,13 @@ const ROWS_IN_MEMORY: usize = 1 << 21;
 
 /// The order puts equal rows together, with the removed ones first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Row {
-    key: u128,
-    content: u64,
+pub(super) struct Row {
+    pub key: u128,
+    pub content: u64,
     is_added: bool,
     file: u32,
     index: u64,
-    time_us: i64,
+    pub time_us: i64,
     is_valid: bool,
 }
 
@@ -61,7 +61,7 @@ pub(super) fn reduce(
     check.keeps_bad = true;
     let (check, added, removed) = (Arc::new(check), Choice::new(added), Choice::new(removed));
     let mut reduction = Reduction { reader, check, added, removed, current: None, lost: Vec::new() };
-    for bucket in reduction.spill()? {
+    for bucket in spill(&reduction.added.files, &reduction.removed.files, &reduction.check)? {
         let mut rows = read_back(bucket).map_err(spill_failed)?;
         rows.sort_unstable();
         rows.chunk_by(|a, b| a.key == b.key).try_for_each(|of_key| reduction.cancel(of_key))?;
@@ -74,27 +74,37 @@ pub(super) fn reduce(
     Ok((written.collect(), reduction.removed.finish().collect()))
 }
 
-impl Reduction<'_> {
-    fn spill(&self) -> Result<Vec<BufWriter<File>>, LoadError> {
-        let rows: u64 = self.added.files.iter().chain(&self.removed.files).map(DataFile::rows).sum();
-        let count = rows.div_ceil(ROWS_IN_MEMORY as u64);
-        let buckets: io::Result<Vec<_>> = (0..count).map(|_| tempfile::tempfile().map(BufWriter::new)).collect();
-        let (mut buckets, mut scratch) = (buckets.map_err(spill_failed)?, Vec::new());
-        for (side, is_added) in [(&self.added, true), (&self.removed, false)] {
-            for (file, data) in (0..).zip(&side.files) {
-                for chunk in data.chunks(self.check.clone())? {
-                    let chunk = chunk?;
-                    for at in 0..chunk.lines.len() {
-                        let content = content_of(&chunk, at, &mut scratch);
-                        let row = Row { content, is_added, ..Row::of(&chunk, at, file) };
-                        row.write(&mut buckets[(row.key as u64 % count) as usize]).map_err(spill_failed)?;
-                    }
+/// Step 1. All rows of a key are in the same file.
+pub(super) fn spill(
+    added: &[DataFile],
+    removed: &[DataFile],
+    check: &Arc<RowCheck>,
+) -> Result<Vec<BufWriter<File>>, LoadError> {
+    let mut buckets = buckets(added.iter().chain(removed).map(DataFile::rows).sum())?;
+    let (count, mut scratch) = (buckets.len() as u64, Vec::new());
+    for (files, is_added) in [(added, true), (removed, false)] {
+        for (file, data) in (0..).zip(files) {
+            for chunk in data.chunks(check.clone())? {
+                let chunk = chunk?;
+                for at in 0..chunk.lines.len() {
+                    let content = content_of(&chunk, at, &mut scratch);
+                    let row = Row { content, is_added, ..Row::of(&chunk, at, file) };
+                    row.write(&mut buckets[(row.key as u64 % count) as usize]).map_err(spill_failed)?;
                 }
             }
         }
-        Ok(buckets)
     }
+    Ok(buckets)
+}
 
+/// Enough temporary files for this many rows.
+pub(super) fn buckets(rows: u64) -> Result<Vec<BufWriter<File>>, LoadError> {
+    (0..rows.div_ceil(ROWS_IN_MEMORY as u64))
+        .map(|_| tempfile::tempfile().map(BufWriter::new).map_err(spill_failed))
+        .collect()
+}
+
+impl Reduction<'_> {
     fn cancel(&mut self, of_key: &[Row]) -> Result<(), LoadError> {
         let (mut lost, mut gained_us) = (None::<Row>, None);
         for equal in of_key.chunk_by(|a, b| a.content == b.content) {
@@ -111,7 +121,7 @@ impl Reduction<'_> {
             Some(row) if self.reader.group.has_aggregates() && row.is_valid => Err(self.reader.refused(format!(
                 "an event was updated or deleted ({}), and aggregates cannot take it back. Load the table once with \
                  --replace instead of --changes",
-                self.removed.describe(&row)
+                row.describe(&self.removed.files)
             ))),
             Some(row) if !self.reader.group.has_aggregates() && gained_us < Some(row.time_us) => {
                 self.lost.push(row);
@@ -130,13 +140,11 @@ impl Reduction<'_> {
             unopened => unopened.insert(Choice::new(self.reader.snapshot()?)),
         };
         self.lost.sort_unstable();
-        let survivors = newest_rows(&current.files, &self.lost, &self.check)?;
+        let survivors = newest_rows(current, &self.lost, &self.check)?;
         for (lost, survivor) in self.lost.drain(..).zip(survivors) {
             match survivor {
                 None => self.removed.choose(&lost),
-                Some(row) if !lost.is_valid || row.time_us > lost.time_us => {}
-                // The removed row may have won the tie.
-                Some(row) if row.time_us == lost.time_us => current.choose(&row),
+                Some(row) if !lost.is_valid || row.time_us >= lost.time_us => {}
                 Some(row) => {
                     return Err(self.reader.refused(format!(
                         "the newest event time of a key went back from {} to {} ({}), as after a restore of the \
@@ -144,7 +152,7 @@ impl Reduction<'_> {
                          instead of --changes",
                         timestamp(lost.time_us),
                         timestamp(row.time_us),
-                        current.describe(&row)
+                        row.describe(&current.files)
                     )));
                 }
             }
@@ -153,22 +161,25 @@ impl Reduction<'_> {
     }
 }
 
-/// For each of some sorted rows, the one with its key that a load of these files would serve.
-fn newest_rows(files: &[DataFile], wanted: &[Row], check: &Arc<RowCheck>) -> Result<Vec<Option<Row>>, LoadError> {
+/// For each of some sorted rows, the one with its key that a load of the table would serve. Also chooses the rows with
+/// its key and event time, because it may have won the tie with them.
+fn newest_rows(table: &mut Choice, wanted: &[Row], check: &Arc<RowCheck>) -> Result<Vec<Option<Row>>, LoadError> {
     let mut newest = vec![None::<Row>; wanted.len()];
     // Nearly all keys of the table are unwanted, and this filter saves their binary searches.
     let mut may_be_wanted = vec![false; (wanted.len() * 8).next_power_of_two()];
     let mask = may_be_wanted.len() - 1;
     let slot = |row: &Row| (row.key >> 64) as usize & mask;
     wanted.iter().for_each(|row| may_be_wanted[slot(row)] = true);
-    for (file, data) in (0..).zip(files) {
-        for chunk in data.without_features().chunks(check.clone())? {
+    for file in 0..table.files.len() as u32 {
+        for chunk in table.files[file as usize].without_features().chunks(check.clone())? {
             let chunk = chunk?;
             let rows = (0..chunk.lines.len()).map(|at| Row::of(&chunk, at, file));
             for row in rows.filter(|row| row.is_valid && may_be_wanted[slot(row)]) {
-                if let Ok(at) = wanted.binary_search_by_key(&row.key, |wanted| wanted.key)
-                    && newest[at].is_none_or(|known| known.time_us <= row.time_us)
-                {
+                let Ok(at) = wanted.binary_search_by_key(&row.key, |wanted| wanted.key) else { continue };
+                if wanted[at].is_valid && wanted[at].time_us == row.time_us {
+                    table.choose(&row);
+                }
+                if newest[at].is_none_or(|known| known.time_us <= row.time_us) {
                     newest[at] = Some(row);
                 }
             }
@@ -205,6 +216,10 @@ impl Row {
         Self { key, content: 0, is_added: false, file, index, time_us, is_valid }
     }
 
+    pub fn describe(&self, files: &[DataFile]) -> String {
+        format!("row {} of {}", self.index + 1, files[self.file as usize].file.path.display())
+    }
+
     fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let rest = u64::from(self.file) << 2 | u64::from(self.is_added) << 1 | u64::from(self.is_valid);
         let words = [(self.key >> 64) as u64, self.key as u64, self.content, self.index, self.time_us as u64, rest];
@@ -220,7 +235,7 @@ impl Row {
     }
 }
 
-fn read_back(bucket: BufWriter<File>) -> io::Result<Vec<Row>> {
+pub(super) fn read_back(bucket: BufWriter<File>) -> io::Result<Vec<Row>> {
     let mut file = BufReader::new(bucket.into_inner()?);
     let count = file.stream_position()? as usize / (Row::WORDS * 8);
     file.rewind()?;
@@ -231,7 +246,7 @@ fn read_back(bucket: BufWriter<File>) -> io::Result<Vec<Row>> {
     Ok(rows)
 }
 
-fn spill_failed(error: io::Error) -> LoadError {
+pub(super) fn spill_failed(error: io::Error) -> LoadError {
     let why = format!("cannot use a temporary file: {error}; set TMPDIR to a directory with more space");
     LoadError::Csv { path: std::env::temp_dir(), why }
 }
@@ -248,10 +263,6 @@ impl Choice {
 
     fn choose(&mut self, row: &Row) {
         self.chosen[row.file as usize].set_bit(row.index as usize, true);
-    }
-
-    fn describe(&self, row: &Row) -> String {
-        format!("row {} of {}", row.index + 1, self.files[row.file as usize].file.path.display())
     }
 
     fn finish(self) -> impl Iterator<Item = DataFile> {

@@ -4,8 +4,8 @@ import json
 import os
 import subprocess
 import tempfile
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import IO, Any
 
@@ -50,25 +50,38 @@ def convert_file(
     path = file if isinstance(file, TrackedPath) else TrackedPath(os.path.expanduser(file), [])
 
     def run(arguments: list[str]) -> Ended:
-        with ExitStack() as stack:
-            errors = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
-            failure = stack.enter_context(tempfile.NamedTemporaryFile("r", encoding="utf-8"))
-            process = subprocess.Popen(
-                [PROGRAM, *arguments, *path.flags, "--convert", "--", group, path],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=errors,
-                env=settings.environment() | {"STOA_ERROR_FILE": failure.name},
-            )
-            stack.enter_context(process)
-            stack.callback(process.kill)
-            assert process.stdout
-            report = _receive(process.stdout, path, start, emit)
-            process.wait()
+        with running(settings, [*arguments, *path.flags, "--convert", "--", group, path.path], ended) as (output, end):
+            return end(_receive(output, path, start, emit))
+
+    return run_load(options | {"dry_run": False}, run)
+
+
+@contextmanager
+def running(
+    settings: Settings, arguments: list[str], ended: type[Ended]
+) -> Iterator[tuple[IO[bytes], Callable[[str], Ended]]]:
+    """The program's output, and a function that takes its report, closes its input and waits for it to exit."""
+    with ExitStack() as stack:
+        errors = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
+        failure = stack.enter_context(tempfile.NamedTemporaryFile("r", encoding="utf-8"))
+        process = subprocess.Popen(
+            [PROGRAM, *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            env=settings.environment() | {"STOA_ERROR_FILE": failure.name},
+        )
+        stack.enter_context(process)
+        stack.callback(process.kill)
+
+        def end(report: str) -> Ended:
+            # A forked child may keep the pipe open.
+            process.communicate(b"\n")
             errors.seek(0)
             return ended(process.returncode, report, errors.read(), failure.read())
 
-    return run_load(options | {"dry_run": False}, run)
+        assert process.stdout
+        yield process.stdout, end
 
 
 def _receive(

@@ -19,6 +19,8 @@ from ..errors import InvalidInput, Unavailable
 from ._storage import Storage
 
 _ALL_ROWS = -1
+# The loader limits a commit time to the time of the load.
+_UNKNOWN_TIME_US = (1 << 63) - 1
 
 
 class _File(NamedTuple):
@@ -56,6 +58,7 @@ def _listing(storage: Storage, job: Mapping[str, Any]) -> dict[str, Any]:
                 for (added, removed), columns in _differences(now, since)
             ]
         listing = {"id": table_id, "version": now.version, "columns": now.columns, "differences": differences}
+        listing["removal_time_us"] = now.commit_time_us() if differences else None
         return listing | {"files": _listed(list(now.files.values()))}
 
 
@@ -121,6 +124,15 @@ class _Snapshot:
             files[path] = _File(path, partition, rows)
         return files
 
+    def commit_time_us(self) -> int:
+        with suppress(FileNotFoundError):
+            for kind, body in _actions(self.storage, self.version):
+                if kind == "commitInfo" and isinstance(
+                    ms := body.get("inCommitTimestamp") or body.get("timestamp"), int
+                ):
+                    return ms * 1000
+        return _UNKNOWN_TIME_US
+
     def _deletion_vectors(self) -> Iterator[tuple[str, int]]:
         for batch in self.delta.deletion_vectors():
             for row in pa.record_batch(batch).to_struct_array():
@@ -160,8 +172,7 @@ def _follow_commits(now: _Snapshot, since: int) -> _AddedAndRemoved | None:
     removed: list[_File] = []
     files_at = lru_cache(2)(lambda version: (now if version == now.version else _Snapshot(now.storage, version)).files)
     for version in range(since + 1, now.version + 1):
-        lines = now.storage.read(f"_delta_log/{version:020}.json").splitlines()
-        actions = [(kind, body) for line in lines if line.strip() for kind, body in json.loads(line).items() if body]
+        actions = list(_actions(now.storage, version))
         if any(kind == "metaData" for kind, _ in actions):
             return None
         # Change data files, if there are any, describe the whole commit.
@@ -179,6 +190,11 @@ def _follow_commits(now: _Snapshot, since: int) -> _AddedAndRemoved | None:
         added += [*files["cdc"].values(), *_without(files["add"], files["remove"])]
         removed += [*files["cdc"].values(), *_without(files["remove"], files["add"])]
     return added, removed
+
+
+def _actions(storage: Storage, version: int) -> Iterator[tuple[str, Any]]:
+    lines = storage.read(f"_delta_log/{version:020}.json").splitlines()
+    return ((kind, body) for line in lines if line.strip() for kind, body in json.loads(line).items() if body)
 
 
 def _without(files: _Files, others: _Files) -> list[_File]:

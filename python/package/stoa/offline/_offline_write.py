@@ -27,7 +27,8 @@ from ._join_history import files_of_span, overlaps
 from ._live_rows import count_live
 from ._locate import current_tables
 from ._offline_json import FileReport, load_json
-from ._offline_table import tracking
+from ._offline_table import holding, tracking
+from ._reinserts import check_reinserts
 from ._row_hash import MODULUS, hash_rows
 from ._segments import END_US, START_US, Segments, span_of_block
 from ._state import Backfill, State
@@ -95,7 +96,7 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
             print(as_json(error.report, str(error)))
         raise
     print(as_json(report) if job["json"] else report)
-    if report.warning:
+    if 0 < report.rows_read == report.rows_bad:
         return _NOTHING_READABLE
     return _ROWS_LEFT_OUT if report.rows_bad and job["on_bad"] == "report" else 0
 
@@ -107,7 +108,7 @@ class _OfflineGroup(Target):
         self.max_shrink: float = arguments_of(options).get("max_shrink", _MAX_SHRINK)
         _await_switches(group, meter)
         super().__init__(group._link, group.name, group._opener)
-        self.mode = "replace" if options.get("replace") else "merge"
+        self.mode = "replace" if options.get("replace") else "changes" if options.get("changes") else "merge"
         self.meter, self.is_new = meter, False
         self.replaced: dict[str, int] | None = None
         rest = {name: value for name, value in options.items() if name not in ("replace", "max_shrink", "at")}
@@ -125,7 +126,13 @@ class _OfflineGroup(Target):
 
         if self.options.get("changes") and self.options.get("name"):
             raise InvalidInput("a named load applies only once, so later changes would be skipped; leave out the name")
-        return tracking(self, source, self.options | {"replace": self.mode == "replace"}, write)
+        if self.mode != "changes" or self.options.get("dry_run"):
+            return tracking(self, source, self.options | {"replace": self.mode == "replace"}, write)
+        with holding(self, ended):
+            if self.has_load_time:
+                # It must be later than that of a load which had the lease first.
+                self.options = cast(WriteOptions, {**self.options, "at": self._open().now_us()})
+            return tracking(self, source, self.options, write)
 
     def run(self, fill: _Fill, input: str) -> WriteReport:
         return self.report(run_attempts(self, self._open(), self.options, self.meter, fill, input))
@@ -169,6 +176,9 @@ class _Load(Attempt):
         def checked(attempt: Attempt) -> BackfillPart:
             whole = fill(attempt)
             self._recognize_retry(whole)
+            # Only a version that was never committed may be refused, because it then stops being pending.
+            if self._target.mode == "changes" and all(one.name != self.name for one in self.table.state.backfills):
+                check_reinserts(self.table, self.spec, whole.files)
             if self._replaces:
                 self._check_shrink(whole)
             elif self._may_tie(whole):
@@ -188,6 +198,9 @@ class _Load(Attempt):
             spans = [span for period in segments.by_event_time() for span in period.spans]
             kept = spans if self._is_named else segments.recoverable()
             return any(span.first <= span_of_block(one.block).first <= span.last for one in same for span in kept)
+        # This run has lost its lease, and another one has completed its version.
+        if self._target.mode == "changes" and any((one.at_us or 0) > self._began_after_us for one in same):
+            return True
         last_us = last_change_us(state)
         has_same_effect = not self._replaces or any(switch.at_us == last_us for switch in state.switches[-1:])
         return has_same_effect and any((one.at_us, one.rows) == (last_us, rows) for one in same)
