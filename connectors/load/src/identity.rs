@@ -17,7 +17,7 @@ use stoa_protocol::{FeatureGroup, FeatureGroupId};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Partitions that are asked at once: each question is a round of messages between the leader and its followers.
-const ASKED_AT_ONCE: usize = 64;
+pub(super) const ASKED_AT_ONCE: usize = 64;
 /// How long one partition may take to answer: a leader may have to be elected first.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 /// The most upper halves that a node looks up in one request.
@@ -113,6 +113,11 @@ impl LoadSession {
     /// has given. It is the event time of rows without one, and "in the future" is measured against it.
     pub fn at_us(&self) -> i64 {
         self.id as u64 as i64
+    }
+
+    /// The upper half, which all runs and parts of the load share.
+    pub(super) fn prefix(&self) -> u64 {
+        (self.id >> 64) as u64
     }
 }
 

@@ -107,6 +107,7 @@ async fn write_all<T: Transport>(
     *current = None;
     job.check_room(&survey).await?;
     let sessions = Vec::from_iter(inputs.iter().map(OpenLoad::session_prefix));
+    let mut earlier = Vec::new();
     for (at, input) in inputs.iter_mut().enumerate() {
         let (start, repeat) = (RealClock.boot(), job.once().unwrap_or(Repeat::IfChanged(&sessions[at + 1..])));
         *current = Some(at);
@@ -117,11 +118,11 @@ async fn write_all<T: Transport>(
             table.begin(job.target()).await?;
         }
         let mut report = match job.needs_rows() {
-            true => input.write_for(job, repeat, progress.clone()).await?,
+            true => input.write_for(job, repeat, &mut earlier, progress.clone()).await?,
             false => input.report_as_written_before(),
         };
         if options.rewrite && job.once().is_none() && report.was_loaded_before() {
-            report = input.write_for(job, Repeat::Always, quiet.clone()).await?;
+            report = input.write_for(job, Repeat::Always, &mut earlier, quiet.clone()).await?;
         }
         if let Some(table) = table {
             let is_repeat =

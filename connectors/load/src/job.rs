@@ -1,5 +1,7 @@
 //! One load from its record to its outcome, whether its rows come from files, a frame or other processes.
 
+use std::time::Duration;
+
 use stoa_client::{AdminError, Group, RunningLoad, WriteError};
 use stoa_env::Transport;
 use stoa_files::TableRead;
@@ -8,10 +10,15 @@ use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::details;
+use super::eviction::log_ends;
 use super::identity::format_options;
 use super::repeat::{Repeat, finished_run};
 use super::replacement::Replacement;
 use super::{LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, Survey};
+
+/// How long a load waits for an optional field of its record. It must not depend on the metadata group.
+pub(super) const RECORD_LIMIT: Duration = Duration::from_secs(3);
 
 /// The options of a load that [`LoadRequest`] does not have.
 #[derive(Debug, Clone, Default)]
@@ -46,11 +53,11 @@ pub struct Job<T: Transport> {
     pub(super) group: Group<T>,
     pub(super) request: LoadRequest,
     pub(super) content: u128,
-    identity: u64,
+    pub(super) identity: u64,
     max_shrink: f64,
     changes: Option<TableRead>,
-    record: RunningLoad<T>,
-    replacement: Option<Replacement<T>>,
+    pub(super) record: RunningLoad<T>,
+    pub(super) replacement: Option<Replacement<T>>,
     /// For a load that applies once, the result of [`finished_run`].
     finished: Option<(i64, bool)>,
 }
@@ -75,6 +82,9 @@ impl<T: Transport> Job<T> {
         let input = options.input.clone().unwrap_or_else(|| request.file.display().to_string());
         let mut load = Load::new(group.definition(), mode, &input);
         (load.name, load.identity) = (request.name.clone().unwrap_or_default(), identity);
+        if group.definition().has_aggregates() {
+            details::set(&mut load, details::LOG_ENDS, &log_ends(group).await);
+        }
         let (record, max_shrink) = (client.begin_load(load).await, options.replace.unwrap_or(1.0));
         let mut job = Self {
             group: group.clone(),
@@ -185,6 +195,12 @@ impl<T: Transport> Job<T> {
             _ => self.suspend(total).await,
         }
         failure
+    }
+
+    pub(super) fn record_id(&self) -> u64 {
+        let mut id = 0;
+        self.record.update(|load| id = load.id);
+        id
     }
 
     /// The load time, unless it is the start of the writer session.

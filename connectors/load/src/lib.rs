@@ -11,6 +11,8 @@
 
 mod batcher;
 mod conversion;
+pub mod details;
+mod eviction;
 mod frames;
 mod identity;
 mod inputs;

@@ -215,10 +215,12 @@ impl<T: Transport> OpenLoad<T> {
         LoadReport { rows_acknowledged: rows, rows_before: rows, fates, ..report }
     }
 
+    /// Adds the upper half of its session to `earlier_inputs`.
     pub(super) async fn write_for(
         &mut self,
         job: &Job<T>,
         repeat: Repeat<'_>,
+        earlier_inputs: &mut Vec<u64>,
         progress: Arc<dyn Progress>,
     ) -> Result<LoadReport, LoadFailure> {
         let (target, name, set) = (job.target(), self.name.clone(), partitions_of(job.target())?);
@@ -228,6 +230,8 @@ impl<T: Transport> OpenLoad<T> {
             found = found.restarted(&identity, repeat.schema(&identity));
         }
         self.set_load_time(job.fixed_time_us().unwrap_or(found.session.at_us())).await?;
+        let check = Box::pin(job.begin_session(&found, earlier_inputs)).await?;
+        earlier_inputs.push(found.session.prefix());
         let source = self.source.clone();
         let batcher = Batcher::new(target.definition(), &source.features(), &found.set, self.request.rows_per_batch)?;
         let batcher = batcher.counted(target.client().bounds_registry());
@@ -236,7 +240,7 @@ impl<T: Transport> OpenLoad<T> {
         let rows_total = self.checked.as_ref().map(|(report, _)| report.rows_read).or(source.rows_total());
         let lanes = Lanes::new(target.clone(), found.session, progress.clone(), rows_total);
         let input = read_on_a_thread(move |send| read_batches(&source, batcher, &*progress, send))?;
-        transfer(input, lanes, pacer, self.report.clone()).await
+        transfer(input, lanes, (&check, target, found.session.id), pacer, self.report.clone()).await
     }
 
     /// Whether a run at this time rejected rows that are valid now.

@@ -11,6 +11,7 @@ use stoa_env::Transport;
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::map::PartitionSet;
 
+use super::eviction::EvictionCheck;
 use super::reading::{Output, channel};
 use super::repeat::{Repeat, unsafe_repeat};
 use super::replacement::served_from_us;
@@ -34,8 +35,9 @@ pub struct Ticket {
     /// The lowest byte is 0. A part puts its number there.
     session: u128,
     now_us: i64,
+    check: EvictionCheck,
 }
-stoa_protocol::wire_struct!(Ticket { load_time_us, is_resumed, current, target, set, session, now_us });
+stoa_protocol::wire_struct!(Ticket { load_time_us, is_resumed, current, target, set, session, now_us, check });
 
 impl<T: Transport> Job<T> {
     /// Fixes the sessions and the load time of the parts.
@@ -54,6 +56,7 @@ impl<T: Transport> Job<T> {
             is_resumed: is_known,
             current: self.group.definition().clone(),
             target: target.definition().clone(),
+            check: Box::pin(self.begin_session(&found, &[])).await?,
             set: found.set,
             session,
             now_us,
@@ -79,6 +82,7 @@ impl Ticket {
             current,
             set,
             session: 0,
+            check: EvictionCheck::default(),
             now_us,
         })
     }
@@ -114,7 +118,7 @@ impl Part {
         history_timeout: Option<Duration>,
     ) -> impl Future<Output = Result<LoadReport, LoadFailure>> + use<T> {
         let ((output, input), client) = (channel(), client.clone());
-        let Ticket { current, target, set, session, is_resumed, now_us, .. } = self.ticket.clone();
+        let Ticket { current, target, set, session, is_resumed, now_us, check, .. } = self.ticket.clone();
         self.output = Some(output);
         async move {
             if target.has_aggregates() && set.partitions.iter().any(|partition| client.has_left(partition.id)) {
@@ -124,8 +128,9 @@ impl Part {
             let progress: Arc<dyn Progress> = Arc::new(Silent);
             let pacer =
                 history_timeout.map(|timeout| (Pacer::new(client.group_of(current), timeout), progress.clone()));
-            transfer(input, Lanes::new(client.group_of(target), session, progress, None), pacer, LoadReport::default())
-                .await
+            let target = client.group_of(target);
+            let lanes = Lanes::new(target.clone(), session, progress, None);
+            transfer(input, lanes, (&check, &target, session.id), pacer, LoadReport::default()).await
         }
     }
 

@@ -169,7 +169,7 @@ async fn find_kept<T: Transport>(
     }
 }
 
-async fn generations_of<T: Transport>(
+pub(super) async fn generations_of<T: Transport>(
     client: &Client<T>,
     group: &FeatureGroup,
 ) -> Result<Option<Generations>, LoadFailure> {

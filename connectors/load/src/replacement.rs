@@ -65,6 +65,8 @@ pub(super) struct Replacement<T: Transport> {
     /// `None` if the replacement has been done before.
     pub staged: Option<Group<T>>,
     pub started_us: i64,
+    /// Whether an earlier run staged the generation.
+    pub is_resumed: bool,
     pub notes: Vec<String>,
     rows_before: u64,
     is_retry: bool,
@@ -80,7 +82,16 @@ impl<T: Transport> Replacement<T> {
         let current = client.group(&name).await.map_err(LoadFailure::Group)?;
         let (started_us, rows_before) = (client.cluster_time_us().await, live_rows(&current).await?);
         let is_retry = generations.is_retry(fill, started_us);
-        let mut this = Self { current, staged: None, started_us, notes: Vec::new(), rows_before, is_retry, lease };
+        let mut this = Self {
+            current,
+            staged: None,
+            started_us,
+            is_resumed: false,
+            notes: Vec::new(),
+            rows_before,
+            is_retry,
+            lease,
+        };
         match this.done_before(&generations, request, fill).await {
             Some(started_us) => this.started_us = started_us,
             None => this.stage(&generations, request, fill).await.map_err(failed(definition))?,
@@ -192,7 +203,8 @@ impl<T: Transport> Replacement<T> {
         let staged = client.stage_load(group, fill).await?;
         let fill = client.generations(&name).await?.staged.and_then(|staged| staged.fill);
         self.started_us = fill.map_or(self.started_us, |fill| fill.started_us);
-        if earlier.is_some_and(|(id, _)| id == staged.id) {
+        self.is_resumed = earlier.is_some_and(|(id, _)| id == staged.id);
+        if self.is_resumed {
             self.notes
                 .push(format!("this resumes a replacement, and keeps the writes since {}", timestamp(self.started_us)));
         }

@@ -12,6 +12,7 @@ use stoa_env::Transport;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
+use super::eviction::EvictionCheck;
 use super::lanes::{LaneFailure, Lanes};
 use super::pacer::Pacer;
 use super::reading::{Input, Item, Output, ReadEnd, read_on_a_thread};
@@ -241,18 +242,26 @@ pub(super) fn read_batches(
 pub(super) async fn transfer<T: Transport>(
     mut items: Input,
     mut lanes: Lanes<T>,
+    (check, group, session): (&EvictionCheck, &Group<T>, u128),
     mut pacer: Option<(Pacer<T>, Arc<dyn Progress>)>,
     mut report: LoadReport,
 ) -> Result<LoadReport, LoadFailure> {
-    let (mut failure, mut stalled) = (None, None);
+    let (mut failure, mut stalled, mut refusal) = (None, None, None);
     loop {
         match items.next().await {
             Item::Batch(batch) => {
+                let (partition, sequence) = (batch.partition, batch.sequence);
+                match Box::pin(check.refusal(group, session, &batch)).await {
+                    Ok(found) => refusal = found,
+                    Err(error) => stalled = Some(LaneFailure { partition, sequence, error: error.to_string() }),
+                }
+                if refusal.is_some() || stalled.is_some() {
+                    break;
+                }
                 if let Some((pacer, progress)) = &mut pacer
                     && let Err(error) =
                         pacer.admit(batch.batch.bytes().len(), || lanes.pending_bytes(), &**progress).await
                 {
-                    let (partition, sequence) = (batch.partition, batch.sequence);
                     stalled = Some(LaneFailure { partition, sequence, error: error.to_string() });
                     break;
                 }
@@ -277,7 +286,7 @@ pub(super) async fn transfer<T: Transport>(
             Err(LoadFailure::Write { partition, sequence, error, report: Box::new(report) })
         }
         (None, Some(error)) => Err(LoadFailure::Interrupted { error, report: Box::new(report) }),
-        (None, None) => Ok(report),
+        (None, None) => refusal.map_or(Ok(report), Err),
     }
 }
 

@@ -60,8 +60,15 @@ async fn carry(
 ) -> Result<LoadReport, LoadFailure> {
     let session = LoadSession { id: 9, is_known: false, now_us: 9 };
     let group = cluster.client().await.group("test/product@1").await.unwrap();
-    let lanes = Lanes::new(group, session, Arc::new(Silent), None);
-    transfer(read_on_a_thread(read).unwrap(), lanes, None, LoadReport::default()).await
+    let lanes = Lanes::new(group.clone(), session, Arc::new(Silent), None);
+    transfer(
+        read_on_a_thread(read).unwrap(),
+        lanes,
+        (&EvictionCheck::default(), &group, session.id),
+        None,
+        LoadReport::default(),
+    )
+    .await
 }
 
 #[tokio::test]

@@ -1,0 +1,27 @@
+//! The tagged fields of a load's record. See `docs/internals/load-records.md`.
+
+use stoa_protocol::loads::Load;
+use stoa_protocol::tagged::{Tag, TaggedFields};
+use stoa_protocol::{LogIndex, PartitionId, Wire};
+
+/// For a load into aggregates: where the logs ended before its first write.
+pub(super) const LOG_ENDS: Tag<LogEnds> = Tag::new(1);
+/// For a load into aggregates that has begun to write: the upper half of its latest session.
+pub(super) const SESSION_PREFIX: Tag<u64> = Tag::new(2);
+
+#[derive(Default)]
+pub(super) struct LogEnds {
+    pub indexes: Vec<(PartitionId, LogIndex)>,
+}
+stoa_protocol::wire_struct!(LogEnds { indexes: list });
+
+/// A field of a record. Records of earlier releases have none.
+pub fn get<V: Wire>(load: &Load, tag: Tag<V>) -> Option<V> {
+    TaggedFields::from_bytes(&load.details).ok()?.value(tag).ok()?
+}
+
+pub(super) fn set<V: Wire>(load: &mut Load, tag: Tag<V>, value: &V) {
+    let mut fields = TaggedFields::from_bytes(&load.details).unwrap_or_default();
+    fields.set(tag, Some(value));
+    load.details = fields.to_bytes();
+}

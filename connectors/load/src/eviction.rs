@@ -1,0 +1,172 @@
+//! Keeps a retried load from counting events twice after a partition has evicted its session.
+//!
+//! A partition reports an evicted session like one that never reached it. A retry therefore starts a session in a
+//! partition only if one of these rules out an eviction:
+//!
+//! - The feature group has not been written since the first run began.
+//! - The partition has logged too few entries since then to evict a session.
+//! - It still has a session that ended earlier, which it would have evicted first.
+
+use futures_util::{StreamExt, stream};
+use stoa_client::{Client, FencedGeneration, Group, WriteError};
+use stoa_env::Transport;
+use stoa_protocol::PartitionId;
+use stoa_protocol::limits::WRITER_SESSIONS_MAX;
+use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
+use stoa_protocol::text::timestamp;
+
+use super::details::{self, LOG_ENDS, LogEnds, SESSION_PREFIX};
+use super::identity::{ASKED_AT_ONCE, Found};
+use super::job::{RECORD_LIMIT, refused};
+use super::repeat::generations_of;
+use super::steps::BATCH_DEADLINE;
+use super::{Job, LoadFailure, ReadyBatch};
+
+/// The log indexes that fit into a record.
+const LOG_ENDS_MAX: usize = 120;
+/// The sessions of a load in parts. They differ in their lowest byte.
+const PARTS_MAX: u64 = 256;
+/// Well above the difference between the cluster times of two nodes.
+const SKEW_US_MAX: i64 = 1_000_000;
+
+/// Checks the first batch that a session sends to each partition. The default accepts all.
+#[derive(Debug, Clone, Default)]
+pub(super) struct EvictionCheck {
+    /// Those that may have evicted a session of the load.
+    partitions: Vec<PartitionId>,
+    /// The upper halves of sessions that ended before the load's began.
+    older: Vec<u64>,
+    remedy: String,
+}
+stoa_protocol::wire_struct!(EvictionCheck { partitions: list, older: list, remedy });
+
+impl EvictionCheck {
+    /// `None` if the batch can be sent.
+    pub async fn refusal<T: Transport>(
+        &self,
+        group: &Group<T>,
+        session: u128,
+        &ReadyBatch { partition, sequence, .. }: &ReadyBatch,
+    ) -> Result<Option<LoadFailure>, WriteError> {
+        let client = group.client();
+        if sequence > 1 || !self.partitions.contains(&partition) || batches(client, partition, session).await? > 0 {
+            return Ok(None);
+        }
+        // Sessions that were inherited in a split have no batches, and are evicted in any order.
+        if let Some(older) = client.newest_session_of(partition, &self.older, BATCH_DEADLINE).await?.session
+            && batches(client, partition, older).await? > 0
+        {
+            return Ok(None);
+        }
+        let why = format!(
+            "this load has run before, and partition {partition} may have evicted its writer session since, so its \
+             aggregates could count events twice. {}",
+            self.remedy
+        );
+        Ok(Some(refused(group.definition(), why)))
+    }
+}
+
+impl<T: Transport> Job<T> {
+    /// Records a session that is about to be written, and returns its check. `earlier_inputs` are the upper session
+    /// halves of the job's completed inputs.
+    pub(super) async fn begin_session(
+        &self,
+        found: &Found,
+        earlier_inputs: &[u64],
+    ) -> Result<EvictionCheck, LoadFailure> {
+        let (target, session, name) = (self.target(), found.session, self.group.definition().full_name());
+        if !target.definition().has_aggregates() || !self.needs_rows() {
+            return Ok(EvictionCheck::default());
+        }
+        let loads = target.client().loads(&name).await.unwrap_or_default().loads;
+        let first = self.first_run(&loads).await?;
+        self.record.update(|load| details::set(load, SESSION_PREFIX, &session.prefix()));
+        if first.is_none() && !session.is_known {
+            return Ok(EvictionCheck::default());
+        }
+        let mut check = EvictionCheck {
+            partitions: found.set.partitions.iter().map(|partition| partition.id).collect(),
+            older: Vec::new(),
+            remedy: "If events are missing, load all events with --replace".into(),
+        };
+        // A session that is older than every record began in a run about which nothing is known.
+        if let Some(first) = first.filter(|first| first.started_us - SKEW_US_MAX <= session.at_us()) {
+            let intact = intact_partitions(target, first, found).await;
+            check.partitions.retain(|partition| !intact.contains(partition));
+            let older =
+                loads.iter().filter(|of| of.outcome == LoadOutcome::Finished && of.updated_us < first.started_us);
+            check.older.extend(older.filter_map(|load| details::get(load, SESSION_PREFIX)));
+            check.older.extend(earlier_inputs.iter().rev().take(WRITER_SESSIONS_MAX));
+            if target.client().has_history(self.group.definition().id).await {
+                check.remedy += &format!(
+                    ". Or undo it and all later writes with `stoa rollback {name} --to {}`, and run it again",
+                    timestamp(first.started_us)
+                );
+            }
+        }
+        if self.replacement.is_some() {
+            check.remedy = "Nothing was replaced; run it again to start over".into();
+        }
+        Ok(check)
+    }
+
+    /// The earliest other run whose events the target may have. `loads` are newest first.
+    async fn first_run<'a>(&self, loads: &'a [Load]) -> Result<Option<&'a Load>, LoadFailure> {
+        let (id, replaces) = (self.record_id(), self.replacement.is_some());
+        let runs = Vec::from_iter(loads.iter().filter(|load| {
+            load.identity == self.identity && load.id != id && (load.mode == LoadMode::Replace) == replaces
+        }));
+        if let Some(replacement) = &self.replacement {
+            return Ok(runs.into_iter().find(|run| replacement.is_resumed && run.started_us <= replacement.started_us));
+        }
+        let generations = generations_of(self.group.client(), self.group.definition()).await?;
+        Ok(runs.into_iter().rfind(|run| {
+            let failed_before_writing = run.outcome == LoadOutcome::Failed
+                && details::get(run, LOG_ENDS).is_some()
+                && details::get(run, SESSION_PREFIX).is_none();
+            let keeps = |time_us| generations.as_ref().is_none_or(|of| of.keeps(run.generation, time_us));
+            !failed_before_writing && (keeps(run.started_us + 1) || keeps(run.updated_us + 1))
+        }))
+    }
+}
+
+/// Empty if a partition or the metadata group is unavailable.
+pub(super) async fn log_ends<T: Transport>(group: &Group<T>) -> LogEnds {
+    let fenced = stoa_env::timeout(RECORD_LIMIT, fence(group)).await.ok().flatten();
+    let ranges = fenced.into_iter().flat_map(|fenced| fenced.position.ranges);
+    LogEnds { indexes: ranges.take(LOG_ENDS_MAX).map(|range| (range.partition, range.index)).collect() }
+}
+
+/// The partitions that have evicted no session of a load since its first run began.
+async fn intact_partitions<T: Transport>(group: &Group<T>, first: &Load, found: &Found) -> Vec<PartitionId> {
+    let Some(now) = fence(group).await else { return Vec::new() };
+    if now.knows_last_write && now.written_us < Some(first.started_us - SKEW_US_MAX) {
+        return now.position.ranges.iter().map(|range| range.partition).collect();
+    }
+    // This leaves room for the sessions that the load has yet to start.
+    let (entries_max, mut intact) = (WRITER_SESSIONS_MAX as u64 - PARTS_MAX, Vec::new());
+    for (partition, before) in details::get(first, LOG_ENDS).unwrap_or_default().indexes {
+        let Some(range) = now.position.ranges.iter().find(|range| range.partition == partition) else { continue };
+        let entries = range.index.0.saturating_sub(before.0);
+        if entries < entries_max || entries < entries_max + own_entries(group.client(), partition, found).await {
+            intact.push(partition);
+        }
+    }
+    intact
+}
+
+/// A lower bound for the batches that all parts of a load have written to a partition.
+async fn own_entries<T: Transport>(client: &Client<T>, partition: PartitionId, found: &Found) -> u64 {
+    let (first, parts) = (found.session.id & !0xff, if found.session.is_known { PARTS_MAX } else { 0 });
+    let counts = stream::iter(0..parts).map(|part| batches(client, partition, first | u128::from(part)));
+    counts.buffer_unordered(ASKED_AT_ONCE).collect::<Vec<_>>().await.into_iter().flatten().sum()
+}
+
+async fn batches<T: Transport>(client: &Client<T>, partition: PartitionId, session: u128) -> Result<u64, WriteError> {
+    Ok(client.session(partition, session, BATCH_DEADLINE).await?.last)
+}
+
+async fn fence<T: Transport>(group: &Group<T>) -> Option<FencedGeneration> {
+    Box::pin(group.client().fence_generation(&group.definition().full_name(), group.definition().id)).await.ok()
+}
