@@ -31,6 +31,7 @@ mod replay;
 mod report;
 mod room;
 mod run;
+mod sources;
 mod steps;
 mod survey;
 mod table;

@@ -1,13 +1,10 @@
 //! Stages the generation that a replacing load fills, and switches to it.
 
-use std::time::Duration;
-
 use stoa_client::{AdminError, CONFIRM_LIMIT, Client, Group};
 use stoa_env::{Transport, spawn};
 use stoa_protocol::about::FullName;
-use stoa_protocol::generation::{Activation, FILL_SCHEMA, Fill, GenerationCommand, Generations};
+use stoa_protocol::generation::{Activation, Cause, FILL_SCHEMA, Fill, GenerationCommand, Generations};
 use stoa_protocol::loads::{Load, LoadMode};
-use stoa_protocol::source_status::{REPORT_EXPIRY_US, SourceState};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{FeatureGroup, OnExpired};
 use tokio::sync::oneshot;
@@ -15,15 +12,13 @@ use tokio::task::JoinHandle;
 
 use super::job::{failed, refused};
 use super::repeat::renews_ttl;
+use super::sources::await_checkpoints;
 use super::{LoadFailure, LoadRequest, OnBad, Survey, room};
 
 /// The default for the fraction of its rows that a feature group may lose in a replacement.
 pub const MAX_SHRINK: f64 = 0.5;
 /// A replacement starts over if its staged rows have used up more than one in this many parts of their TTL.
 const TTL_PARTS: i64 = 20;
-/// How much older than its report a source's checkpoint may be.
-const CHECKPOINT_AGE_US: i64 = 1_000_000;
-const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// The live rows of a feature group around a replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
@@ -39,11 +34,12 @@ impl Replaced {
     /// Runs the checks of a replacement, and changes nothing.
     ///
     /// # Errors
-    /// If the feature group would shrink too much, or memory is short.
+    /// If the feature group would shrink too much, memory is short, or a source is behind.
     pub async fn preview<T: Transport>(group: &Group<T>, input: &Survey, max_shrink: f64) -> Result<Self, LoadFailure> {
         let replaced = Self { rows_before: live_rows(group).await?, rows_after: input.keys() };
         room::check(group, input, false).await?;
-        replaced.refusal(group.definition(), max_shrink).map_or(Ok(replaced), Err)
+        replaced.refusal(group.definition(), max_shrink).map_or(Ok(()), Err)?;
+        await_checkpoints(group).await.map(|()| replaced)
     }
 
     fn refusal(self, group: &FeatureGroup, max_shrink: f64) -> Option<LoadFailure> {
@@ -94,7 +90,7 @@ impl<T: Transport> Replacement<T> {
         };
         match this.done_before(&generations, request, fill).await {
             Some(started_us) => this.started_us = started_us,
-            None => this.stage(&generations, request, fill).await.map_err(failed(definition))?,
+            None => this.stage(&generations, request, fill).await?,
         }
         if this.staged.as_ref().is_some_and(|staged| !has_same_columns(staged.definition(), definition)) {
             this.discard().await;
@@ -121,7 +117,6 @@ impl<T: Transport> Replacement<T> {
         let replaced = Replaced { rows_before: self.rows_before, rows_after: live_rows(staged).await? };
         let own = Replaced { rows_after: replaced.rows_after.min(input_rows), ..replaced };
         own.refusal(definition, max_shrink).filter(|_| self.needs_rows()).map_or(Ok(()), Err)?;
-        self.await_checkpoints().await.map_err(failed(definition))?;
         let (sealed, mut activation) =
             (client.seal(definition).await.map_err(failed(definition))?, Activation::default());
         activation.generations.push((definition.id, Some(sealed.position)));
@@ -151,24 +146,6 @@ impl<T: Transport> Replacement<T> {
         _ = self.lease.task.await;
     }
 
-    /// Sources restart at their checkpoints after the switch. From one before the staging, they would replay replaced events.
-    async fn await_checkpoints(&self) -> Result<(), AdminError> {
-        let (client, id) = (self.current.client(), self.current.definition().id);
-        while client.cluster_time_us().await < self.started_us + REPORT_EXPIRY_US {
-            let mut sources = client.sources(None, CONFIRM_LIMIT).await?.sources;
-            sources.retain(|source| source.group == id && source.state() == SourceState::Running);
-            if sources
-                .iter()
-                .flat_map(|of| &of.partitions)
-                .all(|of| of.reported_us > self.started_us + CHECKPOINT_AGE_US)
-            {
-                break;
-            }
-            stoa_env::sleep(POLL_PAUSE).await;
-        }
-        Ok(())
-    }
-
     /// The start of the run that makes this one unnecessary.
     async fn done_before(&self, generations: &Generations, request: &LoadRequest, fill: Fill) -> Option<i64> {
         let same = *generations.switches.iter().rfind(|switch| {
@@ -187,21 +164,28 @@ impl<T: Transport> Replacement<T> {
         is_done.then_some(same.fill.started_us)
     }
 
-    async fn stage(&mut self, before: &Generations, request: &LoadRequest, fill: Fill) -> Result<(), AdminError> {
+    async fn stage(&mut self, before: &Generations, request: &LoadRequest, mut fill: Fill) -> Result<(), LoadFailure> {
         let (client, group, name) = (self.current.client(), self.current.definition(), before.name.to_string());
         let earlier = before.staged.as_ref().and_then(|staged| Some((staged.id, staged.fill?)));
+        let mut resumes = false;
         if let Some((id, earlier)) = earlier.filter(|(_, of)| (of.cause, of.input) == (fill.cause, fill.input)) {
             let is_aged = group.ttl.is_some_and(|ttl| self.started_us - earlier.started_us > ttl.after_us / TTL_PARTS);
             // The rows of another load were copied, but this later command is meant to replace them.
-            let loads = client.loads(&name).await?.loads;
+            let loads = client.loads(&name).await.map_err(failed(group))?.loads;
             let is_other = |load: &Load| load.identity != fill.input || load.mode != LoadMode::Replace;
             let is_overtaken = loads.iter().any(|load| load.started_us > earlier.started_us && is_other(load));
-            if is_overtaken || (is_aged && renews_ttl(group, request.at_us)) {
-                client.change_generation(&GenerationCommand::Discard(id)).await?;
+            resumes = !(is_overtaken || (is_aged && renews_ttl(group, request.at_us)));
+            if !resumes {
+                client.change_generation(&GenerationCommand::Discard(id)).await.map_err(failed(group))?;
             }
         }
-        let staged = client.stage_load(group, fill).await?;
-        let fill = client.generations(&name).await?.staged.and_then(|staged| staged.fill);
+        // A rollback from history keeps all Kafka records, with their offsets.
+        if !resumes && fill.cause == Cause::Replace {
+            await_checkpoints(&self.current).await?;
+            fill.data_as_of_us = client.cluster_time_us().await;
+        }
+        let staged = client.stage_load(group, fill).await.map_err(failed(group))?;
+        let fill = client.generations(&name).await.map_err(failed(group))?.staged.and_then(|staged| staged.fill);
         self.started_us = fill.map_or(self.started_us, |fill| fill.started_us);
         self.is_resumed = earlier.is_some_and(|(id, _)| id == staged.id);
         if self.is_resumed {

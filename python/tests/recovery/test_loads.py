@@ -7,6 +7,7 @@ import pytest
 import stoa
 from stoa._load_job import LoadJob
 
+from .cluster import stop
 from .documents import CUSTOMER, SUMS, WIDE, ago, group, project, table
 from .test_mirrors import each, steady_reads
 from .waiting import until
@@ -139,7 +140,7 @@ def test_a_source_continues_across_a_replacement(testbed, cluster):
     source = {"kind": "source", "project": "shop", "name": "buys", "topic": "buys", "format": "json"}
     cluster.apply(project("shop"), CUSTOMER, *table("shop/buys", aggregates=SUMS), source | {"group": "shop/buys@1"})
     kafka.produce("buys", rows({1: 1, 2: 1}))
-    cluster.spawn("worker", "ingest", "--brokers", kafka.address, env={"STOA_INGEST_PROGRAM": program})
+    worker = cluster.spawn("worker", "ingest", "--brokers", kafka.address, env={"STOA_INGEST_PROGRAM": program})
     cluster.reads("shop/buys", {1: [1, 1], 2: [1, 1]})
     with LoadJob(cluster.client().group("shop/buys@1"), {"replace": True}, input="parts") as job:
         kafka.produce("buys", rows({1: 10}))
@@ -149,3 +150,21 @@ def test_a_source_continues_across_a_replacement(testbed, cluster):
     kafka.produce("buys", rows({1: 1000, 2: 1000}))
     totals = until(lambda: cluster.read("shop/buys", [1, 2]), lambda seen: all(total > 1000 for _, total in seen))
     assert totals == [[3, 1110], [2, 1100]]
+
+    # The worker dies with an event behind its checkpoint, which the next input includes.
+    stop(worker)
+    kafka.produce("buys", rows({1: 5}))
+    buys = cluster.client().group("shop/buys@1")
+    for dry_run in (False, True):
+        with pytest.raises(stoa.InvalidInput, match=r"shop/buys has no worker.*Start `stoa ingest`"):
+            buys.write(rows({1: 5, 2: 5}), replace=True, dry_run=dry_run)
+    cluster.must("source", "pause", "shop/buys")
+    cluster.spawn("worker", "ingest", "--brokers", kafka.address, env={"STOA_INGEST_PROGRAM": program})
+    with pytest.raises(stoa.InvalidInput, match="`stoa source resume shop/buys`"):
+        buys.write(rows({1: 5, 2: 5}), replace=True)
+    assert cluster.read("shop/buys", [1, 2]) == totals
+    cluster.must("source", "resume", "shop/buys")
+    buys.write(rows({1: 5, 2: 5}), replace=True)
+    kafka.produce("buys", rows({1: 9000, 2: 9000}))
+    totals = until(lambda: cluster.read("shop/buys", [1, 2]), lambda seen: all(total > 9000 for _, total in seen))
+    assert totals == [[2, 9005], [2, 9005]]
