@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use stoa_client::FencedGeneration;
 use stoa_env::QuicTransport;
 use stoa_erasure::count;
+use stoa_load::details;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::{GenerationCommand, Generations};
 use stoa_protocol::search::LineageRequest;
@@ -86,13 +87,17 @@ impl RollbackCommand {
             && let Some(load) = target::last_load(&generations, &client.loads(&self.group).await?.loads)?
         {
             let undoes = format!("the load of {} by {}", load.input, load.principal);
-            return self.use_history(&client, &generations, load.started_us, Some(undoes)).await;
+            check_history(&client, &generations, &undoes).await?;
+            let is_exact = details::get(load, details::EXACT_START);
+            return self
+                .run_job(json!({"offline": false, "to_us": load.started_us, "undoes": undoes, "exact": is_exact}));
         }
         match target::before_last_switch(&generations).zip(generations.switches.last()) {
             Some((to_us, last))
                 if generations.previous.is_none() && has_history(&client, &generations.name).await? =>
             {
-                self.use_history(&client, &generations, to_us, Some(format!("the last {}", target::noun(last)))).await
+                let undoes = format!("the last {}", target::noun(last));
+                self.run_job(json!({"offline": false, "to_us": to_us, "undoes": undoes}))
             }
             _ => self.change(&client, &generations).await,
         }
@@ -117,27 +122,8 @@ impl RollbackCommand {
                 return Ok(0);
             }
         }
-        self.use_history(client, generations, to_us, None).await
-    }
-
-    async fn use_history(
-        &self,
-        client: &Client,
-        generations: &Generations,
-        to_us: i64,
-        undoes: Option<String>,
-    ) -> anyhow::Result<u8> {
-        let name = &generations.name;
-        let previous = generations.retired_us().map(|us| {
-            format!(". To return to the rows from before {}, run `stoa rollback {name} --to previous`", time(us))
-        });
-        ensure!(
-            has_history(client, name).await?,
-            "{name} has no history, which is needed to undo {}; load the right rows with --replace, or restore a backup{}",
-            undoes.unwrap_or_else(|| format!("the writes since {}", time(to_us))),
-            previous.unwrap_or_default()
-        );
-        self.run_job(json!({"offline": false, "to_us": to_us, "undoes": undoes}))
+        check_history(client, generations, &format!("the writes since {}", time(to_us))).await?;
+        self.run_job(json!({"offline": false, "to_us": to_us, "undoes": null}))
     }
 
     /// Continues in python/package/stoa/offline/_rollback.py.
@@ -212,6 +198,19 @@ impl RollbackCommand {
         confirm_switch(client).await;
         Ok(())
     }
+}
+
+async fn check_history(client: &Client, generations: &Generations, undoes: &str) -> anyhow::Result<()> {
+    let name = &generations.name;
+    let previous = generations.retired_us().map(|us| {
+        format!(". To return to the rows from before {}, run `stoa rollback {name} --to previous`", time(us))
+    });
+    ensure!(
+        has_history(client, name).await?,
+        "{name} has no history, which is needed to undo {undoes}; load the right rows with --replace, or restore a backup{}",
+        previous.unwrap_or_default()
+    );
+    Ok(())
 }
 
 async fn has_history(client: &Client, name: &FullName) -> anyhow::Result<bool> {

@@ -8,6 +8,8 @@ use stoa_protocol::{LogIndex, PartitionId, Wire};
 pub(super) const LOG_ENDS: Tag<LogEnds> = Tag::new(1);
 /// For a load into aggregates that has begun to write: the upper half of its latest session.
 pub(super) const SESSION_PREFIX: Tag<u64> = Tag::new(2);
+/// Set if every partition leader's clock had passed the record's start before the load's first write.
+pub const EXACT_START: Tag<bool> = Tag::new(3);
 
 #[derive(Default)]
 pub(super) struct LogEnds {

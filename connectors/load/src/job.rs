@@ -15,6 +15,7 @@ use super::eviction::log_ends;
 use super::identity::format_options;
 use super::repeat::{Repeat, finished_run};
 use super::replacement::Replacement;
+use super::start::await_leader_clocks;
 use super::{LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, Survey};
 
 /// How long a load waits for an optional field of its record. It must not depend on the metadata group.
@@ -109,6 +110,12 @@ impl<T: Transport> Job<T> {
             job.record.update(|load| load.generation = job.target().definition().id);
         } else if job.once().is_some() {
             job.finished = finished_run(group, identity).await;
+        }
+        if options.replace.is_none() && job.needs_rows() {
+            let wait = Box::pin(await_leader_clocks(group, job.record_id()));
+            if let Ok(Some(())) = stoa_env::timeout(RECORD_LIMIT, wait).await {
+                job.record.update(|load| details::set(load, details::EXACT_START, &true));
+            }
         }
         Ok(job)
     }

@@ -32,6 +32,7 @@ mod report;
 mod room;
 mod run;
 mod sources;
+mod start;
 mod steps;
 mod survey;
 mod table;

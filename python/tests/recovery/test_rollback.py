@@ -229,29 +229,44 @@ def test_a_refill_is_not_taken_for_kafka_records(cluster: Cluster) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("has_neighbor", [False, True])
+@pytest.mark.parametrize("neighbor", [None, "before", "during"])
 def test_rows_dated_before_the_start_of_their_load_are_undone(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, has_neighbor: bool
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, neighbor: str | None
 ) -> None:
     cluster.apply(*DEFINITIONS[:4])
     cluster.archiver()
     client = cluster.client()
     scores = client.group(f"{SCORES}@1")
-    load(cluster, {1: 1}, *["--replace"] * (not has_neighbor), groups=[SCORES])
+    load(cluster, {1: 1}, *["--replace"] * (neighbor != "before"), groups=[SCORES])
     load(cluster, {1: 666, 2: 666}, groups=[SCORES])
     # As if the metadata leader's clock were ahead by the duration of the load.
     last = scores.loads()[0]
+    if neighbor == "during":
+        # These make up for the load's rows in the count after its start.
+        cluster.write(SCORES, {3: 3, 4: 4})
     monkeypatch.setattr(stoa.Group, "loads", lambda _: [replace(last, started_us=last.ended_us)])
     monkeypatch.setattr(_rollback, "_SKEW_US_MAX", 600 * 10**6)
     job = dict.fromkeys(("offline", "previous", "dry_run", "json"), False)
     job |= {"group": scores.name, "to_us": last.ended_us, "undoes": "the load", "yes": True}
-    if has_neighbor:
+    if neighbor:
         with pytest.raises(stoa.Conflict, match="clocks may differ") as refused:
             _rollback.run_command(client, job)
         follow(cluster, str(refused.value))
     else:
         _rollback.run_command(client, job)
-    assert cluster.read(SCORES, [1, 2]) == [1, "not_found"]
+    assert cluster.read(SCORES, [1, 2]) == ["not_found" if neighbor == "before" else 1, "not_found"]
+
+
+@pytest.mark.full
+def test_a_load_between_other_writes_is_rolled_back_to_its_start(cluster: Cluster) -> None:
+    cluster.apply(*DEFINITIONS[:4])
+    cluster.archiver()
+    scores = cluster.client().group(f"{SCORES}@1")
+    scores.history.flush()
+    for key, name in zip(KEYS, [None, "bad", None], strict=True):
+        scores.write([{"customer_id": key, "at": ago(), "n": key}], name=name)
+    scores.rollback()
+    assert cluster.read(SCORES, KEYS) == [1, "not_found", "not_found"]
 
 
 @pytest.mark.full

@@ -68,7 +68,7 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
         load = next((load for load in loads if load.started_us == to_us), None)
         if not has_sources:
             check_is_last(table, to_us, max(to_us, load.ended_us or 0) if load else to_us, job["undoes"])
-        if load:
+        if load and not job.get("exact"):
             to_us = before_first_write(table, load)
     report = _plan(group, table, to_us, job["undoes"]) | {"group": group.name, "dry_run": job["dry_run"]}
     if not job["json"]:
@@ -136,7 +136,8 @@ def check_is_last(table: Table, to_us: int, ended_us: int, load: str) -> None:
 def before_first_write(table: Table, load: Load) -> int:
     """A partition leader whose clock is behind the metadata leader's dates the first rows before their load's start.
 
-    The history then has fewer rows after that start than the load has written.
+    This is for loads that are not known to have waited for those clocks. Rows from just before the start are the
+    load's if its count leaves no room for another writer. Otherwise, counts cannot tell whose they are.
     """
     state, started_us, segments = table.state, load.started_us, Segments(table.state)
     at = segments.at(started_us)
@@ -147,9 +148,9 @@ def before_first_write(table: Table, load: Load) -> int:
         times = rows.filter(span.expression() & (pc.field("_sequence") == 0))["_arrival_time"].cast("int64").to_numpy()
         missing -= int((times > started_us).sum())
         early += times[times <= started_us].tolist()
-    if missing <= 0 or not early:
+    if not early:
         return started_us
-    to_us: int = sorted(early)[-missing:][0] - 1
+    to_us: int = min(early) - 1
     # Erasures and gaps also leave fewer rows.
     if len(early) != missing or state.erasures or any(gap.until_us > started_us for gap in state.gaps):
         command = f"stoa rollback {table.spec.name} --to"
