@@ -92,13 +92,18 @@ impl RollbackCommand {
             return self
                 .run_job(json!({"offline": false, "to_us": load.started_us, "undoes": undoes, "exact": is_exact}));
         }
-        match target::before_last_switch(&generations).zip(generations.switches.last()) {
+        let switches =
+            if self.to.is_none() { target::in_effect(&generations.switches) } else { generations.switches.clone() };
+        let is_displaced = !target::previous_undoes_last(&generations, &switches);
+        match target::before_last_switch(&switches).zip(switches.last()) {
             Some((to_us, last))
-                if generations.previous.is_none() && has_history(&client, &generations.name).await? =>
+                if (is_displaced || generations.previous.is_none())
+                    && has_history(&client, &generations.name).await? =>
             {
                 let undoes = format!("the last {}", target::noun(last));
                 self.run_job(json!({"offline": false, "to_us": to_us, "undoes": undoes}))
             }
+            _ if is_displaced => bail!("{} has no load to undo; pass --to with the time to return to", self.group),
             _ => self.change(&client, &generations).await,
         }
     }

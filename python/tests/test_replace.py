@@ -105,6 +105,29 @@ def test_a_retried_replacement_keeps_the_previous_generation(define):
     assert read(view, 1, 2) == [1, None]
 
 
+def test_a_rollback_that_was_undone_can_be_repeated(define):
+    group, view = define({"x": "Int64"})
+    group.write(frame({1: 1}))
+    group.write(frame({1: 666}), replace=True)
+    for _ in range(2):
+        roll_back(group)
+        with pytest.raises(stoa.InvalidInput, match="already rolled back"):
+            group.rollback()
+        assert read(view, 1) == [1]
+        assert command(group, "rollback", "--to=previous", "--yes").status == 0
+        assert read(view, 1) == [666]
+
+
+def test_a_rollback_tells_its_own_records_from_loads(define):
+    group, _ = define({"x": "Int64"})
+    group.write(frame({1: 1}), replace=True)
+    load(group, csv({1: 2}, "history at noon.csv"))
+    with LoadJob(group, {"replace": True}, input="history at 1970", as_of_us=0):
+        pass
+    with pytest.raises(stoa.InvalidInput, match="needed to undo the load of history at noon"):
+        group.rollback()
+
+
 def test_an_interrupted_replacement_resumes_unless_another_load_ran(define):
     group, view = define({"x": "Int64"})
     rows, options = frame(dict.fromkeys(range(3000), 100)), {"replace": True, "rows_per_batch": 10}

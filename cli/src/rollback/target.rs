@@ -1,6 +1,7 @@
 //! Decides which state a rollback returns to.
 
 use anyhow::{Context, bail, ensure};
+use stoa_load::details;
 use stoa_protocol::generation::{Cause, Generations, Switch};
 use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::source::StartPosition;
@@ -10,8 +11,6 @@ use crate::backup::time;
 
 const EXPECTED: &str =
     "expected `previous`, a time such as 2027-03-01T02:00:00Z or \"2027-03-01 02:00\", or \"2h ago\"";
-/// How the load record of a rollback from history describes its input.
-const ROLLBACK_INPUT: &str = "history at ";
 /// Loads of the same input within this time are attempts at one load. It is shorter than the interval of a nightly job.
 const RETRY_WITHIN_US: i64 = 12 * 3_600_000_000;
 
@@ -48,7 +47,8 @@ impl Target {
 ///
 /// Fails where the user may mean something else. `loads` are newest first.
 pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Result<Option<&'a Load>> {
-    let (name, switched_us) = (&generations.name, generations.switched_us().unwrap_or(i64::MIN));
+    let switches = in_effect(&generations.switches);
+    let (name, switched_us) = (&generations.name, switches.last().map_or(i64::MIN, |switch| switch.at_us));
     let recent = Vec::from_iter(loads.iter().filter(|load| {
         // A replacement of an offline-only feature group switches no generation.
         let has_switched = load.mode == LoadMode::Replace
@@ -56,10 +56,11 @@ pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Re
             && load.started_us <= switched_us;
         load.updated_us > switched_us
             && !has_switched
-            && !load.input.starts_with(ROLLBACK_INPUT)
+            && generations.keeps(load.generation, load.updated_us)
+            && details::get(load, details::ROLLBACK_TO).is_none()
             && !matches!(load.outcome, LoadOutcome::Skipped | LoadOutcome::RolledBack)
     }));
-    let Some(last) = recent.first() else { return check_not_repeated(generations).map(|()| None) };
+    let Some(last) = recent.first() else { return check_not_repeated(generations, &switches).map(|()| None) };
     let input = &last.input;
     ensure!(last.outcome != LoadOutcome::Running, "the load of {input} is still running; stop it, or wait for it");
     let attempts = recent.iter().take_while(|load| {
@@ -68,17 +69,42 @@ pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Re
     });
     let first = attempts.filter(|load| may_have_written(load)).last().with_context(|| {
         let earlier = recent.iter().find(|load| may_have_written(load)).map(|load| timestamp(load.started_us));
-        let earlier = earlier.or_else(|| generations.switches.last().map(|_| "previous".to_owned()));
+        let earlier = earlier.or_else(|| match previous_undoes_last(generations, &switches) {
+            true => switches.last().map(|_| "previous".to_owned()),
+            false => before_last_switch(&switches).map(timestamp),
+        });
         let hint = earlier.map(|to| format!("; to undo the change before it, run `stoa rollback {name} --to {to}`"));
         format!("the last load, of {input}, did not change the served rows{}", hint.unwrap_or_default())
     })?;
     Ok(Some(*first))
 }
 
+/// The switches without each rollback that was undone, and without the switch that undid it.
+pub fn in_effect(switches: &[Switch]) -> Vec<Switch> {
+    let mut kept = Vec::<Switch>::new();
+    for switch in switches {
+        let undoes = |last: &Switch| match switch.fill.cause {
+            Cause::Rollback => switch.to == last.from,
+            Cause::History => switch.fill.data_as_of_us == last.at_us - 1,
+            _ => false,
+        };
+        if kept.pop_if(|last| is_rollback(last) && undoes(last)).is_none() {
+            kept.push(*switch);
+        }
+    }
+    kept
+}
+
+/// False if a later rollback from history has displaced the generation that the last of `switches` retired.
+pub fn previous_undoes_last(generations: &Generations, switches: &[Switch]) -> bool {
+    let mut later = generations.switches.iter().rev().take_while(|switch| Some(*switch) != switches.last());
+    later.all(|switch| switch.fill.cause == Cause::Rollback)
+}
+
 /// The time just before the last switch, or before the first attempt if that was a repeated replacement.
-pub fn before_last_switch(generations: &Generations) -> Option<i64> {
-    let last = generations.switches.last().filter(|switch| switch.from != switch.to)?;
-    let attempts = generations.switches.iter().rev().take_while(|switch| {
+pub fn before_last_switch(switches: &[Switch]) -> Option<i64> {
+    let last = switches.last().filter(|switch| switch.from != switch.to)?;
+    let attempts = switches.iter().rev().take_while(|switch| {
         (switch.fill.cause, switch.fill.input) == (Cause::Replace, last.fill.input)
             && last.at_us - switch.at_us < RETRY_WITHIN_US
     });
@@ -94,18 +120,25 @@ pub fn noun(switch: &Switch) -> &'static str {
 }
 
 /// A retry must not bring a bad load back. The rollback of a restore alternates, and scripts may rely on that.
-fn check_not_repeated(Generations { name, switches, .. }: &Generations) -> anyhow::Result<()> {
+fn check_not_repeated(generations: &Generations, in_effect: &[Switch]) -> anyhow::Result<()> {
+    let Generations { name, switches, .. } = generations;
     let filled = switches.iter().rfind(|switch| switch.fill.cause != Cause::Rollback);
-    if let Some(last) = switches.last().filter(|last| matches!(last.fill.cause, Cause::Rollback | Cause::History))
+    if let Some(last) = in_effect.last().filter(|last| is_rollback(last))
         && filled.is_some_and(|switch| switch.fill.cause.is_load())
     {
+        let to =
+            if previous_undoes_last(generations, in_effect) { "previous".into() } else { timestamp(last.at_us - 1) };
         bail!(
             "{name} was already rolled back at {}, so nothing was changed. To undo that rollback, run \
-             `stoa rollback {name} --to previous`. To go further back, pass --to with a time from `stoa loads {name}`",
+             `stoa rollback {name} --to {to}`. To go further back, pass --to with a time from `stoa loads {name}`",
             time(last.at_us)
         );
     }
     Ok(())
+}
+
+fn is_rollback(switch: &Switch) -> bool {
+    matches!(switch.fill.cause, Cause::Rollback | Cause::History)
 }
 
 /// Only a finished load has complete counts. One that invalid rows have stopped wrote nothing.

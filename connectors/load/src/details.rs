@@ -10,6 +10,8 @@ pub(super) const LOG_ENDS: Tag<LogEnds> = Tag::new(1);
 pub(super) const SESSION_PREFIX: Tag<u64> = Tag::new(2);
 /// Set if every partition leader's clock had passed the record's start before the load's first write.
 pub const EXACT_START: Tag<bool> = Tag::new(3);
+/// For a rollback from history: the time that it returns to, in microseconds since 1970.
+pub const ROLLBACK_TO: Tag<i64> = Tag::new(4);
 
 #[derive(Default)]
 pub(super) struct LogEnds {

@@ -86,6 +86,9 @@ impl<T: Transport> Job<T> {
         if group.definition().has_aggregates() {
             details::set(&mut load, details::LOG_ENDS, &log_ends(group).await);
         }
+        if let Some(as_of_us) = &options.as_of_us {
+            details::set(&mut load, details::ROLLBACK_TO, as_of_us);
+        }
         let (record, max_shrink) = (client.begin_load(load).await, options.replace.unwrap_or(1.0));
         let mut job = Self {
             group: group.clone(),

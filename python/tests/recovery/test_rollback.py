@@ -82,6 +82,24 @@ def test_a_rollback_undoes_the_last_load_in_serving_and_training(cluster: Cluste
     assert cluster.train(SCORES, [(2, bad[0]), (2, ago())], wait=True) == [666, 666]
 
 
+@pytest.mark.full
+def test_undoing_a_rollback_from_history_makes_its_load_the_last_again(cluster: Cluster) -> None:
+    def after(*options: str) -> Any:
+        cluster.must("rollback", f"{SCORES}@1", "--yes", *options)
+        return cluster.read(SCORES, [1])[0]
+
+    cluster.apply(*DEFINITIONS[:4])
+    cluster.archiver()
+    load(cluster, {1: 1}, groups=[SCORES])
+    first = ago()
+    load(cluster, {1: 2}, groups=[SCORES])
+    load(cluster, {1: 3}, "--replace", groups=[SCORES])
+    assert [after("--to", first), after("--to=previous"), after()] == [1, 3, 2]
+    load(cluster, {1: 4}, groups=[SCORES])
+    assert [after(), after("--to=previous"), after()] == [2, 4, 2]
+    assert "already rolled back" in refusal(cluster)
+
+
 def test_without_history_a_rollback_is_exact_or_refused(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, *table(SCORES))
     load(cluster, {1: 1}, "--replace", groups=[SCORES])
@@ -286,6 +304,8 @@ def test_an_offline_only_feature_group_is_replaced_and_rolled_back(cluster: Clus
     assert "already rolled back" in retry and now() == [5, None, None]
     follow(cluster, retry)
     assert now() == [5, None, 666]
+    group.rollback()
+    assert "already rolled back" in refusal(cluster) and now() == [5, None, None]
     group.rollback(to=first)
     assert now() == [1, 2, None]
     assert [one.outcome for one in group.loads()] == ["rolled_back", "rolled_back", "finished"]

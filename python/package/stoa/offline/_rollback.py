@@ -95,14 +95,15 @@ def _table(group: Group, meter: Meter, *, wait: bool = True) -> Table:
 
 def _before_last_change(group: Group, state: State, job: Mapping[str, Any]) -> int:
     """For an offline-only feature group, which has no generations."""
+    if job["previous"] and state.switches:
+        return state.switches[-1].at_us - 1
+    switches, state = state.switches, _without_undone_rollbacks(state)
     name, last_us = state.spec.name, last_change_us(state)
-    switch = state.switches[-1] if state.switches else None
-    if job["previous"] and switch:
-        return switch.at_us - 1
-    if switch and (switch.cause, switch.at_us) == ("history", last_us):
+    if _ends_with_rollback(state):
+        to = "previous" if state.switches == switches else _exact_time(last_us - 1)
         raise InvalidInput(
             f"{name} was already rolled back at {format_time(last_us)}, so nothing was changed. To undo that rollback, "
-            f"run `stoa rollback {name} --to previous`"
+            f"run `stoa rollback {name} --to {to}`"
         )
     if not any(one.at_us == last_us for one in state.backfills):
         raise InvalidInput(f"{name} has no load to undo; pass --to with the time to return to")
@@ -114,12 +115,29 @@ def _before_last_change(group: Group, state: State, job: Mapping[str, Any]) -> i
         if at_us <= since_us or not (retry.name == earlier.name or retry.repeats_us == at_us):
             break
         to_us = at_us - 1
-    if (loads := group.loads()) and loads[0].started_us > last_us and loads[0].outcome != "skipped":
+    loads = [load for load in group.loads() if load.outcome != "rolled_back"]
+    if loads and loads[0].started_us > last_us and loads[0].outcome != "skipped":
         raise InvalidInput(
             f"the last load, of {loads[0].input}, is a backfill or has not changed the rows; to undo the change "
             f"before it, run `stoa rollback {name} --to {_exact_time(to_us)}`"
         )
     return to_us
+
+
+def _ends_with_rollback(state: State) -> bool:
+    return any((one.cause, one.at_us) == ("history", last_change_us(state)) for one in state.switches[-1:])
+
+
+def _without_undone_rollbacks(state: State) -> State:
+    """If the last change undid a rollback, returns the switches and writes from before that rollback."""
+    while _ends_with_rollback(state):
+        to_us = state.switches[-1].as_of_us or 0
+        if not any((one.cause, one.at_us) == ("history", to_us + 1) for one in state.switches[:-1]):
+            break
+        switches = tuple(one for one in state.switches if one.at_us <= to_us)
+        backfills = tuple(one for one in state.backfills if (one.at_us or 0) <= to_us)
+        state = replace(state, switches=switches, backfills=backfills)
+    return state
 
 
 def check_is_last(table: Table, to_us: int, ended_us: int, load: str) -> None:
@@ -163,7 +181,9 @@ def before_first_write(table: Table, load: Load) -> int:
 
 def _check_refills(name: str, loads: list[Load], to_us: int) -> None:
     for load in loads:
-        if load.input.startswith(REFILL_INPUT) and load.outcome != "skipped" and (load.ended_us or END_US) > to_us:
+        # The load of a file has an identity, whatever its name.
+        is_refill = load.identity is None and load.input.startswith(REFILL_INPUT)
+        if is_refill and load.outcome != "skipped" and (load.ended_us or END_US) > to_us:
             raise Conflict(
                 f"{load.input} at {format_time(load.started_us)} wrote rows that cannot be told from the Kafka records "
                 f"of {name}, which a rollback keeps; choose a later time, or drop its sources to undo their records too"
@@ -244,7 +264,6 @@ def _is_undone(state: State, load: Load) -> bool:
 
 
 def _switch(group: Group, to_us: int, meter: Meter) -> None:
-    # cli/src/rollback/target.rs recognizes an interrupted rollback by this text.
     source = f"history at {format_time(to_us)}"
     with LoadJob(group, {"replace": True, "max_shrink": 1.0}, input=source, as_of_us=to_us) as job:
         # Read after staging, so that each Kafka record is in the table, or reaches the new generation by itself.
