@@ -143,6 +143,25 @@ def test_an_interrupted_replacement_resumes_unless_another_load_ran(define):
     assert read(view, 1, 2) == [100, 100]
 
 
+@pytest.mark.parametrize(("value", "replace"), [(50, True), (100, False)])
+def test_an_overtaken_replacement_starts_over(define, value, replace):
+    """It is overtaken by another replacement, or by a merge of its own input."""
+    group, view = define({"x": "Int64"})
+
+    def write(value, replace, parts):
+        with LoadJob(group, {"replace": replace}, input="parts", identity=str(value)) as job:
+            written = [job.token.write([frame({part: value})], part) for part in range(parts)]
+            return job.finish(written) if parts == 2 else None
+
+    write(100, True, parts=1)
+    write(value, replace, parts=2)
+    group.write(frame({2: 7}))
+    report = write(100, True, parts=2)
+    assert (report.rows_before, report.rows_written, read(view, 0, 1, 2)) == (0, 2, [100, 100, None])
+    roll_back(group)
+    assert read(view, 0, 1, 2) == [value, value, 7]
+
+
 @pytest.mark.parametrize("more", [{}, {"event_time": "ts"}])
 def test_a_load_is_skipped_only_if_it_would_change_nothing(define, more):
     group, view = define({"x": "Int64"}, **more)

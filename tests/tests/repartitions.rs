@@ -3,13 +3,16 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use stoa::load::{LoadFailure, LoadRequest, OnBad, Progress, Silent, TextOptions, UnknownColumns};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::{After, Change, ChangePosition, WriterOptions};
 use stoa_env::QuicTransport;
 use stoa_protocol::key::decode_key;
+use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue, PartitionId, Wire};
 use stoa_tests::command::run;
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, VIEW, define, note, position, read, rows, writer};
@@ -155,6 +158,59 @@ async fn partitions_merge_while_they_are_empty_and_split_under_a_load() -> anyho
         "it is the same load: {loaded}, {again}"
     );
     Ok(())
+}
+
+/// Fails a load at its first acknowledgment.
+struct Interrupt;
+
+impl Progress for Interrupt {
+    fn checked(&self, _rows: u64, _total: Option<u64>) {}
+
+    fn acknowledged(&self, _rows: u64, _total: Option<u64>) {
+        std::panic::resume_unwind(Box::new(()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_named_load_resumes_after_a_split_and_applies_once() -> anyhow::Result<()> {
+    const UNITS: i64 = 10;
+    let (cluster, client) = start("repartitions_resume", 1, "").await?;
+    client.register_follower(GROUP, "history", 256 << 20, LIMIT).await?;
+    let kept = client.changes(GROUP, After::Now).await?.position().to_bytes();
+    let mut file = "item_id,event_time,units,note\n".to_owned();
+    for units in 1..=UNITS {
+        let at = timestamp(FIRST_EVENT_US + units);
+        (0..ITEMS).try_for_each(|item| writeln!(file, "{item},{at},{units},{}", note(item, units)))?;
+    }
+    let request = LoadRequest {
+        group: GROUP.into(),
+        file: cluster.dir().join("items.csv"),
+        name: Some("items".into()),
+        on_bad: OnBad::Abort,
+        unknown_columns: UnknownColumns::Ignore,
+        map: Vec::new(),
+        text: TextOptions::default(),
+        rows_per_batch: 100,
+        at_us: None,
+    };
+    std::fs::write(&request.file, file)?;
+    let load = |progress: Arc<dyn Progress>| Box::pin(stoa::load::load(&client, &request, progress));
+    let Err(LoadFailure::Write { report: first, .. }) = load(Arc::new(Interrupt)).await else {
+        bail!("the load was not interrupted")
+    };
+    change(&cluster, "split", in_use(&client).await?[0]).await?;
+    ensure!(in_use(&client).await?.len() == 2);
+
+    let resumed = load(Arc::new(Silent)).await?;
+    ensure!(
+        first.began_us.is_some() && resumed.began_us == first.began_us,
+        "it is the same load: {first:?}, {resumed:?}"
+    );
+    ensure!((1..resumed.rows_read).contains(&resumed.rows_before), "{resumed:?}");
+    ensure!(load(Arc::new(Silent)).await?.was_loaded_before());
+    // A row that was applied twice would come before these in the change stream.
+    position(&client, &writer(&client).await?.write_rows(&rows(0..ITEMS, UNITS + 1)).await?)?;
+    follows(&client, &kept, UNITS + 1).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
