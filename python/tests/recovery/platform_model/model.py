@@ -73,7 +73,13 @@ class Group:
 
     @property
     def stored(self) -> list[Event]:
-        return self.seen_at(now())
+        """What nodes and backups hold: the newest event of each key and feature, unless a delete followed it."""
+        events = self.seen_at(now())
+        return [
+            event
+            for event in events
+            if not any(e.key == event.key and e.feature in (event.feature, None) and e.at > event.at for e in events)
+        ]
 
     def seen_at(self, at: datetime) -> list[Event]:
         """The events between the replacements around a time, and later ones dated after the first of the two."""

@@ -152,7 +152,9 @@ def _replace(world: World, replacements: dict[str, Group], *command: object) -> 
     found = world.export()
     for name, new in replacements.items():
         model.previous[name] = model.groups[name]
-        model.groups[name] = checks.adopt_definition(found, name, model.groups[name], new).with_events(new.events)
+        # A group that was dropped and created again has a new history.
+        events = new.events if new.created == model.groups[name].created else new.stored
+        model.groups[name] = checks.adopt_definition(found, name, model.groups[name], new).with_events(events)
     checks.check_grants(world, found)
     if redefines:
         world.apply()
