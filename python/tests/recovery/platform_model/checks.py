@@ -1,5 +1,6 @@
 """Compares the platform with the model. A wrong value fails at once; errors and lag must end within the patience."""
 
+import shlex
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -10,6 +11,7 @@ from typing import NamedTuple
 import stoa
 
 from .. import documents
+from ..cluster import stop
 from ..waiting import poll
 from . import remedies
 from .catalog import Exported, granted_view, view_of
@@ -181,4 +183,8 @@ def _train(world: World, name: str, view: str, times: list[datetime]) -> dict[st
             if remedy.command.startswith("history gaps"):
                 world.model.gaps.add(name)
                 remedies.follow(world, remedy)
+            elif "--adopt" in remedy.command and project_of(name) in world.model.forced:
+                stop(world.workers.pop((world.model.owner_of(name), "archiver")))
+                world.must(world.owner(name), *shlex.split(remedy.command), "--once", "--name", "archiver")
+                world.start_workers()
         return repr(error)

@@ -88,6 +88,7 @@ def force_promote(world: World, project: str) -> None:
     old.kill()
     world.must(new, "federation", "promote", project, "--to", new.name, "--force", "--yes")
     model.move(project, new.name)
+    model.forced.add(project)
     for group in groups:
         usage.write(world, group, "low")
     old.launch()

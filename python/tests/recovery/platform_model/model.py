@@ -122,6 +122,8 @@ class Model:
         self.volumes: dict[str, Snapshot] = {}
         # Groups whose history reported a gap. Only their current values can be predicted.
         self.gaps: set[str] = set()
+        # Projects that were promoted by force. Their history continues only if the operator adopts it.
+        self.forced: set[str] = set()
         self.serial = 0
 
     def owner_of(self, group: str) -> str:
