@@ -101,7 +101,11 @@ impl JoinCommand {
         let objections = std::mem::take(&mut join.losses.objections).into_iter().filter(|_| !self.discard_rows);
         join.plan.conflicts.extend(objections.map(|why| format!("{why}. To give up such rows, pass --discard-rows")));
         self.show(&join, &merge.describe(), &home_name)?;
-        ensure!(join.plan.conflicts.is_empty(), "nothing was changed; resolve the conflicts first");
+        ensure!(
+            join.plan.conflicts.is_empty(),
+            "nothing was changed; resolve the conflicts first. Where definitions differ, apply the current one in the \
+             cluster that lacks it"
+        );
         if self.dry_run {
             return Ok(0);
         }

@@ -17,6 +17,10 @@ REGRESSIONS = {
         "mirrors restore schema",
         f"add_features:{GROUP}:visits+salary restore:{GROUP}:0 add_features:{GROUP}:salary+visits",
     ),
+    "merge_with_a_dropped_personal_feature": (
+        "rebuilds schema",
+        f"add_features:{GROUP}:salary drop_feature:{GROUP}:salary backup:home rebuild:home:reapply",
+    ),
     "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
     "history_after_reverted_volumes": (
         "history volumes",

@@ -310,7 +310,12 @@ impl<'a> Rehearsal<'a> {
         let personal = |about: &About| -> BTreeSet<String> {
             about.features.iter().filter(|of| of.personal == Some(true)).map(|of| of.name.clone()).collect()
         };
-        match personal(saved).difference(&self.catalog.about(&saved.subject).map(personal).unwrap_or_default()).next() {
+        let mut protected = self.catalog.about(&saved.subject).map(personal).unwrap_or_default();
+        // The values of a dropped feature are not restored.
+        let current = self.catalog.group_named(&group.project, &group.name, group.version);
+        let features = group.features.iter().chain(current.into_iter().flat_map(|of| &of.definition.features));
+        protected.extend(features.filter(|of| of.dropped).map(|of| of.name.clone()));
+        match personal(saved).difference(&protected).next() {
             Some(name) => {
                 Err(format!("has {name} marked as personal only in the backup; mark it in the cluster first"))
             }

@@ -143,7 +143,7 @@ def rebuild(world: World, name: str, method: str) -> None:
     world.must(cluster, "restore", world.backups(cluster), *(["--merge"] if method == "reapply" else []))
     checks.check_origins(world)
     if name == HOME:
-        _update_definitions_of_member(world, saved)
+        _repeat_grants(world, saved)
     if not remedies.follow(world, remedies.Remedy(f"federation join {MEMBER} --replace")):
         raise Violation(Invariant.HEALTH, f"the clusters cannot be joined again: {world.transcript[-1]}")
     last_copies = [
@@ -154,15 +154,8 @@ def rebuild(world: World, name: str, method: str) -> None:
     _recover(world, name, saved, last_copies)
 
 
-def _update_definitions_of_member(world: World, saved: Snapshot) -> None:
-    """The manual's step for definitions that have changed since home's backup."""
-    for name in _groups_in(world, MEMBER):
-        current, old = world.model.groups[name], saved.groups.get(name)
-        if old and old.definition != current.definition:
-            for feature in sorted(set(old.live) - set(current.live)):
-                world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1")
-            path = world.home.definitions(*catalog.group_definitions(world.model, name, current))
-            world.run(world.home, "apply", path)
+def _repeat_grants(world: World, saved: Snapshot) -> None:
+    """The member's views need the grants that home's backup lacks."""
     for name in sorted(world.model.granted):
         missing = [] if name in saved.groups else catalog.group_definitions(world.model, name, world.model.groups[name])
         world.run(world.home, "apply", world.home.definitions(*missing, documents.grant(name, "ads")))

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from ..cluster import Cluster
 from ..waiting import poll
+from . import catalog
 from .model import HOME, MEMBER, other
 from .violation import Invariant, Violation
 from .world import World
@@ -15,6 +16,7 @@ from .world import World
 DEPTH_MAX = 3
 # A remedy for a passing condition would hide whether Stoa recovers by itself.
 HESITATION_SECONDS = 1
+OUTDATED = re.compile(r"schema changes of (\S+)@1 that home lacks|group (\S+)@1 has different definitions")
 
 
 class Remedy(NamedTuple):
@@ -34,6 +36,7 @@ def heal(world: World) -> None:
 
     def attend() -> str:
         text = complaint(world)
+        _update_definitions(world, text)
         for remedy in printed(text):
             age = time.monotonic() - first_seen.setdefault(remedy, time.monotonic())
             if age > HESITATION_SECONDS and remedy not in followed:
@@ -63,10 +66,23 @@ def follow(world: World, remedy: Remedy, depth: int = 1) -> bool:
         further = dict.fromkeys(found for found in printed(output, cluster.name) if found.command != remedy.command)
         if [found for found in further if follow(world, found, depth + 1)]:
             code, output = world.run(cluster, *arguments)
+    if code and depth < DEPTH_MAX and _update_definitions(world, output):
+        return follow(world, remedy, depth + 1)
     if code and "--discard-rows" in output and world.model.granted:
         # The mirror of a grant cannot be promoted.
         code, output = world.run(cluster, *arguments, "--discard-rows")
     return code == 0
+
+
+def _update_definitions(world: World, text: str) -> bool:
+    """Applies at home the current definition of each group that is reported as outdated there."""
+    names = sorted({"".join(found) for found in OUTDATED.findall(text)} & world.model.groups.keys())
+    for name in names:
+        group = world.model.groups[name]
+        for feature in sorted(group.dropped):
+            world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1")
+        world.run(world.home, "apply", world.home.definitions(*catalog.group_definitions(world.model, name, group)))
+    return bool(names)
 
 
 def _complete(world: World, remedy: Remedy) -> tuple[Cluster, list[object]]:
