@@ -16,7 +16,11 @@ from .world import World
 DEPTH_MAX = 3
 # A remedy for a passing condition would hide whether Stoa recovers by itself.
 HESITATION_SECONDS = 1
-OUTDATED = re.compile(r"schema changes of (\S+)@1 that home lacks|group (\S+)@1 has different definitions")
+OUTDATED = (
+    r"schema changes of (\S+)@1 that home lacks",
+    r"group (\S+)@1 has different definitions",
+    r"group (\S+)@1: the home cluster has no record of its deletion",
+)
 
 
 class Remedy(NamedTuple):
@@ -75,10 +79,11 @@ def follow(world: World, remedy: Remedy, depth: int = 1) -> bool:
 
 
 def _update_definitions(world: World, text: str) -> bool:
-    """Applies at home the current definition of each group that is reported as outdated there."""
-    names = sorted({"".join(found) for found in OUTDATED.findall(text)} & world.model.groups.keys())
-    for name in names:
-        group = world.model.groups[name]
+    """Applies at home the member's definition of each group that is reported as outdated or missing there."""
+    names = {name for pattern in OUTDATED for name in re.findall(pattern, text)}
+    groups = world.export(world.member).groups if names else {}
+    for name in sorted(groups.keys() & names):
+        group = groups[name]
         for feature in sorted(group.dropped):
             world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1")
         world.run(world.home, "apply", world.home.definitions(*catalog.group_definitions(world.model, name, group)))

@@ -94,10 +94,10 @@ class World:
         """Makes the catalog match the model, like a deployment from Git."""
         self.must(self.home, "apply", "--delete", self.home.definitions(*catalog.definitions(self.model)))
 
-    def export(self) -> catalog.Exported:
+    def export(self, cluster: Cluster | None = None) -> catalog.Exported:
         directory = self.home.dir / "export"
         shutil.rmtree(directory, ignore_errors=True)
-        self.must(self.home, "export", directory)
+        self.must(cluster or self.home, "export", directory)
         return catalog.parse("\n---\n".join(file.read_text() for file in directory.rglob("*.yaml")))
 
     def rows(self, events: Iterable[Event]) -> list[Document]:
