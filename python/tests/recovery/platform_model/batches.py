@@ -38,13 +38,13 @@ def load_table(world: World, group: str, mode: str, changes_from: str) -> None:
     else:
         commit_and_load(first)
         model.add(group, first)
+    # Clearly before the next commit, whose time is only as precise as the file system's.
+    at = now()
     checks.check_reads(world)
 
-    second = [event for event in first if event.key == 1] + model.new_events(group, KEYS[2:4], before.live, now())
+    second = [event for event in first if event.key == 1] + model.new_events(group, KEYS[2:4], before.live, at)
     commit_and_load(second, "--changes")
-    # The delete has the removed row's event time, so no label sees that row.
-    model.change(group, events=model.groups[group].events - {event for event in first if event.key == 0})
-    model.add(group, [*second, Event(first[0].at, 0)])
+    model.add(group, [*second, Event(now(), 0)])
 
 
 @action(GROUPS, theme="loads", weight=1.5, when=loads.can_undo)
