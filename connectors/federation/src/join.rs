@@ -71,10 +71,15 @@ impl JoiningCluster {
         Ok(catalog)
     }
 
+    /// Whether this member has a revision that home no longer has, as after a rollback of home's volumes.
+    fn has_lost_revision(&self, home: &Self) -> bool {
+        self.share.catalog.federation().is_some_and(|of| of.has_diverged || home.client.has_skipped(of.revision))
+    }
+
     /// The highest revision that this member may keep. One that home has lost would be refused again, so it goes back as
     /// far as it can without repeating a deletion.
     fn resumes_at(&self, home: &Self) -> MapVersion {
-        let lost = self.share.catalog.federation().filter(|of| of.has_diverged || home.client.has_skipped(of.revision));
+        let lost = self.share.catalog.federation().filter(|_| self.has_lost_revision(home));
         let Some((ours, theirs)) = lost.zip(home.share.catalog.federation()) else { return home.share.revision };
         theirs.deletions.iter().map(|of| of.revision).filter(|of| *of <= ours.revision).max().unwrap_or_default()
     }

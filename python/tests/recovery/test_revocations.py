@@ -217,3 +217,25 @@ def test_a_join_asks_before_it_erases_another_entity_in_every_cluster(testbed, f
         assert new.join(home, "--ambiguous-erasures", action).code == 0
         for cluster in home, member:
             cluster.reads("shop/scores", {1: value, 2: 20})
+
+
+@pytest.mark.full
+def test_a_feature_that_a_reverted_home_has_forgotten_stays_personal(federation):
+    home, member = federation
+    home.apply(shop(cluster="ranking"), CUSTOMER, group("shop/scores"))
+    owner, reader = home.key("job", "shop", "owner"), home.key("app", "shop")
+    home.save_volumes()
+    current = group("shop/scores", [N, {"name": "salary", "type": "Int64", "personal": True}])
+    home.apply(current)
+    member.write("shop/scores", {1: {"n": 1, "salary": 987654321}}, key=owner)
+    home.revert_volumes()
+    until(lambda: "federation join" in member.run("federation", "status").output)
+    joined = member.join(home)
+    assert joined.code == 0, joined
+
+    request = {"keys": {"customer_id": [1]}, "linearizable": True}
+    seen = [member.http("/v1/groups/shop/scores@1/read", request, key).body for key in (owner, reader)]
+    assert ["987654321" in body for body in seen] == [True, False], seen
+    assert "apply them at home" in joined.output and "Revoke other access again" in joined.output
+    home.apply(current)
+    home.until_ok("federation", "status")

@@ -66,6 +66,13 @@ impl Join {
         self.check_other_members(&mut losses).await;
         self.check_own_groups(&mut losses).await?;
         self.warn_of_empty_groups(&mut losses);
+        if self.member.has_lost_revision(&self.home) {
+            losses.warnings.insert(format!(
+                "cluster {} has lost changes, and cluster {} knows only the revocations in its own and mirrored \
+                 projects. Revoke other access again",
+                self.home.info.name, self.member.info.name
+            ));
+        }
         Ok(losses)
     }
 

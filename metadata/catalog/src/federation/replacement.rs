@@ -113,6 +113,13 @@ impl Catalog {
             }
             target.put_group(KnownGroup { definition: definition.clone(), group: theirs.group.clone() });
         }
+        // A home that has lost schema changes does not know which of this cluster's own values are personal.
+        for KnownGroup { definition, group } in self.groups().filter(|of| self.is_primary(&of.group.project)) {
+            let theirs = share.group_named(&group.project, &group.name, group.version);
+            if theirs.is_some_and(|theirs| !can_become(definition, &theirs.definition)) {
+                self.marks(group).for_each(|feature| target.mark(group, feature));
+            }
+        }
         ([self.steps_to(&target), removals].concat(), replacements)
     }
 
