@@ -1,5 +1,6 @@
 //! Reads Protobuf onto a tape.
 
+mod built_in;
 mod message;
 mod schema;
 

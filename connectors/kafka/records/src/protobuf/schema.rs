@@ -8,35 +8,12 @@ use prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, FileDescr
 use prost_reflect::{FileDescriptor, MessageDescriptor};
 use protox::file::{File, FileResolver, GoogleFileResolver};
 
+use super::built_in::BUILT_IN;
 use crate::cursor::Cursor;
 use crate::render::list;
 use crate::tape::DEPTH_MAX;
 
 const ROOT_FILE: &str = "stoa-record-schema.proto";
-
-/// Imports that Confluent's serializers do not register, besides `google/protobuf`: file, package and contents.
-const BUILT_IN: [(&str, &str, &str); 8] = [
-    (
-        "confluent/type/decimal.proto",
-        "confluent.type",
-        "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
-    ),
-    ("confluent/types/decimal.proto", "confluent.type", r#"import public "confluent/type/decimal.proto";"#),
-    ("google/type/date.proto", "google.type", "message Date { int32 year = 1; int32 month = 2; int32 day = 3; }"),
-    ("google/type/decimal.proto", "google.type", "message Decimal { string value = 1; }"),
-    ("google/type/latlng.proto", "google.type", "message LatLng { double latitude = 1; double longitude = 2; }"),
-    (
-        "google/type/money.proto",
-        "google.type",
-        "message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }",
-    ),
-    ("google/type/fraction.proto", "google.type", "message Fraction { int64 numerator = 1; int64 denominator = 2; }"),
-    (
-        "google/type/timeofday.proto",
-        "google.type",
-        "message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3; int32 nanos = 4; }",
-    ),
-];
 
 /// A compiled `.proto` file.
 #[derive(Debug)]

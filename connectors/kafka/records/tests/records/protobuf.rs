@@ -85,3 +85,27 @@ fn the_deepest_message_fits_the_stack() {
     assert!(reader.value((0..99).fold(Vec::new(), wrap)).starts_with(r#"0 a={"a":{"#));
     assert_unusable(&reader.value((0..5_000).fold(Vec::new(), wrap)), "recursion limit");
 }
+
+#[test]
+fn the_types_that_confluent_does_not_register_are_built_in() {
+    for (file, name, field, expected) in [
+        ("google/type/calendar_period", "CalendarPeriod", &b"\x10\x02"[..], "WEEK"),
+        ("google/type/color", "Color", b"\x12\x05\x15\0\0\0\x3f", r#""green":0.5"#),
+        ("google/type/datetime", "DateTime", b"\x12\x02\x20\x07", r#""hours":7"#),
+        ("google/type/dayofweek", "DayOfWeek", b"\x10\x07", "SUNDAY"),
+        ("google/type/expr", "Expr", b"\x12\x03\x12\x01x", r#""title":"x""#),
+        ("google/type/interval", "Interval", b"\x12\x02\x12\0", r#""end_time":"1970"#),
+        ("google/type/month", "Month", b"\x10\x0c", "DECEMBER"),
+        ("google/type/phone_number", "PhoneNumber", b"\x12\x03\x0a\x011", r#""e164_number":"1""#),
+        ("google/type/postal_address", "PostalAddress", b"\x12\x04\x12\x02SE", r#""region_code":"SE""#),
+        ("google/type/quaternion", "Quaternion", b"\x12\0", r#""w":0"#),
+        ("confluent/type/variant", "Variant", b"\x12\x03\x12\x01x", r#""value":"eA==""#),
+    ] {
+        let package = file.split('/').next().unwrap();
+        let schema = format!(
+            r#"syntax = "proto3"; import "{file}.proto"; message A {{ int32 id = 1; {package}.type.{name} a = 2; }}"#
+        );
+        let mut reader = Reader::new(&with_schema(Protobuf, &schema), group("id:Int64", "a:Json"));
+        assert_has(&reader.value(field), "0 a=", expected);
+    }
+}
