@@ -7,16 +7,21 @@ use crate::schema::Schema;
 use crate::tape::{NodeId, Tape};
 use crate::{Failure, Registry, json};
 
-/// Remembers the last schema, so that most records do not take the registry's lock.
+/// A topic may interleave several record types.
+const RECENT_MAX: usize = 16;
+
+/// Remembers recent schemas, so that most records do not take the registry's lock.
 #[derive(Debug)]
 pub struct FramedReader {
     registry: Option<Arc<Registry>>,
-    last: Option<(SchemaId, Arc<Schema>)>,
+    /// The subject that has these schemas by default.
+    pub subject: String,
+    recent: Vec<(SchemaId, Arc<Schema>)>,
 }
 
 impl FramedReader {
-    pub fn new(registry: Option<Arc<Registry>>) -> Self {
-        Self { registry, last: None }
+    pub fn new(registry: Option<Arc<Registry>>, subject: String) -> Self {
+        Self { registry, subject, recent: Vec::new() }
     }
 
     pub fn registry(&self) -> Option<&Registry> {
@@ -33,11 +38,12 @@ impl FramedReader {
                 Failure::Unavailable(why.to_owned())
             });
         };
-        let last = match self.last.take().filter(|(id, _)| *id == frame.id) {
-            Some(last) => last,
-            None => (frame.id, registry.schema(frame.id)?),
-        };
-        let (id, schema) = self.last.insert(last);
+        let known = self.recent.iter().position(|(id, _)| *id == frame.id);
+        if known.is_none() {
+            self.recent.insert(0, (frame.id, registry.schema(frame.id, &self.subject)?));
+            self.recent.truncate(RECENT_MAX);
+        }
+        let (id, schema) = &self.recent[known.unwrap_or(0)];
         Ok(schema.read(frame, tape).map_err(|why| format!("the bytes do not match schema {id}: {why}"))?)
     }
 }

@@ -16,8 +16,6 @@ pub struct KeyReader {
     format: KeyFormat,
     value_format: RecordFormat,
     has_schema: bool,
-    /// The registry subject that has the topic's key schemas by default.
-    subject: String,
     framed: FramedReader,
 }
 
@@ -27,8 +25,7 @@ impl KeyReader {
             format: source.key_format,
             value_format: source.format,
             has_schema: source.schema.is_some(),
-            subject: format!("{}-key", source.topic),
-            framed: FramedReader::new(registry),
+            framed: FramedReader::new(registry, format!("{}-key", source.topic)),
         }
     }
 
@@ -137,7 +134,7 @@ impl KeyReader {
             return Ok(true);
         }
         let could_be = match self.framed.registry() {
-            Some(registry) if registry.has_subject(&self.subject)? => return Ok(true),
+            Some(registry) if registry.has_subject(&self.framed.subject)? => return Ok(true),
             Some(_) => match self.framed.read(frame, tape) {
                 Err(unavailable @ Failure::Unavailable(_)) => return Err(unavailable),
                 result => result.is_ok(),

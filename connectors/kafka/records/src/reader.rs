@@ -63,7 +63,7 @@ impl ValueReader {
             format: source.format,
             is_self_contained: own.is_some(),
             own,
-            framed: FramedReader::new(registry),
+            framed: FramedReader::new(registry, format!("{}-value", source.topic)),
             containers: ContainerReader::default(),
         })
     }

@@ -37,7 +37,8 @@ pub struct Registry {
 
 #[derive(Default)]
 struct Cache {
-    schemas: HashMap<SchemaId, Arc<Schema>>,
+    /// By the path of the request.
+    schemas: HashMap<String, Arc<Schema>>,
     schema_bytes: usize,
     /// One for each source at most.
     subjects: HashSet<String>,
@@ -60,18 +61,23 @@ impl Registry {
         ["schema.registry.", "basic.auth.", "bearer.auth."].iter().any(|prefix| name.starts_with(prefix))
     }
 
-    pub(crate) fn schema(&self, id: SchemaId) -> Result<Arc<Schema>, Failure> {
-        if let Some(schema) = self.cache().schemas.get(&id) {
+    /// A numeric ID is unique only within a context. The registry finds the context by the subject, and falls back to
+    /// the default context if no such subject has the ID.
+    pub(crate) fn schema(&self, id: SchemaId, subject: &str) -> Result<Arc<Schema>, Failure> {
+        let path = match id {
+            SchemaId::Number(_) => format!("/schemas/ids/{id}?subject={}", escape(subject)),
+            SchemaId::Guid(_) => format!("/schemas/guids/{id}"),
+        };
+        if let Some(schema) = self.cache().schemas.get(&path) {
             return Ok(schema.clone());
         }
-        let path = format!("/schemas/{}/{id}", if let SchemaId::Guid(_) = id { "guids" } else { "ids" });
         let (schema, bytes) = self.unless_missing(&path, || self.load(id, &path))?;
         let (schema, mut cache) = (Arc::new(schema), self.cache());
         if cache.schemas.len() >= SCHEMAS_MAX || cache.schema_bytes + bytes > SCHEMA_BYTES_MAX {
             (cache.schemas, cache.schema_bytes) = Default::default();
         }
         cache.schema_bytes += bytes;
-        cache.schemas.insert(id, schema.clone());
+        cache.schemas.insert(path, schema.clone());
         Ok(schema)
     }
 
@@ -182,10 +188,16 @@ struct Reference {
 impl Entry {
     fn parse(json: &Json) -> Option<Self> {
         let text = |json: &Json| json.as_str().map(str::to_owned);
+        // A subject outside the default context is `:.CONTEXT:NAME`. References are relative to that context.
+        let context = json["subject"].as_str().and_then(|subject| subject.strip_prefix(":.")?.split_once(':'));
+        let qualify = |subject: String| match context {
+            Some((context, _)) if !subject.starts_with(":.") => format!(":.{context}:{subject}"),
+            _ => subject,
+        };
         let references = json["references"].as_array().into_iter().flatten().map(|json| {
             Some(Reference {
                 name: text(&json["name"])?,
-                subject: text(&json["subject"])?,
+                subject: qualify(text(&json["subject"])?),
                 version: json["version"].as_i64()?,
             })
         });

@@ -1,5 +1,6 @@
 //! A schema registry on loopback that replays the responses of a real one.
 
+use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,6 +18,8 @@ const BASE: &str = "/apis/ccompat/v6";
 pub struct State {
     /// The status and body of every response. Status 0 closes the connection.
     pub forced: Option<(u16, String)>,
+    /// More responses, by path and query.
+    pub responses: HashMap<&'static str, String>,
     pub has_key_subject: bool,
     /// The head of each request.
     pub requests: Vec<String>,
@@ -67,7 +70,8 @@ fn serve(mut stream: impl Read + Write, state: &Mutex<State>) {
     let path = path.replace("guids/00000000-0000-0000-0000-00000000000", "ids/");
     let (status, body) = state.forced.clone().unwrap_or_else(|| match path.strip_prefix(BASE) {
         Some("/subjects/prices-key/versions") if state.has_key_subject => (200, "[1]".to_owned()),
-        Some(path) => match FIXTURES[0]["responses"].get(path) {
+        Some(path) if state.responses.contains_key(path) => (200, state.responses[path].clone()),
+        Some(path) => match FIXTURES[0]["responses"].get(path.split("?subject=").next().unwrap()) {
             Some(response) => (200, response.to_string()),
             None => (404, r#"{"message":"No content was found.","error_code":40403}"#.to_owned()),
         },

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use serde_json::json;
 use stoa_protocol::source::RecordFormat::Avro;
+use stoa_protocol::source::SourceDefinition;
 use stoa_records::Registry;
 
 use crate::avro::{ITEM, items};
@@ -135,4 +137,27 @@ fn tls_verifies_both_sides() {
     assert_has(&read(&mock.url, &[ca]), "unavailable", "");
     assert!(registry(&mock.url, &[(certificate.0, ca.1), key]).unwrap_err().contains("cannot be used"));
     files.iter().for_each(|path| std::fs::remove_file(path).unwrap());
+}
+
+#[test]
+fn an_id_and_its_references_are_resolved_in_the_context_of_the_topic() {
+    let record = |names: [&str; 3]| {
+        let fields = names.map(|name| json!({"name": name, "type": "long"}));
+        json!({"schema": json!({"type": "record", "name": "R", "fields": fields}).to_string()}).to_string()
+    };
+    let references = json!([{"name": "R", "subject": "r", "version": 1}]);
+    let referring = |subject| json!({"subject": subject, "schema": "\"R\"", "references": references}).to_string();
+    let mock = Mock::start();
+    mock.state().responses.extend([
+        ("/schemas/ids/1?subject=us-value", referring("us-value")),
+        ("/schemas/ids/1?subject=eu-value", referring(":.eu:eu-value")),
+        ("/subjects/r/versions/1?deleted=true", record(["id", "a", "b"])),
+        ("/subjects/%3A.eu%3Ar/versions/1?deleted=true", record(["id", "b", "a"])),
+    ]);
+    let registry = Arc::new(registry(&mock.url, &[]).unwrap());
+    for (topic, expected) in [("us", "1 a=2 b=3"), ("eu", "1 a=3 b=2")] {
+        let source = SourceDefinition { topic: topic.into(), ..source(Avro) };
+        let mut reader = Reader::with_registry(&source, group("id:Int64", "a:Int64 b:Int64"), Some(registry.clone()));
+        assert_eq!(reader.value(b"\0\0\0\0\x01\x02\x04\x06"), expected);
+    }
 }
