@@ -1,5 +1,6 @@
 //! The configuration and callbacks of Kafka clients.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, anyhow, bail};
@@ -77,6 +78,7 @@ impl Kafka {
         if given.get("bootstrap.servers").is_none_or(String::is_empty) {
             bail!("no Kafka brokers given; pass --brokers HOST:PORT");
         }
+        trust_system_certificates(&mut given);
         let group_prefix = given.remove("group.id").unwrap_or_else(|| "stoa".into());
         let mut config = ClientConfig::new();
         config.extend(owned(DEFAULTS).chain(given.clone()).chain(owned(REQUIRED)));
@@ -107,6 +109,19 @@ impl Kafka {
         config.extend(owned(PRODUCER));
         config.remove("debug").remove("delivery.timeout.ms").remove("request.required.acks");
         config
+    }
+}
+
+/// The bundled OpenSSL looks only in `/usr/local/ssl` and where its variables point. If no CA is configured in any of
+/// these ways, librdkafka has to search for those of the distribution.
+fn trust_system_certificates(given: &mut Properties) {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let is_configured = ["ssl.ca.location", "ssl.ca.pem"].iter().any(|key| given.contains_key(*key))
+        || ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().any(is_set)
+        || Path::new("/usr/local/ssl/cert.pem").exists()
+        || std::fs::read_dir("/usr/local/ssl/certs").is_ok_and(|mut files| files.next().is_some());
+    if !is_configured {
+        given.insert("ssl.ca.location".into(), "probe".into());
     }
 }
 

@@ -101,3 +101,18 @@ def test_unusable_properties_are_explained(pipeline, text, named):
     done = pipeline.store.run("ingest", "--dry-run", *options)
     assert done.returncode == 1
     assert named in done.stderr
+
+
+def test_without_a_ca_the_certificates_of_the_system_are_trusted(pipeline, monkeypatch):
+    pipeline.create()
+    options = config(pipeline, PROPERTIES["librdkafka-plain"].replace("ssl.ca.location=CERTS/ca.crt", "debug=security"))
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    monkeypatch.setenv("SSL_CERT_FILE", str(pipeline.broker.certs / "ca.crt"))
+    address = pipeline.broker.sasl_address
+    pipeline.store.stoa("ingest", "--dry-run", "--brokers", address, "--source", pipeline.source, *options)
+
+    monkeypatch.delenv("SSL_CERT_FILE")
+    monkeypatch.setenv("STOA_LOG", "librdkafka=debug")
+    worker = pipeline.start(*options, brokers=address)
+    pipeline.wait("the rejection of the test CA", lambda: "certificate verify failed" in worker.log())
+    assert 'Setting default CA certificate location for kafka to "/etc/' in worker.log()
