@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 
 use crate::job::ClusterOptions;
 use crate::kafka::Kafka;
+use crate::schema_history::TopicHistory;
 
 /// The deadline of each call. It outlasts an election.
 pub const DEADLINE: Duration = Duration::from_secs(5);
@@ -112,7 +113,21 @@ impl Cluster {
 }
 
 /// The decoder of a source.
-pub fn decoder(kafka: &Kafka, source: &SourceStatus, group: &Group<QuicTransport>) -> anyhow::Result<Decoder> {
-    Decoder::new(&source.definition, group.definition(), kafka.registry.clone())
-        .map_err(|error| anyhow!("invalid source definition: {error}"))
+pub fn decoder(
+    cluster: &Cluster,
+    kafka: &Kafka,
+    source: &SourceStatus,
+    group: &Group<QuicTransport>,
+) -> anyhow::Result<Decoder> {
+    let new = || {
+        Decoder::new(&source.definition, group.definition(), kafka.registry.clone())
+            .map_err(|error| anyhow!("invalid source definition: {error}"))
+    };
+    let history = TopicHistory {
+        cluster: cluster.clone(),
+        kafka: kafka.clone(),
+        source: source.definition.clone(),
+        decoder: new()?,
+    };
+    Ok(new()?.with_history(history))
 }

@@ -39,7 +39,7 @@ pub fn run(cluster: &Cluster, kafka: &Kafka, only: &[String]) -> anyhow::Result<
 
 fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::Result<()> {
     let group = cluster.group(source)?;
-    let mut decoder = cluster::decoder(kafka, source, &group)?;
+    let mut decoder = cluster::decoder(cluster, kafka, source, &group)?;
     let consumer = kafka.consumer(cluster.id(), &source.definition)?;
     let topic = Topic { consumer: &consumer, name: &source.definition.topic };
     let partitions = topic.partitions_after_events()?;

@@ -56,11 +56,12 @@ const PRODUCER: &[(&str, &str)] = &[
 ];
 
 /// How to reach the brokers and the schema registry.
+#[derive(Clone)]
 pub struct Kafka {
     config: ClientConfig,
     group_prefix: String,
     /// Measures lag. It sees the records behind an open transaction, so that a hung producer does not go unnoticed.
-    pub observer: Consumer,
+    pub observer: Arc<Consumer>,
     pub registry: Option<Arc<Registry>>,
 }
 
@@ -94,7 +95,7 @@ impl Kafka {
         // librdkafka reveals topic IDs only in this log; see `Events::log`.
         config.set("debug", given.get("debug").map_or("metadata".into(), |contexts| format!("{contexts},metadata")));
         config.set_log_level(RDKafkaLogLevel::Debug);
-        Ok(Self { config, group_prefix, observer, registry })
+        Ok(Self { config, group_prefix, observer: Arc::new(observer), registry })
     }
 
     /// A consumer in the source's group. The cluster ID keeps two clusters from dividing one topic between them.

@@ -19,6 +19,7 @@ mod replay;
 mod round;
 mod run;
 mod scan;
+mod schema_history;
 mod sink;
 mod worker;
 

@@ -12,6 +12,7 @@ use rdkafka::Message;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use stoa_protocol::source_status::Checkpoint;
+use stoa_records::UNCONFIRMED_SCHEMA;
 
 use crate::checkpoints::Checkpoints;
 use crate::cluster::Cluster;
@@ -142,7 +143,7 @@ impl<'a> Reader<'a> {
     fn fail(&mut self, error: &anyhow::Error) {
         self.stop_fetching();
         let mut progress = self.run.progress();
-        match error.is::<MustStop>() {
+        match must_stop(error) {
             true => (progress.must_stop, progress.stalled) = (Some(error.to_string()), None),
             false => progress.stalled = Some(format!("{error:#}")),
         }
@@ -226,7 +227,7 @@ impl<'a> Reader<'a> {
                     }
                     let position = (message.partition(), message.offset() + 1);
                     self.round.add(&message, now_us).inspect_err(|error| {
-                        self.failed_at.extend((!error.is::<MustStop>()).then_some(position));
+                        self.failed_at.extend((!must_stop(error)).then_some(position));
                     })?;
                 }
                 Some(Err(KafkaError::PartitionEOF(partition))) => _ = drained.insert(partition),
@@ -252,4 +253,9 @@ impl<'a> Reader<'a> {
             self.round.checkpoints.entry(partition).and_modify(advance);
         }
     }
+}
+
+/// Whether retrying cannot help.
+fn must_stop(error: &anyhow::Error) -> bool {
+    error.is::<MustStop>() || error.to_string().starts_with(UNCONFIRMED_SCHEMA)
 }

@@ -51,7 +51,7 @@ pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str) -> anyhow::Result<u8
         );
     }
     let horizon_us = cluster.now_us().saturating_sub(group.definition().late_horizon_us);
-    let (mut decoder, mut batches) = (cluster::decoder(kafka, &source, &group)?, Batches::new(group)?);
+    let (mut decoder, mut batches) = (cluster::decoder(cluster, kafka, &source, &group)?, Batches::new(group)?);
     let (mut row, mut written, mut skipped, mut unusable, mut old) = (Row::default(), 0_u64, 0_u64, 0, 0);
     for_each_letter(cluster, kafka, &source.definition, |letter| {
         let DeadLetter { partition, offset, timestamp_ms, .. } = *letter;

@@ -39,7 +39,7 @@ impl Run {
     /// Reads until `must_end` is set.
     pub fn read(&self, cluster: &Cluster, kafka: &Kafka, worker: &str) -> anyhow::Result<()> {
         let definition = &self.source.definition;
-        let decoder = cluster::decoder(kafka, &self.source, &self.group)?;
+        let decoder = cluster::decoder(cluster, kafka, &self.source, &self.group)?;
         let dead_letters = DeadLetterTopic::new(kafka, definition);
         let round = Round::new(definition.clone(), decoder, Sink::new(self.group.clone())?, dead_letters);
         let consumer = kafka.consumer(cluster.id(), definition)?;

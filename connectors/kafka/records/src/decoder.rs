@@ -13,7 +13,7 @@ use crate::mapping::Mapping;
 use crate::parts::Parts;
 use crate::reader::ValueReader;
 use crate::tape::{Datum, Tape};
-use crate::{Action, Failure, Record, Registry, Row, debezium, hopsworks, render};
+use crate::{Action, Failure, Record, Registry, Row, SchemaHistory, SchemaId, debezium, hopsworks, render};
 
 /// Decodes the records of one source.
 #[derive(Debug)]
@@ -56,6 +56,18 @@ impl Decoder {
             tape: Tape::default(),
             deleted_keys: HashMap::new(),
         })
+    }
+
+    /// Lets the decoder notice a schema ID that changed before it started.
+    pub fn with_history(mut self, history: impl SchemaHistory + 'static) -> Self {
+        self.values.own_ids.history = Some(Box::new(history));
+        self
+    }
+
+    /// The schema ID of a record's value, if there is no registry and the value fits the source's `schema`.
+    pub fn assumed_schema_id(&mut self, record: &Record<'_>) -> Option<SchemaId> {
+        self.tape.clear();
+        self.values.assumed_id(record, &mut self.tape)
     }
 
     /// Whether [`Decoder::decode`] looks at headers.

@@ -18,7 +18,9 @@ const ID_MAX: u32 = i32::MAX as u32;
 /// A schema's name in a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SchemaId {
+    /// Unique within a context of the registry.
     Number(u32),
+    /// Globally unique.
     Guid(u128),
 }
 

@@ -22,6 +22,7 @@ mod hopsworks;
 mod json;
 mod key;
 mod mapping;
+mod own_ids;
 mod parts;
 mod protobuf;
 mod reader;
@@ -33,6 +34,8 @@ mod tape;
 use stoa_protocol::Value;
 
 pub use decoder::Decoder;
+pub use frame::SchemaId;
+pub use own_ids::{SchemaHistory, UNCONFIRMED_SCHEMA};
 pub use registry::Registry;
 
 /// A Kafka record.

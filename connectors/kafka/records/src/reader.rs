@@ -8,6 +8,7 @@ use stoa_protocol::source::{RecordFormat, SourceDefinition};
 use crate::avro::{AvroSchema, CONTAINER_MAGIC, ContainerReader, Evolution};
 use crate::frame::{Frame, SchemaId, VALUE_HEADER};
 use crate::framed::FramedReader;
+use crate::own_ids::OwnIds;
 use crate::protobuf::{self, ProtoSchema};
 use crate::schema::split_indexes;
 use crate::tape::{Datum, NodeId, Tape, check_size};
@@ -22,6 +23,9 @@ pub struct ValueReader {
     format: RecordFormat,
     /// The source's `schema`.
     own: Option<OwnSchema>,
+    pub own_ids: OwnIds,
+    /// The registry ID of the last value, if `own` was used in place of that schema.
+    assumed_id: Option<SchemaId>,
     framed: FramedReader,
     containers: ContainerReader,
     /// Whether the topic is known to work without a registry.
@@ -63,6 +67,8 @@ impl ValueReader {
             format: source.format,
             is_self_contained: own.is_some(),
             own,
+            own_ids: OwnIds::new(source.schema.as_deref().unwrap_or_default())?,
+            assumed_id: None,
             framed: FramedReader::new(registry, format!("{}-value", source.topic)),
             containers: ContainerReader::default(),
         })
@@ -85,11 +91,17 @@ impl ValueReader {
             Err(Failure::Unavailable(why)) if self.is_self_contained => {
                 Err(format!("the value is invalid, or {why}").into())
             }
+            Ok(root) => self.assumed_id.map_or(Ok(()), |id| self.own_ids.check(id)).map(|()| root),
             read => read,
         }
     }
 
+    pub fn assumed_id(&mut self, record: &Record<'_>, tape: &mut Tape) -> Option<SchemaId> {
+        self.read_bytes(record, record.value?, tape).ok().and(self.assumed_id)
+    }
+
     fn read_bytes(&mut self, record: &Record<'_>, bytes: &[u8], tape: &mut Tape) -> Result<Option<NodeId>, Failure> {
+        self.assumed_id = None;
         check_size(bytes).map_err(|why| format!("the record's value: {why}"))?;
         match (self.format, &self.own) {
             (RecordFormat::Json, _) => Ok(read_json(bytes, tape)?),
@@ -125,6 +137,7 @@ impl ValueReader {
         if let (None, Some(own)) = (self.framed.registry(), &self.own)
             && let Ok(root) = own.read_framed(frame, tape)
         {
+            self.assumed_id = Some(frame.id);
             return Ok(root);
         }
         self.framed.read(frame, tape)

@@ -5,6 +5,8 @@ from typing import NoReturn
 
 import pytest
 
+full = pytest.mark.skipif(not os.environ.get("STOA_TEST_FULL"), reason="slow; set STOA_TEST_FULL=1")
+
 
 def missing(reason: str) -> NoReturn:
     if os.environ.get("CI") == "true":

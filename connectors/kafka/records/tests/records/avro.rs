@@ -2,7 +2,7 @@
 
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::source::RecordFormat::Avro;
-use stoa_records::Record;
+use stoa_records::{Decoder, Record};
 
 use crate::mock::Mock;
 use crate::support::*;
@@ -87,5 +87,23 @@ fn huge_lengths_and_endless_recursion_are_bounded() {
         (r#"{"type":"record","name":"R","fields":[{"name":"r","type":"R"}]}"#, "nesting"),
     ] {
         assert_unusable(&Reader::new(&with_schema(Avro, schema), items()).value(huge), reason);
+    }
+}
+
+#[test]
+fn the_sources_schema_stands_only_for_its_declared_ids() {
+    let source = |ids: &str| {
+        let fields = r#"[{"name":"id","type":"long"},{"name":"a","type":"long"}]"#;
+        with_schema(Avro, &format!(r#"{{"type":"record","name":"R","stoa.schema.ids": {ids},"fields":{fields}}}"#))
+    };
+    let group = group("id:Int64", "a:Int64");
+    let mut reader = Reader::new(&source(r#"[2, "00000000-0000-0000-0000-0000000000ff"]"#), group.clone());
+    assert_unusable(&reader.value(b"\0\0\0\0\x01\x02\x04"), "schema ID 1 is not");
+    assert_eq!(reader.value(b"\0\0\0\0\x02\x02\x04"), "1 a=2");
+    let header = [&[1][..], &255_u128.to_be_bytes()].concat();
+    let record = Record { headers: &[("__value_schema_id", Some(&header))], ..record(None, Some(b"\x02\x04")) };
+    assert_eq!(reader.read(&record), "1 a=2");
+    for ids in ["2", "[]", "[-1]"] {
+        assert!(Decoder::new(&source(ids), &group, None).unwrap_err().contains("must be a list"));
     }
 }
