@@ -1,10 +1,10 @@
 //! The format of dead letters, and their producer.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use futures_util::future::join_all;
-use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::message::{Header, OwnedHeaders};
@@ -103,14 +103,14 @@ fn owned_headers(headers: &[(&str, Option<&[u8]>)]) -> Vec<(String, Option<Vec<u
 
 /// Writes to a dead-letter topic. It connects, and creates the topic, on first use.
 pub struct DeadLetterTopic {
-    config: ClientConfig,
+    kafka: Kafka,
     name: String,
-    producer: Option<FutureProducer<Events>>,
+    producer: Option<Arc<FutureProducer<Events>>>,
 }
 
 impl DeadLetterTopic {
     pub fn new(kafka: &Kafka, source: &SourceDefinition) -> Self {
-        Self { config: kafka.producer_config(), name: source.dead_letter_topic(), producer: None }
+        Self { kafka: kafka.clone(), name: source.dead_letter_topic(), producer: None }
     }
 
     /// Returns once Kafka has acknowledged all of them.
@@ -143,8 +143,8 @@ impl DeadLetterTopic {
         })
     }
 
-    async fn connect(&self) -> anyhow::Result<FutureProducer<Events>> {
-        let admin: AdminClient<Events> = self.config.create_with_context(Events::default())?;
+    async fn connect(&self) -> anyhow::Result<Arc<FutureProducer<Events>>> {
+        let admin: Arc<AdminClient<Events>> = self.kafka.writer()?;
         let options = AdminOptions::new().request_timeout(Some(DEADLINE));
         let topic = || NewTopic::new(&self.name, 1, TopicReplication::Fixed(-1));
         // Managed services may refuse the size. If both fail, the topic may still exist or be created automatically.
@@ -156,7 +156,7 @@ impl DeadLetterTopic {
                 _ => break,
             }
         }
-        Ok(self.config.create_with_context(Events::default())?)
+        Ok(self.kafka.writer()?)
     }
 
     async fn produce(&self, producer: &FutureProducer<Events>, letter: &DeadLetter) -> Result<(), KafkaError> {

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, anyhow, bail};
-use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
-use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Headers};
 use rdkafka::types::RDKafkaRespErr;
 use rdkafka::{ClientConfig, ClientContext, Message, TopicPartitionList};
@@ -15,6 +15,7 @@ use stoa_protocol::source::SourceDefinition;
 use stoa_records::{Record, Registry};
 
 use crate::job::KafkaOptions;
+use crate::login::{KafkaClient, Login};
 use crate::properties::{self, Properties};
 
 pub type Consumer = BaseConsumer<Events>;
@@ -59,6 +60,7 @@ const PRODUCER: &[(&str, &str)] = &[
 #[derive(Clone)]
 pub struct Kafka {
     config: ClientConfig,
+    login: Option<Arc<Login>>,
     group_prefix: String,
     /// Measures lag. It sees the records behind an open transaction, so that a hung producer does not go unnoticed.
     pub observer: Arc<Consumer>,
@@ -80,13 +82,14 @@ impl Kafka {
             bail!("no Kafka brokers given; pass --brokers HOST:PORT");
         }
         trust_system_certificates(&mut given);
+        let login = Login::start(&mut given)?;
         let group_prefix = given.remove("group.id").unwrap_or_else(|| "stoa".into());
         let mut config = ClientConfig::new();
         config.extend(owned(DEFAULTS).chain(given.clone()).chain(owned(REQUIRED)));
         for (key, value) in REQUIRED.iter().filter(|(key, value)| given.get(*key).is_some_and(|given| given != value)) {
             tracing::warn!("ignoring the Kafka property {key}; workers always use {value}");
         }
-        let observer = config.clone().set("isolation.level", "read_uncommitted").create_with_context(Events::default());
+        let observer = create(config.clone().set("isolation.level", "read_uncommitted"), login.as_ref());
         let observer = observer.map_err(|error| match error {
             // The value may be a secret.
             KafkaError::ClientConfig(_, reason, key, _) => anyhow!("invalid Kafka property {key}: {reason}"),
@@ -95,22 +98,34 @@ impl Kafka {
         // librdkafka reveals topic IDs only in this log; see `Events::log`.
         config.set("debug", given.get("debug").map_or("metadata".into(), |contexts| format!("{contexts},metadata")));
         config.set_log_level(RDKafkaLogLevel::Debug);
-        Ok(Self { config, group_prefix, observer: Arc::new(observer), registry })
+        Ok(Self { config, login, group_prefix, observer, registry })
     }
 
     /// A consumer in the source's group. The cluster ID keeps two clusters from dividing one topic between them.
-    pub fn consumer(&self, cluster: ClusterId, source: &SourceDefinition) -> anyhow::Result<Consumer> {
+    pub fn consumer(&self, cluster: ClusterId, source: &SourceDefinition) -> anyhow::Result<Arc<Consumer>> {
         let group = format!("{}.{}.{}.{cluster}", self.group_prefix, source.project, source.name);
-        Ok(self.config.clone().set("group.id", group).create_with_context(Events::default())?)
+        Ok(create(self.config.clone().set("group.id", group), self.login.as_ref())?)
     }
 
-    /// The configuration of the clients that write dead letters.
-    pub fn producer_config(&self) -> ClientConfig {
+    /// A producer or admin client for dead letters.
+    pub fn writer<T: KafkaClient + FromClientConfigAndContext<Events>>(&self) -> KafkaResult<Arc<T>> {
         let mut config = self.config.clone();
         config.extend(owned(PRODUCER));
         config.remove("debug").remove("delivery.timeout.ms").remove("request.required.acks");
-        config
+        create(&config, self.login.as_ref())
     }
+}
+
+fn create<T: KafkaClient + FromClientConfigAndContext<Events>>(
+    config: &ClientConfig,
+    login: Option<&Arc<Login>>,
+) -> KafkaResult<Arc<T>> {
+    let client: Arc<T> =
+        Arc::new(config.create_with_context(Events { seen: Mutex::default(), login: login.cloned() })?);
+    if let Some(login) = login {
+        login.supply(client.clone());
+    }
+    Ok(client)
 }
 
 /// The bundled OpenSSL looks only in `/usr/local/ssl` and where its variables point. If no CA is configured in any of
@@ -144,8 +159,10 @@ fn read_properties(options: &KafkaOptions) -> anyhow::Result<Properties> {
 }
 
 /// What a client's callbacks have seen.
-#[derive(Default)]
-pub struct Events(Mutex<Seen>);
+pub struct Events {
+    seen: Mutex<Seen>,
+    login: Option<Arc<Login>>,
+}
 
 #[derive(Default)]
 pub struct Seen {
@@ -159,7 +176,12 @@ pub struct Seen {
 
 impl Events {
     pub fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The likely reason why the brokers are unreachable.
+    pub fn cause(&self) -> Option<String> {
+        self.login.as_ref().and_then(|login| login.problem()).or_else(|| self.seen().last_error.clone())
     }
 }
 
@@ -237,6 +259,27 @@ mod tests {
     fn a_misspelled_property_is_named_without_its_value() {
         let error = error_of(&["sasl.pasword=hunter2"]);
         assert!(error.contains("sasl.pasword") && !error.contains("hunter2"), "{error}");
+    }
+
+    #[test]
+    fn unusable_oauth_settings_are_named_without_their_values() {
+        let valid = [
+            "security.protocol=SASL_SSL",
+            "sasl.mechanisms=OAUTHBEARER",
+            "sasl.oauthbearer.token.endpoint.url=http://127.0.0.1:1",
+            "sasl.oauthbearer.client.id=stoa",
+            "sasl.oauthbearer.client.secret=hunter2",
+        ];
+        for wrong in [
+            "security.protocol=SSL",
+            "sasl.oauthbearer.client.id=",
+            "sasl.oauthbearer.token.endpoint.url=stoa:hunter2",
+            "sasl.oauthbearer.grant.type=password",
+            "sasl.oauthbearer.extensions=a_b=hunter2",
+        ] {
+            let error = error_of(&[&valid[..], &[wrong]].concat());
+            assert!(error.contains(wrong.split('=').next().unwrap()) && !error.contains("hunter2"), "{error}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod dead_letters;
 mod dry_run;
 mod job;
 mod kafka;
+mod login;
 mod monitor;
 mod offsets;
 mod progress;

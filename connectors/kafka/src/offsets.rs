@@ -55,10 +55,10 @@ impl Topic<'_> {
         let partitions = self.partitions();
         // A poll returns after one event, and does not say whether there was one.
         (0..EVENTS_MAX).for_each(|_| _ = self.consumer.poll(Duration::ZERO));
-        let mut seen = self.consumer.context().seen();
-        match (partitions, &seen.last_error) {
+        let events = self.consumer.context();
+        match (partitions, events.cause()) {
             (Err(error), Some(cause)) if !error.is::<MissingTopic>() => bail!("cannot reach Kafka: {cause}"),
-            (partitions, _) => partitions.inspect(|_| seen.last_error = None),
+            (partitions, _) => partitions.inspect(|_| events.seen().last_error = None),
         }
     }
 
@@ -131,7 +131,7 @@ impl Topic<'_> {
     }
 
     fn unreachable(self, error: &KafkaError) -> anyhow::Error {
-        match &self.consumer.context().seen().last_error {
+        match self.consumer.context().cause() {
             Some(cause) => anyhow!("cannot reach Kafka: {cause}"),
             None => anyhow!("cannot reach Kafka or query topic {}: {error}", self.name),
         }

@@ -33,10 +33,27 @@ const IGNORED: &[&str] = &[
 const RENAMED: &[(&str, &str)] = &[
     ("fetch.max.wait.ms", "fetch.wait.max.ms"),
     ("metadata.broker.list", "bootstrap.servers"),
+    ("sasl.oauthbearer.client.credentials.client.id", "sasl.oauthbearer.client.id"),
+    ("sasl.oauthbearer.client.credentials.client.secret", "sasl.oauthbearer.client.secret"),
     ("ssl.keystore.certificate.chain", "ssl.certificate.pem"),
     ("ssl.keystore.key", "ssl.key.pem"),
     ("ssl.truststore.certificates", "ssl.ca.pem"),
 ];
+
+/// The JAAS login modules that use tokens, and the properties for their options.
+const TOKEN_MODULES: &[&str] = &["OAuthBearerLoginModule", "IAMLoginModule"];
+const TOKEN_OPTIONS: &[(&str, &str)] = &[
+    ("awsRoleArn", "aws.role.arn"),
+    ("awsRoleExternalId", "aws.role.external.id"),
+    ("awsRoleSessionName", "aws.role.session.name"),
+    ("awsStsRegion", "aws.sts.region"),
+    ("clientId", "sasl.oauthbearer.client.id"),
+    ("clientSecret", "sasl.oauthbearer.client.secret"),
+    ("scope", "sasl.oauthbearer.scope"),
+    ("ssl.truststore.location", "https.ca.location"),
+];
+const IGNORED_TOKEN_OPTIONS: &[&str] =
+    &["awsDebugCreds", "awsMaxBackOffTimeMs", "awsMaxRetries", "ssl.truststore.type"];
 
 /// Parses a Java properties file.
 pub fn parse(bytes: &[u8]) -> anyhow::Result<Properties> {
@@ -97,15 +114,55 @@ pub fn translate(properties: &mut Properties) -> anyhow::Result<()> {
     {
         "none".clone_into(algorithm);
     }
-    if let Some(jaas) = properties.remove("sasl.jaas.config") {
-        for option in ["username", "password"] {
-            let value = jaas_option(&jaas, option).with_context(|| {
-                format!("sasl.jaas.config has no {option}; only the PLAIN and SCRAM login modules are supported")
-            })?;
-            properties.entry(format!("sasl.{option}")).or_insert(value);
+    // Of the two names, librdkafka would get this one last.
+    if let Some(mechanism) = properties.remove("sasl.mechanisms") {
+        properties.insert("sasl.mechanism".into(), mechanism);
+    }
+    translate_login(properties)?;
+    translate_stores(properties)
+}
+
+fn translate_login(properties: &mut Properties) -> anyhow::Result<()> {
+    for key in ["sasl.login.callback.handler.class", "sasl.client.callback.handler.class"] {
+        match properties.remove(key).as_deref().and_then(|class| class.rsplit('.').next()) {
+            None | Some("OAuthBearerLoginCallbackHandler") => {}
+            Some("IAMClientCallbackHandler" | "IAMOAuthBearerLoginCallbackHandler") => {
+                properties.insert("sasl.mechanism".into(), "AWS_MSK_IAM".into());
+            }
+            Some(_) => bail!("unsupported {key}; only Kafka's OAuth handler and Amazon's IAM handlers are supported"),
         }
     }
-    translate_stores(properties)
+    let Some(jaas) = properties.remove("sasl.jaas.config") else { return Ok(()) };
+    if jaas.split_whitespace().next().is_some_and(|module| TOKEN_MODULES.iter().any(|name| module.ends_with(name))) {
+        return translate_token_options(&jaas, properties);
+    }
+    for option in ["username", "password"] {
+        let (_, value) = jaas_options(&jaas).find(|(name, _)| *name == option).with_context(|| {
+            format!("sasl.jaas.config has no {option}; only OAuth, MSK IAM, PLAIN and SCRAM logins are supported")
+        })?;
+        properties.entry(format!("sasl.{option}")).or_insert(value);
+    }
+    Ok(())
+}
+
+fn translate_token_options(jaas: &str, properties: &mut Properties) -> anyhow::Result<()> {
+    let mut extensions = Vec::new();
+    for (name, value) in jaas_options(jaas).filter(|(name, _)| !IGNORED_TOKEN_OPTIONS.contains(name)) {
+        if let Some(name) = name.strip_prefix("extension_") {
+            extensions.push(format!("{name}={value}"));
+            continue;
+        }
+        // With a misplaced quote, the name may be part of a secret.
+        let (_, key) = TOKEN_OPTIONS.iter().find(|(java, _)| *java == name).with_context(|| {
+            let supported = Vec::from_iter(TOKEN_OPTIONS.iter().map(|(java, _)| *java)).join(", ");
+            format!("sasl.jaas.config has an unsupported option; the supported ones are {supported} and extension_*")
+        })?;
+        properties.entry((*key).to_owned()).or_insert(value);
+    }
+    if !extensions.is_empty() {
+        properties.entry("sasl.oauthbearer.extensions".into()).or_insert(extensions.join(","));
+    }
+    Ok(())
 }
 
 fn translate_stores(properties: &mut Properties) -> anyhow::Result<()> {
@@ -166,10 +223,10 @@ fn restore_pem_lines(text: &str) -> String {
     out
 }
 
-/// The value of `name="value"` in a JAAS configuration.
-fn jaas_option(jaas: &str, name: &str) -> Option<String> {
+/// The `name="value"` pairs of a JAAS configuration.
+fn jaas_options(jaas: &str) -> impl Iterator<Item = (&str, String)> {
     let mut rest = jaas;
-    loop {
+    std::iter::from_fn(move || {
         let (before, after) = rest.split_once('=')?;
         let mut chars = after.trim_start().chars();
         let quote = chars.clone().next().filter(|c| matches!(c, '"' | '\'')).inspect(|_| _ = chars.next());
@@ -182,11 +239,9 @@ fn jaas_option(jaas: &str, name: &str) -> Option<String> {
                 _ => value.push(c),
             }
         }
-        if before.split_whitespace().next_back() == Some(name) {
-            return Some(value);
-        }
         rest = chars.as_str();
-    }
+        Some((before.split_whitespace().next_back().unwrap_or_default(), value))
+    })
 }
 
 #[cfg(test)]
@@ -217,6 +272,16 @@ sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule require
         assert_eq!(translated(text).unwrap(), ["sasl.password=a username=b;\"c", "sasl.username=svc"]);
         let error = translated("sasl.jaas.config=Krb5LoginModule required keyTab=\"secret\";").unwrap_err().to_string();
         assert!(error.contains("PLAIN and SCRAM") && !error.contains("secret"), "{error}");
+    }
+
+    #[test]
+    fn an_iam_login_keeps_its_role_and_refuses_a_profile() {
+        let text = "sasl.mechanism=OAUTHBEARER
+            sasl.login.callback.handler.class=software.amazon.msk.auth.iam.IAMOAuthBearerLoginCallbackHandler
+            sasl.jaas.config=OAuthBearerLoginModule required awsDebugCreds=true awsRoleArn='a';";
+        assert_eq!(translated(text).unwrap(), ["aws.role.arn=a", "sasl.mechanism=AWS_MSK_IAM"]);
+        let error = translated(&text.replace("awsRoleArn", "awsProfileName")).unwrap_err().to_string();
+        assert!(error.contains("unsupported option"), "{error}");
     }
 
     #[test]

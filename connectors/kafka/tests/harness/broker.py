@@ -49,10 +49,13 @@ class Broker:
             ssl.truststore.type=PEM
             ssl.truststore.location={self.certs}/ca.crt
             listener.name.ssl.ssl.client.auth=required
-            sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512
+            sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512,OAUTHBEARER
             listener.name.sasl_ssl.plain.sasl.jaas.config={security}.plain.PlainLoginModule required \\
                 user_{USER}="{PASSWORD}";
             listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config={security}.scram.ScramLoginModule required;
+            listener.name.sasl_ssl.oauthbearer.sasl.jaas.config={security}.oauthbearer.OAuthBearerLoginModule \\
+                required unsecuredLoginStringClaim_sub="broker";
+            listener.name.sasl_ssl.oauthbearer.connections.max.reauth.ms=3600000
             auto.create.topics.enable=false
             log.cleaner.backoff.ms=200
         """
