@@ -6,6 +6,7 @@ from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScram
 from harness.broker import PASSWORD, USER
 from harness.certificates import STORE_PASSWORD
 from harness.pipeline import price
+from harness.tools import full
 
 LOGIN = f'required \\\n    username="{USER}" \\\n    password="{PASSWORD}";'
 PROPERTIES = {
@@ -103,6 +104,7 @@ def test_unusable_properties_are_explained(pipeline, text, named):
     assert named in done.stderr
 
 
+@full
 def test_without_a_ca_the_certificates_of_the_system_are_trusted(pipeline, monkeypatch):
     pipeline.create()
     options = config(pipeline, PROPERTIES["librdkafka-plain"].replace("ssl.ca.location=CERTS/ca.crt", "debug=security"))
