@@ -65,7 +65,7 @@ fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::R
             return decoder.prime(record, cluster.now_us()).map(ControlFlow::Continue).map_err(anyhow::Error::msg);
         }
         let outcome = match decoder.decode(record, cluster.now_us(), &mut row) {
-            Err(Failure::Unavailable(reason)) => bail!(reason),
+            Err(Failure::Unavailable(reason) | Failure::SchemaChanged(reason)) => bail!(reason),
             Err(Failure::Unusable(reason)) => format!("dead letter: {reason}"),
             Ok(Action::Skip(reason)) => format!("skip: {reason}"),
             Ok(Action::Delete) => format!("delete {}", describe_key(group.definition(), &row)?),

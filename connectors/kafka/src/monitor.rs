@@ -3,13 +3,13 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use rdkafka::consumer::{CommitMode, Consumer as _};
 use stoa_protocol::source::StartPosition;
 
 use crate::cluster::Cluster;
 use crate::kafka::Kafka;
 use crate::offsets::{Offsets, Topic};
 use crate::run::Run;
+use crate::schema_history::{commit_metadata, committed_id};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The result of a commit is not reported, so unchanged offsets are committed again this often.
@@ -24,9 +24,9 @@ pub fn monitor(run: &Run, cluster: &Cluster, kafka: &Kafka, topic: Topic<'_>, en
         if ticks.is_multiple_of(RECOMMIT_TICKS) {
             committed.clear();
         }
-        commit(run, topic, &mut committed);
+        commit(run, kafka, topic, &mut committed);
     }
-    commit(run, topic, &mut committed);
+    commit(run, kafka, topic, &mut committed);
 }
 
 /// Also notices when Kafka is unreachable.
@@ -41,13 +41,22 @@ fn measure_lag(run: &Run, cluster: &Cluster, topic: Topic<'_>) {
     }
 }
 
-/// The copy is only for lag tools. librdkafka starts no fetch while a commit is pending, so idle readers commit rarely.
-fn commit(run: &Run, topic: Topic<'_>, committed: &mut Offsets) {
+/// The offsets are only for lag tools. Their metadata holds the schema ID.
+/// librdkafka starts no fetch while a commit is pending, so idle readers commit rarely.
+fn commit(run: &Run, kafka: &Kafka, topic: Topic<'_>, committed: &mut Offsets) {
     let offsets: Offsets = run.progress().checkpoints().map(|known| (known.partition, known.next_offset)).collect();
     if offsets.is_empty() || offsets == *committed || run.progress().unreachable.is_some() {
         return;
     }
-    if topic.offset_list(&offsets).is_ok_and(|list| topic.consumer.commit(&list, CommitMode::Async).is_ok()) {
+    let may_have_id = kafka.registry.is_none() && run.source.definition.schema.is_some();
+    // A commit replaces the metadata, so the ID that the previous owner of a partition left has to be read first.
+    if may_have_id && run.progress().schema_id.is_none() && !offsets.keys().eq(committed.keys()) {
+        let Ok(id) = committed_id(topic, &run.source, &Vec::from_iter(offsets.keys().copied())) else { return };
+        let mut progress = run.progress();
+        progress.schema_id = progress.schema_id.or(id);
+    }
+    let metadata = run.progress().schema_id.map(|id| commit_metadata(&run.source, id));
+    if topic.commit(&offsets, metadata.as_deref()).is_ok() {
         *committed = offsets;
     }
 }

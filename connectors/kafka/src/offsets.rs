@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use rdkafka::consumer::Consumer as _;
+use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::topic_partition_list::TopicPartitionListElem;
 use rdkafka::{Offset, TopicPartitionList};
@@ -22,7 +22,7 @@ const EVENTS_MAX: usize = 256;
 /// Offsets by partition.
 pub type Offsets = BTreeMap<i32, i64>;
 
-/// The source cannot continue without skipping records.
+/// The source cannot continue without skipping or misreading records.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct MustStop(pub String);
@@ -120,7 +120,23 @@ impl Topic<'_> {
         Ok(self.consumer.assign(&self.offset_list(offsets)?)?)
     }
 
-    pub fn offset_list(self, offsets: &Offsets) -> anyhow::Result<TopicPartitionList> {
+    /// Commits offsets to the consumer group, without waiting for the result.
+    pub fn commit(self, offsets: &Offsets, metadata: Option<&str>) -> anyhow::Result<()> {
+        let list = self.offset_list(offsets)?;
+        if let Some(metadata) = metadata {
+            list.elements().iter_mut().for_each(|element| element.set_metadata(metadata));
+        }
+        Ok(self.consumer.commit(&list, CommitMode::Async)?)
+    }
+
+    /// The metadata of the consumer group's offsets.
+    pub fn committed_metadata(self, partitions: &[i32]) -> anyhow::Result<Vec<String>> {
+        let list = self.list(partitions.iter().map(|partition| (*partition, Offset::Invalid)))?;
+        let list = self.consumer.committed_offsets(list, TIMEOUT).context("cannot query the consumer group")?;
+        list.elements().iter().map(|element| Ok(element.error().map(|()| element.metadata().to_owned())?)).collect()
+    }
+
+    fn offset_list(self, offsets: &Offsets) -> anyhow::Result<TopicPartitionList> {
         self.list(offsets.iter().map(|(partition, offset)| (*partition, Offset::Offset(*offset))))
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use stoa_protocol::source_status::{Checkpoint, PartitionProgress, ReportKind, SourceReport};
+use stoa_records::SchemaId;
 
 /// Observations of a partition's end that are kept while it lags.
 const ENDS_MAX: usize = 64;
@@ -13,6 +14,8 @@ const MEASUREMENT_AGE_MAX_US: i64 = 1_500_000;
 pub struct Progress {
     /// The partitions that this worker reads.
     pub partitions: BTreeMap<i32, Partition>,
+    /// The registry ID that the source's `schema` stands for, if there is no registry.
+    pub schema_id: Option<SchemaId>,
     /// Why the reader failed and is retrying.
     pub stalled: Option<String>,
     /// Why Kafka cannot be queried.

@@ -12,7 +12,6 @@ use rdkafka::Message;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use stoa_protocol::source_status::Checkpoint;
-use stoa_records::UNCONFIRMED_SCHEMA;
 
 use crate::checkpoints::Checkpoints;
 use crate::cluster::Cluster;
@@ -143,7 +142,7 @@ impl<'a> Reader<'a> {
     fn fail(&mut self, error: &anyhow::Error) {
         self.stop_fetching();
         let mut progress = self.run.progress();
-        match must_stop(error) {
+        match error.is::<MustStop>() {
             true => (progress.must_stop, progress.stalled) = (Some(error.to_string()), None),
             false => progress.stalled = Some(format!("{error:#}")),
         }
@@ -190,6 +189,7 @@ impl<'a> Reader<'a> {
             self.dead_letters_logged = Some(Instant::now());
         }
         let mut progress = self.run.progress();
+        progress.schema_id = self.round.schema_id().or(progress.schema_id);
         for (known, checkpoint) in progress.partitions.values_mut().zip(self.round.checkpoints.values()) {
             known.checkpoint = *checkpoint;
         }
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
                     }
                     let position = (message.partition(), message.offset() + 1);
                     self.round.add(&message, now_us).inspect_err(|error| {
-                        self.failed_at.extend((!must_stop(error)).then_some(position));
+                        self.failed_at.extend((!error.is::<MustStop>()).then_some(position));
                     })?;
                 }
                 Some(Err(KafkaError::PartitionEOF(partition))) => _ = drained.insert(partition),
@@ -253,9 +253,4 @@ impl<'a> Reader<'a> {
             self.round.checkpoints.entry(partition).and_modify(advance);
         }
     }
-}
-
-/// Whether retrying cannot help.
-fn must_stop(error: &anyhow::Error) -> bool {
-    error.is::<MustStop>() || error.to_string().starts_with(UNCONFIRMED_SCHEMA)
 }

@@ -76,7 +76,7 @@ pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str) -> anyhow::Result<u8
                 written += 1;
                 old += u64::from(row.event_time < horizon_us);
             }
-            Err(Failure::Unavailable(reason)) => bail!(reason),
+            Err(Failure::Unavailable(reason) | Failure::SchemaChanged(reason)) => bail!(reason),
             Err(Failure::Unusable(reason)) => {
                 unusable += 1;
                 if unusable <= REASONS_SHOWN {

@@ -7,12 +7,12 @@ use rdkafka::Message;
 use rdkafka::message::BorrowedMessage;
 use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::source_status::Checkpoint;
-use stoa_records::{Decoder, Failure, Row};
+use stoa_records::{Decoder, Failure, Row, SchemaId};
 
 use crate::cluster::Cluster;
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
 use crate::kafka;
-use crate::offsets::{check_last_record, fingerprint};
+use crate::offsets::{MustStop, check_last_record, fingerprint};
 use crate::sink::Sink;
 
 const RECORDS_MAX: usize = 16_384;
@@ -46,6 +46,10 @@ impl Round {
         }
     }
 
+    pub fn schema_id(&self) -> Option<SchemaId> {
+        self.decoder.established_schema_id()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.records == 0
     }
@@ -67,6 +71,7 @@ impl Round {
         }
         let unusable = match self.decoder.decode(&record, now_us, &mut self.row) {
             Err(Failure::Unavailable(reason)) => anyhow::bail!(reason),
+            Err(Failure::SchemaChanged(reason)) => anyhow::bail!(MustStop(reason)),
             Ok(action) => self.sink.add(action, &self.row, &self.source.topic, (partition, offset))?,
             Err(Failure::Unusable(reason)) => Some(reason),
         };

@@ -2,6 +2,7 @@
 
 import json
 
+from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka.schema_registry import Schema
 
 from harness.pipeline import Record
@@ -15,6 +16,12 @@ ROW = {"price": 50, "stock": 3}
 
 def framed(number, schema, product, partition=0):
     return Record(number.to_bytes(5) + plain_avro(schema, {"product_id": product, **ROW}), partition=partition)
+
+
+def stop_after_commit(pipeline):
+    broker, group = pipeline.broker, pipeline.consumer_group()
+    pipeline.wait("the commit", lambda: broker.committed(group) == broker.end_offsets(pipeline.topic))
+    pipeline.workers[-1].stop()
 
 
 @full
@@ -40,7 +47,7 @@ def test_a_new_worker_does_not_adopt_a_new_id(pipeline):
         # The record at the checkpoint has no ID.
         pipeline.send(framed(1, OLD, product), Record(None, "9"))
         pipeline.ingest()
-        pipeline.workers[-1].stop()
+        stop_after_commit(pipeline)
     pipeline.send(framed(2, SWAPPED, 3, partition=1))
     worker = pipeline.start()
     pipeline.reach("stopped", "earlier records have id 1")
@@ -49,7 +56,7 @@ def test_a_new_worker_does_not_adopt_a_new_id(pipeline):
     pipeline.broker.delete_records(pipeline.topic, 4)
     pipeline.control("resume")
     pipeline.start()
-    pipeline.reach("stopped", "no earlier record")
+    pipeline.reach("stopped", "earlier records have id 1")
     assert pipeline.rows() == {1: ROW, 2: ROW}
 
     pipeline.define(format="avro", schema=json.dumps({**SWAPPED, "stoa.schema.ids": [2]}))
@@ -58,3 +65,32 @@ def test_a_new_worker_does_not_adopt_a_new_id(pipeline):
     pipeline.drain()
     assert pipeline.rows() == {1: ROW, 2: ROW, 3: ROW}
     assert "schema ID 1" in pipeline.reasons()[4]
+
+
+@full
+def test_retention_neither_stops_a_source_nor_hides_a_new_id(pipeline):
+    def read_and_expire(record):
+        pipeline.send(record)
+        pipeline.ingest()
+        stop_after_commit(pipeline)
+        broker.delete_records(pipeline.topic, broker.end_offsets(pipeline.topic)[0])
+        return pipeline.workers[-1].log().count("describes schema ID 1")
+
+    broker = pipeline.broker
+    pipeline.create(format="avro", schema=json.dumps(OLD))
+    assert read_and_expire(framed(1, OLD, 1)) == 0
+    assert read_and_expire(framed(1, OLD, 2)) == 0
+
+    # Earlier releases commit offsets without metadata.
+    group = pipeline.consumer_group()
+    pipeline.wait("an empty group", lambda: broker.members(group) == 0)
+    request = ConsumerGroupTopicPartitions(group, [TopicPartition(pipeline.topic, 0, 2)])
+    broker.admin.alter_consumer_group_offsets([request])[group].result()
+    assert read_and_expire(framed(1, OLD, 3)) == 1
+
+    # This worker commits without having seen an ID.
+    read_and_expire(Record(None, "9"))
+    pipeline.send(framed(2, SWAPPED, 4))
+    pipeline.start()
+    pipeline.reach("stopped", "earlier records have id 1")
+    assert pipeline.rows() == {1: ROW, 2: ROW, 3: ROW}

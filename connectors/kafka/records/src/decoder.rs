@@ -64,6 +64,11 @@ impl Decoder {
         self
     }
 
+    /// The one ID that the source's `schema` stands for, once a record has needed it.
+    pub fn established_schema_id(&self) -> Option<SchemaId> {
+        self.values.own_ids.established
+    }
+
     /// The schema ID of a record's value, if there is no registry and the value fits the source's `schema`.
     pub fn assumed_schema_id(&mut self, record: &Record<'_>) -> Option<SchemaId> {
         self.tape.clear();

@@ -24,6 +24,16 @@ pub enum SchemaId {
     Guid(u128),
 }
 
+impl SchemaId {
+    /// Parses a number or a GUID.
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.replace('-', "") {
+            digits if digits.len() == 32 => u128::from_str_radix(&digits, 16).ok().map(Self::Guid),
+            _ => text.parse().ok().map(Self::Number),
+        }
+    }
+}
+
 impl fmt::Display for SchemaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -45,7 +45,7 @@ impl KeyReader {
         let key = check_size(bytes).map_err(Failure::from).and_then(|()| self.read_bytes(record, bytes, ty, tape));
         key.map(Some).map_err(|failure| match failure {
             Failure::Unusable(why) => Failure::Unusable(format!("the record's key: {why}")),
-            unavailable @ Failure::Unavailable(_) => unavailable,
+            other => other,
         })
     }
 

@@ -35,7 +35,7 @@ use stoa_protocol::Value;
 
 pub use decoder::Decoder;
 pub use frame::SchemaId;
-pub use own_ids::{SchemaHistory, UNCONFIRMED_SCHEMA};
+pub use own_ids::SchemaHistory;
 pub use registry::Registry;
 
 /// A Kafka record.
@@ -91,6 +91,8 @@ pub enum Failure {
     Unusable(String),
     /// The schema registry is down or not configured. Try the record again later.
     Unavailable(String),
+    /// The record's schema ID differs from that of earlier records, and there is no registry. Retrying cannot help.
+    SchemaChanged(String),
 }
 
 impl From<String> for Failure {

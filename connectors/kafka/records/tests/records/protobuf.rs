@@ -117,6 +117,6 @@ fn a_second_schema_id_must_be_declared() {
         let mut reader = Reader::new(&with_schema(Protobuf, schema), group("id:Int64", "a:Int32"));
         [1, 2].map(|id| reader.value([0, 0, 0, 0, id, 0, 0x10, 7]))
     };
-    assert_has(&read(schema)[1], "unavailable", "ID 2: earlier records have ID 1");
+    assert_has(&read(schema)[1], "schema changed", "ID 2: earlier records have ID 1");
     assert_eq!(read(&format!("// \"stoa.schema.ids\": [1, 2]\n{schema}")), ["0 a=7"; 2]);
 }

@@ -110,6 +110,7 @@ impl Reader {
             Ok(Action::Skip(why)) => return format!("skip: {why}"),
             Err(Failure::Unusable(why)) => return format!("unusable: {why}"),
             Err(Failure::Unavailable(why)) => return format!("unavailable: {why}"),
+            Err(Failure::SchemaChanged(why)) => return format!("schema changed: {why}"),
             Ok(action) => action,
         };
         self.check(action);
