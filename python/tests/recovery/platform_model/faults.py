@@ -20,6 +20,7 @@ from .model import (
     PROJECTS,
     Event,
     Group,
+    Model,
     Snapshot,
     now,
     other,
@@ -129,7 +130,11 @@ def revert_volumes(world: World, name: str) -> None:
     _recover(world, name, world.model.volumes[name])
 
 
-@action(CLUSTERS, ("restore", "reapply"), theme="rebuilds")
+def _can_rebuild(model: Model, name: str, _: str) -> bool:
+    return all(group.is_restored_whole() for _, group in model.backups[name][-1].groups_in(name))
+
+
+@action(CLUSTERS, ("restore", "reapply"), theme="rebuilds", when=_can_rebuild)
 def rebuild(world: World, name: str, method: str) -> None:
     """All disks are lost, and the nodes start empty with their old configuration."""
     model, cluster = world.model, world.clusters[name]

@@ -81,6 +81,10 @@ class Group:
             if not any(e.key == event.key and e.feature in (event.feature, None) and e.at > event.at for e in events)
         ]
 
+    def is_restored_whole(self, ttl: str | None = None) -> bool:
+        """A restore skips and reports long-expired rows. History keeps them, which the model cannot express."""
+        return all(event.at > now() - TTLS[ttl or self.ttl] for event in self.stored if event.feature)
+
     def seen_at(self, at: datetime) -> list[Event]:
         """The events between the replacements around a time, and later ones dated after the first of the two."""
         bounds = {EPOCH, NEVER, *(event.until for event in self.events)}

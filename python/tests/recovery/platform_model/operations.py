@@ -19,7 +19,12 @@ AGES = 0, 1
 
 
 def can_restore(model: Model, group: str, age: int = 0) -> bool:
-    return exists(model, group) and model.backed_up(group, age) is not None
+    saved = model.backed_up(group, age)
+    return exists(model, group) and saved is not None and saved.is_restored_whole()
+
+
+def _can_merge(model: Model, group: str, age: int) -> bool:
+    return can_restore(model, group, age) and model.backed_up(group, age).is_restored_whole(model.groups[group].ttl)
 
 
 @action(CLUSTERS, weight=1.5)
@@ -49,7 +54,7 @@ def rollback(world: World, group: str) -> None:
     _replace(world, {group: world.model.previous[group]}, "rollback", f"{group}@1", "--to=previous", "--yes")
 
 
-@action(GROUPS, AGES, theme="restore", when=can_restore)
+@action(GROUPS, AGES, theme="restore", when=_can_merge)
 def merge(world: World, group: str, age: int) -> None:
     saved, current = world.model.backed_up(group, age), world.model.groups[group]
     extended = current.features[: len(saved.features)] == saved.features and saved.dropped <= current.dropped
@@ -71,8 +76,7 @@ def restore_as(world: World, group: str, age: int) -> None:
 
 
 def _can_interrupt(model: Model, group: str, _: int) -> bool:
-    saved, current = model.backed_up(group, 0), model.groups.get(group)
-    return bool(saved and current and saved.definition == current.definition)
+    return can_restore(model, group) and model.backed_up(group, 0).definition == model.groups[group].definition
 
 
 @action(GROUPS, (50, 100, 200, 400, 800), theme="restore", when=_can_interrupt)
