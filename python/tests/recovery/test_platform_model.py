@@ -21,7 +21,7 @@ REGRESSIONS = {
         "rebuilds schema",
         f"add_features:{GROUP}:salary drop_feature:{GROUP}:salary backup:home rebuild:home:reapply",
     ),
-    "revoked_key_after_homes_volumes_were_reverted": ("access volumes", "rotate_key:crm revert_volumes:home"),
+    "revoked_key_after_homes_volumes_were_reverted": ("access volumes", "rotate_key:shop revert_volumes:home"),
     "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
     "history_after_reverted_volumes": (
         "history volumes",

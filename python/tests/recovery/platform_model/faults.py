@@ -122,12 +122,15 @@ def save_volumes(world: World, name: str) -> None:
 
 @action(CLUSTERS, theme="volumes", weight=1.5, when=lambda model, name: name in model.volumes)
 def revert_volumes(world: World, name: str) -> None:
-    """Nobody tells Stoa. The operator only follows what the status prints."""
+    """Nobody tells Stoa. The operator follows the status, and repeats the revocations of which no record is left."""
     cluster = world.clusters[name]
     cluster.kill()
     cluster.copy_volumes("saved", "node")
     cluster.launch()
     _recover(world, name, world.model.volumes[name])
+    for project, key, _ in world.revoked_keys:
+        if name == HOME and key in world.revoked_only_at_home:
+            world.run(world.home, "key", "delete", key, "--project", project)
 
 
 def _can_rebuild(model: Model, name: str, _: str) -> bool:

@@ -159,6 +159,9 @@ def _replace(world: World, replacements: dict[str, Group], *command: object) -> 
         # A group that was dropped and created again has a new history.
         events = new.events if new.created == model.groups[name].created else new.stored
         model.groups[name] = checks.adopt_definition(found, name, model.groups[name], new).with_events(events)
+        if model.groups[name].ttl != model.previous[name].ttl:
+            # A mirror may apply the TTL before it switches.
+            world.confirmed.pop((name, "n"), None)
     checks.check_grants(world, found)
     if redefines:
         world.apply()

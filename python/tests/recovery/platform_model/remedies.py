@@ -3,6 +3,7 @@
 import re
 import shlex
 import time
+from dataclasses import replace
 from typing import NamedTuple
 
 from ..cluster import Cluster
@@ -84,6 +85,10 @@ def _update_definitions(world: World, text: str) -> bool:
     groups = world.export(world.member).groups if names else {}
     for name in sorted(groups.keys() & names):
         group = groups[name]
+        if group.dropped:
+            # A feature must be added before it can be dropped.
+            added = next(catalog.group_definitions(world.model, name, replace(group, dropped=frozenset())))
+            world.run(world.home, "apply", world.home.definitions(added))
         for feature in sorted(group.dropped):
             world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1")
         world.run(world.home, "apply", world.home.definitions(*catalog.group_definitions(world.model, name, group)))

@@ -140,6 +140,8 @@ def rotate_key(world: World, project: str) -> None:
     name, secret = world.reader_keys[project]
     world.must(world.home, "key", "delete", name, "--project", project)
     world.revoked_keys.append((project, name, secret))
+    if world.owner(project) is world.home and project not in world.model.mirrored:
+        world.revoked_only_at_home.add(name)
     world.issue_reader_key(project)
 
 

@@ -44,6 +44,7 @@ class World:
         self._key_numbers = itertools.count()
         self.issue_keys()
         self.revoked_keys: list[tuple[str, str, str]] = []
+        self.revoked_only_at_home: set[str] = set()
         self.client = self.home.client()
         self.view, self.group = cache(self.client.view), cache(self.client.group)
         self.kafka = testbed.kafka() if "kafka" in model.themes else None
