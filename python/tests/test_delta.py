@@ -389,6 +389,41 @@ def test_a_removal_counts_from_its_commit(define, features, online):
 
 
 @full
+@pytest.mark.parametrize("feed", [FEED, {}], ids=["feed", "files"])
+def test_a_removal_does_not_take_the_time_of_a_later_commit(define, feed):
+    group, view = define(X, event_time="at", history=True)
+    table = put(feed=feed, id=[1, 2, 3], x=[1, 2, 3], at=ago(2, 2, 2))
+    group.write("t")
+    table.update(new_values={"x": 30}, predicate="id = 3")
+    updated = datetime.now(timezone.utc)
+    assert stored(group)[3] == 3
+    table.delete("id > 1")
+    deleted = datetime.now(timezone.utc)
+    group.write([{"id": 2, "x": 20, "at": deleted}])
+    put(feed=feed, id=[4], x=[4], at=ago(1)).optimize.compact()
+    group.write("t", changes=True)
+    assert stored(group) == {1: 1, 2: 20, 4: 4}
+    assert (trained(view, 3, at=updated if feed else NOW), trained(view, 3, at=deleted)) == ([3], [None])
+
+
+@full
+def test_a_rollback_does_not_mistake_refused_changes_for_the_last_load(client, define):
+    group, _ = define(X, event_time="at", history=True)
+    table = put(id=[1, 2], x=[1, 2], at=ago(2, 2))
+    group.write("t")
+    table.delete("id = 2")
+    group.write("t", changes=True)
+    table.restore(0)
+    with pytest.raises(InvalidInput, match="older event time"):
+        group.write("t", changes=True)
+    refused = run(client, "rollback", group.name, "--yes")
+    assert refused.returncode == 1 and "did not change the served rows" in refused.stderr, refused
+    (remedy,) = re.findall("`stoa ([^`]+)`", refused.stderr)
+    assert run(client, *shlex.split(remedy), "--yes").returncode == 0
+    assert stored(group) == {1: 1, 2: 2}
+
+
+@full
 def test_erased_keys_do_not_block_changes_and_forgotten_deletes_are_noted(client, define):
     group, _ = define(X, {"angler": "Int64"}, event_time="at", history=True)
     put(angler=[1], x=[1], at=ago(2))

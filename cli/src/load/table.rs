@@ -133,9 +133,7 @@ impl LoadCommand {
                     }
                     _ => error,
                 })?;
-            if table.removal_time_us.is_some() && client.history_settings(&[self.full_name()?]).await?.is_empty() {
-                table.removal_time_us = None;
-            }
+            table.removes_at_commit = changes && !client.history_settings(&[self.full_name()?]).await?.is_empty();
             if changes && let Some(why) = why_no_changes(&loads, known, &location, &table) {
                 bail!("{}: {why}. {RELOAD_TABLE}", file.display());
             }

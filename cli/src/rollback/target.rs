@@ -57,7 +57,7 @@ pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Re
         load.updated_us > switched_us
             && !has_switched
             && generations.keeps(load.generation, load.updated_us)
-            && details::get(load, details::ROLLBACK_TO).is_none()
+            && !records_rollback(load)
             && !matches!(load.outcome, LoadOutcome::Skipped | LoadOutcome::RolledBack)
     }));
     let Some(last) = recent.first() else { return check_not_repeated(generations, &switches).map(|()| None) };
@@ -137,14 +137,23 @@ fn check_not_repeated(generations: &Generations, in_effect: &[Switch]) -> anyhow
     Ok(())
 }
 
+/// Earlier releases set no tag, and only describe the input.
+fn records_rollback(load: &Load) -> bool {
+    details::get(load, details::ROLLBACK_TO).is_some()
+        || (load.mode == LoadMode::Replace
+            && load.outcome != LoadOutcome::Finished
+            && load.input.starts_with("history at "))
+}
+
 fn is_rollback(switch: &Switch) -> bool {
     matches!(switch.fill.cause, Cause::Rollback | Cause::History)
 }
 
 /// Only a finished load has complete counts. One that invalid rows have stopped wrote nothing.
-fn may_have_written(Load { mode, outcome, counts, .. }: &Load) -> bool {
+fn may_have_written(load @ Load { mode, outcome, counts, .. }: &Load) -> bool {
     let has_rows = match outcome {
         LoadOutcome::Finished => counts.read > counts.bad || counts.removed > 0,
+        _ if details::get(load, details::WROTE_NOTHING).is_some() => false,
         LoadOutcome::Failed => counts.bad == 0 || counts.written > 0,
         _ => true,
     };

@@ -42,8 +42,6 @@ pub struct SourceFile {
     notes: Vec<String>,
     /// The ID of the table, and what is read of it.
     table: Option<(String, TableRead)>,
-    /// See [`Table::removal_time_us`].
-    removal_time_us: Option<i64>,
 }
 
 impl SourceFile {
@@ -88,7 +86,7 @@ impl SourceFile {
         let parts = Vec::from_iter(files.into_iter().map(|file| header.with_data(file)));
         source.rows_total = parts.iter().map(Part::rows_total).sum();
         source.parts.extend(parts);
-        Ok(Self { origin, table: Some((table.id.clone(), read)), removal_time_us: table.removal_time_us, ..source })
+        Ok(Self { origin, table: Some((table.id.clone(), read)), ..source })
     }
 
     /// What is read of a table, if the source is one.
@@ -118,17 +116,7 @@ impl SourceFile {
         notes.extend(Columns::note_on_extra(parts.iter().map(|part| &*part.columns), group));
         let check = RowCheck::new(group, &parts[0].columns.features, options.load_time_us);
         let rows_total = parts.iter().map(Part::rows_total).sum();
-        Ok(Self {
-            origin: origin.clone(),
-            path,
-            parts,
-            units,
-            check,
-            rows_total,
-            notes,
-            table: None,
-            removal_time_us: None,
-        })
+        Ok(Self { origin: origin.clone(), path, parts, units, check, rows_total, notes, table: None })
     }
 
     /// Gives the load another time than the options had: one that goes on keeps that of its beginning.

@@ -42,9 +42,10 @@ pub struct Table {
     pub id: String,
     /// The version that was listed.
     pub version: u64,
-    /// With history, the commit time of this version. Keys are removed as of then, so earlier labels keep their values.
+    /// Whether keys are removed as of the commit that deleted them, so that earlier labels keep their values.
     /// Otherwise a removal has the event time of the removed row, which hides the fewest later inserts.
-    pub removal_time_us: Option<i64>,
+    #[serde(skip)]
+    pub removes_at_commit: bool,
     /// What the caller adds to the notes of the report.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -72,6 +73,8 @@ struct ListedFile {
     /// The rows that count, as a bitmap in Base64 whose last bit repeats. `None` for all.
     rows: Option<String>,
     is_change_data: bool,
+    /// The time of the commit that removed its rows, or of the earliest one that can have.
+    removed_us: Option<i64>,
 }
 
 /// An earlier load of the same table.

@@ -12,6 +12,8 @@ pub(super) const SESSION_PREFIX: Tag<u64> = Tag::new(2);
 pub const EXACT_START: Tag<bool> = Tag::new(3);
 /// For a rollback from history: the time that it returns to, in microseconds since 1970.
 pub const ROLLBACK_TO: Tag<i64> = Tag::new(4);
+/// Set if the load failed before its first write.
+pub const WROTE_NOTHING: Tag<bool> = Tag::new(5);
 
 #[derive(Default)]
 pub(super) struct LogEnds {

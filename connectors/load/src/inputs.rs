@@ -6,6 +6,7 @@ use std::time::Duration;
 use stoa_env::{Clock, RealClock, Transport};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::details;
 use super::repeat::Repeat;
 use super::{
     BadRow, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced, Silent, Survey,
@@ -50,13 +51,18 @@ pub async fn run_job<T: Transport>(
         Ok(job) => job,
         Err(failure) => return JobOutcome { written, result: Err((None, failure)) },
     };
-    let result = Box::pin(write_all(&mut job, &mut inputs, &options, progress, (&mut written, &mut at))).await;
+    let mut has_begun = false;
+    let state = (&mut written, &mut at, &mut has_begun);
+    let result = Box::pin(write_all(&mut job, &mut inputs, &options, progress, state)).await;
     let mut total = LoadReport::default();
     written.iter().map(|(report, _)| report).for_each(|report| total.add(report));
     let result = match result {
         Ok(()) => job.finish(&total).await.map_err(|failure| (None, failure)),
         Err(failure) => {
             failure.report().into_iter().for_each(|report| total.add(report));
+            if !has_begun {
+                job.record.update(|load| details::set(load, details::WROTE_NOTHING, &true));
+            }
             Err((at, job.fail(&total, failure).await))
         }
     };
@@ -86,7 +92,7 @@ async fn write_all<T: Transport>(
     inputs: &mut [OpenLoad<T>],
     options: &JobOptions,
     progress: Arc<dyn Progress>,
-    (written, current): (&mut Vec<(LoadReport, Duration)>, &mut Option<usize>),
+    (written, current, has_begun): (&mut Vec<(LoadReport, Duration)>, &mut Option<usize>, &mut bool),
 ) -> Result<(), LoadFailure> {
     let quiet: Arc<dyn Progress> = Arc::new(WithoutBadRows(progress.clone()));
     let (mut survey, mut checks) = (Survey::default(), Vec::new());
@@ -117,6 +123,7 @@ async fn write_all<T: Transport>(
             input.check_changes().await?;
             table.begin(job.target()).await?;
         }
+        *has_begun = true;
         let mut report = match job.needs_rows() {
             true => input.write_for(job, repeat, &mut earlier, progress.clone()).await?,
             false => input.report_as_written_before(),

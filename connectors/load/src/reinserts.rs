@@ -100,7 +100,7 @@ impl<T: Transport> Check<'_, T> {
                     self.removed.insert(key, delete.event_time);
                 }
                 KeyFate::Row(stored_us) if time_us < stored_us && is_partial => _ = older.insert(key, time_us),
-                KeyFate::None if time_us < horizon_us && self.table.table.removal_time_us.is_some() => {
+                KeyFate::None if time_us < horizon_us && self.table.table.removes_at_commit => {
                     self.notes.insert(FORGOTTEN);
                 }
                 _ => {}

@@ -4,9 +4,14 @@ import re
 import shlex
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pyarrow.parquet as pq
 import pytest
+
+from stoa.errors import Unavailable
+from stoa.offline._lost_erasures import reapply_lost_erasures
+from stoa.offline._storage import Storage
 
 from .cluster import Cluster, Result
 from .documents import CUSTOMER, ago, project, table
@@ -102,3 +107,12 @@ def test_an_archiver_copies_no_row_whose_erasure_was_lost(shop: Cluster) -> None
     assert shop.train(SCORES, [(1, ago()), (2, ago())], wait=True, accept_gaps=True) == [None, 20]
     assert archived() == {2}
     assert_reapplied(shop)
+
+
+def test_an_archiver_that_may_not_read_the_records_only_warns(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr("os.scandir", Mock(side_effect=PermissionError(13, "Permission denied")))
+    reapply_lost_erasures(Mock(), Storage(str(tmp_path)), "shop/scores@1")
+    assert "run `stoa forget --reapply`" in caplog.text
+    monkeypatch.setattr("os.scandir", Mock(side_effect=OSError(5, "Input/output error")))
+    with pytest.raises(Unavailable):
+        reapply_lost_erasures(Mock(), Storage(str(tmp_path)), "shop/scores@1")

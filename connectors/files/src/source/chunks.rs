@@ -62,7 +62,7 @@ impl<'a> ColumnChunks<'a> {
             // A row with an invalid key or event time was never loaded.
             chunk.bad.clear();
             // The clock of the table's writer may be ahead.
-            let removed_us = self.source.removal_time_us.unwrap_or(i64::MIN).min(self.check.load_time_us);
+            let removed_us = self.source.parts[self.part].removed_us().unwrap_or(i64::MIN).min(self.check.load_time_us);
             chunk.rows.event_times.iter_mut().for_each(|time_us| *time_us = removed_us.max(*time_us));
         }
         if self.source.parts.len() > 1 {

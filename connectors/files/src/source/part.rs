@@ -246,6 +246,11 @@ impl Part {
         if let Contents::Table(data) = &self.contents { data.removal } else { None }
     }
 
+    /// The event time of those removals, if it is not that of the removed rows.
+    pub fn removed_us(&self) -> Option<i64> {
+        if let Contents::Table(data) = &self.contents { data.removed_us } else { None }
+    }
+
     /// The number of its rows, if the file says it.
     pub fn rows_total(&self) -> Option<u64> {
         match &self.contents {

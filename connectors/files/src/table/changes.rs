@@ -124,7 +124,11 @@ impl Reduction<'_> {
                 row.describe(&self.removed.files)
             ))),
             Some(row) if !self.reader.group.has_aggregates() && gained_us < Some(row.time_us) => {
-                self.lost.push(row);
+                // If the key was updated first, its removal has the time of the later commit.
+                let last = of_key.iter().filter(|of| !of.is_added && of.is_valid && of.time_us >= row.time_us);
+                let is_dated = |of: &&Row| self.removed.files[of.file as usize].removed_us.is_some();
+                let Row { file, index, .. } = *last.filter(is_dated).max_by_key(|of| of.file).unwrap_or(&row);
+                self.lost.push(Row { file, index, ..row });
                 Ok(())
             }
             _ => Ok(()),

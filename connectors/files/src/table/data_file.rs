@@ -43,6 +43,8 @@ pub(crate) struct DataFile {
     pub units: Arc<Units>,
     /// If the rows stand for removed keys: whether these are deleted, or get nulls.
     pub removal: Option<RowOp>,
+    /// The event time of that removal, unless the row is newer.
+    pub removed_us: Option<i64>,
 }
 
 impl TableReader<'_> {
@@ -112,7 +114,9 @@ impl TableReader<'_> {
         check_types(self.path, &read, &header.types(&read), &columns)?;
         let file = PartFile { origin: self.origin.clone(), path, folders: Vec::new() };
         let (stamp, columns, units) = (opened.stamp, Arc::new(columns), Arc::default());
-        let data = DataFile { file, stamp, selection, columns, stored, constants, nested, units, removal: None };
+        let removed_us = listed.removed_us.filter(|_| self.table.removes_at_commit);
+        let data =
+            DataFile { file, stamp, selection, columns, stored, constants, nested, units, removal: None, removed_us };
         Ok((data, header, opened))
     }
 }

@@ -19,8 +19,6 @@ from ..errors import InvalidInput, Unavailable
 from ._storage import Storage
 
 _ALL_ROWS = -1
-# The loader limits a commit time to the time of the load.
-_UNKNOWN_TIME_US = (1 << 63) - 1
 
 
 class _File(NamedTuple):
@@ -29,6 +27,8 @@ class _File(NamedTuple):
     rows: int = _ALL_ROWS
     """Bit n is set if row n counts."""
     is_change_data: bool = False
+    removed_us: int | None = None
+    """The time of the commit that removed these rows from the table, or of the earliest one that can have."""
 
     def listed(self) -> dict[str, Any]:
         bitmap = base64.b64encode(self.rows.to_bytes(self.rows.bit_length() // 8 + 1, "little", signed=True))
@@ -58,7 +58,6 @@ def _listing(storage: Storage, job: Mapping[str, Any]) -> dict[str, Any]:
                 for (added, removed), columns in _differences(now, since)
             ]
         listing = {"id": table_id, "version": now.version, "columns": now.columns, "differences": differences}
-        listing["removal_time_us"] = now.commit_time_us() if differences else None
         return listing | {"files": _listed(list(now.files.values()))}
 
 
@@ -124,15 +123,6 @@ class _Snapshot:
             files[path] = _File(path, partition, rows)
         return files
 
-    def commit_time_us(self) -> int:
-        with suppress(FileNotFoundError):
-            for kind, body in _actions(self.storage, self.version):
-                if kind == "commitInfo" and isinstance(
-                    ms := body.get("inCommitTimestamp") or body.get("timestamp"), int
-                ):
-                    return ms * 1000
-        return _UNKNOWN_TIME_US
-
     def _deletion_vectors(self) -> Iterator[tuple[str, int]]:
         for batch in self.delta.deletion_vectors():
             for row in pa.record_batch(batch).to_struct_array():
@@ -153,7 +143,30 @@ def _differences(now: _Snapshot, since: int) -> Iterator[tuple[_AddedAndRemoved,
             by_physical.get(column["physical"]) or by_name.get(column["name"]) or column | {"physical": None}
             for column in now.columns
         ]
-        yield (_without(now.files, then.files), _without(then.files, now.files)), columns
+        times = _earliest_removals(now, since)
+        removed = [one._replace(removed_us=times.get(one.path)) for one in _without(then.files, now.files)]
+        yield (_without(now.files, then.files), removed), columns
+
+
+def _earliest_removals(now: _Snapshot, since: int) -> dict[str, int | None]:
+    """For each file, the time of the first commit that can have deleted its rows. Compaction only moves them."""
+    times: dict[str, int | None] = {}
+    pending: set[str] = set()
+    with suppress(FileNotFoundError):
+        for version in range(since + 1, now.version + 1):
+            actions = list(_actions(now.storage, version))
+            removes = [body for kind, body in actions if kind == "remove"]
+            pending.update(path for body in removes if (path := _path(body["path"])) not in times)
+            if any(body["dataChange"] for body in removes):
+                times |= dict.fromkeys(pending, _commit_time_us(actions))
+                pending.clear()
+    return times
+
+
+def _commit_time_us(actions: list[tuple[str, Any]]) -> int | None:
+    info: Mapping[str, Any] = next((body for kind, body in actions if kind == "commitInfo"), {})
+    ms = info.get("inCommitTimestamp") or info.get("timestamp")
+    return ms * 1000 if isinstance(ms, int) else None
 
 
 @contextmanager
@@ -181,12 +194,13 @@ def _follow_commits(now: _Snapshot, since: int) -> _AddedAndRemoved | None:
             (kind, body) for kind, body in actions if kind in ("add", "remove") and body["dataChange"]
         ]
         files: dict[str, _Files] = {"cdc": {}, "add": {}, "remove": {}}
+        at_us = _commit_time_us(actions)
         for kind, body in changes:
             path, partition = _path(body["path"]), body.get("partitionValues") or {}
             if any(column["physical"] not in partition for column in now.partition_columns):
                 return None
             rows = files_at(version - (kind == "remove"))[path].rows if body.get("deletionVector") else _ALL_ROWS
-            files[kind][path] = _File(path, partition, rows, kind == "cdc")
+            files[kind][path] = _File(path, partition, rows, kind == "cdc", at_us)
         added += [*files["cdc"].values(), *_without(files["add"], files["remove"])]
         removed += [*files["cdc"].values(), *_without(files["remove"], files["add"])]
     return added, removed
