@@ -50,6 +50,7 @@ impl Transport for InProcess {
             kind: request.kind | RESPONSE_BIT,
             cluster: map.cluster,
             map_version: map.version,
+            remaining_us: 0,
             ..request
         };
         Ok(match request.kind {
