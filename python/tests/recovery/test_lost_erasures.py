@@ -4,7 +4,7 @@ import re
 import shlex
 import shutil
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pyarrow.parquet as pq
 import pytest
@@ -109,10 +109,9 @@ def test_an_archiver_copies_no_row_whose_erasure_was_lost(shop: Cluster) -> None
     assert_reapplied(shop)
 
 
-def test_an_archiver_that_may_not_read_the_records_only_warns(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("os.scandir", Mock(side_effect=PermissionError(13, "Permission denied")))
-    reapply_lost_erasures(Mock(), Storage(str(tmp_path)), "shop/scores@1")
+def test_an_archiver_that_may_not_read_the_records_only_warns(tmp_path, caplog):
+    with patch("os.scandir", side_effect=PermissionError(13, "Permission denied")):
+        reapply_lost_erasures(Mock(), Storage(str(tmp_path)), "shop/scores@1")
     assert "run `stoa forget --reapply`" in caplog.text
-    monkeypatch.setattr("os.scandir", Mock(side_effect=OSError(5, "Input/output error")))
-    with pytest.raises(Unavailable):
+    with patch("os.scandir", side_effect=OSError(5, "Input/output error")), pytest.raises(Unavailable):
         reapply_lost_erasures(Mock(), Storage(str(tmp_path)), "shop/scores@1")
