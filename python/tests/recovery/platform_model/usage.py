@@ -5,7 +5,21 @@ import stoa
 from .. import documents
 from . import checks
 from .catalog import ACCESS, TOPIC, view_of
-from .model import FEATURES, GROUPS, KEYS, LATE, LONG_TTL, PROJECTS, SHORT_TTL, STREAMED, Event, Group, Model, now
+from .model import (
+    CLUSTERS,
+    FEATURES,
+    GROUPS,
+    KEYS,
+    LATE,
+    LONG_TTL,
+    PROJECTS,
+    SHORT_TTL,
+    STREAMED,
+    Event,
+    Group,
+    Model,
+    now,
+)
 from .registry import action
 from .violation import Invariant, Violation
 from .world import World
@@ -150,3 +164,10 @@ def forget(world: World, key: int) -> None:
     history = ["--history", world.testbed.history] if "history" in world.model.themes else []
     world.must(world.home, "forget", "customer", f"customer_id={key}", "--yes", *history)
     world.model.erased[key] = now()
+
+
+@action(CLUSTERS, theme="erasure", weight=0.5, when=lambda model, _: model.erased)
+def reapply_erasures(world: World, name: str) -> None:
+    """Rows that were written after an erasure must stay."""
+    cluster = world.clusters[name]
+    world.must(cluster, "forget", "--reapply", "--backups", world.backups(cluster), "--yes")
