@@ -52,5 +52,7 @@ pub const EXTENSIONS_VERSION: u32 = 14;
 pub const GENERATIONS_VERSION: u32 = 15;
 /// From this cluster version on loads are recorded and can replace all rows, and feature groups can be offline-only.
 pub const LOADS_VERSION: u32 = 16;
+/// From this cluster version on events can have IDs, sources can filter and reshape records, and aggregates can be rebuilt.
+pub const STREAMS_VERSION: u32 = 17;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, LOADS_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, STREAMS_VERSION);
