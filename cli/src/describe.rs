@@ -7,7 +7,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa::operator::REQUEST_LIMIT;
 use stoa::operator::sources::SourceSummary;
 use stoa_client::{AdminError, Client, Facts, View, WriteError};
-use stoa_definitions::{write_aggregate, write_definition};
+use stoa_definitions::{write_aggregate_as, write_definition, write_event_id};
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::Definition;
@@ -175,9 +175,12 @@ fn text(group: &FeatureGroup, rows: &RowFacts) -> String {
     }
     let is_there = |storage: &Storage| group.features.iter().any(|feature| feature.storage == Some(*storage));
     let there = [Storage::Float16, Storage::Int8Scaled].into_iter().filter(is_there);
-    let aggregates = String::from_iter(group.aggregates().map(|(at, aggregate)| {
-        format!("\n{}: {{{}}}", group.features[usize::from(at)].name, write_aggregate(&aggregate, &group.features))
+    let options = stoa_protocol::aggregate::Options::of(&group.features);
+    let mut aggregates = String::from_iter(group.aggregates().enumerate().map(|(number, (at, aggregate))| {
+        let fields = write_aggregate_as(&aggregate, options.variant(number), &group.features);
+        format!("\n{}: {{{fields}}}", group.features[usize::from(at)].name)
     }));
+    aggregates.extend(options.event_id.map(|id| format!("\nevent_id: {}", write_event_id(&id, &group.features))));
     let errors: String = there.map(|storage| format!("\n{storage}: {}", storage.error())).collect();
     format!(
         "{} schema {}: {}\nentity       {} ({})\nevent time   {event_time}\nttl          {lives}\nlate horizon {}\n{table}{errors}{aggregates}",

@@ -76,6 +76,7 @@ pub struct GroupWriter<T: Transport> {
     group: Group<T>,
     features: Vec<u16>,
     types: Vec<KeyType>,
+    has_event_id: bool,
     options: WriterOptions,
     places: Arc<SessionPlaces>,
     /// The writer of the feature group that has taken over the name.
@@ -118,6 +119,7 @@ impl<T: Transport> Group<T> {
         }
         Ok(GroupWriter {
             types: definition.entity.key_types(),
+            has_event_id: definition.has_event_id(),
             group: self.clone(),
             features: places,
             options,
@@ -244,7 +246,8 @@ impl<T: Transport> GroupWriter<T> {
     /// Whether the batch may be applied twice.
     fn may_resend(&self, batch: &RowBatch) -> bool {
         let WriterOptions { session, on_lost_answer, .. } = self.options;
-        session.is_none() && on_lost_answer == OnLostAnswer::Resend && batch.is_idempotent(self.group.definition())
+        let is_wanted = on_lost_answer == OnLostAnswer::Resend;
+        session.is_none() && (self.has_event_id || (is_wanted && batch.is_idempotent(self.group.definition())))
     }
 
     /// Writes a batch as the next step of the session. First is what became of an earlier batch that was open still, if

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stoa_env::Transport;
-use stoa_protocol::aggregate::{LAST_STRING_BYTES_MAX, Origin, writable_count};
+use stoa_protocol::aggregate::{EventId, LAST_STRING_BYTES_MAX, Origin, writable_count};
 use stoa_protocol::{RowBatch, RowBatchBuilder, Value};
 
 use crate::group_writer::value_bytes;
@@ -32,6 +32,7 @@ pub struct StreamWriter<T: Transport> {
     group: Group<T>,
     writer: GroupWriter<T>,
     limited_strings: Vec<u16>,
+    id_columns: Vec<u16>,
     /// The fields of one event, then its origin.
     row: Vec<Value>,
     builder: RowBatchBuilder,
@@ -50,6 +51,7 @@ impl<T: Transport> Group<T> {
                 .writer(&[], WriterOptions { deadline, session: None, on_lost_answer: OnLostAnswer::Resend })
                 .ok()?,
             limited_strings: group.limited_strings(),
+            id_columns: group.event_id().map(|id| id.columns).unwrap_or_default(),
             row: vec![Value::Null; features.len()],
             builder: RowBatchBuilder::new(group, &features),
             full: Vec::new(),
@@ -77,6 +79,9 @@ impl<T: Transport> StreamWriter<T> {
                 return Err(invalid(at, format!("`last` keeps strings of up to {LAST_STRING_BYTES_MAX} bytes")));
             }
             *fields.get_mut(usize::from(at)).ok_or_else(|| invalid(at, "it cannot be written".into()))? = value.clone();
+        }
+        if let Some(&at) = self.id_columns.iter().find(|at| fields.get(usize::from(**at)) == Some(&Value::Null)) {
+            return Err(invalid(at, EventId::MISSING.into()));
         }
         *origin = Value::Binary(event.origin.encode().into());
         if self.builder.is_full(event.key.len() + self.row.iter().map(value_bytes).sum::<usize>()) {

@@ -47,7 +47,8 @@ pub enum OnLostAnswer {
     Report,
     /// Send it again in any case. Right for batches that nobody else's rows can come between: the second application
     /// finds its own event times and changes nothing. Aggregates would count it again, so a
-    /// [`GroupWriter`](crate::GroupWriter) never resends events without a session or an origin.
+    /// [`GroupWriter`](crate::GroupWriter) never resends events without a session, an origin or an ID.
+    /// It always resends events with IDs.
     Resend,
 }
 

@@ -718,3 +718,18 @@ tests:
               summary: The mirror of shop/failing@1 is more than 30 seconds behind its source.
               description: Reads return old values. Check the write rate at the source and the CPU of the metadata leader.
               runbook: docs/operations/runbook.md#stoamirrorlagging
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_unchecked_events_total{job="stoa", instance="a", group="shop/busy@1"}', values: _x2 7x30}
+      - {series: 'stoa_unchecked_events_total{job="stoa", instance="a", group="shop/calm@1"}', values: 0x30}
+    alert_rule_test:
+      - {alertname: StoaUncheckedEvents, eval_time: 25m, exp_alerts: []}
+      - alertname: StoaUncheckedEvents
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, group: shop/busy@1}
+            exp_annotations:
+              summary: shop/busy@1 counted events without a duplicate check.
+              description: If events may have been sent twice, run `stoa rebuild`, with a higher `event_id` limit or horizon.
+              runbook: docs/operations/runbook.md#stoauncheckedevents

@@ -319,6 +319,17 @@ groups:
           description: Read the reasons in the dead-letter topic, and fix the producer or the source's definition.
           runbook: docs/operations/runbook.md#stoasourcedeadletters
 
+      # A feature group's series appears with its first duplicate or unchecked event.
+      - alert: StoaUncheckedEvents
+        expr: >-
+          sum without (instance) (increase(stoa_unchecked_events_total[15m]) > 0
+          or (stoa_unchecked_events_total > 0 unless stoa_unchecked_events_total offset 15m))
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} counted events without a duplicate check."
+          description: If events may have been sent twice, run `stoa rebuild`, with a higher `event_id` limit or horizon.
+          runbook: docs/operations/runbook.md#stoauncheckedevents
+
       # Only the metadata leader exports the history metrics, too.
       - alert: StoaHistoryNoArchiver
         expr: max without (instance, state) (max_over_time(stoa_history_state{state="no_archiver"}[2m])) > 0

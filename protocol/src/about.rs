@@ -274,8 +274,8 @@ impl About {
         let names: BTreeSet<&String> = marked.map(|said| &said.name).collect();
         let features = (0..).zip(&group.features).filter(|(_, feature)| names.contains(&feature.name));
         let mut personal: BTreeSet<u16> = features.map(|(at, _)| at).collect();
-        for (at, aggregate) in group.aggregates().filter(|_| !names.is_empty()) {
-            if aggregate.inputs(&group.features).iter().any(|input| personal.contains(input)) {
+        for (at, inputs) in group.aggregate_inputs().take_while(|_| !names.is_empty()) {
+            if inputs.iter().any(|input| personal.contains(input)) {
                 personal.insert(at);
             }
         }

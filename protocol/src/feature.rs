@@ -120,10 +120,15 @@ const FEATURE_HAS_STORAGE: u8 = 0x40;
 const FEATURE_HAS_UNIT: u8 = 0x20;
 /// Marks the state of aggregates, so that older clients refuse the group. Their retries would count events twice.
 const FEATURE_IS_STATE: u8 = 0x10;
+/// The encoded name of a state with [options](crate::aggregate::Options). Older programs refuse it, and print it.
+const STATE_WITH_OPTIONS: &str = "of cluster version 17 (upgrade this program)";
 
 impl Wire for Feature {
     fn put(&self, out: &mut Vec<u8>) {
-        self.name.put(out);
+        match crate::aggregate::has_options(std::slice::from_ref(self)) {
+            true => STATE_WITH_OPTIONS.to_owned().put(out),
+            false => self.name.put(out),
+        }
         let tag_at = out.len();
         self.ty.put(out);
         self.description.put(out);
@@ -163,7 +168,12 @@ impl Wire for Feature {
                 return Err(DecodeError::invalid("a feature's extension flags field", "nothing", "something"));
             }
         }
-        if tag & FEATURE_IS_STATE != 0 && !feature.is_aggregate_state() {
+        let has_options = tag & FEATURE_IS_STATE != 0 && feature.name == STATE_WITH_OPTIONS;
+        if has_options {
+            feature.name = crate::aggregate::STATE_FEATURE.into();
+        }
+        let is_misnamed = has_options && !crate::aggregate::has_options(std::slice::from_ref(&feature));
+        if is_misnamed || (tag & FEATURE_IS_STATE != 0 && !feature.is_aggregate_state()) {
             return Err(DecodeError::invalid(
                 "the state of aggregates",
                 &feature.name,

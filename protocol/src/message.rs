@@ -140,14 +140,21 @@ pub struct WriteAnswer {
     /// The incarnation of the partition set that `index` belongs to. The client adds the
     /// [timeline](crate::timeline::TimelineId::label).
     pub incarnation: u32,
-    /// Rows written or deleted.
+    /// Rows written or deleted, apart from [unchecked](Self::unchecked) events.
     pub applied: u32,
-    /// Places of the rows that were older than what was there.
+    /// Places of the rows that were older than what was there, or duplicate events.
     pub older: Vec<u32>,
     /// Whether the session had this batch already, so that nothing was done now.
     pub repeated: bool,
 }
 crate::wire_struct!(WriteAnswer { index, incarnation, applied, older: list, repeated });
+
+impl WriteAnswer {
+    /// How many events of a batch of `rows` were counted although their keys could not check their IDs.
+    pub fn unchecked(&self, rows: usize) -> usize {
+        if self.repeated { 0 } else { rows.saturating_sub(self.applied as usize + self.older.len()) }
+    }
+}
 
 /// Asks the partition's leader how far a writer session has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,14 +1,15 @@
 //! The cluster version and backup format that each form of definition needs.
 //!
 //! The version of a metadata command, the definitions that older clients receive and the format of a backup are all
-//! derived from this table. It needs no more rows: an [extension](crate::extension) carries its own version.
+//! derived from this table. An [extension](crate::extension) needs no row, because it carries its own version.
 
 use crate::about::DefinitionId;
+use crate::aggregate::has_options;
 use crate::catalog::Definition;
 use crate::versions::{
     AGGREGATES_VERSION, CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION,
     FEDERATION_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, HISTORY_VERSION, ROLES_VERSION, SOURCES_VERSION,
-    STORAGE_VERSION,
+    STORAGE_VERSION, STREAMS_VERSION,
 };
 
 /// The part of a definition that earlier releases cannot decode.
@@ -19,7 +20,7 @@ enum Part {
 }
 
 /// Cluster version, backup format, and what needs them.
-const TABLE: [(u32, u8, Part); 12] = [
+const TABLE: [(u32, u8, Part); 13] = [
     (EXPIRY_VERSION, 1, Part::Body(|of| matches!(of, Definition::Group(group) if group.ttl.is_some()))),
     (EVOLUTION_VERSION, 1, Part::Body(Definition::has_more)),
     (STORAGE_VERSION, 1, Part::Body(Definition::has_storage)),
@@ -32,6 +33,7 @@ const TABLE: [(u32, u8, Part); 12] = [
     (EXPRESSIONS_VERSION, 4, Part::Body(|of| of.on_demand().is_some())),
     (AGGREGATES_VERSION, 4, Part::Body(Definition::has_aggregates)),
     (EXTENSIONS_VERSION, 5, Part::Extensions),
+    (STREAMS_VERSION, 5, Part::Body(|of| matches!(of, Definition::Group(group) if has_options(&group.features)))),
 ];
 
 /// The first cluster version that supports a definition, not counting its extensions.

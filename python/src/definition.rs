@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use stoa_client::arrow::ArrowColumn;
 use stoa_client::plan::{ColumnPlan, ViewPlan};
-use stoa_protocol::aggregate::Aggregate;
+use stoa_protocol::aggregate::{Aggregate, LIFETIME, Options, aggregates_of};
 use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::value::check_value;
@@ -27,6 +27,10 @@ pub struct GroupDefinition {
     /// By position.
     features: Vec<FeatureDefinition>,
     aggregates: Vec<AggregateDefinition>,
+    event_id: Vec<u16>,
+    event_id_limit: Option<u16>,
+    /// `None` also for lifetime.
+    event_id_horizon_us: Option<i64>,
 }
 
 #[derive(IntoPyObject)]
@@ -35,6 +39,10 @@ struct AggregateDefinition {
     function: &'static str,
     of: Option<u16>,
     limit: Option<u16>,
+    among: Option<u16>,
+    /// The inputs of all lists that are aligned with it, including its own.
+    aligned: Vec<u16>,
+    /// 0 for lifetime, like the hop.
     window_us: i64,
     hop_us: i64,
     filter_sql: Option<String>,
@@ -84,20 +92,26 @@ impl GroupDefinition {
             late_horizon_us: group.late_horizon_us,
             schema_version: group.schema_version,
             features: group.features.iter().map(FeatureDefinition::of).collect(),
-            aggregates: group
-                .aggregates()
-                .map(|(at, one)| AggregateDefinition::of(at, &one, &group.features))
-                .collect(),
+            aggregates: AggregateDefinition::all(group),
+            event_id_limit: group.event_id().map(|id| id.limit),
+            event_id_horizon_us: group.event_id().map(|id| id.horizon_us).filter(|us| *us != LIFETIME),
+            event_id: group.event_id().map(|id| id.columns).unwrap_or_default(),
         }
     }
 }
 
 impl AggregateDefinition {
-    fn of(position: u16, aggregate: &Aggregate, features: &[Feature]) -> Self {
-        let Aggregate { function, of, window_us, hop_us, .. } = *aggregate;
-        let filter = aggregate.compile_filter(features).expect("the catalog has checked it");
-        let (filter_sql, inputs) = (filter.map(|filter| filter.sql().to_owned()), aggregate.inputs(features));
-        Self { position, function: function.name(), of, limit: function.n(), window_us, hop_us, filter_sql, inputs }
+    fn all(group: &FeatureGroup) -> Vec<Self> {
+        let (all, options) = (aggregates_of(&group.features), Options::of(&group.features));
+        let one = |(number, (position, inputs)): (usize, _)| {
+            let Aggregate { function, of, window_us, hop_us, .. } = all[number];
+            let filter = all[number].compile_filter(&group.features).expect("the catalog has checked it");
+            let filter_sql = filter.map(|filter| filter.sql().to_owned());
+            let (function, limit, among) = function.written_as(options.variant(number));
+            let aligned = options.aligned_with(number).into_iter().filter_map(|member| all[member].of).collect();
+            Self { position, function, of, limit, among, aligned, window_us, hop_us, filter_sql, inputs }
+        };
+        group.aggregate_inputs().enumerate().map(one).collect()
     }
 }
 

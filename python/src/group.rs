@@ -91,6 +91,10 @@ impl Group {
         Ok(all.iter().filter(|of| of.group == self.group.definition().id).map(|of| of.definition.full_name()).collect())
     }
 
+    fn has_event_id(&self) -> bool {
+        self.group.definition().has_event_id()
+    }
+
     fn has_aggregates(&self) -> bool {
         self.group.definition().has_aggregates()
     }

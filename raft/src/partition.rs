@@ -49,6 +49,9 @@ fn version_of(command: &Command) -> u32 {
         Command::Replace { .. } => stoa_protocol::versions::FEDERATION_VERSION,
         Command::Restore { .. } => BACKUP_VERSION,
         Command::Transfer { .. } => REPARTITION_VERSION,
+        Command::Define(group) if stoa_protocol::aggregate::has_options(&group.features) => {
+            stoa_protocol::versions::STREAMS_VERSION
+        }
         Command::Define(group) if group.has_aggregates() => stoa_protocol::versions::AGGREGATES_VERSION,
         Command::GuardedSweep { .. } | Command::Rewind { .. } => stoa_protocol::versions::GENERATIONS_VERSION,
         Command::Stamp { .. } | Command::Sweep(_) => EXPIRY_VERSION,
@@ -184,7 +187,7 @@ impl PartitionMachine {
     fn publish_definitions(&self) {
         let definitions = Arc::new(self.partition.groups().cloned().collect::<Vec<_>>());
         // Nobody reads a group that was dropped.
-        self.view.time.set_expires(definitions.iter().any(|group| group.ttl.is_some() && !group.has_ended()));
+        self.view.time.set_expires(definitions.iter().any(|group| group.depends_on_time() && !group.has_ended()));
         self.view.shared.write().unwrap_or_else(|e| e.into_inner()).definitions = definitions;
     }
 }
@@ -201,7 +204,7 @@ impl Machine for PartitionMachine {
             let error = DecodeError::invalid("a command's cluster version", version, format!("up to {}", self.speaks));
             return Err(ApplyError::Unreadable(error));
         }
-        if matches!(&command, Command::Define(group) | Command::DefineByRow(group) if group.ttl.is_some()) {
+        if matches!(&command, Command::Define(group) | Command::DefineByRow(group) if group.depends_on_time()) {
             // Before readers find the definition: from then on they need the time.
             self.view.time.set_expires(true);
         }
@@ -254,7 +257,7 @@ impl Machine for PartitionMachine {
         (self.files, self.writers) = (files, RecentWriters::default());
         let before = std::mem::replace(&mut self.partition, partition).time_us();
         self.publish_time(before);
-        if self.partition.groups().any(|group| group.ttl.is_some()) {
+        if self.partition.groups().any(FeatureGroup::depends_on_time) {
             self.view.time.set_expires(true);
         }
         self.view.verdicts.forget(self.partition.applied());

@@ -18,6 +18,8 @@ pub(crate) struct Expiry {
     /// What has an event time before this has expired.
     pub before: i64,
     pub on_expired: OnExpired,
+    /// The partition time, at which windows end.
+    pub time_us: i64,
 }
 
 /// What became of a row of the answer.
@@ -32,6 +34,12 @@ pub(crate) enum Aged {
 }
 
 impl Expiry {
+    #[inline]
+    pub fn at(group: &stoa_protocol::FeatureGroup, time_us: i64) -> Self {
+        let on_expired = group.ttl.map_or(OnExpired::Expire, |ttl| ttl.on_expired);
+        Self { before: group.expired_before(time_us), on_expired, time_us }
+    }
+
     /// Marks a row of the answer if it has expired, and takes its values back where the group does not hand them over.
     #[inline]
     pub fn mark(self, row: &mut [u8]) -> Aged {

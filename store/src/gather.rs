@@ -58,11 +58,7 @@ impl<'g> Target<'g> {
             guard,
             seed: shared.seed,
             first_row,
-            expiry: listed
-                .expires
-                .then_some(group)
-                .and_then(|group| group.definition.ttl)
-                .map(|ttl| Expiry { before: group.definition.expired_before(time_us), on_expired: ttl.on_expired }),
+            expiry: listed.expires.then(|| Expiry::at(&group.definition, time_us)),
         }
     }
 }
@@ -193,7 +189,7 @@ impl<'g> Run<'g, '_> {
         }
         if self.expires {
             self.expire(chunk, &cold, block);
-            // A group with aggregates always has a TTL.
+            // A group with aggregates always has an expiry, even without a TTL.
             if !self.projector.aggregates.is_empty() {
                 aggregates::fill(self.projector, chunk, &cold, block);
             }

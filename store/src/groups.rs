@@ -36,7 +36,7 @@ impl Groups {
             index: group.index.clone(),
             fingerprint: group.plan.fingerprint,
             schema_version: group.definition.schema_version,
-            expires: group.definition.ttl.is_some(),
+            expires: group.definition.depends_on_time(),
             is_cold: group.cold.is_some(),
         };
         Self(groups.map(listed).collect())

@@ -1,5 +1,6 @@
 //! One partition: the single writer that turns commands into columns.
 
+mod event_ids;
 mod restore;
 mod rewind;
 mod transfer;
@@ -85,6 +86,7 @@ impl Partition {
             return Outcome::Damaged(error);
         }
         let outcome = match command {
+            _ if let Some(error) = self.refuse_unchecked(command) => Outcome::Refused(error),
             Command::Noop => Outcome::Noop,
             Command::Define(group) => self.define(index, group, Rule::ByValue),
             Command::DefineByRow(group) => self.define(index, group, Rule::ByRow),
@@ -444,8 +446,8 @@ impl Partition {
             self.add_times(batch.group());
         }
         let writer = self.groups.get_mut(&batch.group()).expect("it was there above");
-        let older = writer.apply(&mut self.space, batch, self.time_us, index, rule);
-        let applied = (batch.rows() - older.len()) as u32;
+        let (older, unchecked) = writer.apply(&mut self.space, batch, self.time_us, index, rule);
+        let applied = (batch.rows() - older.len() - unchecked) as u32;
         Outcome::Wrote(WriteAnswer { index, incarnation: self.shared.incarnation, applied, older, repeated: false })
     }
 

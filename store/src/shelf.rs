@@ -139,7 +139,7 @@ impl<'g> Shelf<'g> {
     /// Has the rows of a partition expire by this time from here on.
     pub fn set_time(&mut self, partition: u16, time_us: i64) {
         if let Some(Target { expiry: Some(expiry), group, .. }) = self.target(partition) {
-            expiry.before = group.definition.expired_before(time_us);
+            *expiry = crate::expiry::Expiry::at(&group.definition, time_us);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Rows as a load carries them, and the checks that every row passes whatever file it comes from.
 
-use stoa_protocol::aggregate::LAST_STRING_BYTES_MAX;
+use stoa_protocol::aggregate::{EventId, LAST_STRING_BYTES_MAX};
 use stoa_protocol::catalog::FeatureGroup;
 use stoa_protocol::key::{KeyType, KeyValue, encode_key};
 use stoa_protocol::limits::{
@@ -101,6 +101,8 @@ pub(super) struct RowCheck {
     key_types: Vec<KeyType>,
     features: Vec<FeatureColumn>,
     limited_strings: Vec<u16>,
+    /// The name of each field of the event ID, and its column if the input has one.
+    id_columns: Vec<(String, Option<usize>)>,
     /// The event time of rows without one.
     pub load_time_us: i64,
     /// Whether invalid rows also stay among the others, with whatever could be read of them.
@@ -111,11 +113,15 @@ impl RowCheck {
     pub fn new(group: &FeatureGroup, features: &[FeatureColumn], load_time_us: i64) -> Self {
         let names: Vec<_> = group.entity.keys.iter().map(|column| column.name.as_str()).collect();
         let (key_names, key_types) = (names.join(", "), group.entity.key_types());
+        let id_column = |at: u16| {
+            (group.features[usize::from(at)].name.clone(), features.iter().position(|column| column.feature == at))
+        };
         Self {
             key_names,
             key_types,
             features: features.to_vec(),
             limited_strings: group.limited_strings(),
+            id_columns: group.event_id().into_iter().flat_map(|id| id.columns).map(id_column).collect(),
             load_time_us,
             keeps_bad: false,
         }
@@ -138,6 +144,14 @@ impl RowCheck {
                     (0..values.len()).filter(|row| values.get(*row).map(<[u8]>::len) > Some(LAST_STRING_BYTES_MAX))
                 {
                     faults.note(row, &format!("`last` keeps strings of up to {LAST_STRING_BYTES_MAX} bytes"));
+                }
+            }
+        }
+        for (name, column) in &self.id_columns {
+            faults.begin(format!("column {name}: "));
+            for row in (0..rows.len()).filter(|row| column.and_then(|at| rows.columns.get(at)?.get(*row)).is_none()) {
+                if faults.of(row).is_none() {
+                    faults.note(row, EventId::MISSING);
                 }
             }
         }

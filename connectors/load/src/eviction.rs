@@ -37,8 +37,10 @@ pub(super) struct EvictionCheck {
     /// The upper halves of sessions that ended before the load's began.
     older: Vec<u64>,
     remedy: String,
+    /// Whether no partition's session can be relied on, so that only event IDs prevent double counting.
+    pub needs_ids: bool,
 }
-stoa_protocol::wire_struct!(EvictionCheck { partitions: list, older: list, remedy });
+stoa_protocol::wire_struct!(EvictionCheck { partitions: list, older: list, remedy, needs_ids });
 
 impl EvictionCheck {
     /// `None` if the batch can be sent.
@@ -82,12 +84,13 @@ impl<T: Transport> Job<T> {
         let loads = target.client().loads(&name).await.unwrap_or_default().loads;
         let first = self.first_run(&loads).await?;
         self.record.update(|load| details::set(load, SESSION_PREFIX, &session.prefix()));
-        if first.is_none() && !session.is_known {
-            return Ok(EvictionCheck::default());
+        if found.is_incomplete || (first.is_none() && !session.is_known) {
+            return Ok(EvictionCheck { needs_ids: found.is_incomplete, ..EvictionCheck::default() });
         }
         let mut check = EvictionCheck {
             partitions: found.set.partitions.iter().map(|partition| partition.id).collect(),
             older: Vec::new(),
+            needs_ids: false,
             remedy: "If events are missing, load all events with --replace".into(),
         };
         // A session that is older than every record began in a run about which nothing is known.

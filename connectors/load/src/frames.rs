@@ -130,7 +130,8 @@ async fn write_directly<T: Transport>(
     }
     if let Some((partition, sequence, error)) = failed {
         progress.write_failed(&error);
-        let sequence = if group.definition().has_aggregates() { NO_SESSION } else { sequence };
+        let counts_again = group.definition().has_aggregates() && !group.definition().has_event_id();
+        let sequence = if counts_again { NO_SESSION } else { sequence };
         return Err(LoadFailure::Write { partition, sequence, error: error.to_string(), report: Box::new(report) });
     }
     report.fates.correct(&judge.kept_out().await);
@@ -164,7 +165,7 @@ async fn write_in_order<T: Transport>(
 ) -> Vec<(ReadyBatch, Result<Vec<u32>, WriteError>)> {
     let mut outcomes = Vec::with_capacity(batches.len());
     for ready in batches {
-        let outcome = write_whole(writer, &ready.batch).await;
+        let outcome = write_whole(writer, &ready.batch).await.map(|answer| answer.older);
         let has_failed = outcome.is_err();
         outcomes.push((ready, outcome));
         if has_failed {

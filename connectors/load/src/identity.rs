@@ -152,6 +152,8 @@ pub(super) struct Found {
     pub session: LoadSession,
     pub set: PartitionSet,
     pub schema: Schema,
+    /// Whether earlier runs may have written rows that the session does not cover.
+    pub is_incomplete: bool,
 }
 
 impl Found {
@@ -160,7 +162,7 @@ impl Found {
         let LoadSession { is_known, now_us, .. } = self.session;
         let began_us = if is_known && self.schema == schema { now_us.max(self.session.at_us() + 1) } else { now_us };
         let session = LoadSession { id: session_id(identity.hash_under(schema), began_us), is_known: false, now_us };
-        Self { session, set: identity.set.clone(), schema }
+        Self { session, set: identity.set.clone(), schema, ..self }
     }
 }
 
@@ -200,6 +202,7 @@ pub(super) async fn find_under<T: Transport>(
         session: LoadSession { id, is_known: known.is_some(), now_us },
         set,
         schema: schemas[at % schemas.len()],
+        is_incomplete: false,
     })
 }
 

@@ -1,6 +1,6 @@
 //! The batches of a load on their way: one task drives the client's [`Pipeline`], and adds up what is acknowledged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -41,7 +41,9 @@ pub struct LaneFailure {
 pub struct Lanes<T: Transport> {
     told: Arc<Told>,
     /// `None` once all batches have come.
-    batches: Option<mpsc::Sender<ReadyBatch>>,
+    batches: Option<mpsc::Sender<Step>>,
+    /// The partitions whose batches are deduplicated by event ID.
+    by_id: BTreeSet<PartitionId>,
     task: tokio::task::JoinHandle<Option<()>>,
     /// The partition of the last batch that came.
     last: Option<PartitionId>,
@@ -64,6 +66,7 @@ struct Sums {
     /// Of the batches that are no longer on their way.
     bytes: u64,
     rows_older: u64,
+    unchecked: usize,
     fates: Fates,
     first_failure: Option<LaneFailure>,
 }
@@ -74,7 +77,20 @@ impl<T: Transport> Lanes<T> {
         let told = Arc::new(Told { sums: Mutex::default(), progress, total });
         let (batches, coming) = mpsc::channel(1);
         let task = spawn("load", write_all(group, session, coming, told.clone()));
-        Self { told, batches: Some(batches), task, last: None, bytes: 0, transport: PhantomData }
+        Self {
+            told,
+            batches: Some(batches),
+            by_id: BTreeSet::new(),
+            task,
+            last: None,
+            bytes: 0,
+            transport: PhantomData,
+        }
+    }
+
+    /// Sends the following batches of a partition without the session.
+    pub(super) fn rely_on_ids(&mut self, partition: PartitionId) {
+        self.by_id.insert(partition);
     }
 
     /// Hands a batch over, once there is room for it; false if the load has failed.
@@ -82,7 +98,7 @@ impl<T: Transport> Lanes<T> {
         self.last = Some(batch.partition);
         self.bytes += batch.batch.bytes().len() as u64;
         let batches = self.batches.as_ref().expect("it is there until the end");
-        batches.send(batch).await.is_ok()
+        batches.send(Step { by_id: self.by_id.contains(&batch.partition), ready: batch, before: false }).await.is_ok()
     }
 
     /// The bytes of the batches that are still on their way; 0 once the load has failed.
@@ -102,6 +118,13 @@ impl<T: Transport> Lanes<T> {
         report.rows_before = sums.acknowledged.values().map(|done| done.rows_before).sum();
         report.rows_older = sums.rows_older;
         report.fates = sums.fates;
+        if sums.unchecked > 0 {
+            report.notes.push(format!(
+                "{} events were counted without a duplicate check, because their keys no longer remember IDs that old. \
+                 If they may have been written before, run `stoa rebuild`",
+                sums.unchecked
+            ));
+        }
         sums.first_failure.take()
     }
 }
@@ -116,7 +139,7 @@ impl<T: Transport> Drop for Lanes<T> {
 async fn write_all<T: Transport>(
     group: Group<T>,
     session: LoadSession,
-    mut coming: mpsc::Receiver<ReadyBatch>,
+    mut coming: mpsc::Receiver<Step>,
     told: Arc<Told>,
 ) {
     let steps = Steps::new(&group, session.id);
@@ -138,8 +161,8 @@ async fn write_all<T: Transport>(
                     coming.close();
                 }
             }
-            Some(ready) = coming.recv(), if has_room => {
-                pipeline.push(ready.partition, ready.batch.bytes().len(), Step { ready, before: false });
+            Some(step) = coming.recv(), if has_room => {
+                pipeline.push(step.ready.partition, step.ready.batch.bytes().len(), step);
             }
             else => break,
         }
@@ -165,7 +188,7 @@ struct Wrote {
 
 impl Told {
     fn take<T: Transport>(&self, judge: &mut Judge<T>, step: Step, outcome: Result<WriteAnswer, WriteError>) {
-        let Step { ready: ReadyBatch { partition, sequence, lines, batch }, before } = step;
+        let Step { ready: ReadyBatch { partition, sequence, lines, batch }, before, .. } = step;
         self.sums().bytes += batch.bytes().len() as u64;
         let older = match outcome {
             Err(error) => {
@@ -176,7 +199,10 @@ impl Told {
             }
             // Behind a batch that has failed none counts, whatever became of one that was sent ahead.
             Ok(_) if self.has_failed() && sequence != self.next_of(partition) => return,
-            Ok(answer) => answer.older,
+            Ok(answer) => {
+                self.sums().unchecked += answer.unchecked(batch.rows());
+                answer.older
+            }
         };
         let fates = match before {
             true => judge.fates(&batch, &(0..batch.rows() as u32).collect::<Vec<_>>()),

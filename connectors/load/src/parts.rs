@@ -13,7 +13,7 @@ use stoa_protocol::map::PartitionSet;
 
 use super::eviction::EvictionCheck;
 use super::reading::{Output, channel};
-use super::repeat::{Repeat, unsafe_repeat};
+use super::repeat::{Repeat, can_repeat_by_id, unsafe_repeat};
 use super::replacement::served_from_us;
 use super::run::{partitions_of, transfer};
 use super::{
@@ -118,11 +118,14 @@ impl Part {
         history_timeout: Option<Duration>,
     ) -> impl Future<Output = Result<LoadReport, LoadFailure>> + use<T> {
         let ((output, input), client) = (channel(), client.clone());
-        let Ticket { current, target, set, session, is_resumed, now_us, check, .. } = self.ticket.clone();
+        let Ticket { current, target, set, session, is_resumed, now_us, mut check, .. } = self.ticket.clone();
         self.output = Some(output);
         async move {
             if target.has_aggregates() && set.partitions.iter().any(|partition| client.has_left(partition.id)) {
-                return Err(unsafe_repeat(&target, "its partitions were split or merged since then"));
+                if !can_repeat_by_id(&target) {
+                    return Err(unsafe_repeat(&target, "its partitions were split or merged since then"));
+                }
+                check.needs_ids = true;
             }
             let session = LoadSession { id: session | u128::from(number), is_known: is_resumed, now_us };
             let progress: Arc<dyn Progress> = Arc::new(Silent);

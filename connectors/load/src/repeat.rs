@@ -51,15 +51,16 @@ impl Repeat<'_> {
             schemas.extend(earlier_schemas(identity, generations.as_ref()).into_iter().filter(|of| *of != own));
         }
         let (found, is_kept) = find_kept(client, identity, schemas.clone(), generations.as_ref()).await?;
+        let mut doubt = None;
         if identity.group.has_aggregates() {
             if is_kept && found.set.partitions.iter().any(|partition| client.has_left(partition.id)) {
-                return Err(unsafe_repeat(identity.group, "its partitions were split or merged since then"));
+                doubt = doubt.or(Some("its partitions were split or merged since then"));
             }
             // A recovery raises the incarnation, which gives the same load a new session.
             for incarnation in 0..identity.set.incarnation {
                 let earlier = LoadIdentity { set: &PartitionSet { incarnation, ..identity.set.clone() }, ..*identity };
                 if find_kept(client, &earlier, schemas.clone(), generations.as_ref()).await?.1 {
-                    return Err(unsafe_repeat(identity.group, "its partitions were recovered since then"));
+                    doubt = doubt.or(Some("its partitions were recovered since then"));
                 }
             }
         }
@@ -69,12 +70,12 @@ impl Repeat<'_> {
             Self::IfUndone(load) if found.session.is_known && identity.group.schema_version > 1 => {
                 let runs = Runs::of(group, load, &found, generations.as_ref()).await?;
                 if identity.group.has_aggregates() && runs.is_partly_undone {
-                    return Err(unsafe_repeat(identity.group, "a rollback or restore has undone only part of it"));
+                    doubt = doubt.or(Some("a rollback or restore has undone only part of it"));
                 }
                 let is_replaced =
                     is_kept && runs.is_unfinished && replaced_since(generations.as_ref(), found.session.at_us());
                 if identity.group.has_aggregates() && is_replaced {
-                    return Err(unsafe_repeat(identity.group, "its rows were replaced before it finished"));
+                    doubt = doubt.or(Some("its rows were replaced before it finished"));
                 }
                 // Under another schema, the remaining batches may start at other rows.
                 let may_shift = runs.is_unfinished && found.schema != own && !identity.group.has_aggregates();
@@ -82,6 +83,10 @@ impl Repeat<'_> {
             }
             Self::IfUndone(_) | Self::Never => is_kept,
         };
+        if let Some(because) = doubt.filter(|_| !can_repeat_by_id(identity.group)) {
+            return Err(unsafe_repeat(identity.group, because));
+        }
+        let found = Found { is_incomplete: doubt.is_some(), ..found };
         Ok(if continues { found } else { found.restarted(identity, own) })
     }
 }
@@ -113,6 +118,12 @@ fn replaced_since(generations: Option<&Generations>, time_us: i64) -> bool {
 /// Whether a repeat would extend the life of the rows.
 pub(super) fn renews_ttl(group: &FeatureGroup, at_us: Option<i64>) -> bool {
     group.ttl.is_some() && group.event_time.is_none() && at_us.is_none()
+}
+
+/// Whether rows can be sent again without a session. Partitions then refuse the events whose IDs they cannot check,
+/// which they tell by the event time.
+pub(super) fn can_repeat_by_id(group: &FeatureGroup) -> bool {
+    group.has_event_id() && group.event_time.is_some()
 }
 
 pub(super) fn unsafe_repeat(group: &FeatureGroup, because: &str) -> LoadFailure {

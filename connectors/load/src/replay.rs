@@ -110,13 +110,16 @@ impl<T: Transport> Replay<T> {
         true
     }
 
-    /// Waits until every batch is acknowledged. Returns a note for the user if it stopped waiting for an archiver.
+    /// Waits until every batch is acknowledged. Returns a note for the user if it stopped waiting for an archiver,
+    /// or if event IDs could not be checked.
     ///
     /// # Errors
     /// Why the first one was not.
     pub async fn finish(self) -> Result<Option<String>, String> {
         let stalled = "the archiver is not running, so the history may have a gap. See `stoa history status`";
         let note = self.pacer.map_or(Some(stalled.into()), |pacer| pacer.note());
-        self.lanes.finish(&mut LoadReport::default()).await.map_or(Ok(note), |failure| Err(failure.error))
+        let mut report = LoadReport { notes: Vec::from_iter(note), ..LoadReport::default() };
+        let failure = self.lanes.finish(&mut report).await;
+        failure.map_or(Ok((!report.notes.is_empty()).then(|| report.notes.join(". "))), |failure| Err(failure.error))
     }
 }

@@ -16,6 +16,7 @@ use super::eviction::EvictionCheck;
 use super::lanes::{LaneFailure, Lanes};
 use super::pacer::Pacer;
 use super::reading::{Input, Item, Output, ReadEnd, read_on_a_thread};
+use super::repeat::can_repeat_by_id;
 use super::report::{BAD_ROWS_SHOWN, LoadReport};
 use super::{
     BadRow, Batcher, ColumnChunk, ColumnMap, JobOptions, LoadError, LoadIdentity, LoadOptions, OpenLoad, SourceFile,
@@ -252,6 +253,9 @@ pub(super) async fn transfer<T: Transport>(
             Item::Batch(batch) => {
                 let (partition, sequence) = (batch.partition, batch.sequence);
                 match Box::pin(check.refusal(group, session, &batch)).await {
+                    Ok(found) if check.needs_ids || (found.is_some() && can_repeat_by_id(group.definition())) => {
+                        lanes.rely_on_ids(partition)
+                    }
                     Ok(found) => refusal = found,
                     Err(error) => stalled = Some(LaneFailure { partition, sequence, error: error.to_string() }),
                 }

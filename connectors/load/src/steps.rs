@@ -25,6 +25,8 @@ pub(super) struct Step {
     pub ready: ReadyBatch,
     /// Whether an earlier run had written it.
     pub before: bool,
+    /// Whether it is sent without the session, and deduplicated by its event IDs.
+    pub by_id: bool,
 }
 
 /// Writes the steps of one session.
@@ -32,6 +34,7 @@ pub(super) struct Steps<'a, T: Transport> {
     client: &'a Client<T>,
     session: u128,
     forwarder: GroupWriter<T>,
+    sessionless: GroupWriter<T>,
     lanes: Mutex<BTreeMap<PartitionId, Arc<Lane>>>,
 }
 
@@ -53,12 +56,13 @@ struct Lane {
 impl<'a, T: Transport> Steps<'a, T> {
     pub fn new(group: &'a Group<T>, session: u128) -> Self {
         let options = WriterOptions { deadline: BATCH_DEADLINE, session: Some(!session), ..WriterOptions::default() };
-        let forwarder = group.writer(&[], options).expect("no feature is named, so none is wrong");
-        Self { client: group.client(), session, forwarder, lanes: Mutex::default() }
+        let [forwarder, sessionless] = [options, WriterOptions { session: None, ..options }]
+            .map(|options| group.writer(&[], options).expect("no feature is named, so none is wrong"));
+        Self { client: group.client(), session, forwarder, sessionless, lanes: Mutex::default() }
     }
 
     /// Writes a batch, unless an earlier run has.
-    pub async fn write(&self, Step { ready, .. }: Step) -> (Step, Result<WriteAnswer, WriteError>) {
+    pub async fn write(&self, Step { ready, by_id, .. }: Step) -> (Step, Result<WriteAnswer, WriteError>) {
         let lane =
             self.lanes.lock().unwrap_or_else(PoisonError::into_inner).entry(ready.partition).or_default().clone();
         let found = async || self.reached(ready.partition).await.map(Option::unwrap_or_default);
@@ -66,13 +70,14 @@ impl<'a, T: Transport> Steps<'a, T> {
             Ok(&found) if ready.sequence <= found + u64::from(found > 0 && planted!(SkipBatchOnResume)) => {
                 (true, Ok(applied(Vec::new())))
             }
+            Ok(_) if by_id => (false, write_whole(&self.sessionless, &ready.batch).await),
             Ok(_) => (false, self.send_or_forward(&lane, &ready).await),
             Err(error) => (false, Err(error)),
         };
         if outcome.is_ok() {
             lane.written.fetch_max(ready.sequence, Ordering::Relaxed);
         }
-        (Step { ready, before }, outcome)
+        (Step { ready, before, by_id }, outcome)
     }
 
     /// The last batch that a partition has; `None` if it is erased.
@@ -111,7 +116,7 @@ impl<'a, T: Transport> Steps<'a, T> {
     }
 
     async fn forward(&self, ready: &ReadyBatch) -> Result<WriteAnswer, WriteError> {
-        write_whole(&self.forwarder, &ready.batch).await.map(applied)
+        write_whole(&self.forwarder, &ready.batch).await
     }
 
     async fn send(
@@ -138,20 +143,23 @@ impl<'a, T: Transport> Steps<'a, T> {
     }
 }
 
-/// Writes a batch to the partitions that have its keys now, and returns the rows that were older, ascending.
+/// Writes a batch to the partitions that have its keys now, and combines their row counts.
 pub(super) async fn write_whole<T: Transport>(
     writer: &GroupWriter<T>,
     batch: &RowBatch,
-) -> Result<Vec<u32>, WriteError> {
-    let mut older = Vec::new();
+) -> Result<WriteAnswer, WriteError> {
+    let (mut older, mut unchecked) = (Vec::new(), 0);
     // Those without rows are of other batches, whose failure has been told.
     for BatchResult { rows, result, .. } in
         writer.write_batch(batch).await?.into_iter().filter(|of| !of.rows.is_empty())
     {
-        older.extend(result?.older.iter().filter_map(|at| rows.get(*at as usize)));
+        let answer = result?;
+        unchecked += answer.unchecked(rows.len());
+        older.extend(answer.older.iter().filter_map(|at| rows.get(*at as usize)));
     }
     older.sort_unstable();
-    Ok(older)
+    let count = batch.rows().saturating_sub(older.len() + unchecked) as u32;
+    Ok(WriteAnswer { applied: count, repeated: false, ..applied(older) })
 }
 
 /// Stands for the answer to a step that was applied; a load asks nothing of it but which rows were older.

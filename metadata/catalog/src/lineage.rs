@@ -54,16 +54,14 @@ impl Catalog {
         above.extend(place.map(|_| Link { from: group_name(group), to: name.clone() }));
         // A grant does not reveal the other features.
         if who.is_administrator() || self.role(who, &group.project).is_some() {
-            let inputs =
-                group.aggregates().filter(|(at, _)| place == Some(*at)).flat_map(|(_, of)| of.inputs(&group.features));
+            let inputs = group.aggregate_inputs().filter(|(at, _)| place == Some(*at)).flat_map(|(_, inputs)| inputs);
             above.extend(
                 BTreeSet::from_iter(inputs)
                     .into_iter()
                     .map(|at| Link { from: feature_name(group, at), to: name.clone() }),
             );
         }
-        let derived =
-            group.aggregates().filter(|(_, of)| place.is_some_and(|at| of.inputs(&group.features).contains(&at)));
+        let derived = group.aggregate_inputs().filter(|(_, inputs)| place.is_some_and(|at| inputs.contains(&at)));
         let derived = BTreeSet::from_iter(derived.map(|(at, _)| at));
         let is_meant = |read: &ViewFeature| {
             read.group == group.id && place.is_none_or(|place| read.feature == place) || derived.contains(&read.feature)

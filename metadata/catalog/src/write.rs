@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use stoa_protocol::about::{About, DefinitionId};
-use stoa_protocol::aggregate::{Aggregate, aggregates_of, writable_count};
+use stoa_protocol::aggregate::{Aggregate, EventId, LIFETIME, Options, Variant, aggregates_of, writable_count};
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, GrantDefinition, GroupDefinition, OnExpired, ProjectDefinition, ViewDefinition,
     ViewEntity,
@@ -132,6 +132,10 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
     if let Some(history) = history {
         write_history(out, history);
     }
+    let options = Options::of(&group.features);
+    if let Some(id) = &options.event_id {
+        line(out, "event_id", &write_event_id(id, &group.features));
+    }
     out.push_str("features:\n");
     let (writable, aggregates) = (writable_count(&group.features), aggregates_of(&group.features));
     for (at, feature) in group.features.iter().enumerate().take(writable + aggregates.len()) {
@@ -142,7 +146,7 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
         let mut fields = feature_fields(feature);
         if let Some(aggregate) = at.checked_sub(writable) {
             // In place of the type.
-            fields[1] = write_aggregate(&aggregates[aggregate], &group.features);
+            fields[1] = write_aggregate_as(&aggregates[aggregate], options.variant(aggregate), &group.features);
         }
         if let Some(more) = more {
             fields.extend((!more.owner.is_empty()).then(|| format!("owner: {}", scalar(&more.owner))));
@@ -161,14 +165,42 @@ fn write_history(out: &mut String, setting: HistorySetting) {
 
 /// What an aggregate computes, as the fields of a YAML mapping.
 pub fn write_aggregate(aggregate: &Aggregate, features: &[Feature]) -> String {
-    let mut fields = vec![format!("function: {}", aggregate.function.name())];
+    write_aggregate_as(aggregate, None, features)
+}
+
+/// The same for an aggregate that may have a variant.
+pub fn write_aggregate_as(aggregate: &Aggregate, variant: Option<&Variant>, features: &[Feature]) -> String {
+    let (function, limit, among) = aggregate.function.written_as(variant);
+    let mut fields = vec![format!("function: {function}")];
     fields.extend(
         aggregate.of.and_then(|at| features.get(usize::from(at))).map(|of| format!("of: {}", scalar(&of.name))),
     );
-    fields.extend(aggregate.function.n().map(|n| format!("limit: {n}")));
-    fields.push(format!("window: {}, hop: {}", duration(aggregate.window_us), duration(aggregate.hop_us)));
+    fields.extend(limit.map(|n| format!("limit: {n}")));
+    fields.extend(among.map(|n| format!("among: {n}")));
+    if let Some(Variant::Aligned(label)) = variant {
+        fields.push(format!("align: {}", scalar(label)));
+    }
+    fields.push(format!("window: {}", write_period(aggregate.window_us)));
+    fields.extend((!aggregate.is_lifetime()).then(|| format!("hop: {}", duration(aggregate.hop_us))));
     fields.extend(aggregate.filter.as_ref().map(|filter| format!("filter: {}", quoted(filter))));
     fields.join(", ")
+}
+
+/// The value of `event_id`. It omits a default horizon, which follows the windows when they are edited.
+pub fn write_event_id(id: &EventId, features: &[Feature]) -> String {
+    let columns = list(id.columns.iter().filter_map(|at| features.get(usize::from(*at))).map(|of| scalar(&of.name)));
+    let default = EventId::new(id.columns.clone(), &aggregates_of(features));
+    let horizon = (id.horizon_us != default.horizon_us).then(|| format!(", horizon: {}", write_period(id.horizon_us)));
+    if *id == default {
+        columns
+    } else {
+        format!("{{columns: {columns}{}, limit: {}}}", horizon.unwrap_or_default(), id.limit)
+    }
+}
+
+/// A window or horizon.
+pub fn write_period(us: i64) -> String {
+    if us == LIFETIME { "lifetime".into() } else { duration(us) }
 }
 
 fn feature_fields(feature: &Feature) -> Vec<String> {

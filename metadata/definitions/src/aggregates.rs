@@ -1,6 +1,10 @@
-//! The `aggregates` of a feature group.
+//! The `aggregates` and `event_id` of a feature group.
 
-use stoa_protocol::aggregate::{AGGREGATES_MAX, Aggregate, Function, Layout, MARKS_MAX, VALUES_MAX, state_feature};
+use stoa_catalog::write_period;
+use stoa_protocol::aggregate::{
+    AGGREGATES_MAX, Aggregate, EVENT_ID_COLUMNS_MAX, EVENT_IDS_MAX, EventId, Function, LIFETIME, Layout, MARKS_MAX,
+    Options, VALUES_MAX, Variant,
+};
 use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::{Feature, OnExpired, Ttl};
 
@@ -9,11 +13,19 @@ use super::fields::Fields;
 use super::kinds::parse_duration_us;
 use super::node::Content;
 
-const KNOWN: [&str; 8] = ["name", "function", "of", "limit", "window", "hop", "filter", "description"];
+const KNOWN: [&str; 10] =
+    ["name", "function", "of", "limit", "among", "align", "window", "hop", "filter", "description"];
+const A_FEATURE: &str = "the name of one of the `features`";
+/// Two lists of strings of this length and the default number of event IDs fit a key's state.
+const AMONG_DEFAULT: u16 = 50;
 
 /// Appends the aggregates to a group's features, and sets its default TTL. `None` if there are errors.
 pub(super) fn add_aggregates(fields: &mut Fields<'_, '_, '_>, group: &mut GroupDefinition) -> Option<()> {
     if !fields.has("aggregates") {
+        if fields.has("event_id") {
+            fields.wrong("event_id", "it needs `aggregates`; other rows can already be repeated safely", "remove it");
+            return None;
+        }
         return Some(());
     }
     let known = [&KNOWN[..], &OF_FEATURES].concat();
@@ -21,66 +33,146 @@ pub(super) fn add_aggregates(fields: &mut Fields<'_, '_, '_>, group: &mut GroupD
     let parsed = Vec::from_iter(items.map(|(at, item)| {
         aggregate(&mut Fields::of(fields.notes, item, format!("aggregates[{at}]"), &known)?, &group.features)
     }));
-    let (features, aggregates): (Vec<_>, Vec<_>) = parsed.into_iter().collect::<Option<_>>()?;
-    group.features.extend(features.into_iter().chain([state_feature(&aggregates)]));
-    group.ttl.get_or_insert(Ttl {
-        after_us: aggregates.iter().map(Aggregate::span_us).max()?,
-        on_expired: OnExpired::Expire,
-    });
+    let (features, aggregates, variants): (Vec<_>, Vec<_>, Vec<_>) = parsed.into_iter().collect::<Option<_>>()?;
+    let mut options = Options::default();
+    options.variants.extend((0..).zip(variants).filter_map(|(number, variant)| Some((number, variant?))));
+    if fields.has("event_id") {
+        options.event_id = Some(event_id(fields, &aggregates, &group.features)?);
+    }
+    group.features.extend(features.into_iter().chain([options.state_feature(&aggregates)]));
+    if let Some(after_us) = options.ttl_us_min(&aggregates) {
+        group.ttl.get_or_insert(Ttl { after_us, on_expired: OnExpired::Expire });
+    } else if fields.value("history").is_some_and(|node| matches!(node.content, Content::Text(_))) {
+        fields.wrong("history", "training needs all events of lifetime aggregates", "use `history: true`");
+        return None;
+    }
     fields.checked("aggregates", Layout::new(&group.features)).map(drop)
 }
 
-/// The line of a plan that bounds the memory of a key, if the definition has aggregates.
+/// The lines of a plan that bound the memory of a key, if the definition has aggregates.
 pub(super) fn memory_note(definition: &Definition) -> Option<String> {
     let Definition::Group(group) = definition else { return None };
     let (bytes, mark) = (Layout::new(&group.features).ok()??.bytes_max(), Layout::MARK_BYTES);
-    Some(format!("aggregates take up to {bytes} bytes per key, plus {mark} per Kafka partition (at most {MARKS_MAX})"))
+    let mut note =
+        format!("aggregates take up to {bytes} bytes per key, plus {mark} per Kafka partition (at most {MARKS_MAX})");
+    if let Some(EventId { horizon_us, limit, .. }) = Options::of(&group.features).event_id {
+        let (horizon, each) = (write_period(horizon_us), EventId::BYTES);
+        note += &format!("\n    that includes the newest {limit} event IDs at {each} bytes each (horizon: {horizon})");
+    }
+    if group.ttl.is_none() {
+        note += "\n    keys never expire, because they have lifetime aggregates";
+    }
+    Some(note)
 }
 
-fn aggregate(fields: &mut Fields<'_, '_, '_>, features: &[Feature]) -> Option<(Feature, Aggregate)> {
+fn aggregate(fields: &mut Fields<'_, '_, '_>, features: &[Feature]) -> Option<(Feature, Aggregate, Option<Variant>)> {
     let (name, description) = (fields.name("name", "the name of an aggregate"), fields.description());
-    let (function, of, window_us) = (function(fields), input(fields, features), duration(fields, "window"));
+    let (function, of, window_us) = (function(fields), input(fields, features), period(fields, "window"));
     let filter = fields.optional_text("filter", "a condition, such as \"amount > 0\"")?.map(str::to_owned);
-    let mut aggregate = Aggregate { filter, ..Aggregate::new(function?, of?, window_us?) };
+    let (function, variant) = function?;
+    let mut aggregate = Aggregate { filter, ..Aggregate::new(function, of?, window_us?) };
     if fields.has("hop") {
+        if aggregate.is_lifetime() {
+            fields.wrong("hop", "a lifetime aggregate has no hop", "remove this field");
+            return None;
+        }
         aggregate.hop_us = duration(fields, "hop")?;
     }
     fields.checked("filter", aggregate.compile_filter(features))?;
-    let ty = fields.checked("function", aggregate.result_type(features))?;
-    Some((Feature { description: description?, ..Feature::new(&name?, ty) }, aggregate))
+    let ty = fields.checked("function", aggregate.result_type_as(variant.as_ref(), features))?;
+    Some((Feature { description: description?, ..Feature::new(&name?, ty) }, aggregate, variant))
 }
 
-fn function(fields: &mut Fields<'_, '_, '_>) -> Option<Function> {
-    use Function::{Count, Distinct, Last, Max, Mean, Min, Sum};
-    let right = "count, sum, mean, min, max, last or distinct";
+fn function(fields: &mut Fields<'_, '_, '_>) -> Option<(Function, Option<Variant>)> {
+    let right = "count, sum, mean, stddev, min, max, last, most_frequent or distinct";
     let name = fields.text("function", right)?;
-    let limit = match fields.value("limit").map(|node| &node.content) {
-        Some(Content::Integer(limit)) => u16::try_from(*limit).unwrap_or(0),
-        _ => 0,
-    };
-    match [Count, Sum, Mean, Min, Max, Last(limit), Distinct(limit)].into_iter().find(|one| one.name() == name) {
-        None => fields.wrong("function", format!("found the string {name:?}"), format!("expected {right}")),
-        Some(Last(0) | Distinct(0)) => fields.wrong(
-            "limit",
-            format!("{name} needs the number of values to keep"),
-            format!("expected 1 to {VALUES_MAX}"),
-        ),
-        Some(function) if function.n().is_none() && fields.has("limit") => {
-            fields.wrong("limit", "only last and distinct have a limit", "remove this field")
+    let owners: [(_, &[_]); 3] =
+        [("limit", &["last", "most_frequent", "distinct"]), ("among", &["most_frequent"]), ("align", &["last"])];
+    let limit = |fields: &mut Fields<'_, '_, '_>| count(fields, "limit", None, VALUES_MAX);
+    let parsed = match name {
+        "count" => (Function::Count, None),
+        "sum" => (Function::Sum, None),
+        "mean" => (Function::Mean, None),
+        "stddev" => (Function::Mean, Some(Variant::Stddev)),
+        "min" => (Function::Min, None),
+        "max" => (Function::Max, None),
+        "last" => {
+            let label = fields.optional_text("align", "a label that the aligned lists share")?;
+            (Function::Last(limit(fields)?), label.map(|label| Variant::Aligned(label.into())))
         }
-        function => return function,
+        "most_frequent" => {
+            let limit = limit(fields)?;
+            let among = count(fields, "among", Some(limit.max(AMONG_DEFAULT)), VALUES_MAX)?;
+            (Function::Last(among), Some(Variant::MostFrequent(limit)))
+        }
+        "distinct" => (Function::Distinct(limit(fields)?), None),
+        _ => {
+            fields.wrong("function", format!("found the string {name:?}"), format!("expected {right}"));
+            return None;
+        }
+    };
+    if let Some((field, functions)) = owners.iter().find(|(field, of)| fields.has(field) && !of.contains(&name)) {
+        fields.wrong(field, format!("it applies only to {}", functions.join(", ")), "remove this field");
+        return None;
     }
-    None
+    Some(parsed)
+}
+
+fn event_id(fields: &mut Fields<'_, '_, '_>, aggregates: &[Aggregate], features: &[Feature]) -> Option<EventId> {
+    let node = fields.value("event_id")?;
+    let id = if let Content::Mapping(_) = node.content {
+        let fields = &mut Fields::of(fields.notes, node, "event_id".into(), &["columns", "horizon", "limit"])?;
+        let mut id = EventId::new(columns(fields, "columns", features)?, aggregates);
+        id.limit = count(fields, "limit", Some(id.limit), EVENT_IDS_MAX)?;
+        if fields.has("horizon") {
+            id.horizon_us = period(fields, "horizon")?;
+        }
+        id
+    } else {
+        EventId::new(columns(fields, "event_id", features)?, aggregates)
+    };
+    fields.checked("event_id", id.check(aggregates, features)).map(|()| id)
+}
+
+fn columns(fields: &mut Fields<'_, '_, '_>, field: &str, features: &[Feature]) -> Option<Vec<u16>> {
+    let names = match fields.value(field).map(|node| &node.content) {
+        Some(Content::Text(name)) => vec![name.clone()],
+        _ => fields.texts(field, EVENT_ID_COLUMNS_MAX, |_| Ok(()))?,
+    };
+    names.iter().map(|name| position(fields, field, name, features)).collect()
 }
 
 fn input(fields: &mut Fields<'_, '_, '_>, features: &[Feature]) -> Option<Option<u16>> {
-    let right = "the name of one of the `features`";
-    let Some(name) = fields.optional_text("of", right)? else { return Some(None) };
+    let Some(name) = fields.optional_text("of", A_FEATURE)? else { return Some(None) };
+    position(fields, "of", name, features).map(Some)
+}
+
+fn position(fields: &mut Fields<'_, '_, '_>, field: &str, name: &str, features: &[Feature]) -> Option<u16> {
     let found = features.iter().position(|feature| feature.name == name);
     if found.is_none() {
-        fields.wrong("of", format!("found the string {name:?}"), format!("expected {right}"));
+        fields.wrong(field, format!("found the string {name:?}"), format!("expected {A_FEATURE}"));
     }
-    found.map(|at| Some(at as u16))
+    found.map(|at| at as u16)
+}
+
+fn count(fields: &mut Fields<'_, '_, '_>, name: &str, default: Option<u16>, max: u16) -> Option<u16> {
+    let count = match fields.value(name).map(|node| &node.content) {
+        None => default,
+        Some(Content::Integer(count)) => u16::try_from(*count).ok().filter(|count| (1..=max).contains(count)),
+        Some(_) => None,
+    };
+    if count.is_none() {
+        fields.wrong(name, "the number of values to keep is missing or invalid", format!("expected 1 to {max}"));
+    }
+    count
+}
+
+fn period(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<i64> {
+    match fields.text(name, "a duration such as 1h, or lifetime")? {
+        "lifetime" => Some(LIFETIME),
+        // `0s` is too short, and does not mean lifetime.
+        _ => duration(fields, name).map(|us| us.max(1)),
+    }
 }
 
 fn duration(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<i64> {

@@ -131,6 +131,7 @@ fn group(notes: &mut Notes<'_>, node: &Node) -> Option<GroupDefinition> {
         "history",
         "features",
         "aggregates",
+        "event_id",
     ];
     let known = [&known[..], &OF_ALL, &OF_GROUPS, &field_names(ItemKind::Group)].concat();
     let mut fields = Fields::of(notes, node, String::new(), &known)?;

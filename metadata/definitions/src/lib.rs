@@ -36,4 +36,6 @@ pub use files::{Input, load_files, load_files_extended, load_inputs};
 pub use loss::Loss;
 pub use parse::{DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_definitions, parse_extended};
 pub use sources::parse_start;
-pub use stoa_catalog::{write_aggregate, write_definition, write_documents, write_extended};
+pub use stoa_catalog::{
+    write_aggregate, write_aggregate_as, write_definition, write_documents, write_event_id, write_extended,
+};

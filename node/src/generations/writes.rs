@@ -12,7 +12,7 @@ use stoa_catalog::Who;
 use stoa_env::{BootTime, Disk, Transport, planted};
 use stoa_protocol::aggregate::Origin;
 use stoa_protocol::batch::Retarget;
-use stoa_protocol::generation::COPY_SCHEMA;
+use stoa_protocol::generation::{COPY_SCHEMA, Cause};
 use stoa_protocol::source_status::SOURCE_PARTITIONS_MAX;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, RowBatch};
 use stoa_raft::root::RootState;
@@ -154,6 +154,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let topics = Vec::from_iter(sources.map(|source| source.definition.topic.as_str()));
             return if is_from(batch, &topics) { Ok(None) } else { Err(unfit("its events have offsets".into())) };
         }
+        // A restored row is added to the events that its key already has, so they must not repeat any of its own.
+        let restore = staged.and_then(|staged| staged.fill).filter(|fill| fill.cause == Cause::Restore);
+        if let Some(fill) = restore.filter(|_| to.is_filling() && to.has_event_id())
+            && (0..batch.rows()).any(|row| batch.event_time(row) <= fill.data_as_of_us)
+        {
+            return Err(unfit("the backup may have its events; send them again after the restore".into()));
+        }
         let mut retarget = Retarget::new(batch, from, to);
         if !catalog.is_retired(id) {
             retarget.schema_version = COPY_SCHEMA;
@@ -171,7 +178,7 @@ pub(crate) fn logged_schema<D: Disk>(hosted: &Hosted<D>, id: FeatureGroupId) -> 
 }
 
 fn has_origins(batch: &RowBatch, group: &FeatureGroup) -> bool {
-    group.has_aggregates() && batch.is_idempotent(group)
+    batch.has_origins(group)
 }
 
 /// Whether the origins of a batch, which are its last column, are all in these Kafka topics.

@@ -1,6 +1,6 @@
 //! What a node counts as it goes. No label comes from a request: views are those of the catalog, up to [`NAMED_MAX`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -29,6 +29,10 @@ pub struct Metrics {
     pub(crate) held: IntCounter,
     writes: Histogram,
     rows_written: IntCounter,
+    duplicates: IntCounterVec,
+    unchecked: IntCounterVec,
+    /// The feature groups that those two have a label for.
+    groups: Mutex<BTreeSet<String>>,
     pub(crate) syncs: Histogram,
     views: Mutex<BTreeMap<String, Arc<ViewMetrics>>>,
     /// The last hour, and the sums at its end.
@@ -86,7 +90,21 @@ impl Default for Metrics {
         );
         // A rate sees the first refusal only if there was a zero before it.
         ErrorCode::ALL.iter().for_each(|code| drop(refusals.with_label_values(&[format!("{code:?}")])));
+        let by_group = |name, help| {
+            let all = counters(name, help, "group");
+            all.with_label_values(&[OTHER]);
+            all
+        };
         Self {
+            duplicates: by_group(
+                "stoa_duplicate_events_total",
+                "Number of events ignored as duplicates, in feature groups with an `event_id`.",
+            ),
+            unchecked: by_group(
+                "stoa_unchecked_events_total",
+                "Number of events counted although their keys no longer remembered event IDs that old.",
+            ),
+            groups: Mutex::default(),
             durations: histograms(
                 "stoa_read_duration_seconds",
                 "Read latency on this node, including time spent waiting. The level is `local`, `bounded` (local with \
@@ -167,6 +185,14 @@ impl Metrics {
     pub(crate) fn written(&self, rows: usize, took: Duration) {
         self.writes.observe(took.as_secs_f64());
         self.rows_written.inc_by(rows as u64);
+    }
+
+    pub(crate) fn checked_ids(&self, group: &str, duplicates: usize, unchecked: usize) {
+        let mut groups = lock(&self.groups);
+        let is_named = groups.contains(group) || (groups.len() < NAMED_MAX && groups.insert(group.into()));
+        let label = [if is_named { group } else { OTHER }];
+        self.duplicates.with_label_values(&label).inc_by(duplicates as u64);
+        self.unchecked.with_label_values(&label).inc_by(unchecked as u64);
     }
 
     pub(crate) fn refused(&self, code: ErrorCode) {

@@ -175,6 +175,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     Box::pin(self.complete_copy(&hosted, write, end)).await?;
                 }
                 self.metrics.written(rows, self.now().since(came));
+                let logged = divided.as_ref().map_or(rows, |divided| divided.kept.len());
+                if (answer.applied as usize) < logged && group.has_event_id() {
+                    self.metrics.checked_ids(&group.full_name(), answer.older.len(), answer.unchecked(logged));
+                }
                 Ok(match divided {
                     None => answer,
                     Some(divided) => divided.complete(answer),

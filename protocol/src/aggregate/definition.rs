@@ -1,6 +1,6 @@
 //! What one aggregate computes.
 
-use super::{HOPS_MAX, SECOND_US, VALUES_MAX, WINDOW_US_MAX, WINDOW_US_MIN};
+use super::{HOPS_MAX, LIFETIME, SECOND_US, VALUES_MAX, WINDOW_US_MAX, WINDOW_US_MIN};
 use crate::expression::Filter;
 use crate::{DecodeError, Feature, FeatureType as T};
 
@@ -55,7 +55,7 @@ pub struct Aggregate {
     pub function: Function,
     /// The position of the feature that it aggregates. Only `count` can do without.
     pub of: Option<u16>,
-    /// The length of the window, a multiple of the hop.
+    /// The length of the window, a multiple of the hop. Both can be [`LIFETIME`].
     pub window_us: i64,
     /// The step by which the start of the window advances, in whole seconds.
     pub hop_us: i64,
@@ -67,18 +67,31 @@ crate::wire_struct!(Aggregate { function, of, window_us, hop_us, filter });
 impl Aggregate {
     /// An aggregate with the default hop and no filter.
     pub fn new(function: Function, of: Option<u16>, window_us: i64) -> Self {
+        if window_us == LIFETIME {
+            return Self { function, of, window_us, hop_us: LIFETIME, filter: None };
+        }
         let mut hops = DEFAULT_HOPS_S.iter().map(|seconds| seconds * SECOND_US).filter(|hop| window_us % hop == 0);
         let hop_us = hops.clone().find(|hop| window_us / hop <= DEFAULT_HOPS_MAX).or(hops.next_back());
         Self { function, of, window_us, hop_us: hop_us.unwrap_or(SECOND_US), filter: None }
     }
 
+    /// Whether it covers all events of a key.
+    pub fn is_lifetime(&self) -> bool {
+        (self.window_us, self.hop_us) == (LIFETIME, LIFETIME)
+    }
+
     /// The greatest age at which an event can still count.
     pub fn span_us(&self) -> i64 {
-        self.window_us.saturating_add(self.hop_us)
+        if self.is_lifetime() { i64::MAX } else { self.window_us.saturating_add(self.hop_us) }
     }
 
     /// Checks everything except the filter against the fields of the events, and returns the type of the result.
     pub fn result_type(&self, fields: &[Feature]) -> Result<T, DecodeError> {
+        self.result_type_as(None, fields)
+    }
+
+    /// The same, with errors that name the variant.
+    pub fn result_type_as(&self, variant: Option<&super::Variant>, fields: &[Feature]) -> Result<T, DecodeError> {
         self.check_limits()?;
         let Some(field) = self.of.and_then(|at| fields.get(usize::from(at))) else {
             return match (self.function, self.of) {
@@ -104,7 +117,7 @@ impl Aggregate {
             Function::Last(_) => (T::parse(&format!("Array<{}>", field.ty)).ok(), "a type that an Array can hold"),
         };
         result.ok_or_else(|| {
-            let expected = format!("{expected} for {}", self.function.name());
+            let expected = format!("{expected} for {}", self.function.written_as(variant).0);
             DecodeError::invalid("the aggregated feature", format!("{} ({})", field.name, field.ty), expected)
         })
     }
@@ -123,10 +136,12 @@ impl Aggregate {
 
     fn check_limits(&self) -> Result<(), DecodeError> {
         let Self { window_us, hop_us, .. } = *self;
-        if !(WINDOW_US_MIN..=WINDOW_US_MAX).contains(&window_us) {
+        if !self.is_lifetime() && !(WINDOW_US_MIN..=WINDOW_US_MAX).contains(&window_us) {
             return Err(DecodeError::invalid("the window", format!("{}s", window_us / SECOND_US), "1m to 366d"));
         }
-        if hop_us <= 0 || hop_us % SECOND_US != 0 || window_us % hop_us != 0 || window_us / hop_us > HOPS_MAX {
+        let divides =
+            hop_us > 0 && hop_us % SECOND_US == 0 && window_us % hop_us == 0 && window_us / hop_us <= HOPS_MAX;
+        if !divides && !self.is_lifetime() {
             let expected = format!("a `hop` that divides the window into 1 to {HOPS_MAX} equal parts");
             return Err(DecodeError::invalid("the hop", format!("{}s", hop_us / SECOND_US), expected));
         }

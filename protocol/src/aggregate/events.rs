@@ -3,7 +3,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::layout::Input;
-use super::{LAST_STRING_BYTES_MAX, Layout, ordinal, writable_count};
+use super::{EventId, LAST_STRING_BYTES_MAX, Layout, ordinal, writable_count};
 use crate::{ColumnValues, ErrorBody, ErrorCode, FeatureGroup, RowBatch, RowOp};
 
 /// The position of an event in an ordered stream. A key skips an event unless its offset is higher than all that the key
@@ -37,6 +37,8 @@ impl Origin {
 pub struct EventBatch<'a> {
     pub(super) batch: &'a RowBatch,
     origins: Option<ColumnValues<'a>>,
+    /// By row, the hash of its ID. Empty if the group has none.
+    ids: Vec<Option<u64>>,
     /// By input and row: the ordinal of the value, unless it is skipped.
     pub(super) values: Vec<Vec<Option<i128>>>,
 }
@@ -49,12 +51,26 @@ impl<'a> EventBatch<'a> {
             let column = input.feature.map(|feature| batch.values_of(feature));
             let value = |row: usize| match column {
                 _ if input.filter.is_some_and(|filter| !passed[filter][row]) => None,
-                None => Some(0),
+                None => Some(batch.event_time(row).into()),
                 Some(column) => ordinal::of(input.ty, column?.value(row)?),
             };
             (0..batch.rows()).map(value).collect()
         };
-        Self { batch, origins: batch.values_of(layout.feature), values: layout.inputs.iter().map(values).collect() }
+        let ids = layout.event_id.as_ref().map_or_else(Vec::new, |id| {
+            let columns = Vec::from_iter(id.columns.iter().map(|feature| batch.values_of(*feature)));
+            let hash = |row| columns.iter().try_fold(0, |seed, of| Some(xxh3_64_with_seed((*of)?.value(row)?, seed)));
+            (0..batch.rows()).map(hash).collect()
+        });
+        Self {
+            batch,
+            ids,
+            origins: batch.values_of(layout.feature),
+            values: layout.inputs.iter().map(values).collect(),
+        }
+    }
+
+    pub(super) fn id(&self, row: usize) -> Option<u64> {
+        *self.ids.get(row)?
     }
 
     /// The origin of an event, if the writer gave one.
@@ -66,7 +82,12 @@ impl<'a> EventBatch<'a> {
 impl RowBatch {
     /// Whether applying it twice has the same effect as applying it once.
     pub fn is_idempotent(&self, group: &FeatureGroup) -> bool {
-        !group.has_aggregates() || self.values_of((group.features.len() - 1) as u16).is_some()
+        !group.has_aggregates() || self.has_origins(group) || group.has_event_id()
+    }
+
+    /// Whether its rows are events with an [`Origin`].
+    pub fn has_origins(&self, group: &FeatureGroup) -> bool {
+        group.has_aggregates() && self.values_of((group.features.len() - 1) as u16).is_some()
     }
 
     pub(crate) fn values_of(&self, feature: u16) -> Option<ColumnValues<'_>> {
@@ -79,6 +100,13 @@ impl RowBatch {
         if (0..self.rows()).any(|row| self.op(row) == RowOp::Delete) {
             let why = "aggregated events cannot be deleted; use `stoa forget` to erase a key";
             return refuse(ErrorCode::BadRequest, why.into());
+        }
+        // A refill can have events from before the group had IDs. Their origins identify them.
+        for at in group.event_id().filter(|_| !self.has_origins(group)).into_iter().flat_map(|id| id.columns) {
+            let (values, name) = (self.values_of(at), &group.features[usize::from(at)].name);
+            if let Some(row) = (0..self.rows()).find(|row| values.and_then(|of| of.value(*row)).is_none()) {
+                return refuse(ErrorCode::BadValue, format!("row {row}, feature {name}: {}", EventId::MISSING));
+            }
         }
         let (writable, limited) = (writable_count(&group.features), group.limited_strings());
         for (at, column) in self.columns().iter().enumerate() {

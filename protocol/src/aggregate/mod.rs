@@ -9,6 +9,8 @@
 mod definition;
 mod events;
 mod layout;
+mod moments;
+mod options;
 mod ordinal;
 mod read;
 mod schema;
@@ -19,9 +21,10 @@ mod tests;
 pub use definition::{Aggregate, Function};
 pub use events::{EventBatch, Origin};
 pub use layout::Layout;
+pub use options::{EventId, Options, Variant, has_options};
 pub use read::{StateReader, words_of};
 pub use schema::{STATE_FEATURE, aggregates_of, state_feature, writable_count};
-pub use state::State;
+pub use state::{IdCheck, State};
 
 const SECOND_US: i64 = 1_000_000;
 
@@ -31,6 +34,12 @@ pub const AGGREGATES_MAX: usize = 128;
 pub const WINDOW_US_MIN: i64 = 60 * SECOND_US;
 /// The longest window: 366 days.
 pub const WINDOW_US_MAX: i64 = 366 * 86_400 * SECOND_US;
+/// The window and hop of an aggregate over all events, and the horizon of IDs that are kept regardless of age.
+pub const LIFETIME: i64 = 0;
+/// Maximum number of columns of an event ID.
+pub const EVENT_ID_COLUMNS_MAX: usize = 8;
+/// Maximum number of event IDs that a key remembers. They must fit its state.
+pub const EVENT_IDS_MAX: u16 = 3_000;
 /// Maximum number of hops in a window. The cost of a write grows with it.
 pub const HOPS_MAX: i64 = 200;
 /// Maximum `limit` of `last` and `distinct`.

@@ -1,8 +1,10 @@
 //! Computes aggregates from the state of one key, in place. Malformed state gives arbitrary values, and never a panic.
 
+use std::cmp::Reverse;
+
 use super::layout::{ENTRY_WORDS, Kind, Output};
 use super::state::OVERFLOW;
-use super::{Function, Layout, State, ordinal};
+use super::{Function, Layout, State, Variant, ordinal};
 use crate::value::check_value;
 use crate::{DecodeError, Feature, FeatureType as T, Width};
 
@@ -53,8 +55,27 @@ impl<'a, W: Fn(usize) -> Option<i64>> StateReader<'a, W> {
         Some(bits.to_le_bytes())
     }
 
-    /// Appends the array of a `last` aggregate.
+    /// Appends the array of a `last` or `most_frequent` aggregate.
     pub fn last(&self, aggregate: usize, out: &mut Vec<u8>) {
+        match self.layout.outputs[aggregate].variant {
+            Some(Variant::MostFrequent(limit)) => self.most_frequent(aggregate, limit.into(), out),
+            _ => self.list(aggregate, out, |_| {}),
+        }
+    }
+
+    #[inline(never)]
+    fn most_frequent(&self, aggregate: usize, limit: usize, out: &mut Vec<u8>) {
+        let (mut bytes, mut ends) = (Vec::new(), vec![0]);
+        self.list(aggregate, &mut bytes, |end| ends.push(end));
+        let mut values = Vec::from_iter(ends.windows(2).map(|ends| (&bytes[ends[0]..ends[1]], ends[0])));
+        values.sort_unstable();
+        let mut runs = Vec::from_iter(values.chunk_by(|a, b| a.0 == b.0));
+        runs.sort_unstable_by_key(|run| (Reverse(run.len()), run[0].1));
+        runs.iter().take(limit).for_each(|run| out.extend_from_slice(run[0].0));
+    }
+
+    /// Appends the values in the window, and reports where each ends.
+    fn list(&self, aggregate: usize, out: &mut Vec<u8>, mut on_value: impl FnMut(usize)) {
         let Output { section, input_type, .. } = self.layout.outputs[aggregate];
         let ((mut at, end), start_us) = (self.bounds(section), self.layout.sections[section].start_us(self.now_us));
         while at < end && (self.word)(at) >= Some(start_us) {
@@ -68,6 +89,7 @@ impl<'a, W: Fn(usize) -> Option<i64>> StateReader<'a, W> {
                 out.extend((at..).map_while(&self.word).flat_map(i64::to_le_bytes).take(length.into()));
                 at += usize::from(length).div_ceil(8);
             }
+            on_value(out.len());
         }
     }
 
@@ -111,6 +133,11 @@ impl<'a, W: Fn(usize) -> Option<i64>> StateReader<'a, W> {
             (Function::Sum, T::Float32 | T::Float64) => Some(float()?.to_bits().into()),
             (Function::Sum, T::Decimal128 { .. }) => wide().filter(|sum| sum.unsigned_abs() < DECIMAL_LIMIT),
             (Function::Sum, _) => wide().filter(|sum| i64::try_from(*sum).is_ok()),
+            (Function::Mean, ty) if output.variant.is_some() => {
+                let unit = if let T::Decimal128 { scale } = ty { 10_u128.saturating_pow(scale.into()) } else { 1 };
+                let variance = float()? / (count().filter(|count| *count > 1)? - 1) as f64;
+                Some((variance.sqrt() / unit as f64).to_bits().into())
+            }
             (Function::Mean, T::Float32 | T::Float64) => mean(float()?),
             (Function::Mean, T::Decimal128 { scale }) => mean(integer()? / 10_u128.saturating_pow(scale.into()) as f64),
             (Function::Mean, _) => mean(integer()?),

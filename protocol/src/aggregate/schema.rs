@@ -1,8 +1,8 @@
 //! How aggregates are represented in a feature group's list of features.
 
-use super::{Aggregate, Function, Layout, SECOND_US};
+use super::{Aggregate, EventId, Function, Layout, Options, SECOND_US};
 use crate::catalog::Definition;
-use crate::codec::{get_list, put_list};
+use crate::codec::get_list;
 use crate::{DecodeError, Feature, FeatureGroup, FeatureType, OnExpired, Reader};
 
 /// The name of the hidden last feature of a group with aggregates. No user can give a feature this name.
@@ -13,12 +13,10 @@ pub const STATE_FEATURE: &str = "_aggregates";
 
 /// The last feature of a group. The features before it must end with one for each aggregate, of its result type.
 pub fn state_feature(aggregates: &[Aggregate]) -> Feature {
-    let mut encoded = Vec::new();
-    put_list(aggregates, &mut encoded);
-    Feature { default: Some(encoded), ..Feature::new(STATE_FEATURE, FeatureType::Binary) }
+    Options::default().state_feature(aggregates)
 }
 
-fn encoded(features: &[Feature]) -> Option<&[u8]> {
+pub(super) fn encoded(features: &[Feature]) -> Option<&[u8]> {
     features.last().filter(|last| last.is_aggregate_state())?.default.as_deref()
 }
 
@@ -55,6 +53,35 @@ impl FeatureGroup {
         encoded(&self.features).is_some()
     }
 
+    /// What identifies its events, if duplicates are ignored.
+    pub fn event_id(&self) -> Option<EventId> {
+        Options::of(&self.features).event_id
+    }
+
+    /// Whether it ignores duplicate events.
+    pub fn has_event_id(&self) -> bool {
+        self.event_id().is_some()
+    }
+
+    /// Whether an aggregate covers all events of a key. Its rows then never expire.
+    pub fn has_lifetime_aggregates(&self) -> bool {
+        aggregates_of(&self.features).iter().any(Aggregate::is_lifetime)
+    }
+
+    /// Whether reads need the partition time, for a TTL or for windows.
+    pub fn depends_on_time(&self) -> bool {
+        self.ttl.is_some() || self.has_aggregates()
+    }
+
+    /// The position of each aggregate, with its [inputs](Aggregate::inputs) and those of the lists aligned with it.
+    pub fn aggregate_inputs(&self) -> impl Iterator<Item = (u16, Vec<u16>)> {
+        let (all, options) = (aggregates_of(&self.features), Options::of(&self.features));
+        self.aggregates().enumerate().map(move |(number, (at, one))| {
+            let others = options.aligned_with(number).into_iter().filter(|other| *other != number);
+            (at, one.inputs(&self.features).into_iter().chain(others.filter_map(|other| all.get(other)?.of)).collect())
+        })
+    }
+
     /// Its aggregates, with their positions among the features.
     pub fn aggregates(&self) -> impl Iterator<Item = (u16, Aggregate)> + use<> {
         (writable_count(&self.features) as u16..).zip(aggregates_of(&self.features))
@@ -78,11 +105,15 @@ impl FeatureGroup {
         if Layout::new(&self.features)?.is_none() {
             return Ok(&self.features);
         }
-        let span_us = self.aggregates().map(|(_, aggregate)| aggregate.span_us()).max().unwrap_or_default();
-        let is_kept = self.ttl.is_some_and(|ttl| ttl.after_us >= span_us && ttl.on_expired == OnExpired::Expire);
-        if !is_kept && !self.has_ended() {
-            let expected =
-                format!("at least the longest window plus its hop ({}s), without serve_last", span_us / SECOND_US);
+        let suits = |us| self.ttl.is_some_and(|ttl| ttl.after_us >= us && ttl.on_expired == OnExpired::Expire);
+        let expected = match Options::of(&self.features).ttl_us_min(&aggregates_of(&self.features)) {
+            None => self.ttl.map(|_| "none, because expiry would reset the lifetime aggregates".into()),
+            Some(us) => (!suits(us)).then(|| {
+                let horizon = if self.has_event_id() { " and the horizon of event IDs" } else { "" };
+                format!("at least the longest window plus its hop{horizon} ({}s), without serve_last", us / SECOND_US)
+            }),
+        };
+        if let Some(expected) = expected.filter(|_| !self.has_ended()) {
             return Err(DecodeError::invalid("the ttl", "unsuitable for the aggregates", expected));
         }
         let visible = &self.features[..self.features.len() - 1];

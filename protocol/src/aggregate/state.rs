@@ -3,14 +3,18 @@
 //! Tiles are cumulative: each covers its own hop and all later ones. A write therefore updates every tile up to its
 //! own, and a read needs only the oldest tile that has not expired.
 
+mod aligned;
 mod combine;
+mod ids;
 mod redact;
 
 use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::layout::{Accumulator, ENTRY_WORDS, Kind, MARK_WORDS, Operation, Section};
+pub use self::ids::IdCheck;
+use super::layout::{Accumulator, ENTRY_WORDS, Kind, MARK_WORDS, OLDEST_WORD, Operation, Section};
+use super::moments::Moments;
 use super::{EventBatch, LAST_STRING_BYTES_MAX, Layout, MARKS_MAX, Origin, ordinal};
 use crate::FeatureType as T;
 
@@ -51,7 +55,7 @@ impl<'a> State<'a> {
         is_valid
     }
 
-    /// The stored encoding. It always fits a value.
+    /// The stored encoding. After [`Self::trim_ids`], it always fits a value.
     pub fn bytes(&self) -> &[u8] {
         self.words.as_flattened()
     }
@@ -59,10 +63,16 @@ impl<'a> State<'a> {
     /// Whether it is known to hold an event at or before a time. The tile of that time's own hop cannot tell.
     pub fn has_event_until(&self, time_us: i64) -> bool {
         self.layout.sections.iter().enumerate().any(|(number, section)| match section.kind {
+            Kind::Tiles(_) if section.is_lifetime() => {
+                self.words[self.range(number)].get(OLDEST_WORD).is_some_and(|oldest| int(*oldest) <= time_us)
+            }
             Kind::Tiles(_) => {
                 self.words[self.range(number)].first().is_some_and(|expiry| int(*expiry) < section.expiry_us(time_us))
             }
-            Kind::Last(_) | Kind::Distinct(_) => self.entries(number).any(|(_, entry)| entry.0 <= time_us),
+            Kind::Ids => self.ids().and_then(|(_, ids)| ids.first()).is_some_and(|id| int(id[0]) <= time_us),
+            Kind::Last(_) | Kind::Distinct(_) | Kind::Aligned(_) => {
+                self.entries(number).any(|(_, entry)| entry.0 <= time_us)
+            }
         })
     }
 
@@ -100,23 +110,36 @@ impl<'a> State<'a> {
                     }
                     self.trim_tiles(number, now_us);
                 }
-                Kind::Last(input) | Kind::Distinct(input) => {
-                    let text = || events.batch.values_of(layout.inputs[input].feature?)?.value(row);
-                    match (value(input), layout.inputs[input].ty) {
-                        (None, _) => {}
-                        (Some(_), _) if has_strings(section) => {
-                            let text = text().filter(|text| text.len() <= LAST_STRING_BYTES_MAX).unwrap_or_default();
-                            self.insert_entry(number, (event_us, text, text.len() as i64));
-                        }
-                        (Some(value), T::Decimal128 { .. }) => {
-                            self.insert_entry(number, (event_us, &[], xxh3_64(&value.to_le_bytes()) as i64));
-                        }
-                        (Some(value), _) => self.insert_entry(number, (event_us, &[], value as i64)),
+                Kind::Last(_) | Kind::Distinct(_) => {
+                    if let Some(entry) = self.entry_of(number, events, row) {
+                        self.insert_entry(number, entry);
                     }
                     self.trim_entries(number, now_us);
                 }
+                Kind::Aligned(_) | Kind::Ids => {}
             }
         }
+        layout.aligned.iter().for_each(|sections| self.add_aligned(sections, events, row, now_us));
+        if let Some(hash) = events.id(row) {
+            self.insert_id([event_us.to_le_bytes(), hash.to_le_bytes()]);
+        }
+    }
+
+    /// An event's entry for a section of values, unless that skips it.
+    fn entry_of<'e>(&self, number: usize, events: &EventBatch<'e>, row: usize) -> Option<Entry<'e>> {
+        let section = &self.layout.sections[number];
+        let (Kind::Last(input) | Kind::Distinct(input) | Kind::Aligned(input)) = section.kind else { return None };
+        let (event_us, value, input) =
+            (events.batch.event_time(row), events.values[input][row]?, self.layout.inputs[input]);
+        Some(match input.ty {
+            _ if has_strings(section) => {
+                let text = events.batch.values_of(input.feature?)?.value(row);
+                let text = text.filter(|text| text.len() <= LAST_STRING_BYTES_MAX).unwrap_or_default();
+                (event_us, text, text.len() as i64)
+            }
+            T::Decimal128 { .. } => (event_us, &[], xxh3_64(&value.to_le_bytes()) as i64),
+            _ => (event_us, &[], value as i64),
+        })
     }
 
     /// The words of the tiles up to the one with this expiry, which is created if necessary.
@@ -150,7 +173,7 @@ impl<'a> State<'a> {
     }
 
     fn insert_entry(&mut self, number: usize, new: Entry<'_>) {
-        let (event_us, text, value) = new;
+        let (event_us, _, value) = new;
         if matches!(self.layout.sections[number].kind, Kind::Distinct(_)) {
             let seen = self.entries(number).find(|(_, entry)| entry.2 == value);
             match seen {
@@ -160,7 +183,12 @@ impl<'a> State<'a> {
             }
         }
         let next = self.entries(number).find(|(_, entry)| *entry <= new);
-        let at = next.map_or(self.range(number).end, |(words, _)| words.start);
+        self.insert_before(number, next.map(|(words, _)| words.start), new);
+    }
+
+    /// Inserts an entry before the one at word `next`, or else at the end.
+    fn insert_before(&mut self, number: usize, next: Option<usize>, (event_us, text, value): Entry<'_>) {
+        let at = next.unwrap_or(self.range(number).end);
         self.resize(number, at..at, ENTRY_WORDS + text.len().div_ceil(8));
         (self.words[at], self.words[at + 1]) = (event_us.to_le_bytes(), value.to_le_bytes());
         self.words[at + ENTRY_WORDS..].as_flattened_mut()[..text.len()].copy_from_slice(text);
@@ -213,6 +241,9 @@ impl<'a> State<'a> {
                 self.entries(number).take(section.count_max).last().map_or(range.start, |(words, _)| words.end)
                     == range.end
             }
+            (range, Some(Section { kind: Kind::Ids, count_max, .. })) => {
+                holds(range.len().saturating_sub(1), ENTRY_WORDS, *count_max)
+            }
             (range, Some(section)) => holds(range.len(), section.stride, section.count_max),
             (range, None) => holds(range.len(), MARK_WORDS, MARKS_MAX),
         };
@@ -224,7 +255,7 @@ impl<'a> State<'a> {
 type Entry<'a> = (i64, &'a [u8], i64);
 
 fn has_strings(section: &Section) -> bool {
-    matches!(section.kind, Kind::Last(_)) && section.stride > ENTRY_WORDS
+    matches!(section.kind, Kind::Last(_) | Kind::Aligned(_)) && section.stride > ENTRY_WORDS
 }
 
 fn int(word: Word) -> i64 {
@@ -249,6 +280,11 @@ impl Accumulator {
             }
             Operation::FloatSum => {
                 self.update(tiles, |sum| (f64::from_bits(sum as u64) + ordinal::to_float(value)).to_bits().into())
+            }
+            Operation::Moments => {
+                let is_float = matches!(self.input_type, T::Float32 | T::Float64);
+                let one = Moments::of(if is_float { ordinal::to_float(value) } else { value as f64 });
+                tiles.for_each(|tile| one.add_to(&mut tile[self.words()]));
             }
             // Older tiles include newer ones, so none changes after the first that does not.
             Operation::Min => self.update(tiles.rev().take_while(|tile| value < self.get(tile)), |_| value),

@@ -52,6 +52,61 @@ fn combining_two_states_equals_adding_all_their_events_to_one() {
     }
 }
 
+/// A lifetime standard deviation and two aligned lists of one field, which is also the ID.
+fn group_with_options() -> FeatureGroup {
+    let mut group = group(T::Int64, &[Function::Mean, Function::Last(2), Function::Last(2)]);
+    let mut aggregates = aggregates_of(&group.features);
+    aggregates[0] = Aggregate::new(Function::Mean, Some(0), LIFETIME);
+    let variants = (0..).zip([Variant::Stddev, Variant::Aligned("a".into()), Variant::Aligned("a".into())]).collect();
+    let event_id = Some(EventId { limit: 2, ..EventId::new(vec![0], &aggregates) });
+    group.features[3].name = "other".into();
+    group.features[4] = Options { event_id, variants }.state_feature(&aggregates);
+    FeatureGroup { ttl: None, ..group }
+}
+
+#[test]
+fn options_are_stored_combined_and_redacted() {
+    let mut group = group_with_options();
+    let trailer =
+        b"\x01\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\x02\0\x03\0\0\0\0\0\x01\x01\0\x03\x01\0\0\0a\x02\0\x03\x01\0\0\0a";
+    assert!(group.features[4].default.as_ref().unwrap().ends_with(trailer));
+    assert_eq!(FeatureGroup::from_bytes(&group.to_bytes()).as_ref(), Ok(&group));
+    let layout = layout(&group);
+    let [mut state, mut other] = [(); 2].map(|()| State::new(&layout));
+    add(&mut state, &group, [(1, Value::Int(10)), (3, Value::Int(14))]);
+    add(&mut other, &group, [(2, Value::Int(12))]);
+    // The second time, it has only a duplicate.
+    (0..2).for_each(|_| state.combine(&other, 0));
+    let words = |state: &State<'_>| Vec::from_iter((0..).map_while(words_of(state.bytes())));
+    let [shift, mean, squares] = [10.0_f64, 2.0, 8.0].map(|number| number.to_bits() as i64);
+    let hash = |id: i64| xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()) as i64;
+    let list = [3_000_000, 14, 2_000_000, 12];
+    let sections: [&[i64]; 5] = [
+        &[10, 14, 18, 23],
+        &[i64::MAX, 1_000_000, 3, shift, mean, squares],
+        &list,
+        &list,
+        &[1_000_000, 2_000_000, hash(12), 3_000_000, hash(14)],
+    ];
+    assert_eq!(words(&state), sections.concat());
+    assert_eq!([999_999, 1_000_000].map(|us| state.has_event_until(us)), [false, true]);
+    group.features[2..4].iter_mut().for_each(|list| list.dropped = true);
+    state.redact(&group.features);
+    assert_eq!(words(&state), [10, 10, 10, 10, i64::MAX, 1_000_000, 3, 0, 0, squares]);
+}
+
+#[test]
+fn a_standard_deviation_does_not_depend_on_the_mean() {
+    let group = group_with_options();
+    let layout = layout(&group);
+    let [small, large] = [0, 1 << 50].map(|mean| {
+        let mut state = State::new(&layout);
+        add(&mut state, &group, (0..100).map(|n| (0, Value::Int(mean + n * n % 7))));
+        layout.values(&group.features, state.bytes(), 0).remove(0).unwrap()
+    });
+    assert_eq!(small, large);
+}
+
 #[test]
 fn the_stored_format_does_not_change() {
     let group = group(T::Int32, &[Function::Mean, Function::Max, Function::Last(1), Function::Distinct(2)]);

@@ -111,7 +111,8 @@ def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: 
     except StoaError as error:
         if not (isinstance(error, NotFound) or is_offline_refusal(error)):
             raise
-        if group.has_aggregates() and not options.get("replace") and (counted := outcome[0]["rows_written"]):
+        counts_again = group.has_aggregates() and not group.has_event_id()
+        if counts_again and not options.get("replace") and (counted := outcome[0]["rows_written"]):
             raise Conflict(f"{error}; {counted} events were counted, and a repeat may count them again") from error
         raise
 

@@ -97,11 +97,10 @@ pub(super) fn append_last(
     }
 }
 
-/// The partition time, recovered from the expiry so that other reads need not carry it.
+/// The partition time.
 #[inline]
 fn time_of(target: &Target<'_>) -> i64 {
-    let both = target.expiry.zip(target.group.definition.ttl);
-    both.map_or(i64::MIN, |(expiry, ttl)| expiry.before.saturating_add(ttl.after_us - 1))
+    target.expiry.map_or(i64::MIN, |expiry| expiry.time_us)
 }
 
 fn cold_state<'a>(probe: &Probe<'_>, row: &ColdRow<'a>) -> &'a [u8] {

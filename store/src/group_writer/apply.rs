@@ -86,6 +86,7 @@ impl GroupWriter {
 
     /// Applies the rows of a batch that fits the group, in their order; gives the places of those that changed nothing, as what
     /// was there is newer. Readers see each row change at once, and the rows of a batch one after the other.
+    /// Also returns the number of events whose IDs could not be checked.
     pub fn apply(
         &mut self,
         space: &mut Space,
@@ -93,7 +94,7 @@ impl GroupWriter {
         time_us: i64,
         index: LogIndex,
         rule: Rule,
-    ) -> Vec<u32> {
+    ) -> (Vec<u32>, usize) {
         let hashes: Vec<u64> = (0..batch.rows()).map(|row| index_hash(space.seed, batch.key(row))).collect();
         self.changes.refine(depth_of(self.logical_bytes()));
         self.eras.begin_write(index, space.generation);
@@ -102,9 +103,9 @@ impl GroupWriter {
         // Spread over many partitions a batch has few rows for each: the first ones are most of them.
         hashes.iter().take(2 * AHEAD).for_each(|hash| self.index.prefetch(*hash));
         let coming = Coming::new(&group.plan, &self.whole, batch, rule, time_us);
-        let mut older = Vec::new();
+        let (mut older, mut unchecked) = (Vec::new(), 0);
         if let Some(layout) = group.aggregates.as_deref() {
-            older = self.apply_events(space, (&group, layout), &coming, &hashes, index);
+            (older, unchecked) = self.apply_events(space, (&group, layout), &coming, &hashes, index);
         } else {
             hashes.iter().take(AHEAD).enumerate().for_each(|(ahead, hash)| self.prefetch_rows(*hash, ahead));
             for (row, &hash) in hashes.iter().enumerate() {
@@ -120,7 +121,7 @@ impl GroupWriter {
                 (0..batch.rows()).filter(|row| batch.op(*row) == RowOp::Upsert).map(|row| batch.event_time(row));
             self.latest = Latest { written_us: Some(time_us), event_us: self.latest.event_us.max(events.max()) };
         }
-        older
+        (older, unchecked)
     }
 
     #[inline(always)]

@@ -1,6 +1,6 @@
 //! Combines a restored state with the events that its key received before the restored row arrived.
 
-use super::{Accumulator, Kind, MARK_WORDS, OVERFLOW, Operation, Origin, State, Word, int};
+use super::{Accumulator, Kind, MARK_WORDS, Moments, OVERFLOW, Operation, Origin, State, Word, int};
 use crate::FeatureGroupId;
 
 /// The stream of the mark that such a key has. Its offset is the ID of the generation.
@@ -19,12 +19,20 @@ impl State<'_> {
     }
 
     /// Adds the events of a state with the same layout and no event in common, but not its marks.
+    /// A state that has only duplicates adds nothing.
     pub fn combine(&mut self, other: &Self, now_us: i64) {
+        if self.includes(other) {
+            return;
+        }
         let layout = self.layout;
+        self.combine_ids(other, now_us);
+        layout.aligned.iter().for_each(|sections| self.combine_aligned(sections, other, now_us));
         for (number, section) in layout.sections.iter().enumerate() {
             let Kind::Tiles(accumulators) = &section.kind else {
-                other.entries(number).for_each(|(_, entry)| self.insert_entry(number, entry));
-                self.trim_entries(number, now_us);
+                if matches!(section.kind, Kind::Last(_) | Kind::Distinct(_)) {
+                    other.entries(number).for_each(|(_, entry)| self.insert_entry(number, entry));
+                    self.trim_entries(number, now_us);
+                }
                 continue;
             };
             let theirs = other.words[other.range(number)].chunks_exact(section.stride);
@@ -34,7 +42,7 @@ impl State<'_> {
                 // Their oldest tile that is not older than ours covers all their events from this hop on.
                 while theirs.next_if(|their| int(their[0]) < int(tile[0])).is_some() {}
                 let Some(their) = theirs.peek() else { break };
-                accumulators.iter().for_each(|one| one.combine(tile, one.get(their)));
+                accumulators.iter().for_each(|one| one.combine(tile, their));
             }
             self.trim_tiles(number, now_us);
         }
@@ -42,7 +50,11 @@ impl State<'_> {
 }
 
 impl Accumulator {
-    fn combine(self, tile: &mut [Word], theirs: i128) {
+    fn combine(self, tile: &mut [Word], their_tile: &[Word]) {
+        if self.operation == Operation::Moments {
+            return Moments::load(&their_tile[self.words()]).add_to(&mut tile[self.words()]);
+        }
+        let theirs = self.get(their_tile);
         self.update(std::iter::once(tile), |ours| match self.operation {
             Operation::Count => ours.wrapping_add(theirs),
             Operation::IntegerSum if [ours, theirs].contains(&OVERFLOW) => OVERFLOW,
@@ -50,6 +62,7 @@ impl Accumulator {
             Operation::FloatSum => (f64::from_bits(ours as u64) + f64::from_bits(theirs as u64)).to_bits().into(),
             Operation::Min => ours.min(theirs),
             Operation::Max => ours.max(theirs),
+            Operation::Moments => unreachable!("they are merged above"),
         });
     }
 }

@@ -1,6 +1,6 @@
 //! Removes from a key's state what a cluster with a partial grant may not see.
 
-use super::{Kind, State};
+use super::{Kind, OLDEST_WORD, Operation, State};
 use crate::Feature;
 
 impl State<'_> {
@@ -16,8 +16,15 @@ impl State<'_> {
                 self.resize(number, range, 0);
             } else if let Kind::Tiles(accumulators) = &section.kind {
                 let is_read = |at| readers.clone().any(|output| at == output.count || at == output.value);
-                for unread in accumulators.iter().filter(|one| !is_read(one.at)) {
-                    unread.update(self.words[range.clone()].chunks_exact_mut(section.stride), |_| 0);
+                for one in accumulators.iter().filter(|one| !(section.is_lifetime() && one.at == OLDEST_WORD)) {
+                    let hidden = match one.operation {
+                        _ if !is_read(one.at) => one.words(),
+                        // A standard deviation does not reveal the mean.
+                        Operation::Moments => one.at + 1..one.words().end - 1,
+                        _ => continue,
+                    };
+                    let tiles = self.words[range.clone()].chunks_exact_mut(section.stride);
+                    tiles.for_each(|tile| tile[hidden.clone()].fill([0; 8]));
                 }
             }
         }

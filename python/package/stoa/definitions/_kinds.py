@@ -98,17 +98,32 @@ class Aggregate:
     """A function of a key's recent events: `Aggregate("spend_7d", "sum", of="amount", window="7d")`."""
 
     name: str
-    function: Literal["count", "sum", "mean", "min", "max", "last", "distinct"]
+    function: Literal["count", "sum", "mean", "stddev", "min", "max", "last", "most_frequent", "distinct"]
     _: KW_ONLY
     window: timedelta | str
+    """A duration, or `"lifetime"`."""
     of: str | None = None
     limit: int | None = None
+    among: int | None = None
+    """The number of newest values that `most_frequent` considers."""
+    align: str | None = None
+    """`last` lists with the same label hold the same events in the same order."""
     hop: timedelta | str | None = None
     filter: str | None = None
     description: str | None = None
     owner: str | None = None
     tags: Sequence[str] | None = None
     personal: bool | None = None
+
+
+@dataclass(frozen=True)
+class EventId:
+    """The features that identify an event. A key remembers its newest `limit` IDs within the `horizon`."""
+
+    columns: str | Sequence[str]
+    _: KW_ONLY
+    horizon: timedelta | str | None = None
+    limit: int | None = None
 
 
 @dataclass(frozen=True)
@@ -138,6 +153,7 @@ class FeatureGroup(_Versioned):
     entity: Entity | str
     features: Sequence[Feature]
     aggregates: Sequence[Aggregate] | None = None
+    event_id: str | Sequence[str] | EventId | None = None
     event_time: str | EventTime | None = None
     ttl: timedelta | str | None = None
     on_expired: Literal["expire", "serve_last"] | None = None

@@ -80,6 +80,10 @@ class AggregateSpec:
     """See `Filter::sql` in protocol/src/expression/filter.rs."""
     inputs: list[int]
     """The positions of the features that it depends on."""
+    among: int | None = None
+    """For `most_frequent`: how many of the newest values it considers."""
+    aligned: Sequence[int] = ()
+    """For `last`: the inputs of all lists that are aligned with it, including its own."""
 
 
 class GroupSpec:

@@ -3,17 +3,38 @@
 //! No slot of the arena is reused within a batch, so a version for each event would hold as many copies of the state.
 
 use stoa_planted::planted;
-use stoa_protocol::aggregate::{EventBatch, Layout, Origin, State};
+use stoa_protocol::aggregate::{EventBatch, IdCheck, Layout, Origin, State};
 use stoa_protocol::generation::COPY_SCHEMA;
 use stoa_protocol::message::RowOutcome;
-use stoa_protocol::{LogIndex, RowOp};
+use stoa_protocol::{LogIndex, RowBatch, RowOp};
 
 use super::{Coming, GroupWriter, Retired};
 use crate::group::Group;
+use crate::index::index_hash;
+use crate::row::RowBuffer;
 use crate::space::Space;
 
 impl GroupWriter {
-    /// Returns the rows that were counted before, or that are older than an erasure of their key.
+    /// An event of a batch whose ID cannot be checked at partition time `now_us`, if there is one.
+    pub fn find_unchecked(&self, space: &Space, layout: &Layout, batch: &RowBatch, now_us: i64) -> Option<usize> {
+        let (group, plan, arena) = (&self.group, &self.group.plan, space.arena.shared());
+        let (events, mut state) = (EventBatch::new(layout, batch), State::new(layout));
+        let (mut rows, mut version) = (Vec::from_iter(0..batch.rows()), RowBuffer::default());
+        rows.sort_by_key(|row| batch.key(*row));
+        rows.chunk_by(|a, b| batch.key(*a) == batch.key(*b)).find_map(|run| {
+            let key = batch.key(run[0]);
+            let found = self.index.find(index_hash(space.seed, key), |row| group.is_key(row, key, arena))?;
+            group.load(found.row, &mut version);
+            if version.tombstone(plan).is_some() {
+                return None;
+            }
+            let stored = version.reference(plan, plan.state())?;
+            state.load(stored.len(), |to| arena.copy(stored, to));
+            run.iter().copied().find(|row| state.check_id(&events, *row, now_us) == IdCheck::Unchecked)
+        })
+    }
+
+    /// Returns the rows that were counted before or are older than an erasure, and the number of unchecked events.
     #[inline(never)]
     pub(super) fn apply_events(
         &mut self,
@@ -22,7 +43,7 @@ impl GroupWriter {
         coming: &Coming<'_>,
         hashes: &[u64],
         index: LogIndex,
-    ) -> Vec<u32> {
+    ) -> (Vec<u32>, usize) {
         let batch = coming.batch;
         let mut rows = Vec::from_iter(0..batch.rows());
         let by_key = |&a: &usize, &b: &usize| hashes[a].cmp(&hashes[b]).then_with(|| batch.key(a).cmp(batch.key(b)));
@@ -34,19 +55,19 @@ impl GroupWriter {
         runs.sort_unstable_by_key(|run| run[0]);
         let hashes = Vec::from_iter(runs.iter().map(|run| hashes[run[0]]));
         let (mut events, mut older) = ((EventBatch::new(layout, batch), State::new(layout)), Vec::new());
+        let mut unchecked = 0;
         for (at, (run, &hash)) in runs.into_iter().zip(&hashes).enumerate() {
             self.prefetch_ahead(&hashes, at);
-            let before = older.len();
-            self.apply_run(space, group, coming, (run, hash), &mut events, &mut older);
-            if older.len() - before < run.len() {
+            if self.apply_run(space, group, coming, (run, hash), &mut events, (&mut older, &mut unchecked)) {
                 self.changes.note(hash, index);
             }
         }
         older.sort_unstable();
-        older
+        (older, unchecked)
     }
 
     /// Applies consecutive events of one key, or one delete. Adds the rows that it skips to `older`.
+    /// Returns whether the key may have changed.
     fn apply_run(
         &mut self,
         space: &mut Space,
@@ -54,8 +75,8 @@ impl GroupWriter {
         coming: &Coming<'_>,
         (run, hash): (&[usize], u64),
         (events, state): &mut (EventBatch<'_>, State<'_>),
-        older: &mut Vec<u32>,
-    ) {
+        (older, unchecked): (&mut Vec<u32>, &mut usize),
+    ) -> bool {
         let (batch, plan, arena) = (coming.batch, &group.plan, space.arena.shared());
         let (key, place) = (batch.key(run[0]), plan.state());
         let found = self.index.find(hash, |row| group.is_key(row, key, arena));
@@ -77,7 +98,7 @@ impl GroupWriter {
             state.await_restore(group.definition.id);
         }
 
-        let mut newest = None;
+        let (mut newest, mut has_advanced) = (None, false);
         for &row in run {
             let event = (batch.event_time(row), batch.sequence(row));
             if Some(event) < erased_before {
@@ -94,16 +115,28 @@ impl GroupWriter {
                         older.push(row as u32);
                         continue;
                     }
+                    has_advanced = true;
                 }
+                let check = state.check_id(events, row, coming.time_us);
+                if check == IdCheck::Duplicate {
+                    older.push(row as u32);
+                    continue;
+                }
+                *unchecked += usize::from(check == IdCheck::Unchecked);
                 state.add(events, row, coming.time_us);
             }
             newest = newest.max(Some((event, row)));
         }
 
-        // All events of a batch supply the same fields, so the newest one supersedes the others.
-        let Some((_, row)) = newest else { return };
+        // The mark of a duplicate is stored too: its record may come again after the key has forgotten the ID.
+        if newest.is_none() && !has_advanced {
+            return false;
+        }
+        state.trim_ids(coming.time_us);
         self.next_state = Some(self.put_value(space, place.dictionary, state.bytes()));
-        if matches!(self.apply_row(space, group, coming, (row, hash)), RowOutcome::Older) && found.is_some() {
+        // All events of a batch supply the same fields, so the newest one supersedes the others.
+        let outcome = newest.map(|(_, row)| self.apply_row(space, group, coming, (row, hash)));
+        if matches!(outcome, None | Some(RowOutcome::Older)) && found.is_some() {
             // A late event changes no field, but it counts.
             self.new.copy_from(&self.old);
             self.replace(space, key, hash, found, Retired::new());
@@ -111,6 +144,7 @@ impl GroupWriter {
         if let Some(unused) = self.next_state.take() {
             self.retire_value(space, place.dictionary, unused);
         }
+        true
     }
 
     /// Moves the next state into the new version, unless that is a tombstone.

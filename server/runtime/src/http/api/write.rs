@@ -58,7 +58,7 @@ pub struct DeleteRequest<'a> {
 pub struct Written {
     /// Number of rows applied.
     applied: u32,
-    /// Indexes of the rows that were ignored because a newer event exists.
+    /// Indexes of the rows that were ignored because a newer event, or one with the same event ID, exists.
     older: Vec<u32>,
     /// Pass as `at_least` in a read that must reflect this write.
     position: String,
@@ -67,7 +67,8 @@ pub struct Written {
 /// Write rows
 ///
 /// The newest event time wins. Omitted features are unchanged. If any row is invalid, no rows are written. After a
-/// cluster error, some rows may have been written; resend all of them. Aggregates count a resent row again.
+/// cluster error, some rows may have been written; resend all of them. Aggregates count a resent row again,
+/// unless the feature group has an `event_id`.
 #[utoipa::path(post, path = "/v1/groups/{project}/{name}/write", tag = "rows", params(Named), request_body = WriteRequest,
     responses((status = 200, description = "Written", body = Written)))]
 pub(super) async fn write_rows(asker: Asker, At(named): At<Named>, sent: Sent) -> Answer<Written> {

@@ -1,0 +1,86 @@
+"""Event IDs and the aggregates of cluster version 17, as served."""
+
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+from test_aggregates import COUNT, FIELDS, LAST, NOW, SUM, definition_of, events, read
+
+import stoa
+from stoa import Aggregate, EventId
+from stoa.errors import BadRows, StoaError
+from support import command
+
+TOTAL = Aggregate("total", "count", window="lifetime")
+ALL = [
+    COUNT,
+    TOTAL,
+    Aggregate("spread", "stddev", of="amount", window="7d"),
+    Aggregate("favourites", "most_frequent", of="item", limit=2, among=9, window="lifetime"),
+    replace(LAST, align="recent"),
+    replace(LAST, name="amounts", of="amount", align="recent"),
+]
+
+
+def test_the_first_event_with_an_id_wins(define: Any) -> None:
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", event_id="item")
+    assert group.write(events(1, 1, 2)).rows_written == 2
+    assert group.write(events(2, 3) + events(2, key=2), name="export").rows_written == 2
+    group.write([events(1)[0] | {"at": NOW, "amount": 99.0}])
+    assert (read(view), read(view, "amount"), read(view, key=2)) == (3, 0.1, 1)
+    for row in ({"item": None}, {"amount": 1.0}):
+        with pytest.raises(BadRows, match="item: an event ID cannot be null"):
+            group.write([{"id": 1, "at": NOW, **row}])
+    with pytest.raises(StoaError, match="an event ID cannot be null"):
+        group._put(["amount"], [[1]], [(0, 0, [7.0])])
+
+
+def test_a_busy_key_refuses_or_reports_what_it_cannot_check(define: Any) -> None:
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", event_id=EventId("item", limit=2))
+    assert not group.write(events(1, 2, 3), name="first").notes
+    for days in (3, 4):
+        with pytest.raises(StoaError, match=r"may be a duplicate.*name"):
+            group.write(events(days))
+    assert "1 events were counted without a duplicate check" in str(group.write(events(1, 4), name="late"))
+    assert read(view) == 4
+
+
+def test_functions(define: Any) -> None:
+    group, view = define(FIELDS, aggregates=ALL, event_time="at")
+    order = {"boots": 1e12 + 1, "coat": 1e12 + 2, "socks": 1e12, "tie": None}
+    group.write([{"id": 1, "at": NOW, "item": item, "amount": amount} for item, amount in order.items()])
+    group.write([{"id": key, "at": NOW - timedelta(5000), "item": "boots"} for key in (1, 2)])
+    assert [read(view, one.name) for one in ALL] == [4, 5, 1, ["boots", "tie"], ["socks", "coat"], [1e12, 1e12 + 2]]
+    assert [read(view, one.name, key=2) for one in ALL] == [0, 1, None, ["boots"], [], []]
+
+
+def test_definitions_are_checked_planned_and_exported(client: stoa.Client, define: Any, here: Path) -> None:
+    group, _ = define(FIELDS)
+    valid = definition_of(group, version=2, aggregates=ALL, event_id=EventId(["item"], horizon="2d", limit=7))
+    invalid: list[tuple[dict[str, Any], str]] = [
+        ({"aggregates": None}, "needs `aggregates`"),
+        ({"event_id": "amount"}, "other than a float"),
+        ({"event_id": ["item", "order"]}, "one of the `features`"),
+        ({"event_id": EventId("item", limit=3001)}, "1 to 3000"),
+        ({"ttl": "30d"}, "would reset"),
+        ({"history": "30d"}, "needs all events"),
+        ({"aggregates": [replace(TOTAL, hop="1d")]}, "has no hop"),
+        ({"aggregates": [replace(TOTAL, window="0s")]}, "1m to 366d"),
+        ({"aggregates": [replace(SUM, align="recent")]}, "only to last"),
+        ({"aggregates": [replace(ALL[2], of="item")]}, "a number for stddev"),
+        ({"aggregates": [replace(ALL[3], among=1)]}, "1 to `among`"),
+        ({"aggregates": [ALL[4], replace(ALL[5], window="1d")]}, "the same window"),
+    ]
+    for changes, message in invalid:
+        with pytest.raises(StoaError, match=message):
+            client.apply(replace(valid, **changes))
+    (here / "ids.yaml").write_text(stoa.definitions.to_yaml(valid))
+    assert "newest 7 event IDs at 16 bytes each (horizon: 2d)" in command(client, "plan", "ids.yaml")
+    [created] = client.plan(valid)
+    client.apply(created.after)
+    assert not client.plan(valid)
+    described = command(client, "describe", valid.full_name)
+    assert "{function: most_frequent, of: item, limit: 2, among: 9, window: lifetime}" in described
+    assert "event_id: {columns: [item], horizon: 2d, limit: 7}" in described
