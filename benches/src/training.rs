@@ -42,6 +42,7 @@ impl TrainingBench {
         sizes.extend(self.feast_labels.map(|labels| format!("--feast-labels={labels}")));
         sizes.extend(self.no_scale.then(|| "--no-scale".to_owned()));
         self.run_script("training.py", &sizes)?;
+        self.run_script("training_skew.py", &[format!("--events={}", self.labels)])?;
         if self.archiver_rows > 0 {
             self.run_script("archiver.py", &[format!("--rows={}", self.archiver_rows)])?;
         }

@@ -18,6 +18,8 @@ pub enum HistoryCommand {
     Gaps(GapsCommand),
     /// Add old rows from a file or an earlier version to a history, without writing them to the cluster.
     Backfill(BackfillCommand),
+    /// Withdraw a backfill of events that has not been refilled.
+    UndoBackfill(UndoBackfillCommand),
     /// Write the newest values in a history to the feature group.
     Refill(RefillCommand),
 }
@@ -28,6 +30,7 @@ impl HistoryCommand {
             Self::Status(command) => finish(Box::pin(command.run())),
             Self::Gaps(command) => execute(&command.connect, job("gaps", &command)?),
             Self::Backfill(command) => execute(&command.connect, job("backfill", &command)?),
+            Self::UndoBackfill(command) => execute(&command.connect, job("undo_backfill", &command)?),
             Self::Refill(command) => execute(&command.connect, job("refill", &command)?),
         }
     }
@@ -61,6 +64,12 @@ pub struct BackfillCommand {
     /// Backfill this version of a Delta table instead of the newest.
     #[arg(long, value_name = "VERSION")]
     table_version: Option<u64>,
+    /// Inherit only the rows with event times before this one, such as 2027-03-01T02:00:00Z.
+    #[arg(long, value_name = "TIME")]
+    before: Option<String>,
+    /// For aggregates, add the events even if they overlap existing ones or lack a field.
+    #[arg(long)]
+    force: bool,
     /// Check the file without adding its rows.
     #[arg(long)]
     dry_run: bool,
@@ -89,12 +98,29 @@ pub struct BackfillCommand {
 }
 
 #[derive(Debug, Args, Serialize)]
+pub struct UndoBackfillCommand {
+    /// Feature group, as PROJECT/NAME@VERSION.
+    group: String,
+    /// Number of the backfill, as shown by a refused refill. An unknown number lists them all.
+    number: u64,
+    #[command(flatten)]
+    #[serde(skip)]
+    connect: Connect,
+}
+
+#[derive(Debug, Args, Serialize)]
 pub struct RefillCommand {
     /// Feature group, as PROJECT/NAME@VERSION.
     group: String,
     /// The history table to read. [default: the feature group's own]
     #[arg(long, value_name = "TABLE")]
     from: Option<String>,
+    /// For aggregates, send only the events before this time, such as 2027-03-01T02:00:00Z.
+    #[arg(long, value_name = "TIME")]
+    before: Option<String>,
+    /// For aggregates, add the events even if they overlap existing ones or lack a field.
+    #[arg(long)]
+    force: bool,
     /// Use the history as it is, without waiting for an archiver to add the latest writes.
     #[arg(long)]
     no_wait: bool,

@@ -73,6 +73,9 @@ pub struct LoadCommand {
     /// Refuse a replacement that reduces the number of rows by more than this fraction, from 0 to 1. Default: 0.5.
     #[arg(long, value_name = "FRACTION", requires = "replace", value_parser = fraction)]
     max_shrink: Option<f64>,
+    /// Load events without IDs even if a source has counted events of the same period.
+    #[arg(long)]
+    force: bool,
     /// Write a completed load again even if that changes nothing, as Python does.
     #[arg(long, hide = true)]
     rewrite: bool,
@@ -280,7 +283,7 @@ impl LoadCommand {
     fn job_options(&self) -> JobOptions {
         let mut options = JobOptions::default();
         options.replace = self.replace.then(|| self.max_shrink.unwrap_or(load::MAX_SHRINK));
-        (options.rewrite, options.input) = (self.rewrite, self.input.clone());
+        (options.rewrite, options.force, options.input) = (self.rewrite, self.force, self.input.clone());
         options
     }
 

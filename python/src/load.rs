@@ -37,6 +37,8 @@ pub struct Options {
     #[pyo3(default)]
     max_shrink: Option<f64>,
     #[pyo3(default)]
+    force: bool,
+    #[pyo3(default)]
     map: Vec<String>,
     #[pyo3(default)]
     unit: Vec<String>,
@@ -181,6 +183,7 @@ impl Options {
     pub fn job(&self) -> JobOptions {
         let mut options = JobOptions::default();
         options.replace = self.replace.then(|| self.max_shrink.unwrap_or(stoa_load::MAX_SHRINK));
+        options.force = self.force;
         options
     }
 

@@ -94,7 +94,7 @@ def test_events_are_added_once_however_they_are_divided(define):
     group, _ = define({"x": "Int8"}, event_time="at", history=True, aggregates=[count])
     rows = frame_of([1, 2, 3])
     assert run(group, lambda token: [task(token, 0, rows)]).rows_added == 3
-    assert run(group, lambda token: [task(token, 0, frame_of([3, 2, 1]))]).rows_added == 3
+    assert run(group, lambda token: [task(token, 0, frame_of([3, 2, 1]))], force=True).rows_added == 3
     assert run(group, lambda token: [task(token, 1, rows[2:], rows[:1]), task(token, 2, rows[1:2])]).backfilled_before
 
 

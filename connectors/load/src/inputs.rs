@@ -108,6 +108,10 @@ async fn write_all<T: Transport>(
             survey.merge(&input.survey(progress).await?);
             input.bad_rows().filter(|_| aborts).map_or(Ok(()), Err)?;
         }
+        if job.needs_rows() && options.replace.is_none() && !options.force {
+            let note = Box::pin(super::overlap::check(input, quiet.clone())).await?;
+            input.report.notes.extend(note);
+        }
         checks.push(RealClock.boot().since(start));
     }
     *current = None;

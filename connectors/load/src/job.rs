@@ -31,6 +31,8 @@ pub struct JobOptions {
     pub as_of_us: Option<i64>,
     /// Writes a finished load again even if that changes nothing, unless it applies only once or replaces.
     pub rewrite: bool,
+    /// Loads events without IDs even if a source has counted events of the same period.
+    pub force: bool,
     /// Describes the input in the load's record. The default is its path.
     pub input: Option<String>,
     /// Set if the input is the changes of a table.

@@ -20,6 +20,7 @@ mod job;
 mod judge;
 mod lanes;
 mod open;
+mod overlap;
 mod pacer;
 mod parts;
 mod preview;

@@ -33,7 +33,7 @@ pub struct OpenLoad<T: Transport> {
     digest: u128,
     session: LoadSession,
     history_timeout: Option<Duration>,
-    report: LoadReport,
+    pub(super) report: LoadReport,
     /// The report of a check, and the newest event time.
     checked: Option<(LoadReport, Option<i64>)>,
 }

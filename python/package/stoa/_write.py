@@ -30,6 +30,7 @@ class WriteOptions(TypedDict, total=False):
     name: str
     replace: bool
     max_shrink: float
+    force: bool
     on_bad: Literal["abort", "skip"]
     bad_rows: str | os.PathLike[str]
     ignore_unknown: bool

@@ -63,6 +63,7 @@ _OPTIONS = {
     r"(with|without) --replace": r"\1 replace=True",
     r"or --replace": "or replace=True",
     r"with a new --name": "with a new `name`",
+    r"events, use --force": "events, use force=True",
     r"--changes": "changes=True",
     r"--table-version": "table_version",
     r"--ignore-unknown": "ignore_unknown=True",

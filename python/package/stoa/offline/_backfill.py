@@ -11,6 +11,7 @@ import secrets
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, field, replace
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -24,14 +25,19 @@ from .._progress import Meter, Progress
 from .._reports import BadRow, WriteReport, describe_bad_rows
 from .._spool import load_stream
 from .._write import WriteOptions, arguments_of, check_table_options, report_of, to_batch
-from ..errors import Forbidden, InvalidInput, StoaError
+from ..errors import Conflict, Forbidden, InvalidInput, StoaError
 from ._backfill_part import BackfillPart as BackfillPart
 from ._backfill_part import BackfillToken as BackfillToken
 from ._backfill_part import PartWriter, digest_of
 from ._conversion import EndedWithFlags, convert_file
+from ._duckdb import DuckDB, background_memory
+from ._events import IS_EVENT, event_rows
+from ._files import DataFile
 from ._join_history import overlaps
-from ._locate import current_tables, statuses_of
+from ._locate import current_tables, is_archiving, statuses_of
+from ._overlap import Overlap, find_overlap, trained_events
 from ._row_hash import MODULUS
+from ._segments import END_US, START_US, Span
 from ._state import BLOCK_ROWS, Backfill, State, first_order_of
 from ._table import CommitConflict, Table
 
@@ -47,6 +53,7 @@ _TIES_NOTE = (
     "such rows, load the input instead"
 )
 _EVENTS_NOTE = "these events replace no earlier ones; an event that the history already had now counts twice"
+_DRY_RUN_NOTE = "a dry run does not check whether these events overlap those in the history"
 
 _Start = Callable[[str, int | None], None]
 _Convert = Callable[[_Start, Callable[[bytes], None]], WriteReport]
@@ -92,17 +99,22 @@ class Target(Group):
 
 
 def backfill(
-    group: Group, source: Any, *, progress: Progress = True, **options: "Unpack[WriteOptions]"
+    group: Group,
+    source: Any,
+    *,
+    before: datetime | str | None = None,
+    progress: Progress = True,
+    **options: "Unpack[WriteOptions]",
 ) -> BackfillReport:
     """`source` and `options` are as for `Group.write`."""
     if arguments_of(options).keys() & {"replace", "max_shrink"}:
         raise InvalidInput("a backfill only adds rows, so it takes neither replace nor max_shrink; use write instead")
-    return _backfill(group, source, options, Meter(progress), Ended)
+    return _backfill(group, source, options, Meter(progress), Ended, before)
 
 
 def run_command(client: Client, job: dict[str, Any]) -> int:
     options = cast(WriteOptions, {name: value for name, value in job.items() if name in WriteOptions.__annotations__})
-    report = _backfill(client.group(job["group"]), job["file"], options, Meter(True), EndedWithFlags)
+    report = _backfill(client.group(job["group"]), job["file"], options, Meter(True), EndedWithFlags, job.get("before"))
     print(json.dumps(asdict(report)) if job.get("json") else report)
     return 0
 
@@ -139,7 +151,14 @@ def backfill_parts(
     return run_attempts(group, native, timed, meter, fill, input)
 
 
-def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, ended: type[Ended]) -> BackfillReport:
+def _backfill(
+    group: Group,
+    source: Any,
+    options: WriteOptions,
+    meter: Meter,
+    ended: type[Ended],
+    before: datetime | str | None = None,
+) -> BackfillReport:
     from ._inherit import inherit, is_history
 
     check_table_options(source, options)
@@ -148,7 +167,9 @@ def _backfill(group: Group, source: Any, options: WriteOptions, meter: Meter, en
             raise InvalidInput(f"{source} is a history, which is inherited whole; leave out the Delta table options")
         if isinstance(group, Target):
             raise InvalidInput(f"{source} is a history table; inherit it with `stoa history backfill`")
-        return inherit(group, os.fspath(source), options, meter)
+        return inherit(group, os.fspath(source), options, meter, before)
+    if before is not None:
+        raise InvalidInput("before= (--before) applies only to an inherited history; filter this input instead")
     if is_spark_frame(source):
         from .._spark.load import backfill_spark
 
@@ -205,8 +226,9 @@ def _run_attempts(
     if not status["may_archive"]:
         raise Forbidden(f"a backfill needs permission to write to {group.name}; ask the owner of its project")
     with closing(meter):
-        # A backfill needs the archiver only to create the table.
-        table = current_tables(group._link, [group.name], wait=not status["location"], meter=meter)[group.name]
+        # A backfill needs the archiver only to create the table. If one is running, overlap checks see all events.
+        wait = not status["location"] or (_checks_overlap(group, native, options) and is_archiving(status))
+        table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
         for _ in range(_ATTEMPTS_MAX):
             erasures = table.state.erasures
             try:
@@ -216,6 +238,12 @@ def _run_attempts(
                 if table.state.erasures == erasures:
                     raise
     raise CommitConflict(f"erasures kept changing the history of {group.name}; run the backfill again")
+
+
+def _checks_overlap(group: Group, native: _native.Group, options: WriteOptions) -> bool:
+    """As online, writes to an offline-only feature group are new events."""
+    is_exempt = isinstance(group, Target) or options.get("force") or native.definition().get("event_id")
+    return native.has_aggregates() and not is_exempt
 
 
 def _check_request(group: Group, options: WriteOptions) -> None:
@@ -279,6 +307,9 @@ class Attempt:
         self._applies_once, self._dry_run = bool(self.name or self.spec.aggregates), bool(options.get("dry_run"))
         self.record: Callable[[State, Backfill], State] | None = None
         """Replaces the usual way of adding the backfill to the state. It is called even if there are no rows."""
+        self.remedy: Callable[[Overlap], str] = lambda _: "Leave out that period, including both ends"
+        self._checks_overlap = _checks_overlap(group, native, options)
+        self._checked: tuple[Backfill, ...] | None = None
         self._block = 0
         self._prefix = secrets.token_hex(8) + "-"
         self._may_have_strays = False
@@ -297,8 +328,10 @@ class Attempt:
                 self._delete_strays()
         state, added = self.table.state, read.rows_added
         may_correct_refill = added and not self.record and state.order and len(state.backfills) > (not self._dry_run)
-        note = _EVENTS_NOTE if self.spec.aggregates else _TIES_NOTE
-        details = read.bad, read.notes + [note] * bool(may_correct_refill), read.ignored_columns
+        notes = [_EVENTS_NOTE if self.spec.aggregates else _TIES_NOTE] * bool(may_correct_refill)
+        if self._checks_overlap or self.spec.event_id:
+            notes = [_DRY_RUN_NOTE] * bool(self._checks_overlap and self._dry_run and self.table.files)
+        details = read.bad, read.notes + notes, read.ignored_columns
         erased = read.rows_read - read.rows_bad - added
         return BackfillReport(read.rows_read, added, read.rows_bad, erased, *details, dry_run=self._dry_run)
 
@@ -326,6 +359,7 @@ class Attempt:
             self._check(state, whole.rows_added)
             done = Backfill(self._block, str(self.name), whole.rows_added)
             state = self.record(state, done) if self.record else replace(state, backfills=(*state.backfills, done))
+            self._check_overlap(state, whole.files)
             return state.with_definition(self.spec.definition)
 
         paths = {file.path for file in whole.files}
@@ -340,10 +374,24 @@ class Attempt:
         self._committed = paths
         try:
             self.table.update(publish, whole.files)
-        except (CommitConflict, CompletedBefore):
+        except (Conflict, CompletedBefore):
             self._committed = set()
             raise
         self._may_have_strays = stored != paths
+
+    def _check_overlap(self, state: State, files: list[DataFile]) -> None:
+        """`state` is about to be committed. The check is repeated if another backfill gets there first."""
+        if not self._checks_overlap or self._checked == state.backfills:
+            return
+        self._checked, table = state.backfills, self.table
+        bounds = [time for file in files for time in file.bounds.get("_event_time", (START_US, END_US))]
+        period = [(min(bounds), max(bounds))] if bounds else []
+        if others := [file for file in table.files if overlaps(file, "_event_time", period)]:
+            with closing(DuckDB(background_memory())) as engine:
+                new = event_rows(engine, table, {IS_EVENT: [Span(START_US, 0)]}, files=files)
+                existing = event_rows(engine, table, trained_events(state), files=others)
+                if found := find_overlap(engine, self.spec.keys, new, existing):
+                    raise found.refusal(self.spec.name, self.remedy(found))
 
     def _stored_files(self) -> set[str]:
         return {entry.path for entry in self.table.storage.list() if f"/{self._prefix}" in entry.path}

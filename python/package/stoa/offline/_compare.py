@@ -44,7 +44,8 @@ CAUSES = {
     "awaiting_removal": "the row expired more than the late horizon ago, and is served until it is removed",
     "added_feature": "a feature that was added after the key's delete was written with an event from before it",
     "missing_online": "the store has lost the row, or removed it under a shorter TTL; run `stoa history refill`",
-    "missing_events": "the store has lost or skipped events; refill a new version with `stoa history refill --from`",
+    "missing_events": "the store has lost or skipped events; run `stoa rebuild`",
+    "unchecked_events": "the store may have counted duplicates whose IDs it had forgotten; run `stoa rebuild`",
     "gap": "the history has a gap, in which this write or delete was lost",
     "missing_in_history": "the history lacks the served event",
     "stored_feature": "a stored feature that this on-demand feature uses differs",
@@ -205,6 +206,8 @@ class _Part:
             return "gap"
         if status == "not_found" or (head_us is not None and event_us < head_us):
             return "missing_events" if table.spec.aggregates else "missing_online"
+        if self.spec.event_id:
+            return "unchecked_events"
         return "missing_in_history" if head_us is None or event_us > head_us else "unexplained"
 
 

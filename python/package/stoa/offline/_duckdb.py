@@ -149,6 +149,9 @@ class DuckDB:
     def explode(self, array: str) -> str:
         return f"unnest({array})"
 
+    def series(self, first: str, last: str) -> str:
+        return f"generate_series({first}, {last})"
+
     def collect(self, item: str, rank: str) -> str:
         return f"list({item} ORDER BY {rank})"
 

@@ -15,6 +15,7 @@ from ._table import Table
 
 if TYPE_CHECKING:
     import os
+    from datetime import datetime
 
     from typing_extensions import Unpack
 
@@ -62,23 +63,47 @@ class History:
             # So that the archiver reports it.
             request_flush(self._group._link, self._status())
 
-    def backfill(self, source: Any, *, progress: Progress = True, **options: Unpack[WriteOptions]) -> BackfillReport:
+    def backfill(
+        self,
+        source: Any,
+        *,
+        before: datetime | str | None = None,
+        progress: Progress = True,
+        **options: Unpack[WriteOptions],
+    ) -> BackfillReport:
         """Adds past rows to the history, and not to the online store. Takes what `Group.write` takes.
 
         Given the name of a feature group, such as the previous version, or the location of its table, inherits its
-        history. Repeating that brings the copy up to date.
+        history. Repeating that brings the copy up to date. `before` limits it to earlier event times.
+
+        Aggregates without an event ID refuse events for a period that already has some, unless `force` is set.
         """
         from ._backfill import backfill
 
-        return backfill(self._group, source, progress=progress, **options)
+        return backfill(self._group, source, before=before, progress=progress, **options)
+
+    def undo_backfill(self, number: int) -> int:
+        """Withdraws a backfill of events that has not been refilled. Returns how many events it had."""
+        from ._undo_backfill import undo_backfill
+
+        return undo_backfill(self._group, number)
 
     def refill(
-        self, location: str | os.PathLike[str] | None = None, *, wait: bool = True, progress: Progress = True
+        self,
+        location: str | os.PathLike[str] | None = None,
+        *,
+        before: datetime | str | None = None,
+        force: bool = False,
+        wait: bool = True,
+        progress: Progress = True,
     ) -> RefillReport:
-        """Writes the newest values of the history, or of the table at `location`, to the online store."""
+        """Writes the newest values of the history, or of the table at `location`, to the online store.
+
+        For aggregates, `before` limits it to earlier events, and `force` accepts overlaps and missing fields.
+        """
         from ._refill import refill
 
-        return refill(self._group, location=location, wait=wait, progress=progress)
+        return refill(self._group, location=location, before=before, force=force, wait=wait, progress=progress)
 
     def __repr__(self) -> str:
         return f"<stoa.History of {self._group.name}>"

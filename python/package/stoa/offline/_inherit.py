@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
+from datetime import datetime
 from typing import Any
 
 import pyarrow as pa
@@ -22,14 +23,16 @@ from ..errors import Conflict, Forbidden, InvalidInput, NotFound, Unavailable
 from ._backfill import Attempt, BackfillReport, CompletedBefore, combined, run_attempts
 from ._backfill_part import BackfillPart, digest_of
 from ._duckdb import DuckDB, background_memory
+from ._events import IS_EVENT, check_inputs, first_copies, id_columns, origin_of
 from ._files import DataFile, FileWriter
 from ._inherit_refills import first_outdated_us
 from ._inherit_rows import RowConverter
-from ._join_aggregates import origin_of, without_reloaded
+from ._join_aggregates import without_reloaded
 from ._join_history import overlaps
 from ._locate import current_tables, reported_table, statuses_of
+from ._overlap import before_sql
 from ._rollback import _exact_time
-from ._schema import ORIGIN
+from ._schema import ORIGIN, GroupSpec
 from ._segments import END_US, START_US, Segments
 from ._selection import Selection
 from ._state import BLOCK_ROWS, Backfill, HistoryGap, Inherited, State, first_order_of, format_time
@@ -37,7 +40,7 @@ from ._storage import Storage
 from ._table import STATE_DIRECTORY, CommitConflict, Table
 
 _GROUP_NAME = re.compile(r"[\w-]+/[\w-]+@\d+")
-_OPTIONS = ("name", "map", "on_bad", "bad_rows", "ignore_unknown", "dry_run")
+_OPTIONS = ("name", "map", "on_bad", "bad_rows", "ignore_unknown", "dry_run", "force")
 
 
 def is_history(source: Any) -> bool:
@@ -49,7 +52,9 @@ def is_history(source: Any) -> bool:
     return False
 
 
-def inherit(group: Group, source: str, options: WriteOptions, meter: Meter) -> BackfillReport:
+def inherit(
+    group: Group, source: str, options: WriteOptions, meter: Meter, before: datetime | str | None = None
+) -> BackfillReport:
     if others := [name for name, value in arguments_of(options).items() if value and name not in _OPTIONS]:
         raise InvalidInput(f"{source} is a history, so the option {others[0]} does not apply")
     native, status = group._reopen(), statuses_of(group._link, [group.name])[group.name]
@@ -69,13 +74,27 @@ def inherit(group: Group, source: str, options: WriteOptions, meter: Meter) -> B
                 f"{', '.join(exposed)} would get personal values of {table.spec.name}; add `personal: true` to the "
                 f"definition in {group.name}"
             )
+        _check_events(table, attempt.spec, converter, options)
+        attempt.remedy = lambda found: f"If it has all events since then, inherit the others with {found.before}"
         try:
-            return combined([_Copy(table, attempt, converter).run(native, meter)], options)
+            return combined([_Copy(table, attempt, converter, before_sql(before)).run(native, meter)], options)
         except (FileNotFoundError, Unavailable):
             _check_erasures(table)
             raise
 
     return run_attempts(group, native, options, meter, fill, source)
+
+
+def _check_events(source: Table, target: GroupSpec, converter: RowConverter, options: WriteOptions) -> None:
+    force, names = options.get("force"), converter.names.values()
+    check_inputs(
+        source.spec.name, target, [one.position for one in target.features if one.name in names], force=bool(force)
+    )
+    if target.has_lifetime and not force and (start := source.state.retained_from_us) is not None:
+        raise InvalidInput(
+            f"retention has removed events of {source.spec.name} before {format_time(start)}, which the lifetime "
+            f"aggregates of {target.name} need; backfill a complete export instead"
+        )
 
 
 def _is_name(source: str) -> bool:
@@ -113,12 +132,13 @@ def _check_erasures(source: Table) -> None:
 class _Copy:
     """Adds the rows that the source has received since the last copy, or else supersedes the earlier copies."""
 
-    def __init__(self, source: Table, attempt: Attempt, converter: RowConverter) -> None:
+    def __init__(self, source: Table, attempt: Attempt, converter: RowConverter, wanted: str) -> None:
         theirs, ours, segments = source.state, attempt.table.state, Segments(source.state)
         if theirs.is_switching:
             raise Unavailable(f"{source.storage} is in the middle of a switch; run its archiver first")
         self._source, self._attempt, self._converter = source, attempt, converter
         self._selection = Selection(segments.by_event_time(), segments.backdated())
+        self._wanted = wanted
         basis = (
             converter.fingerprint,
             len(theirs.switches),
@@ -127,6 +147,9 @@ class _Copy:
             sum(gap.repaired for gap in theirs.gaps),
             # These switches can end the effect of earlier backfills.
             sum(not one.inherits and one.cause != "replace" for one in ours.switches),
+            *[wanted] * (wanted != "TRUE"),
+            # A new event can displace a backfilled one with the same ID.
+            *[theirs.order] * bool(source.spec.event_id and theirs.backfills and not attempt.spec.event_id),
         )
         self._basis, self._earlier = f"{digest_of(basis):032x}", self._copies_in(ours)
         self._continues = bool(self._earlier) and self._earlier[-1].basis == self._basis and not attempt.name
@@ -200,18 +223,23 @@ class _Copy:
         """Numbers the rows of each period without holes, in their old order."""
         spec, selection = self._source.spec, self._selection
         columns = ["_event_time", *spec.span_columns]
-        if has_reloads := bool(spec.aggregates and selection.backdated):
-            files, columns = selection.files(self._source.files), [*columns, *spec.keys, "_deleted", "_source"]
+        ids = id_columns(self._source, spec)
+        has_reloads = bool(spec.aggregates and selection.backdated and not ids)
+        if has_reloads or ids:
+            files, columns = selection.files(self._source.files), [*columns, *spec.keys, *ids, "_deleted", "_source"]
         rows = selection.rows(engine, engine.scan(self._source, files, columns))
         # With the origin that a refill sends, an event counts once even if it was also refilled.
         origin = f"unhex({origin_of(self._source)})" if spec.aggregates else "NULL::BLOB"
         order = Segments(self._source.state).write_order()
+        same = [*map(engine.quote, spec.keys), "_period", f"({IS_EVENT})"]
+        rows = first_copies(rows, same, list(map(engine.quote, ids)), order)
         rank = f"row_number() OVER (PARTITION BY _period ORDER BY {order}, _order) - 1"
         new = f"{first_order_of(block)} + _period::BIGINT * {BLOCK_ROWS} + {rank}"
         return engine.store(f"""
             SELECT _order, _period, {origin} AS _origin, {new} AS _new
             FROM {without_reloaded(engine, spec, rows) if has_reloads else rows}
             WHERE _order > {self._after} AND {selection.period_of("epoch_us(_event_time)")} <= _period
+                AND {self._wanted}
             ORDER BY _order""")
 
     def _record(self, state: State, first: Backfill) -> State:
@@ -253,5 +281,5 @@ class _Copy:
             yield f"retention has removed the history of {name} before {format_time(theirs.retained_from_us)}"
         if (replaced_us := Segments(ours).first_replacement_us()) is not None:
             yield f"these rows count only for labels before the replacement at {format_time(replaced_us)}"
-        if self._attempt.spec.aggregates and ours.order:
+        if self._attempt.spec.aggregates and ours.order and not self._attempt.spec.event_id:
             yield "refilled events and Kafka records count once; other events written to both versions count twice"

@@ -14,8 +14,10 @@ from typing import Any
 import pyarrow as pa
 
 from . import _join_history as history
+from ._events import IS_EVENT, has_id, id_columns, origin_of
 from ._files import DataFile
-from ._join_aggregates import above_marks, aggregate, events_of, without_reloaded
+from ._join_aggregates import above_marks, aggregate, events_of, needed_events, without_reloaded
+from ._join_duplicates import later_copies, warn_if_overlapping, warn_if_unchecked
 from ._join_engine import NARROW_TYPES, Engine, same_keys
 from ._join_history import FeatureSet, Pin
 from ._join_served import replay
@@ -122,6 +124,7 @@ def _join(
         sources[group] = _Source(engine, specs[group], pin, wanted, labels, as_served, details)
     projection = _Projection(engine, labels, details)
     for (group, keys), positions in roles.items():
+        sources[group].skip_duplicates([places[key] for key in keys])
         chosen = sources[group].choose([places[key] for key in keys], positions, 0.9 / len(roles))
         projection.add_role((group, keys), sources[group], chosen)
         if chosen and (aggregates := sorted(specs[group].aggregates.keys() & positions)):
@@ -199,9 +202,37 @@ class _Source:
             history.is_within(one, "_order", ranges) for one in self._files
         )
         self._rows = self._scan if takes_all and selection.is_simple else selection.rows(engine, self._scan)
+        self._all_rows = self._rows
         self._size = labels.rows + selection.copies * sum(file.rows for file in self._files)
         self._has_sequences = len(history.constants_of(self._files, "_sequence") or ()) != 1
         self._patterns, self._has_deletes = self._survey()
+
+    def skip_duplicates(self, places: Sequence[int]) -> None:
+        """From now on, each event ID of these keys of the labels has one row."""
+        if not (self._files and self._spec.event_id):
+            return
+        engine, spec, table, keys = self._engine, self._spec, self._table, self._keys
+        # The first copy can have any event time.
+        files, columns = self._files if self._as_served else self._selection.files(table.files), id_columns(table, spec)
+        scan = engine.scan(
+            table, files, [*spec.keys, *columns, *table.spec.span_columns, "_event_time", "_deleted", "_source"]
+        )
+        ids = {f"_id_{at}": engine.quote(name) for at, name in enumerate(columns)}
+        values = self._key_columns() | ids | {"_order": "_order", "_write_order": self._write_order}
+        if self._as_served:
+            values |= {name: engine.microseconds(f"{name}_time") for name in ("_event", "_arrival")}
+            values["_origin"] = origin_of(table)
+        labels, names = self._labels_by(places), ", ".join(keys)
+        rows = f"""
+            SELECT {", ".join(f"{value} AS {name}" for name, value in values.items())}
+            FROM {self._selection.rows(engine, scan)} h WHERE {IS_EVENT} AND {has_id(list(ids.values()))}"""
+        events, parts = f"(SELECT * FROM ({rows}) e SEMI JOIN {labels} l USING ({names}))", []
+        for _, bucket in engine.buckets(labels, events, keys, self._selection.copies * sum(one.rows for one in files)):
+            parts.append(f"SELECT * FROM {engine.store(later_copies(keys, list(ids), bucket))}")
+            if self._as_served and not self._details:
+                warn_if_unchecked(engine, spec, keys, list(ids), bucket)
+        same = same_keys(["_order", *["_period"] * ("_period" in keys)], "h", "d")
+        self._rows = f"(SELECT h.* FROM {self._all_rows} h ANTI JOIN ({' UNION ALL '.join(parts)}) d ON {same})"
 
     def choose(self, places: Sequence[int], positions: Sequence[int], share: float) -> list[tuple[FeatureSet, str]]:
         """For each set of features, a relation with the `_row` of labels and the columns of the rows that they take."""
@@ -227,13 +258,21 @@ class _Source:
         engine, spec, aggregates = self._engine, self._spec, [self._spec.aggregates[at] for at in positions]
         # Eight aggregates take about as much memory as the rest of a row.
         size, rows = self._size * (2 + len(positions) // 8), self._rows
-        if self._selection.backdated:
+        # So do four items of a list.
+        size += self._labels.rows * max(one.among or one.limit or 0 for one in aggregates) // 4
+        if self._selection.backdated and not spec.event_id:
             rows = without_reloaded(engine, spec, rows)
         events = events_of(engine, spec, self._table, rows, self._key_columns(), aggregates, self._as_served)
         buckets = engine.buckets(self._labels_by(places), events, self._keys, size)
         if self._as_served:
             buckets = [(labels, above_marks(self._keys, labels, events)) for labels, events in buckets]
-        parts = [aggregate(engine, spec, self._keys, aggregates, *bucket) for bucket in buckets]
+        parts, has_backfills = [], any(not one.at_us for one in self._table.state.backfills)
+        for labels, events in buckets:
+            needed = needed_events(engine, self._keys, labels, events, max(one.span_us for one in aggregates))
+            if has_backfills and not (spec.event_id or self._as_served):
+                warn_if_overlapping(engine, spec, self._keys, needed)
+            parts.append(aggregate(engine, spec, self._keys, aggregates, labels, needed, as_served=self._as_served))
+            engine.drop(needed)
         relation = engine.store(" UNION ALL ".join(f"SELECT * FROM {part}" for part in parts))
         engine.drop(*parts)
         return relation

@@ -3,35 +3,18 @@
 Joining each label with the events of its window would take quadratic time for a busy key. Time is therefore cut into
 hops. An event's *tile* is the hop of its event time. Its *slot* is the hop of its `_clock`, the time from which labels
 may use it. All labels of a key in one slot share the events of earlier slots, which are summarized once. A running
-aggregate then adds the events of the slot itself.
+aggregate then adds the events of the slot itself. A lifetime window has a single hop. For lists, see `_join_newest`.
 """
 
-import hashlib
 from collections.abc import Iterable, Sequence
 
-from ._join_engine import NARROW_TYPES, Engine, same_keys
-from ._schema import ORIGIN, AggregateSpec, GroupSpec
+from ._events import IS_EVENT, origin_of
+from ._join_engine import NARROW_TYPES, Engine, same_keys, top
+from ._join_newest import newest_as_served, newest_by_event_time
+from ._schema import AggregateSpec, GroupSpec
 from ._table import Table
 
-IS_EVENT = "NOT _deleted AND _source <> 'baseline'"
-"""A baseline only repeats the newest event of each key."""
-
 _FUTURE_US = 300_000_000
-
-
-def origin_of(table: Table) -> str:
-    """SQL for an event's stream and offset, as 32 hexadecimal digits.
-
-    Without its own, an event gets one from the table and its `_order`, with a stream for each block of 2^40. A refill
-    sends that origin, so the archived copy of a refilled event is recognized as a repeat.
-    """
-    prefix, order = _prefix_of(table), "lpad(hex(_order), 16, '0')"
-    return f"coalesce(hex({ORIGIN}), concat('{prefix}', substr({order}, 1, 6), {order}))"
-
-
-def has_offset(table: Table) -> str:
-    """SQL for whether an event has an origin that was not derived from this table."""
-    return f"substr(hex({ORIGIN}), 1, 10) <> '{_prefix_of(table)}'"
 
 
 def without_reloaded(engine: Engine, spec: GroupSpec, rows: str) -> str:
@@ -68,11 +51,12 @@ def events_of(
             value = _finite(f"CASE WHEN {value} = 0 THEN 0 ELSE {value} END")
         field = f"hex({value})" if kind == "String" else f"CAST({value} AS DOUBLE)" if "Decimal" in kind else value
         columns += [f"{value} AS _input_{position}", f"{field} AS _field_{position}"]
-    values = [
-        f"CASE WHEN {one.filter_sql or 'TRUE'} THEN {1 if one.of is None else f'_input_{one.of}'} END"
-        f" AS _value_{one.position}"
-        for one in aggregates
-    ]
+    values = [f"_input_{position}" for position in sorted({at for one in aggregates for at in one.aligned})]
+    for one in aggregates:
+        counts = " AND ".join([f"({one.filter_sql or 'TRUE'})", *(f"_input_{at} IS NOT NULL" for at in one.aligned)])
+        values.append(
+            f"CASE WHEN {counts} THEN {1 if one.of is None else f'_input_{one.of}'} END AS _value_{one.position}"
+        )
     return f"(SELECT {', '.join([*kept, *values])} FROM (SELECT {', '.join(columns)} FROM {rows} h WHERE {IS_EVENT}) h)"
 
 
@@ -88,17 +72,28 @@ def above_marks(keys: Sequence[str], labels: str, events: str) -> str:
     return f"(SELECT * FROM (SELECT *, {mark} AS _mark FROM ({own}) e) e WHERE _mark IS NULL OR _origin > _mark)"
 
 
-def aggregate(
-    engine: Engine, spec: GroupSpec, keys: list[str], aggregates: Sequence[AggregateSpec], labels: str, events: str
-) -> str:
-    """Stores each label's `_row`, and for aggregate N its `_value_N`, `_count_N` of inputs and latest `_arrival_N`."""
+def needed_events(engine: Engine, keys: Sequence[str], labels: str, events: str, span_us: int) -> str:
+    """Stores the events that the labels can use, once per origin."""
     names = ", ".join(keys)
     spans = f"SELECT {names}, min(_time) AS _first, max(_time) AS _last FROM {labels} l GROUP BY {names}"
     needed = f"""(
         SELECT e.* FROM {events} e JOIN ({spans}) s ON {same_keys(keys, "e", "s")}
-        WHERE e._event >= s._first - {spec.span_us} AND e._clock <= s._last)"""
+        WHERE e._event >= s._first - {span_us} AND e._clock <= s._last)"""
     # A worker that restarts sends some events again. The store skips them, but history has them.
-    events = engine.store(f"SELECT * FROM {_top(needed, f'{names}, _event, _origin', '_order', 1)} e")
+    return engine.store(f"SELECT * FROM {top(needed, f'{names}, _event, _origin', '_order', 1)} e")
+
+
+def aggregate(
+    engine: Engine,
+    spec: GroupSpec,
+    keys: list[str],
+    aggregates: Sequence[AggregateSpec],
+    labels: str,
+    events: str,
+    *,
+    as_served: bool,
+) -> str:
+    """Stores each label's `_row`, and for aggregate N its `_value_N`, `_count_N` of inputs and latest `_arrival_N`."""
     windows: dict[tuple[int, int], list[AggregateSpec]] = {}
     for one in aggregates:
         windows.setdefault((one.window_us, one.hop_us), []).append(one)
@@ -107,10 +102,13 @@ def aggregate(
         window = _Window(engine, spec, keys, labels, events, window_us=window_us, hop_us=hop_us)
         queries = [window.totals(members)]
         queries += [window.distinct(one) for one in members if one.function == "distinct"]
-        queries += [window.last(one) for one in members if one.function == "last"]
+        queries += [window.stddev(one) for one in members if one.function == "stddev"]
         parts += [engine.store(query) for query in queries]
+        parts += [
+            window.store_list(one, as_served=as_served) for one in members if one.function in ("last", "most_frequent")
+        ]
     result = engine.store(f"SELECT * FROM {parts[0]} {' '.join(f'JOIN {part} USING (_row)' for part in parts[1:])}")
-    engine.drop(events, *parts)
+    engine.drop(*parts)
     return result
 
 
@@ -128,7 +126,7 @@ class _Window:
         self._events = f"(SELECT * FROM ({tiled}) e WHERE _tile >= _slot - {window_us})"
 
     def totals(self, aggregates: Sequence[AggregateSpec]) -> str:
-        """Counts and arrivals of all aggregates, and the values of those that keep no list."""
+        """Counts and arrivals of all aggregates, and the values of counts, sums, means and extremes."""
         partials, results = {}, ["_row"]
         for one in aggregates:
             count, value, arrival = (f"_{name}_{one.position}" for name in ("count", "value", "arrival"))
@@ -158,27 +156,59 @@ class _Window:
         slot, value, limit = self._slot, f"_value_{one.position}", one.limit or 0
         events = f"(SELECT * FROM {self._events} e WHERE {value} IS NOT NULL)"
         # A tile with more values than the limit saturates every window that includes it.
-        tiles = _top(f"(SELECT DISTINCT {slot}, _tile, {value} FROM {events} e)", f"{slot}, _tile", value, limit)
+        tiles = top(f"(SELECT DISTINCT {slot}, _tile, {value} FROM {events} e)", f"{slot}, _tile", value, limit)
         seen = self._union(self._earlier(tiles, [value]), events, [value])
         first = f"(SELECT {slot}, min(_clock) AS _clock, 1 AS _new FROM {seen} s GROUP BY {slot}, {value})"
         count = f"CAST(least(coalesce(_new, 0), {limit}) AS BIGINT)"
         return f"SELECT _row, {count} AS {value} FROM {self._running(first, {'_new': 'sum'})} r"
 
-    def last(self, one: AggregateSpec) -> str:
-        slot, value, limit, engine = self._slot, f"_value_{one.position}", one.limit or 0, self._engine
-        columns, newest = ["_event", value], f"_event DESC, {value} DESC"
-        events = f"(SELECT {slot}, _tile, _clock, _event, {value} FROM {self._events} e WHERE {value} IS NOT NULL)"
-        earlier = _top(self._earlier(_top(events, f"{slot}, _tile", newest, limit), columns), slot, newest, limit)
-        candidates = f"""(
-            SELECT l._row, e._event, e.{value} FROM {self._labels} l JOIN {self._union(earlier, events, columns)} e
-            ON {same_keys([*self._keys, "_slot"], "l", "e")} AND e._clock <= l._time)"""
+    def stddev(self, one: AggregateSpec) -> str:
+        """Sums the distances from a `_base` that is one of the values, so that a large mean costs no precision."""
+        slot, value, columns = self._slot, f"_value_{one.position}", ["_base", "_n", "_sum", "_squares"]
+
+        def rebased(rows: str, group: str) -> str:
+            first = f"first_value(_base) OVER (PARTITION BY {group} ORDER BY _clock, _base ROWS UNBOUNDED PRECEDING)"
+            shift = "(r._base - _first)"
+            return f"""(
+                SELECT {group}, _clock, _first AS _base, _n, r._sum + _n * {shift} AS _sum,
+                    r._squares + {shift} * (2 * r._sum + _n * {shift}) AS _squares
+                FROM (SELECT *, {first} AS _first FROM {rows} r) r)"""
+
+        events = f"""(
+            SELECT {slot}, _tile, _clock, CAST({value} AS DOUBLE) AS _base, 1 AS _n, 0 AS _sum, 0 AS _squares
+            FROM {self._events} e WHERE {value} IS NOT NULL)"""
+        tiles = f"""(
+            SELECT {slot}, _tile, _base, sum(_n) AS _n, sum(_sum) AS _sum, sum(_squares) AS _squares
+            FROM {rebased(events, f"{slot}, _tile")} e GROUP BY {slot}, _tile, _base)"""
+        rows = rebased(self._union(self._earlier(tiles, columns), events, columns), slot)
+        variance = _finite("(_squares - _sum * (_sum / _n)) / nullif(_n - 1, 0)")
+        sums = self._running(rows, dict.fromkeys(columns[1:], "sum"))
+        return f"SELECT _row, sqrt(abs({variance})) AS {value} FROM {sums} r"
+
+    def store_list(self, one: AggregateSpec, *, as_served: bool) -> str:
+        """Stores the values of `last` or `most_frequent`."""
+        engine, names, value, limit = self._engine, ", ".join(self._keys), f"_value_{one.position}", one.limit or 0
+        ties = ", ".join(f"_input_{at}" for at in one.aligned) or value
+        events = engine.store(f"""
+            SELECT {names}, _clock, _event, {value},
+                row_number() OVER (PARTITION BY {names} ORDER BY _event, {ties}) AS _position
+            FROM {self._events} e WHERE {value} IS NOT NULL""")
+        newest = newest_as_served if as_served else newest_by_event_time
+        taken = newest(engine, self._keys, self._labels, events, one.among or limit)
+        in_window = f"WHERE _event >= {_floor('_time', self._hop_us)} - {self._window_us}" if self._window_us else ""
+        items = f"""(
+            SELECT _row, {value}, -_position AS _rank
+            FROM {taken} t JOIN {events} e USING ({names}, _position) {in_window})"""
+        if one.among:
+            counts = f"(SELECT _row, {value}, count(*) AS _n, min(_rank) AS _age FROM {items} i GROUP BY _row, {value})"
+            items = top(counts, "_row", "_n DESC, _age", limit)
         item = f"CAST({value} AS {kind})" if (kind := NARROW_TYPES.get(self._type_of(one))) else value
-        lists = f"""
-            SELECT _row, {engine.collect(item, "_rank")} AS _items
-            FROM {_top(candidates, "_row", newest, limit)} c GROUP BY _row"""
-        return f"""
+        lists = f"SELECT _row, {engine.collect(item, '_rank')} AS _items FROM {items} i GROUP BY _row"
+        result = engine.store(f"""
             SELECT l._row, coalesce(_items, {engine.array("")}) AS {value}
-            FROM {self._labels} l LEFT JOIN ({lists}) r ON l._row = r._row"""
+            FROM {self._labels} l LEFT JOIN ({lists}) r ON l._row = r._row""")
+        engine.drop(events, taken)
+        return result
 
     def _type_of(self, one: AggregateSpec) -> str:
         return self._spec.features[one.of or 0].type
@@ -211,18 +241,8 @@ class _Window:
         return f"(SELECT * FROM (SELECT _row, {columns} FROM ({merged}) m) m WHERE _row IS NOT NULL)"
 
 
-def _prefix_of(table: Table) -> str:
-    return hashlib.sha256(table.id.encode()).hexdigest()[:10].upper()
-
-
-def _top(rows: str, group: str, order: str, count: int) -> str:
-    """The first rows of each group, with their `_rank`."""
-    ranked = f"SELECT *, row_number() OVER (PARTITION BY {group} ORDER BY {order}) AS _rank FROM {rows} t"
-    return f"(SELECT * FROM ({ranked}) t WHERE _rank <= {count})"
-
-
 def _floor(time: str, step: int) -> str:
-    return f"({time} - ({time} % {step} + {step}) % {step})"
+    return f"({time} - ({time} % {step} + {step}) % {step})" if step else "CAST(0 AS BIGINT)"
 
 
 def _finite(number: str) -> str:

@@ -50,11 +50,20 @@ class Engine(Protocol):
 
     def explode(self, array: str) -> str: ...
 
+    def series(self, first: str, last: str) -> str:
+        """An array of consecutive integers. `first` must not exceed `last`."""
+
     def collect(self, item: str, rank: str) -> str:
         """An aggregate that makes an array of the items, ordered by their unique `rank`."""
 
     def fold(self, item: str, step: str) -> str:
         """An aggregate that sorts structs and reduces them with `step`, an expression of `state` and `event`."""
+
+
+def top(rows: str, group: str, order: str, count: int) -> str:
+    """The first rows of each group, with their `_rank`."""
+    ranked = f"SELECT *, row_number() OVER (PARTITION BY {group} ORDER BY {order}) AS _rank FROM {rows} t"
+    return f"(SELECT * FROM ({ranked}) t WHERE _rank <= {count})"
 
 
 def same_keys(keys: Sequence[str], left: str, right: str) -> str:

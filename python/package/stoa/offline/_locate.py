@@ -111,6 +111,12 @@ def _is_behind(link: Link, table: Table) -> bool:
     return bool(Generations(link.for_project(table.spec.name), table.spec.name).pending(table.state))
 
 
+def is_archiving(status: Mapping[str, Any]) -> bool:
+    """Whether a healthy archiver has reported recently."""
+    age_us = status["report_age_us"]
+    return age_us is not None and age_us < SILENT_S_MAX * 1e6 and not status["problem"]
+
+
 def request_flush(link: Link, status: Mapping[str, Any]) -> int:
     """Returns the ticket, which stays valid across a switch of generations."""
     name = status["group"]
@@ -134,7 +140,7 @@ def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None)
                 tickets[name] = request_flush(link, status)
             age_us = status["report_age_us"]
             is_running = age_us is not None and age_us < SILENT_S_MAX * 1e6
-            if is_running and not status["problem"]:
+            if is_archiving(status):
                 last_healthy[name] = max(last_healthy[name], time.monotonic() - age_us / 1e6)
             elif time.monotonic() - last_healthy[name] > _PATIENCE_S:
                 cause = f"is failing: {status['problem']}" if is_running else "is not running"

@@ -19,6 +19,7 @@ from ..errors import Conflict, InvalidInput, NotFound, StoaError
 from ._job import Job
 from ._join import Joined
 from ._join_history import Pin
+from ._schema import portable
 from ._storage import Storage
 from ._table import Table
 
@@ -75,6 +76,7 @@ class Recipe:
             for table in [pin.table]
         }
         cluster = next(iter(pins.values())).table.state.cluster
+        view = view | {"groups": list(map(portable, view["groups"]))}
         return Recipe(cluster, view, time, as_served, tables, joined.checksum, joined.report.rows, [])
 
     @staticmethod

@@ -5,6 +5,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import asdict, dataclass, replace
+from datetime import datetime
 from functools import reduce
 from operator import or_
 from typing import Any
@@ -25,7 +26,7 @@ from ._duckdb import DuckDB, background_memory
 from ._files import DataFile
 from ._join_history import overlaps
 from ._locate import current_tables, flush_if_live, statuses_of
-from ._refill_events import refill_events
+from ._refill_events import EventOptions, EventRefill
 from ._schema import TIME, FeatureSpec, GroupSpec, decode_supplied
 from ._segments import Period, Segments, Span, merge_adjacent
 from ._selection import Selection
@@ -67,12 +68,20 @@ class RefillReport:
 
 
 def refill(
-    group: Group, *, location: str | os.PathLike[str] | None = None, wait: bool = True, progress: Progress = True
+    group: Group,
+    *,
+    location: str | os.PathLike[str] | None = None,
+    before: datetime | str | None = None,
+    force: bool = False,
+    wait: bool = True,
+    progress: Progress = True,
 ) -> RefillReport:
     """`location` is a history table; the default is the feature group's own."""
     unserved = _native.unserved(group._reopen())
     if unserved and unserved[0] != "unfilled":
         raise Conflict(unserved[1])
+    if before is not None and not (location and group._open().has_aggregates()):
+        raise InvalidInput("before= (--before) applies only to aggregates that are refilled from another table")
     with closing(Meter(progress)) as meter:
         if location is None:
             table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
@@ -85,7 +94,8 @@ def refill(
             native = group._reopen()
             job = Refill(table, native, meter, Segments(table.state).recoverable())
             with _recording(group, table) as record:
-                report = job.run(connection)
+                options = EventOptions(before, force, wait)
+                report = job.run_events(group, options) if native.has_aggregates() else job.run(connection)
                 written = report.rows_written + report.deletes_written
                 record.counts, record.skipped = {"read": written, "written": written}, not written
             if unserved and table.spec.name == group.name:
@@ -101,7 +111,8 @@ def refill(
 
 
 def run_command(client: Client, job: dict[str, Any]) -> int:
-    report = refill(client.group(job["group"]), location=job.get("from"), wait=not job.get("no_wait"))
+    group, force = client.group(job["group"]), bool(job.get("force"))
+    report = refill(group, location=job.get("from"), before=job.get("before"), force=force, wait=not job.get("no_wait"))
     print(json.dumps(asdict(report)) if job.get("json") else report)
     return 0
 
@@ -151,13 +162,15 @@ class Refill:
         if any(span.oldest_us for span in spans):
             self._notes.append("backfilled rows with event times before the last replacement were left out")
 
+    def run_events(self, group: Group, options: EventOptions) -> RefillReport:
+        """Replaces `run` for a feature group with aggregates."""
+        with closing(DuckDB(background_memory())) as engine:
+            job = EventRefill(engine, self._table, group, dict(sorted(self._columns.items())), options, self._meter)
+            written, notes = job.run()
+        return RefillReport(sum(file.rows for file in self._table.files), written, 0, 0, self._left_out, notes)
+
     def run(self, connection: _native.Connection, *, is_staged: bool = False) -> RefillReport:
         """A staged generation cannot be scanned, so it gets all of the rows."""
-        if self._target.aggregates:
-            written, notes = refill_events(
-                self._table, self._native, dict(sorted(self._columns.items())), connection, self._meter
-            )
-            return RefillReport(sum(file.rows for file in self._table.files), written, 0, 0, self._left_out, notes)
         now_us = connection.now_us()
         # Opened first, so that an unavailable cluster is noticed before the long part.
         stored, expired = None if is_staged else _native.StoredEvents(self._native), 0

@@ -7,6 +7,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ._duckdb import DuckDB, background_memory
+from ._events import has_id, id_columns
 from ._files import DataFile
 from ._segments import Period, Segments, condition, span_of_block
 from ._selection import Selection
@@ -20,7 +21,7 @@ def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
     # Labels at the start of the retention period need the events of their windows.
     cutoff = now_us - retention_us - table.spec.span_us
     files = [file for file in table.files if _may_be_older(file, cutoff) and not table.state.is_staged(file)]
-    if not files or table.state.is_switching:
+    if not files or table.state.is_switching or table.spec.has_lifetime:
         return
     switches = table.state.switches, table.state.inherited
 
@@ -55,6 +56,9 @@ def _with_readers(engine: DuckDB, state: State, scan: str, cutoff: int) -> str:
         # Offline writes have no arrival time, and these can still be rolled back.
         scan = f"(FROM {scan} WHERE NOT {condition(engine, recent)})"
     if not (state.switches or state.inherited):
+        if state.spec.aggregates:
+            # Undone backfills count for no reader.
+            return f"(SELECT *, {condition(engine, Segments(state).recoverable())}::INT AS _readers FROM {scan})"
         return f"(SELECT *, 1 AS _readers FROM {scan})"
     segments = Segments(state)
     written = Selection(segments.as_written()).for_labels(cutoff, None)
@@ -83,12 +87,13 @@ def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int
     columns = [*table.spec.keys, *table.spec.span_columns, "_event_time", "_sequence", "_supplied", "_deleted"]
     keys = ", ".join([*map(engine.quote, table.spec.keys), "_readers"])
     rows = _with_readers(engine, table.state, engine.scan(table, files, columns), cutoff)
+    copies = _copies(engine, table)
     order = f"_event_time, _sequence < 0, _sequence, {Segments(table.state).write_order()}, _order"
     of_deletes = "FILTER (_deleted AND _arrived) OVER of_key"
     query = f"""
         WITH ranked AS (
             SELECT {keys}, _order, _supplied, _deleted, _arrival_time IS NOT NULL AS _arrived,
-                epoch_us(_arrival_time) AS _arrival,
+                epoch_us(_arrival_time) AS _arrival, _order IN (SELECT _order FROM {copies} WHERE _moved) AS _moved,
                 row_number() OVER (PARTITION BY {keys} ORDER BY {order}) AS _rank
             FROM {rows}
             WHERE epoch_us(_event_time) < {cutoff} AND coalesce(epoch_us(_arrival_time) < {cutoff}, TRUE)
@@ -101,7 +106,29 @@ def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int
         SELECT _order FROM marked
         WINDOW of_key AS (PARTITION BY {keys}), alike AS (PARTITION BY {keys}, _supplied, _deleted, _gone)
         QUALIFY _gone OR _readers = 0 OR (
-            _rank < if(_arrived, max(_rank) FILTER (_arrived) OVER alike, max(_rank) OVER alike)
+            _rank < if(_arrived, max(_rank) FILTER (_arrived AND NOT _moved) OVER alike,
+                max(_rank) FILTER (NOT _moved) OVER alike)
             AND NOT coalesce(_arrived AND _order <= max(_order) FILTER (_late) OVER of_key, FALSE))
         ORDER BY _order"""
-    return engine.store(query)
+    superseded = engine.store(query)
+    if table.spec.event_id:
+        # The copies of an event go together, because a duplicate would count once the first copy is gone.
+        kept = f"SELECT _event FROM {copies} ANTI JOIN {superseded} USING (_order)"
+        engine.fetch(f"DELETE FROM {superseded} WHERE _order IN (SELECT _order FROM {copies} WHERE _event IN ({kept}))")
+    return superseded
+
+
+def _copies(engine: DuckDB, table: Table) -> str:
+    """The rows that share an event ID, numbered by `_event`. Those whose times differ are `_moved`.
+
+    A moved row may be a duplicate that readers ignore, so it supersedes nothing.
+    """
+    if not (ids := id_columns(table, table.spec)):
+        return "(SELECT 0 AS _order, FALSE AS _moved)"
+    columns = [*table.spec.keys, *ids]
+    return engine.store(f"""
+        SELECT _order, min(_order) OVER same AS _event,
+            min(_event_time) OVER same < max(_event_time) OVER same AS _moved
+        FROM {engine.scan(table, table.files, [*columns, "_order", "_event_time"])}
+        WHERE {has_id(list(map(engine.quote, ids)))}
+        WINDOW same AS (PARTITION BY {", ".join(map(engine.quote, columns))}) QUALIFY count(*) OVER same > 1""")

@@ -19,7 +19,7 @@ from .._load_job import LoadJob, Part
 from .._loads import Load, mark_rolled_back
 from .._progress import Meter
 from ..errors import Conflict, Forbidden, InvalidInput, StoaError, Unavailable
-from ._join_aggregates import IS_EVENT, has_offset
+from ._events import IS_EVENT, has_offset
 from ._join_history import files_of_span
 from ._live_rows import count_live
 from ._locate import current_tables, statuses_of

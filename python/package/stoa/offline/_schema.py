@@ -19,6 +19,9 @@ MONTH = "_month"
 ORIGIN = "_aggregates"
 """In a feature group with aggregates: the stream and offset of an event, if its writer gave them."""
 
+# Longer than the range of event times, and small enough to subtract from one.
+_LIFETIME_US = 1 << 61
+
 Source = Literal["stream", "baseline", "backfill"]
 
 _DETAILS = [
@@ -85,6 +88,11 @@ class AggregateSpec:
     aligned: Sequence[int] = ()
     """For `last`: the inputs of all lists that are aligned with it, including its own."""
 
+    @property
+    def span_us(self) -> int:
+        """The greatest age at which an event counts. A lifetime aggregate has a window and hop of 0."""
+        return self.window_us + self.hop_us or _LIFETIME_US
+
 
 class GroupSpec:
     """A feature group's definition, from `_native.Group.definition`. `definition` can be stored as JSON.
@@ -94,7 +102,7 @@ class GroupSpec:
 
     def __init__(self, definition: Mapping[str, Any], earlier: Sequence[Mapping[str, Any]] = ()) -> None:
         self._earlier = earlier
-        self.definition = {**definition, "keys": [list(key) for key in definition["keys"]]}
+        self.definition = {**portable(definition), "keys": [list(key) for key in definition["keys"]]}
         self.id: int = definition["id"]
         self.name: str = definition["name"]
         self.keys: dict[str, str] = dict(definition["keys"])
@@ -104,14 +112,18 @@ class GroupSpec:
         self.late_horizon_us: int = definition["late_horizon_us"]
         self.features = _features_of(definition["features"])
         self.aggregates = {one["position"]: AggregateSpec(**one) for one in definition.get("aggregates", ())}
-        self.span_us: int = max((one.window_us + one.hop_us for one in self.aggregates.values()), default=0)
+        self.span_us: int = max((one.span_us for one in self.aggregates.values()), default=0)
         """The greatest age at which an event counts in an aggregate."""
+        self.has_lifetime = self.span_us == _LIFETIME_US
+        self.event_id: list[int] = definition.get("event_id", [])
+        """The positions of the features that identify an event of a key."""
 
     def with_aggregates_of(self, archived: "GroupSpec") -> "GroupSpec":
         """A grant hides aggregates and their inputs. They never change, so the history table's definition has them."""
         if self.aggregates or not archived.aggregates:
             return self
-        return GroupSpec(self.definition | {part: archived.definition[part] for part in ("features", "aggregates")})
+        parts = [part for part in archived.definition if part.startswith(("features", "aggregates", "event_id"))]
+        return GroupSpec(self.definition | {part: archived.definition[part] for part in parts})
 
     def with_definition(self, definition: Mapping[str, Any]) -> "GroupSpec":
         """Another definition for the same table."""
@@ -150,6 +162,15 @@ class GroupSpec:
         keys = [(name, type_of(kind)) for name, kind in self.keys.items()]
         features = [(one.name, one.stored_type) for one in self.columns.values()]
         return pa.schema([*keys, ("_event_time", TIME), *features, *_DETAILS])
+
+
+def portable(definition: Mapping[str, Any]) -> dict[str, Any]:
+    """The definition without unused options of aggregates, which readers of history format 3 would fail on."""
+    aggregates = [
+        {name: value for name, value in one.items() if value or name not in ("among", "aligned")}
+        for one in definition.get("aggregates", ())
+    ]
+    return {**definition, "aggregates": aggregates} if aggregates else dict(definition)
 
 
 def _features_of(features: Iterable[Mapping[str, Any]]) -> list[FeatureSpec]:

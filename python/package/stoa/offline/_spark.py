@@ -106,6 +106,9 @@ class Spark:
     def explode(self, array: str) -> str:
         return f"explode({array})"
 
+    def series(self, first: str, last: str) -> str:
+        return f"sequence({first}, {last})"
+
     def collect(self, item: str, rank: str) -> str:
         return f"transform(sort_array(collect_list(struct({rank} AS r, {item} AS item))), one -> one.item)"
 

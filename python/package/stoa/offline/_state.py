@@ -7,10 +7,10 @@ from typing import Any, Literal, get_args
 
 from ..errors import StoaError
 from ._files import DataFile
-from ._schema import GroupSpec
+from ._schema import GroupSpec, portable
 from ._state_position import decode_position, encode_position
 
-FORMAT = 3
+FORMAT = 4
 # A state that needs none of these is written in format 1, which earlier releases read.
 _FORMAT_2_FIELDS = ("switches", "columns", "switched_us", "anchor", "skip_before_us", "merged")
 # Likewise for format 2, which also lacks `Backfill.at_us` and the switches of loads.
@@ -185,6 +185,13 @@ class State:
     def open_gaps(self) -> list[HistoryGap]:
         return [gap for gap in self.gaps if not gap.accepted]
 
+    @property
+    def needs_format_4(self) -> bool:
+        """Whether readers of format 3 would miscount its events."""
+        spec = self.spec
+        has_variants = any(one.among or one.aligned or one.function == "stddev" for one in spec.aggregates.values())
+        return bool(spec.event_id) or spec.has_lifetime or has_variants
+
     def is_staged(self, file: DataFile) -> bool:
         """Whether a file belongs to a `Fill`, which may have been abandoned. It then has no other rows."""
         return bool(file.bounds.get("_order", (0,))[0] > self.order)
@@ -200,9 +207,9 @@ class State:
         return replace(self, switches=(*self.switches[:-1], replace(self.switches[-1], **changes)))
 
     def to_json(self) -> bytes:
-        fields = {"format": FORMAT, **vars(self)}
+        fields = {"format": 4 if self.needs_format_4 else 3, **vars(self), "group": portable(self.group)}
         has_loads = any(one.cause in LOAD_CAUSES for one in self.switches) or any(one.at_us for one in self.backfills)
-        if has_loads or any(fields[name] for name in _FORMAT_3_FIELDS):
+        if self.needs_format_4 or has_loads or any(fields[name] for name in _FORMAT_3_FIELDS):
             return json.dumps(fields, default=vars).encode()
         fields = {name: value for name, value in fields.items() if name not in _FORMAT_3_FIELDS} | {"format": 2}
         fields["backfills"] = [{"block": one.block, "name": one.name, "rows": one.rows} for one in self.backfills]

@@ -11,8 +11,8 @@ import pyarrow.compute as pc
 from .._link import Link
 from ._baseline import Baseline, Commit
 from ._duckdb import DuckDB, background_memory
+from ._events import IS_EVENT
 from ._files import DataFile
-from ._join_aggregates import IS_EVENT
 from ._join_engine import same_keys
 from ._join_history import files_by_event_time, files_of_span
 from ._schema import TIME, GroupSpec, decode_supplied, encode_supplied

@@ -182,6 +182,11 @@ def _check_gaps(tables: Mapping[str, Table]) -> None:
                 f"the history of {group} has a gap {gaps[0]}{more}. Values that were overwritten then are missing; "
                 f"accept that with `stoa history gaps {group} --accept`, or once with accept_gaps=True (--accept-gaps)"
             )
+        if table.spec.has_lifetime and (start := table.state.retained_from_us) is not None:
+            raise Conflict(
+                f"retention has removed events of {group} before {format_time(start)}, which its lifetime aggregates "
+                "would lack; accept that with accept_gaps=True (--accept-gaps)"
+            )
 
 
 def _check_outages(tables: Mapping[str, Table], job: Job) -> None:
@@ -203,7 +208,8 @@ def _check_retention(tables: Mapping[str, Table], job: Job) -> None:
                 f"the labels start at {format_time(job.table.first_us)}, but retention has removed the history of "
                 f"{group} before {format_time(start)}; leave out the earlier labels"
             )
-        if job.table.rows and start is not None and job.table.first_us < (whole := start + table.spec.span_us):
+        span_us = max((one.span_us for one in table.spec.aggregates.values() if one.window_us), default=0)
+        if job.table.rows and start is not None and job.table.first_us < (whole := start + span_us):
             raise InvalidInput(
                 f"retention has removed events of {group} that its aggregates need for labels before "
                 f"{format_time(whole)}; leave out the earlier labels"

@@ -1,0 +1,77 @@
+"""Finds periods that a backfill or refill would count twice, in feature groups without event IDs."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from .._keys import microseconds
+from ..errors import Conflict, InvalidInput
+from ._duckdb import DuckDB
+from ._events import IS_EVENT, STREAM, Wanted
+from ._segments import Segments
+from ._state import State
+
+
+@dataclass(frozen=True)
+class Overlap:
+    first: str
+    last: str
+    """The times of the first and last existing events in the period."""
+    events: int
+    """The number of new events in the period."""
+    order: int
+    """The `_order` of one of them."""
+
+    def refusal(self, group: str, remedy: str) -> Conflict:
+        return Conflict(
+            f"{group} already has events from {self.first} to {self.last}, and {self.events:,} more from that period "
+            f"could count twice, so nothing was changed. {remedy}. If they are different events, use force=True "
+            "(--force)"
+        )
+
+    @property
+    def before(self) -> str:
+        """The option that leaves out the period and everything after it."""
+        return f'before="{self.first}" (--before {self.first})'
+
+
+def find_overlap(engine: DuckDB, keys: Iterable[str], new: str, existing: str) -> Overlap | None:
+    """Compares two relations from `event_rows`, for the keys that they share.
+
+    Times need not be equal, because an export and a stream often date an event differently. Events of a stream that
+    both have are told apart by their offsets.
+    """
+    names = ", ".join(map(engine.quote, keys))
+    [(first_us, last_us, events, order)] = engine.fetch(f"""
+        WITH added AS (
+            SELECT {names}, _event_time, _order FROM {new} n ANTI JOIN {existing} e USING ({names}, _origin)
+        ), others AS (
+            SELECT {names}, _event_time FROM {existing} e SEMI JOIN added USING ({names})
+            WHERE {STREAM} NOT IN (SELECT DISTINCT {STREAM} FROM {new} n)
+                AND _event_time BETWEEN (SELECT min(_event_time) FROM added) AND (SELECT max(_event_time) FROM added)
+        )
+        SELECT epoch_us(min(_first)), epoch_us(min(_last)), count(*), max(_order)
+        FROM added, (SELECT min(_event_time) AS _first, max(_event_time) AS _last FROM others)
+        WHERE _event_time BETWEEN _first AND _last""")
+    return Overlap(_exact_time(first_us), _exact_time(last_us), events, order) if events else None
+
+
+def trained_events(state: State) -> Wanted:
+    """The events that count for some label."""
+    segments = Segments(state)
+    spans = [span for period in segments.by_event_time() for span in period.spans] + segments.recoverable()
+    return {IS_EVENT: list(dict.fromkeys(spans))}
+
+
+def before_sql(before: datetime | str | None) -> str:
+    """The condition for the option `before`."""
+    if isinstance(before, str):
+        try:
+            before = datetime.fromisoformat(before.replace("Z", "+00:00"))
+        except ValueError:
+            raise InvalidInput(f"before is {before!r}; expected a time such as 2027-03-01T02:00:00Z") from None
+    return "TRUE" if before is None else f"epoch_us(_event_time) < {microseconds(before)}"
+
+
+def _exact_time(time_us: int) -> str:
+    return f"{(datetime(1970, 1, 1) + timedelta(microseconds=time_us)).isoformat()}Z"

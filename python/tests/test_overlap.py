@@ -1,0 +1,102 @@
+"""Without event IDs, what would count a period twice is refused, and each remedy gives the right counts."""
+
+import re
+from datetime import timedelta
+
+import pytest
+
+from stoa.errors import Conflict, InvalidInput, NotFound
+from support import command
+from test_aggregates import COUNT, FIELDS, NOW, SUM, definition_of, events, read
+from test_backfill import stray_files
+
+
+@pytest.fixture
+def counter(define):
+    return lambda: define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
+
+
+def counts(view):
+    """Online and in training."""
+    return read(view), view.training_set({"id": [1], "t": [NOW]}, time="t").to_arrow()["events"][0].as_py()
+
+
+def outside(refusal, rows):
+    first, last = re.search(r"from (\S+)Z to (\S+)Z", str(refusal.value)).groups()
+    return [row for row in rows if not first <= row["at"].replace(tzinfo=None).isoformat() <= last]
+
+
+def test_a_backfill_of_a_period_with_live_events_is_refused(counter):
+    (group, view), export = counter(), events(5, 4, 3, 2, 1)
+    group.write(events(3, 2), name="live")
+    with pytest.raises(Conflict, match="could count twice"):
+        group.history.backfill([row | {"at": row["at"] - timedelta(seconds=1)} for row in export])
+    with pytest.raises(Conflict, match="Leave out that period") as refusal:
+        group.history.backfill(export)
+    assert not stray_files(group)
+    group.history.backfill(outside(refusal, export))
+    with pytest.raises(Conflict, match="could count twice"):
+        group.history.backfill(events(6, 5))
+    assert "stoa history refill" in repr(view.compare())
+    group.history.refill()
+    assert counts(view) == (5, 5)
+    assert group.history.backfill(events(3, 2, key=2)).rows_added == 2
+
+
+def test_a_backfill_that_live_events_have_since_repeated_is_not_refilled(client, counter):
+    (group, view), export = counter(), events(4, 3, 2)
+    group.history.backfill(export)
+    group.write(events(3, 2, 1), name="live")
+    with pytest.warns(UserWarning, match="2 backfilled events .* probably count twice"):
+        assert counts(view) == (3, 6)
+    for target, location in ((counter()[0], group.history.location), (group, None)):
+        with pytest.raises(Conflict, match="could count twice") as refusal:
+            target.history.refill(location)
+    command(client, *re.search(r"`stoa (.*?)`", str(refusal.value))[1].split())
+    group.history.backfill(outside(refusal, export))
+    group.history.refill()
+    assert counts(view) == (4, 4)
+    with pytest.raises(NotFound, match=r"oldest first: 1 \("):
+        group.history.undo_backfill(0)
+    with pytest.raises(Conflict, match="written to the online store"):
+        group.history.undo_backfill(1)
+
+
+@pytest.mark.parametrize(
+    "way", ["inherit", *(pytest.param(one, marks=pytest.mark.full) for one in ("refill", "again"))]
+)
+def test_events_that_were_written_to_two_versions_count_once(counter, way):
+    (old, _), (new, view) = counter(), counter()
+    old.write(events(4, 3, 2), name="live")
+    if way == "again":
+        new.history.backfill(old.name)
+    new.write(events(3, 2, 1), name="live")
+    copy = new.history.refill if way == "refill" else new.history.backfill
+    with pytest.raises(Conflict, match="could count twice") as refusal:
+        new.history.refill() if way == "again" else copy(old.history.location)
+    copy(old.history.location, before=re.search(r'before="(.*?)"', str(refusal.value))[1])
+    new.history.refill()
+    assert counts(view) == (4, 4)
+
+
+def test_a_history_without_the_input_of_an_aggregate_is_refused(define):
+    old, _ = define({"item": "String"}, aggregates=[COUNT], event_time="at", history=True)
+    new, view = define(FIELDS, aggregates=[COUNT, SUM], event_time="at", history=True)
+    old.write([{"id": 1, "at": NOW, "item": "a"}], name="live")
+    for copy in (new.history.refill, new.history.backfill):
+        with pytest.raises(InvalidInput, match="lacks the Float64 field amount, which spend"):
+            copy(old.history.location)
+    new.history.refill(old.history.location, force=True)
+    assert (read(view), read(view, "spend")) == (1, 0)
+
+
+@pytest.mark.full
+def test_a_backfill_of_events_that_history_missed_is_not_refilled(client, define):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at")
+    group.write(events(2, 1), name="live")
+    client.apply(definition_of(group, history=True))
+    group.history.backfill(events(3, 2, 1))
+    group.history.accept_gaps()
+    with pytest.raises(Conflict, match="in its gap"):
+        group.history.refill()
+    assert counts(view) == (2, 3)
