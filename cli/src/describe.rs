@@ -5,9 +5,9 @@ use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa::operator::REQUEST_LIMIT;
-use stoa::operator::sources::SourceSummary;
+use stoa::operator::source_counts::CountedSource;
 use stoa_client::{AdminError, Client, Facts, View, WriteError};
-use stoa_definitions::{write_aggregate_as, write_definition, write_event_id};
+use stoa_definitions::{write_aggregate_as, write_definition, write_event_id, write_extensions};
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::Definition;
@@ -99,10 +99,11 @@ impl DescribeCommand {
     }
 
     async fn show_source(&self, client: &Client<QuicTransport>) -> anyhow::Result<u8> {
-        let answer = client.sources(Some(&self.name), REQUEST_LIMIT).await.context(NOT_A_SOURCE)?;
-        for source in &answer.sources {
-            let definition = write_definition(&Definition::Source(source.definition.clone()), None);
-            let mut json = serde_json::to_value(SourceSummary::new(source, answer.now_us))?;
+        let details = client.source_details(Some(&self.name), REQUEST_LIMIT).await.context(NOT_A_SOURCE)?;
+        for source in &details.answer.sources {
+            let definition = write_definition(&Definition::Source(source.definition.clone()), None)
+                + &write_extensions(&details.extensions(source));
+            let mut json = serde_json::to_value(CountedSource::new(&details, source))?;
             json["definition"] = definition.trim_end().into();
             say(&if self.json { json.to_string() } else { definition.trim_end().to_owned() })?;
         }

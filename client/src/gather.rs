@@ -9,6 +9,7 @@ use stoa_protocol::about::FullName;
 use stoa_protocol::federation::ClusterInfo;
 use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::history::HistoryStatus;
+use stoa_protocol::source_counts::SourceDetails;
 use stoa_protocol::source_status::SourcesAnswer;
 use stoa_protocol::training::TrainingSet;
 use stoa_protocol::{ErrorBody, ErrorCode};
@@ -101,6 +102,24 @@ impl<T: Transport> Client<T> {
         let own = self.sources(None, deadline).await?;
         let all = self.add_members(own.sources, |of| of.definition.full_name(), &[], deadline, ask).await?;
         Ok(Gathered { found: SourcesAnswer { sources: all.found, ..own }, missing: all.missing })
+    }
+
+    /// The same for [`Client::source_details`].
+    ///
+    /// # Errors
+    /// [`AdminError`] if this cluster fails.
+    pub async fn all_source_details(&self, deadline: Duration) -> Result<Gathered<SourceDetails>, AdminError> {
+        let split = |all: &SourceDetails| {
+            let sources = all.answer.sources.iter();
+            Vec::from_iter(
+                sources.map(|of| (of.clone(), (of.definition.full_name(), (all.extensions(of), all.counts(of))))),
+            )
+        };
+        let ask = |client: Self| async move { Ok(split(&client.source_details(None, deadline).await?)) };
+        let mut found = self.source_details(None, deadline).await?;
+        let all = self.add_members(split(&found), |of| of.0.definition.full_name(), &[], deadline, ask).await?;
+        (found.answer.sources, found.details) = all.found.into_iter().unzip();
+        Ok(Gathered { found, missing: all.missing })
     }
 
     async fn add_members<V, F: Future<Output = Result<Vec<V>, AdminError>>>(

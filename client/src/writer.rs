@@ -260,8 +260,18 @@ pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
     request: &R,
     deadline: BootTime,
 ) -> Result<A, LeaderFailure> {
+    ask_root_tagged(shared, kind.into(), Encoded(request.to_bytes()).into(), deadline).await
+}
+
+/// The same for a request with tagged fields, which an older node may ignore.
+pub(crate) async fn ask_root_tagged<T: Transport, A: Wire + Send>(
+    shared: &Shared<T>,
+    kind: AnyKind,
+    request: Tagged<Encoded>,
+    deadline: BootTime,
+) -> Result<A, LeaderFailure> {
     let mut answer = None;
-    call_root(shared, kind.into(), Encoded(request.to_bytes()), deadline, &mut decode_into(&mut answer)).await?;
+    call_root(shared, kind, request, deadline, &mut decode_into(&mut answer)).await?;
     Ok(answer.expect("a successful call has decoded its response"))
 }
 
@@ -270,13 +280,12 @@ pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
 fn call_root<'a, T: Transport>(
     shared: &'a Shared<T>,
     kind: AnyKind,
-    request: Encoded,
+    mut tagged: Tagged<Encoded>,
     deadline: BootTime,
     decode: Decode<'a>,
 ) -> BoxFuture<'a, Result<(), LeaderFailure>> {
     Box::pin(async move {
         let again = if kind.repeat() == Repeat::Freely { Again::Freely } else { Again::Never };
-        let mut tagged = Tagged::from(request);
         if kind != Kind::Version {
             let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
             tagged.fields.set(REQUEST_ID, Some(&id));

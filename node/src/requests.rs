@@ -607,8 +607,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 check_extensions(&export.extensions, client_version!(ExportCatalog))?;
                 Ok(export.encode_for(catalog, client_version!(ExportCatalog)))
             }
-            ControlKind::Sources => Box::pin(self.source_status(asked!(Sources), limit)).await,
-            ControlKind::ReportSources => Box::pin(self.report_sources(asked!(ReportSources), limit)).await,
+            ControlKind::Sources => {
+                let fields = decode_control::<of::Sources>(&body)?.1.fields;
+                Box::pin(self.source_status(asked!(Sources), &fields, limit)).await
+            }
+            ControlKind::ReportSources => {
+                let fields = decode_control::<of::ReportSources>(&body)?.1.fields;
+                Box::pin(self.report_sources(asked!(ReportSources), &fields, limit)).await
+            }
             ControlKind::ControlSource => Box::pin(self.control_source(asked!(ControlSource), attempt)).await,
             ControlKind::Histories => Box::pin(self.histories(&asked!(Histories).0, limit)).await,
             ControlKind::ReportHistory => Box::pin(self.report_history(asked!(ReportHistory), attempt)).await,

@@ -69,6 +69,8 @@ pub mod sample;
 pub mod scan;
 pub mod search;
 pub mod source;
+pub mod source_counts;
+pub mod source_shape;
 pub mod source_status;
 pub mod storage;
 pub mod stored_rows;

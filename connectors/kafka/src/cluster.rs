@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail, ensure};
 use stoa_client::{Client, Group};
 use stoa_env::{Address, QuicTransport};
+use stoa_protocol::source_counts::{CountsReport, SourceDetails};
 use stoa_protocol::source_status::{SourceReport, SourceStatus, SourcesAnswer, WorkerReport};
 use stoa_protocol::{ClusterId, MapVersion};
 use stoa_records::Decoder;
@@ -15,6 +16,7 @@ use tokio::runtime::Handle;
 use crate::job::ClusterOptions;
 use crate::kafka::Kafka;
 use crate::schema_history::TopicHistory;
+use crate::source::Source;
 
 /// The deadline of each call. It outlasts an election.
 pub const DEADLINE: Duration = Duration::from_secs(5);
@@ -77,9 +79,20 @@ impl Cluster {
     }
 
     pub fn sources(&self, name: Option<&str>) -> anyhow::Result<SourcesAnswer> {
-        let answer = self.runtime.block_on(self.client.sources(name, DEADLINE))?;
-        self.set_time(answer.now_us);
-        Ok(answer)
+        Ok(self.source_details(name)?.answer)
+    }
+
+    pub fn source_details(&self, name: Option<&str>) -> anyhow::Result<SourceDetails> {
+        let details = self.runtime.block_on(self.client.source_details(name, DEADLINE))?;
+        self.set_time(details.answer.now_us);
+        Ok(details)
+    }
+
+    /// A source that the caller may run, with its options and its feature group.
+    pub fn open_source(&self, name: &str) -> anyhow::Result<Source> {
+        let mut details = self.source_details(Some(name))?;
+        let status = runnable(details.answer.sources.pop().with_context(|| format!("there is no source {name}"))?)?;
+        Ok(Source { extensions: details.extensions(&status), group: self.group(&status)?, status })
     }
 
     pub fn source(&self, name: &str) -> anyhow::Result<SourceStatus> {
@@ -88,15 +101,23 @@ impl Cluster {
 
     /// A source that the caller may run.
     pub fn runnable_source(&self, name: &str) -> anyhow::Result<SourceStatus> {
-        let source = self.source(name)?;
-        ensure!(source.may_run, "running source {name} requires permission to write {}", source.definition.group);
-        Ok(source)
+        runnable(self.source(name)?)
     }
 
     /// Stores reports, and returns the version of the cluster metadata.
     pub fn report(&self, worker: &str, sources: Vec<SourceReport>) -> anyhow::Result<MapVersion> {
+        self.report_counts(worker, sources, &[])
+    }
+
+    /// The same with increments of the sources' counters.
+    pub fn report_counts(
+        &self,
+        worker: &str,
+        sources: Vec<SourceReport>,
+        counts: &[CountsReport],
+    ) -> anyhow::Result<MapVersion> {
         let report = WorkerReport { worker: worker.to_owned(), sources };
-        let answer = self.runtime.block_on(self.client.report_sources(&report, DEADLINE))?;
+        let answer = self.runtime.block_on(self.client.report_source_counts(&report, counts, DEADLINE))?;
         self.set_time(answer.now_us);
         Ok(answer.version)
     }
@@ -112,21 +133,25 @@ impl Cluster {
     }
 }
 
+fn runnable(source: SourceStatus) -> anyhow::Result<SourceStatus> {
+    let (name, group) = (source.definition.full_name(), &source.definition.group);
+    ensure!(
+        source.may_run,
+        "running source {name} requires permission to write {group}, and a worker that supports its options"
+    );
+    Ok(source)
+}
+
 /// The decoder of a source.
-pub fn decoder(
-    cluster: &Cluster,
-    kafka: &Kafka,
-    source: &SourceStatus,
-    group: &Group<QuicTransport>,
-) -> anyhow::Result<Decoder> {
+pub fn decoder(cluster: &Cluster, kafka: &Kafka, source: &Source) -> anyhow::Result<Decoder> {
     let new = || {
-        Decoder::new(&source.definition, group.definition(), kafka.registry.clone())
+        Decoder::new(source.definition(), &source.extensions, source.group.definition(), kafka.registry.clone())
             .map_err(|error| anyhow!("invalid source definition: {error}"))
     };
     let history = TopicHistory {
         cluster: cluster.clone(),
         kafka: kafka.clone(),
-        source: source.definition.clone(),
+        source: source.definition().clone(),
         decoder: new()?,
     };
     Ok(new()?.with_history(history))

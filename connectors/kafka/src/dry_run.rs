@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 
 use anyhow::{bail, ensure};
 use stoa_protocol::key::decode_key;
+use stoa_protocol::source_counts::SourceCounts;
 use stoa_protocol::source_status::{Checkpoint, SourceStatus};
 use stoa_protocol::{FeatureGroup, text};
-use stoa_records::{Action, Failure, Row};
+use stoa_records::{Action, Failure, Row, Rows};
 
 use crate::cluster::{self, Cluster};
 use crate::kafka::Kafka;
@@ -16,6 +17,10 @@ use crate::scan::scan;
 use crate::{print, printable};
 
 const RECORDS: usize = 20;
+/// Records that the filter rejects do not count toward `RECORDS`, up to this many. Only the first few are shown.
+const FILTERED_MAX: u64 = 10_000;
+const FILTERED_SHOWN: u64 = 5;
+const ELEMENTS_SHOWN: usize = 10;
 const VALUE_CHARS_MAX: usize = 80;
 
 /// Exits with status 1 if a source cannot be read.
@@ -38,8 +43,9 @@ pub fn run(cluster: &Cluster, kafka: &Kafka, only: &[String]) -> anyhow::Result<
 }
 
 fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::Result<()> {
-    let group = cluster.group(source)?;
-    let mut decoder = cluster::decoder(cluster, kafka, source, &group)?;
+    let source = cluster.open_source(&source.definition.full_name())?;
+    let mut decoder = cluster::decoder(cluster, kafka, &source)?;
+    let (group, source) = (source.group.definition(), &source.status);
     let consumer = kafka.consumer(cluster.id(), &source.definition)?;
     let topic = Topic { consumer: &consumer, name: &source.definition.topic };
     let partitions = topic.partitions_after_events()?;
@@ -57,32 +63,50 @@ fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::R
     for (partition, range) in &mut ranges {
         range.start = resume_offset(topic.name, &checkpoint(*partition), range)?;
     }
-    let (mut row, mut shown) = (Row::default(), 0);
+    let (mut rows, mut counts, mut shown) = (Rows::default(), SourceCounts::default(), 0);
     scan(topic, ranges, |offset, record| {
         let checkpoint = checkpoint(record.partition);
         if offset < checkpoint.next_offset {
             check_last_record(topic.name, &checkpoint, offset, record)?;
             return decoder.prime(record, cluster.now_us()).map(ControlFlow::Continue).map_err(anyhow::Error::msg);
         }
-        let outcome = match decoder.decode(record, cluster.now_us(), &mut row) {
+        let place = format!("  partition {} offset {offset}", record.partition);
+        let decoded = decoder.decode(record, cluster.now_us(), &mut rows);
+        let added = decoder.take_counts();
+        counts.add(&added);
+        let (is_filtered, filtered) = (added.passed.missed() > 0, counts.passed.missed());
+        match decoded {
             Err(Failure::Unavailable(reason) | Failure::SchemaChanged(reason)) => bail!(reason),
-            Err(Failure::Unusable(reason)) => format!("dead letter: {reason}"),
-            Ok(Action::Skip(reason)) => format!("skip: {reason}"),
-            Ok(Action::Delete) => format!("delete {}", describe_key(group.definition(), &row)?),
-            Ok(Action::Upsert) => {
-                format!(
-                    "write {}: {}",
-                    describe_key(group.definition(), &row)?,
-                    describe_values(group.definition(), &row)
-                )
-            }
-        };
-        print(&format!("  partition {} offset {offset}: {}", record.partition, printable(&outcome)))?;
-        shown += 1;
-        Ok(if shown < RECORDS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            Err(Failure::Unusable(reason)) => print(&format!("{place}: dead letter: {}", printable(&reason)))?,
+            Ok(()) if is_filtered && filtered > FILTERED_SHOWN => {}
+            Ok(()) => print_rows(group, &place, &rows)?,
+        }
+        shown += usize::from(!is_filtered);
+        Ok(if shown < RECORDS && filtered < FILTERED_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
-    if shown == 0 {
-        print("  no unread records")?;
+    match shown as u64 + counts.passed.missed() {
+        0 => print("  no unread records")?,
+        records => print(&format!("  {records} records, {} filtered, {} rows", counts.passed.missed(), counts.rows))?,
+    }
+    for field in counts.fields.iter().filter(|field| field.rate.missed() > 0) {
+        let (matched, total) = (field.rate.matched, field.rate.total);
+        print(&format!("  {}: `{}` matches {matched} of {total} rows", field.column, field.path))?;
+    }
+    Ok(counts.mismatches().iter().try_for_each(|warning| print(&format!("  warning: {warning}")))?)
+}
+
+fn print_rows(group: &FeatureGroup, place: &str, rows: &Rows) -> anyhow::Result<()> {
+    for (action, row) in rows.iter().take(ELEMENTS_SHOWN) {
+        let outcome = match action {
+            Action::Skip(reason) => format!("skip: {reason}"),
+            Action::Delete => format!("delete {}", describe_key(group, row)?),
+            Action::Upsert => format!("write {}: {}", describe_key(group, row)?, describe_values(group, row)),
+        };
+        let element = row.element.map(|index| format!(" element {index}")).unwrap_or_default();
+        print(&format!("{place}{element}: {}", printable(&outcome)))?;
+    }
+    if let more @ 1.. = rows.iter().skip(ELEMENTS_SHOWN).count() {
+        print(&format!("{place}: {more} more elements"))?;
     }
     Ok(())
 }

@@ -22,6 +22,7 @@ mod run;
 mod scan;
 mod schema_history;
 mod sink;
+mod source;
 mod worker;
 
 use std::io::Write;

@@ -48,14 +48,14 @@ fn commit(run: &Run, kafka: &Kafka, topic: Topic<'_>, committed: &mut Offsets) {
     if offsets.is_empty() || offsets == *committed || run.progress().unreachable.is_some() {
         return;
     }
-    let may_have_id = kafka.registry.is_none() && run.source.definition.schema.is_some();
+    let may_have_id = kafka.registry.is_none() && run.source.status.definition.schema.is_some();
     // A commit replaces the metadata, so the ID that the previous owner of a partition left has to be read first.
     if may_have_id && run.progress().schema_id.is_none() && !offsets.keys().eq(committed.keys()) {
-        let Ok(id) = committed_id(topic, &run.source, &Vec::from_iter(offsets.keys().copied())) else { return };
+        let Ok(id) = committed_id(topic, &run.source.status, &Vec::from_iter(offsets.keys().copied())) else { return };
         let mut progress = run.progress();
         progress.schema_id = progress.schema_id.or(id);
     }
-    let metadata = run.progress().schema_id.map(|id| commit_metadata(&run.source, id));
+    let metadata = run.progress().schema_id.map(|id| commit_metadata(&run.source.status, id));
     if topic.commit(&offsets, metadata.as_deref()).is_ok() {
         *committed = offsets;
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use stoa_protocol::source_counts::SourceCounts;
 use stoa_protocol::source_status::{Checkpoint, PartitionProgress, ReportKind, SourceReport};
 use stoa_records::SchemaId;
 
@@ -14,6 +15,8 @@ const MEASUREMENT_AGE_MAX_US: i64 = 1_500_000;
 pub struct Progress {
     /// The partitions that this worker reads.
     pub partitions: BTreeMap<i32, Partition>,
+    /// What has happened before the checkpoints and is not in a report yet.
+    pub counts: SourceCounts,
     /// The registry ID that the source's `schema` stands for, if there is no registry.
     pub schema_id: Option<SchemaId>,
     /// Why the reader failed and is retrying.

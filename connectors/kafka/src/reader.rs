@@ -184,11 +184,12 @@ impl<'a> Reader<'a> {
         let had_records = !self.round.is_empty();
         let dead_letters = self.round.write(self.cluster).inspect_err(|_| self.failed_at.clone_from(&reached))?;
         if dead_letters > 0 && self.dead_letters_logged.is_none_or(|at| at.elapsed() > DEAD_LETTER_LOG_INTERVAL) {
-            let name = self.run.source.definition.full_name();
+            let name = self.run.source.status.definition.full_name();
             tracing::warn!("some records are unusable; `stoa source dead-letters {name}` lists them");
             self.dead_letters_logged = Some(Instant::now());
         }
         let mut progress = self.run.progress();
+        progress.counts.add(&self.round.decoder.take_counts());
         progress.schema_id = self.round.schema_id().or(progress.schema_id);
         for (known, checkpoint) in progress.partitions.values_mut().zip(self.round.checkpoints.values()) {
             known.checkpoint = *checkpoint;

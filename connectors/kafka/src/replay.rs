@@ -7,7 +7,7 @@ use anyhow::bail;
 use serde_json::json;
 use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::text;
-use stoa_records::{Action, Failure, Record, Row};
+use stoa_records::{Action, Failure, Record, Rows};
 
 use crate::batches::Batches;
 use crate::cluster::{self, Cluster};
@@ -43,17 +43,17 @@ pub fn list(cluster: &Cluster, kafka: &Kafka, name: &str, as_json: bool) -> anyh
 /// Rows keep their original event time and sequence, so a replay can be repeated and never overwrites newer values.
 /// Exits with status 1 if some records are still unusable.
 pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str) -> anyhow::Result<u8> {
-    let source = cluster.runnable_source(name)?;
-    let group = cluster.group(&source)?;
+    let source = cluster.open_source(name)?;
+    let group = source.group.clone();
     if group.definition().has_aggregates() {
         bail!(
             "source {name} feeds aggregates, which count records only in order; produce the records to its topic again"
         );
     }
     let horizon_us = cluster.now_us().saturating_sub(group.definition().late_horizon_us);
-    let (mut decoder, mut batches) = (cluster::decoder(cluster, kafka, &source, &group)?, Batches::new(group)?);
-    let (mut row, mut written, mut skipped, mut unusable, mut old) = (Row::default(), 0_u64, 0_u64, 0, 0);
-    for_each_letter(cluster, kafka, &source.definition, |letter| {
+    let (mut decoder, mut batches) = (cluster::decoder(cluster, kafka, &source)?, Batches::new(group)?);
+    let (mut rows, mut written, mut skipped, mut unusable, mut old) = (Rows::default(), 0_u64, 0_u64, 0, 0);
+    for_each_letter(cluster, kafka, source.definition(), |letter| {
         let DeadLetter { partition, offset, timestamp_ms, .. } = *letter;
         let headers = Vec::from_iter(letter.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())));
         let record = Record {
@@ -67,14 +67,19 @@ pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str) -> anyhow::Result<u8
             true => Err(Failure::Unusable(
                 "the record was too large for the dead-letter topic; rewind the source instead".into(),
             )),
-            false => decoder.decode(&record, cluster.now_us(), &mut row),
+            false => decoder.decode(&record, cluster.now_us(), &mut rows),
         };
         match decoded {
-            Ok(Action::Skip(_)) => skipped += 1,
-            Ok(action) => {
-                batches.add(action, &row, (partition, offset))?;
-                written += 1;
-                old += u64::from(row.event_time < horizon_us);
+            Ok(()) => {
+                for (action, row) in rows.iter() {
+                    if let Action::Skip(_) = action {
+                        skipped += 1;
+                        continue;
+                    }
+                    batches.add(action, row, (partition, offset))?;
+                    written += 1;
+                    old += u64::from(row.event_time < horizon_us);
+                }
             }
             Err(Failure::Unavailable(reason) | Failure::SchemaChanged(reason)) => bail!(reason),
             Err(Failure::Unusable(reason)) => {

@@ -7,7 +7,7 @@ use rdkafka::Message;
 use rdkafka::message::BorrowedMessage;
 use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::source_status::Checkpoint;
-use stoa_records::{Decoder, Failure, Row, SchemaId};
+use stoa_records::{Decoder, Failure, Rows, SchemaId};
 
 use crate::cluster::Cluster;
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
@@ -20,10 +20,10 @@ const BYTES_MAX: usize = 4 << 20;
 
 pub struct Round {
     source: SourceDefinition,
-    decoder: Decoder,
+    pub decoder: Decoder,
     sink: Sink,
     dead_letter_topic: DeadLetterTopic,
-    row: Row,
+    rows: Rows,
     dead_letters: Vec<DeadLetter>,
     dead_letter_bytes: usize,
     records: usize,
@@ -38,7 +38,7 @@ impl Round {
             decoder,
             sink,
             dead_letter_topic,
-            row: Row::default(),
+            rows: Rows::default(),
             dead_letters: Vec::new(),
             dead_letter_bytes: 0,
             records: 0,
@@ -69,10 +69,16 @@ impl Round {
             check_last_record(&self.source.topic, checkpoint, offset, &record)?;
             return self.decoder.prime(&record, now_us).map_err(anyhow::Error::msg);
         }
-        let unusable = match self.decoder.decode(&record, now_us, &mut self.row) {
+        let unusable = match self.decoder.decode(&record, now_us, &mut self.rows) {
             Err(Failure::Unavailable(reason)) => anyhow::bail!(reason),
             Err(Failure::SchemaChanged(reason)) => anyhow::bail!(MustStop(reason)),
-            Ok(action) => self.sink.add(action, &self.row, &self.source.topic, (partition, offset))?,
+            Ok(()) => self
+                .rows
+                .iter()
+                .find_map(|(action, row)| {
+                    self.sink.add(action, row, &self.source.topic, (partition, offset)).transpose()
+                })
+                .transpose()?,
             Err(Failure::Unusable(reason)) => Some(reason),
         };
         if let Some(reason) = unusable {

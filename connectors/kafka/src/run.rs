@@ -4,9 +4,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rdkafka::consumer::Consumer as _;
-use stoa_client::Group;
-use stoa_env::QuicTransport;
-use stoa_protocol::source_status::SourceStatus;
 
 use crate::checkpoints::Checkpoints;
 use crate::cluster::{self, Cluster};
@@ -18,11 +15,11 @@ use crate::progress::Progress;
 use crate::reader::Reader;
 use crate::round::Round;
 use crate::sink::Sink;
+use crate::source::Source;
 
 /// Shared by the worker and the source's threads.
 pub struct Run {
-    pub source: SourceStatus,
-    pub group: Group<QuicTransport>,
+    pub source: Source,
     /// Neither paused nor stopped.
     pub is_active: AtomicBool,
     pub must_end: AtomicBool,
@@ -38,15 +35,17 @@ impl Run {
 
     /// Reads until `must_end` is set.
     pub fn read(&self, cluster: &Cluster, kafka: &Kafka, worker: &str) -> anyhow::Result<()> {
-        let definition = &self.source.definition;
-        let decoder = cluster::decoder(cluster, kafka, &self.source, &self.group)?;
+        let definition = self.source.definition();
+        let mut decoder = cluster::decoder(cluster, kafka, &self.source)?;
+        // This replaces the paths of an earlier definition in the status.
+        self.progress().counts = decoder.take_counts();
         let dead_letters = DeadLetterTopic::new(kafka, definition);
-        let round = Round::new(definition.clone(), decoder, Sink::new(self.group.clone())?, dead_letters);
+        let round = Round::new(definition.clone(), decoder, Sink::new(self.source.group.clone())?, dead_letters);
         let consumer = kafka.consumer(cluster.id(), definition)?;
         consumer.subscribe(&[&definition.topic])?;
         let topic = Topic { consumer: &consumer, name: &definition.topic };
         let mut reader =
-            Reader::new(self, cluster, topic, Checkpoints::new(cluster, topic, &self.source, worker), round);
+            Reader::new(self, cluster, topic, Checkpoints::new(cluster, topic, &self.source.status, worker), round);
         std::thread::scope(|scope| {
             let (_alive, ended) = std::sync::mpsc::channel();
             scope.spawn(move || monitor(self, cluster, kafka, topic, &ended));

@@ -53,7 +53,7 @@ impl Sink {
                 "topic {topic} has more than {TOPIC_PARTITIONS_MAX} partitions, the limit for aggregates"
             ))
         );
-        let Row { key, event_time, features, values } = row;
+        let Row { key, event_time, features, values, .. } = row;
         let (origin, sequence) = (Origin::of_record(topic, partition, offset), sequence_of(partition, offset));
         match writer.push(StreamEvent { origin, key, event_time: *event_time, sequence, features, values }) {
             Err(RowsError::Value { feature, why, .. }) => Ok(Some(format!("feature {feature}: {why}"))),

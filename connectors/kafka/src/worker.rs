@@ -8,15 +8,18 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use stoa_client::{AdminError, ConnectError};
-use stoa_protocol::MapVersion;
+use stoa_protocol::source_counts::CountsReport;
 use stoa_protocol::source_status::{REPORT_INTERVAL_US, ReportKind, SourceReport, SourceStatus};
+use stoa_protocol::{MapVersion, Wire};
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::Cluster;
 use crate::job::ClusterOptions;
 use crate::kafka::Kafka;
+use crate::progress::Progress;
 use crate::run::Run;
+use crate::source::Source;
 
 /// How often the catalog is checked and progress is reported.
 const TICK: Duration = Duration::from_millis(500);
@@ -24,6 +27,8 @@ const TICK: Duration = Duration::from_millis(500);
 const RESTART_DELAY: Duration = Duration::from_secs(10);
 /// How long a shutdown waits for writes in flight, and then for the consumers to leave their groups.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(7);
+/// The counters in one report, which becomes one log entry. Further ones wait for the next tick.
+const COUNTS_BYTES_MAX: usize = 512 << 10;
 
 /// Runs the sources in `only`, or all that the caller may write, until a signal arrives.
 pub fn run(
@@ -110,6 +115,8 @@ struct Running {
     started: Instant,
     /// The last report that the cluster stored, and when.
     reported: Option<(SourceReport, i64)>,
+    /// Sent unchanged until the cluster confirms it, so that it counts once.
+    counts: Option<CountsReport>,
 }
 
 impl Worker<'_> {
@@ -128,9 +135,10 @@ impl Worker<'_> {
             self.version = None;
             self.cluster.enter_timeline();
         }
+        let taken_us = self.cluster.now_us();
         let snapshot =
-            |(name, running): (&String, &Running)| (name.clone(), running.run.clone(), running.run.progress().clone());
-        let snapshots = Vec::from_iter(self.running.iter().map(snapshot));
+            |(name, running): (&String, &mut Running)| (name.clone(), running.run.clone(), running.snapshot(taken_us));
+        let snapshots = Vec::from_iter(self.running.iter_mut().map(snapshot));
 
         // Progress counts only if the definitions were still current afterwards. Otherwise the next run reads those
         // records again, so a record produced after `stoa apply` is always decoded by the new definition.
@@ -140,24 +148,40 @@ impl Worker<'_> {
         let now_us = self.cluster.now_us();
         let reports = Vec::from_iter(snapshots.into_iter().filter_map(|(name, run, progress)| {
             let running = self.running.get(&name).filter(|running| Arc::ptr_eq(&running.run, &run))?;
-            let report = progress.report(run.source.epoch, now_us);
+            let report = progress.report(run.source.status.epoch, now_us);
             running.is_news(&report, now_us).then_some((name, report))
         }));
-        if !reports.is_empty() {
-            self.cluster.report(&self.name, reports.iter().map(|(_, report)| report.clone()).collect())?;
-        }
+        self.report(reports.iter().map(|(_, report)| report.clone()).collect())?;
         for (name, report) in reports {
             self.running.entry(name.clone()).and_modify(|running| running.was_reported(&name, report, now_us));
         }
         Ok(())
     }
 
+    /// Sends reports, with the counters that have waited longest.
+    fn report(&mut self, reports: Vec<SourceReport>) -> anyhow::Result<()> {
+        let (mut counts, mut bytes) =
+            (Vec::from_iter(self.running.values().filter_map(|running| running.counts.clone())), 0);
+        counts.sort_by_key(|counts| counts.id);
+        counts.retain(|counts| {
+            bytes += counts.to_bytes().len();
+            bytes <= COUNTS_BYTES_MAX
+        });
+        if !reports.is_empty() || !counts.is_empty() {
+            self.cluster.report_counts(&self.name, reports, &counts)?;
+        }
+        for running in self.running.values_mut() {
+            running.counts.take_if(|own| counts.iter().any(|sent| sent.epoch == own.epoch));
+        }
+        Ok(())
+    }
+
     fn follow_catalog(&mut self) -> anyhow::Result<()> {
         self.version = None;
-        let answer = self.cluster.sources(None)?;
+        let details = self.cluster.source_details(None)?;
         let is_wanted =
             |source: &SourceStatus| self.only.is_empty() || self.only.contains(&source.definition.full_name());
-        let wanted = answer.sources.into_iter().filter(|source| source.may_run && is_wanted(source));
+        let wanted = details.answer.sources.iter().filter(|source| source.may_run && is_wanted(source));
         let wanted: BTreeMap<_, _> = wanted.map(|source| (source.definition.full_name(), source)).collect();
         for (name, _) in self.running.extract_if(.., |name, _| !wanted.contains_key(name)) {
             tracing::info!(
@@ -165,24 +189,24 @@ impl Worker<'_> {
             );
         }
         for (name, source) in wanted {
-            let group = self.cluster.group(&source)?;
+            let group = self.cluster.group(source)?;
+            let extensions = details.extensions(source);
             let is_active = !source.paused && source.stopped.is_none();
             let is_same = |run: &Run| {
-                (run.source.epoch, &run.source.definition, run.group.definition())
-                    == (source.epoch, &source.definition, group.definition())
+                run.source.matches(source, &extensions) && run.source.group.definition() == group.definition()
             };
             if let Some(running) = self.running.get(&name).filter(|running| is_same(&running.run)) {
                 running.run.is_active.store(is_active, Ordering::Relaxed);
                 continue;
             }
             tracing::info!("source {name} writes topic {} to {}", source.definition.topic, source.definition.group);
+            let source = Source { status: source.clone(), extensions, group };
             let (must_end, has_ended, progress) = Default::default();
-            let run =
-                Arc::new(Run { source, group, is_active: AtomicBool::new(is_active), must_end, has_ended, progress });
+            let run = Arc::new(Run { source, is_active: AtomicBool::new(is_active), must_end, has_ended, progress });
             let thread = self.spawn(&name, run.clone())?;
-            self.running.insert(name, Running { run, thread, started: Instant::now(), reported: None });
+            self.running.insert(name, Running { run, thread, started: Instant::now(), reported: None, counts: None });
         }
-        self.version = Some(answer.version);
+        self.version = Some(details.answer.version);
         Ok(())
     }
 
@@ -206,9 +230,10 @@ impl Worker<'_> {
         self.wait_for(|running| running.run.has_ended.load(Ordering::Acquire));
         let leave = |worker: &Self| {
             let report = |epoch| SourceReport { epoch, kind: ReportKind::Leave, partitions: Vec::new(), problem: None };
-            worker
-                .cluster
-                .report(&worker.name, worker.running.values().map(|running| report(running.run.source.epoch)).collect())
+            worker.cluster.report(
+                &worker.name,
+                worker.running.values().map(|running| report(running.run.source.status.epoch)).collect(),
+            )
         };
         if let Err(error) = self.tick().and_then(|()| leave(&self)) {
             tracing::warn!("cannot store the last checkpoints, so some records will be read again: {error:#}");
@@ -227,6 +252,16 @@ impl Worker<'_> {
 }
 
 impl Running {
+    /// Copies the progress, and takes the counters that belong to its checkpoints.
+    fn snapshot(&mut self, now_us: i64) -> Progress {
+        let mut progress = self.run.progress();
+        if self.counts.is_none() && !progress.counts.is_empty() {
+            let counts = std::mem::take(&mut progress.counts);
+            self.counts = Some(CountsReport::new(self.run.source.status.epoch, now_us as u64, counts));
+        }
+        progress.clone()
+    }
+
     fn is_news(&self, report: &SourceReport, now_us: i64) -> bool {
         let is_due = |at_us| !(0..REPORT_INTERVAL_US - TICK.as_micros() as i64).contains(&(now_us - at_us));
         self.reported.as_ref().is_none_or(|(last, at_us)| last != report || is_due(at_us))

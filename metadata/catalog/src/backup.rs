@@ -120,7 +120,8 @@ impl Catalog {
             self.define(&[Definition::History(history.definition.clone())], around)?;
         }
         for source in self.sources_of(old.group.id).map(|known| known.definition.clone()).collect::<Vec<_>>() {
-            self.define_source(&source, around).or_else(|error| {
+            let defined = self.define_source(&source, around);
+            defined.and_then(|_| self.check_shape(&source, self.source_options(&source))).or_else(|error| {
                 let (name, why) = (source.full_name(), error.message);
                 refuse(
                     ErrorCode::Conflict,

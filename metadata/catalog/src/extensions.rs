@@ -30,6 +30,12 @@ impl Catalog {
     /// The catalog for a release that predates extensions.
     #[must_use]
     pub fn without_extensions(mut self) -> Self {
+        // That release would run these sources without their options.
+        let shaped = self.sources().map(|known| &known.definition).filter(|source| !self.suits_worker(source, None));
+        for name in Vec::from_iter(shaped.map(|source| source.full_name())) {
+            self.forget_source(&name);
+            self.abouts.remove(&Subject::Source(name));
+        }
         self.extensions.clear();
         self
     }
@@ -41,6 +47,9 @@ impl Catalog {
     pub fn extend(&mut self, definition: &Definition, wanted: &ExtensionMap) -> Result<bool, ErrorBody> {
         let Some(subject) = definition.subject() else { return Ok(false) };
         let current = self.extensions(&subject);
+        if let Definition::Source(source) = definition {
+            self.check_shape(source, wanted.get(&subject).or(current))?;
+        }
         let Some(wanted) = wanted.get(&subject).or(current).cloned() else { return Ok(false) };
         wanted.check(definition).or_else(|error| bad(format!("{subject}: {error}")))?;
         let differs = current.map_or(!wanted.is_empty(), |current| *current != wanted);

@@ -48,6 +48,7 @@ mod search;
 #[cfg(test)]
 mod shop;
 mod source_progress;
+mod source_shapes;
 mod sources;
 mod views;
 mod write;

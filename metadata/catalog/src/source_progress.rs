@@ -3,9 +3,12 @@
 //! They change with every report, so they are not part of the versioned [`Catalog`]. Only the replicas of the metadata
 //! group have them. A copy takes constant time, and a report takes time in proportion to its size.
 
+use std::sync::Arc;
+
 use imbl::OrdMap;
 use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
+use stoa_protocol::source_counts::{CountsReport, SourceCounts};
 use stoa_protocol::source_status::{
     CHECKPOINTS_MAX, PartitionProgress, PartitionStatus, REPORT_EXPIRY_US, ReportKind, SOURCE_PARTITIONS_MAX,
     SOURCE_WORKERS_MAX, SourceReport, SourceStatus, WorkerStatus,
@@ -20,7 +23,17 @@ pub struct SourceProgress {
     epochs: OrdMap<u64, Epoch>,
     /// The number of partitions in all epochs.
     checkpoints: usize,
+    /// Only for epochs in `epochs`.
+    counts: OrdMap<u64, Arc<Counts>>,
 }
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct Counts {
+    sum: SourceCounts,
+    /// The ID of each worker's last increment, newest first.
+    added: Vec<(String, u64)>,
+}
+stoa_protocol::wire_struct!(Counts { sum, added: list });
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Epoch {
@@ -56,6 +69,44 @@ impl SourceProgress {
             ReportKind::Start | ReportKind::Progress => report.problem.clone(),
         };
         epoch.note_worker(WorkerStatus { name: worker.to_owned(), problem, reported_us: now_us });
+    }
+
+    /// The counters of an epoch.
+    pub fn counts(&self, epoch: u64) -> SourceCounts {
+        self.counts.get(&epoch).map(|counts| counts.sum.clone()).unwrap_or_default()
+    }
+
+    /// Adds an increment to the counters of an epoch that has had a report, unless it is a repeat.
+    pub fn add_counts(&mut self, worker: &str, report: &CountsReport, now_us: i64) {
+        if !self.epochs.contains_key(&report.epoch) {
+            return;
+        }
+        let Counts { sum, added } = Arc::make_mut(self.counts.entry(report.epoch).or_default());
+        if added.iter().any(|(name, id)| name == worker && *id == report.id) {
+            return;
+        }
+        added.retain(|(name, _)| name != worker);
+        added.insert(0, (worker.to_owned(), report.id));
+        added.truncate(SOURCE_WORKERS_MAX);
+        sum.add(&report.counts);
+        if report.counts.already_counted > 0 || report.counts.outdated > 0 {
+            sum.skipped_us = now_us;
+        }
+    }
+
+    /// The encoding of the counters, if there are any. [`Self::pieces`] omits them.
+    pub fn count_pieces(&self) -> Option<impl Iterator<Item = Vec<u8>> + Send + use<>> {
+        let count = (!self.counts.is_empty()).then(|| (self.counts.len() as u32).to_bytes())?;
+        Some(std::iter::once(count).chain(self.counts.clone().into_iter().map(|counts| counts.to_bytes())))
+    }
+
+    /// Decodes [`Self::count_pieces`].
+    ///
+    /// # Errors
+    /// If the input is malformed.
+    pub fn read_counts(&mut self, input: &mut Reader<'_>) -> Result<(), DecodeError> {
+        self.counts = get_list::<(u64, Arc<Counts>)>(input, "source counters")?.into_iter().collect();
+        Ok(())
     }
 
     /// Gives a new epoch the checkpoints of a backup.
@@ -99,6 +150,7 @@ impl SourceProgress {
     pub fn prune(&mut self, catalog: &Catalog) {
         let ended = self.epochs.keys().copied().filter(|epoch| catalog.source_with_epoch(*epoch).is_none());
         for epoch in ended.collect::<Vec<_>>() {
+            self.counts.remove(&epoch);
             self.checkpoints -= self.epochs.remove(&epoch).map_or(0, |epoch| epoch.partitions.len());
         }
     }
@@ -115,7 +167,11 @@ impl SourceProgress {
     /// If the input is malformed.
     pub fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let epochs: OrdMap<u64, Epoch> = get_list::<(u64, Epoch)>(input, "source epochs")?.into_iter().collect();
-        Ok(Self { checkpoints: epochs.values().map(|epoch| epoch.partitions.len()).sum(), epochs })
+        Ok(Self {
+            checkpoints: epochs.values().map(|epoch| epoch.partitions.len()).sum(),
+            epochs,
+            counts: OrdMap::new(),
+        })
     }
 }
 

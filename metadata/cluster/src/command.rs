@@ -90,6 +90,8 @@ pub enum RootCommand {
     Generation((GenerationCommand, i64)),
     /// Records the progress of an ingestion worker, without raising the version.
     ReportSources(StampedReport),
+    /// The same, with increments of the sources' counters.
+    ReportCounts((StampedReport, stoa_protocol::source_counts::CountsReports)),
     /// Stops the source with this epoch, for this reason.
     StopSource((u64, String)),
     /// Pauses, resumes or rewinds a source.
@@ -127,7 +129,7 @@ stoa_protocol::wire_enum!(RootCommand {
     17 => Lifecycle(x), 18 => Plan(x), 19 => Once(x),
     20 => Backup(x),
     24 => Recover(x), 50 => BeginTimeline(x), 51 => RecordLogEnds(x),
-    25 => ReportSources(x), 26 => StopSource(x), 27 => ControlSource(x),
+    25 => ReportSources(x), 26 => StopSource(x), 27 => ControlSource(x), 94 => ReportCounts(x),
     30 => Record(x),
     36 => Erase(x),
     40 => MarkLogs(x),
@@ -211,6 +213,7 @@ impl RootCommand {
             Self::EmptyGroup(_) | Self::FinishRefill(_) => LOADS_VERSION,
             Self::Extended(_) => EXTENSIONS_VERSION,
             Self::Record(_) | Self::MarkLogs(_) => HISTORY_VERSION,
+            Self::ReportCounts(_) => stoa_protocol::versions::STREAMS_VERSION,
             Self::ReportSources(_) | Self::StopSource(_) | Self::ControlSource(_) => SOURCES_VERSION,
             Self::Backup(BackupCommand::RestoreSource(_)) => SOURCES_VERSION,
             Self::Define(_) | Self::Form(_) | Self::Join(_) | Self::CreateSet(_) | Self::RaiseVersion(_) => {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use stoa_catalog::{Records, SourceProgress};
 use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::message::VersionAnswer;
+use stoa_protocol::source_counts::CountsReports;
 use stoa_protocol::source_status::{ReportAnswer, SourceAction, SourceControl, WorkerReport};
 use stoa_protocol::{ErrorBody, MapVersion, PartitionId, ROOT_PARTITION, Wire};
 
@@ -44,6 +45,13 @@ impl RootState {
             self.progress.record(&report.worker, source, *now_us);
         }
         ReportAnswer { version: self.map.version, now_us: *now_us }.to_bytes()
+    }
+
+    /// The same for a report with counters.
+    pub fn record_counts(&mut self, stamped: &StampedReport, counts: &CountsReports) -> Vec<u8> {
+        let response = self.record_progress(stamped);
+        counts.all.iter().for_each(|counts| self.progress.add_counts(&stamped.report.worker, counts, stamped.now_us));
+        response
     }
 
     pub(crate) fn control_source(&mut self, control: &SourceControl) -> Result<Vec<u8>, ErrorBody> {
@@ -167,6 +175,22 @@ pub(crate) mod tests {
                 "{command:?}"
             );
         }
+    }
+
+    #[test]
+    fn counters_ignore_repeats_are_in_snapshots_and_end_with_their_epoch() {
+        use stoa_protocol::source_counts::{CountsReport, SourceCounts};
+
+        let mut state = with_source(StartPosition::Latest);
+        let (epoch, mut counts) = (status(&state).epoch, SourceCounts::default());
+        counts.rows = 1;
+        for (worker, id) in [("a", 1), ("b", 1), ("a", 1), ("a", 2)] {
+            state.progress.add_counts(worker, &CountsReport::new(epoch, id, counts.clone()), 0);
+        }
+        assert_eq!(state.progress.counts(epoch).rows, 3);
+        assert_eq!(RootState::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
+        state.apply(&restore(StartPosition::Earliest)).unwrap();
+        assert!(state.progress.count_pieces().is_none());
     }
 
     #[test]

@@ -155,6 +155,7 @@ impl RootState {
             RootCommand::Generation((command, now_us)) => self.change_generation(command, *now_us).map(|()| Vec::new()),
             RootCommand::Backup(command) => self.apply_backup(command, extensions).map(|()| Vec::new()),
             RootCommand::ReportSources(report) => Ok(self.record_progress(report)),
+            RootCommand::ReportCounts((report, counts)) => Ok(self.record_counts(report, counts)),
             RootCommand::StopSource((epoch, reason)) => {
                 self.catalog.stop_source(*epoch, reason);
                 Ok(Vec::new())

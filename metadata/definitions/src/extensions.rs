@@ -3,9 +3,11 @@
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::options::{Documentation, OfflineOnly};
 use stoa_protocol::extension::{Extension, Extensions};
+use stoa_protocol::source_shape::{AbsentIsNull, Explode, SourceFilter};
 
 use super::fields::{Fields, Notes};
 use super::node::Node;
+use super::sources;
 
 /// The extensions of a document, if it has any. Errors go to `notes`.
 pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Definition) -> Option<Extensions> {
@@ -13,6 +15,12 @@ pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Defini
     let mut parser = Parser { fields, definition, found: Extensions::default() };
     parser.option(|fields, name| fields.text(name, "a URL").map(Documentation::new));
     parser.option(|fields, name| (!fields.flag(name)?).then(OfflineOnly::default));
+    parser.option(|fields, name| fields.text(name, "a condition such as type = 'order'").map(SourceFilter::new));
+    parser.option(|fields, name| fields.text(name, "the path of an array").map(Explode::new));
+    parser.option(sources::computed);
+    if AbsentIsNull::applies_to(definition) && sources::absent_is_null(&mut parser.fields, AbsentIsNull::NAME) {
+        parser.found.set(&AbsentIsNull::default());
+    }
     Some(parser.found).filter(|found| !found.is_empty())
 }
 

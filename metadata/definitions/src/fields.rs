@@ -243,7 +243,8 @@ impl<'n, 'a, 'e> Fields<'n, 'a, 'e> {
         node
     }
 
-    fn find(&self, name: &str) -> Option<&'a Node> {
+    /// What was given for a field, even if that is null.
+    pub fn find(&self, name: &str) -> Option<&'a Node> {
         self.fields.iter().find(|(field, _, _)| field == name).map(|(_, _, node)| node)
     }
 }

@@ -38,4 +38,5 @@ pub use parse::{DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_de
 pub use sources::parse_start;
 pub use stoa_catalog::{
     write_aggregate, write_aggregate_as, write_definition, write_documents, write_event_id, write_extended,
+    write_extensions,
 };

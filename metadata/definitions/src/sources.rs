@@ -5,6 +5,7 @@ use stoa_protocol::about::FullName;
 use stoa_protocol::extension::field_names;
 use stoa_protocol::listing::ItemKind;
 use stoa_protocol::source::{DeleteMarker, Deletes, KeyFormat, RecordFormat, SourceDefinition, StartPosition};
+use stoa_protocol::source_shape::Computed;
 use stoa_protocol::{DecodeError, FeatureType, Value};
 
 use super::fields::{Fields, Notes};
@@ -140,11 +141,47 @@ fn paths(fields: &mut Fields<'_, '_, '_>) -> Option<Vec<(String, String)>> {
     let mut fields = Fields::known(fields.notes, node, "fields".into())?;
     let paths = columns.iter().map(|(column, _, _)| {
         let path = fields.text(column, PATH)?;
-        fields.checked(column, stoa_protocol::field_path::FieldPath::parse(path))?;
+        let parsed = stoa_protocol::field_path::FieldPath::parse(path);
+        if parsed.is_err() && path.contains("[*]") {
+            let right = "for one row per element, set `explode: items` and use paths such as items.sku";
+            fields.wrong(column, "a path cannot have a wildcard", right);
+            return None;
+        }
+        fields.checked(column, parsed)?;
         Some((column.clone(), path.to_owned()))
     });
     // Collected twice, so that the first error does not hide the others.
     paths.collect::<Vec<_>>().into_iter().collect()
+}
+
+pub(super) fn computed(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<Computed> {
+    let node = fields.value(name)?;
+    let Content::Mapping(columns) = &node.content else {
+        let right = "expected a mapping from columns to expressions, such as {total: price * qty}";
+        fields.wrong(name, format!("found {}", node.describe()), right);
+        return None;
+    };
+    let mut fields = Fields::known(fields.notes, node, name.into())?;
+    let columns = columns.iter().filter_map(|(column, _, value)| {
+        let text = match value.content {
+            Content::Null | Content::Bool(_) | Content::Integer(_) => json(value),
+            // YAML has already rounded an unquoted fraction to a float.
+            _ => fields.text(column, "an expression in quotes, such as \"0.19\" or \"price * qty\"")?.to_owned(),
+        };
+        Some((column.clone(), text))
+    });
+    Some(Computed::new(columns.collect())).filter(|computed| !computed.columns.is_empty())
+}
+
+/// For every other option a YAML null selects the default. Here it could also mean the opposite, so it is refused.
+pub(super) fn absent_is_null(fields: &mut Fields<'_, '_, '_>, name: &str) -> bool {
+    let Some(node) = fields.find(name) else { return false };
+    match &node.content {
+        Content::Text(text) if text == "null" => return true,
+        Content::Text(text) if text == "keep" => {}
+        _ => fields.wrong(name, format!("found {}", node.describe()), "expected keep, or \"null\" in quotes"),
+    }
+    false
 }
 
 fn deletes(fields: &mut Fields<'_, '_, '_>) -> Option<Deletes> {

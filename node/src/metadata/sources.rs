@@ -6,10 +6,14 @@ use std::time::Duration;
 use stoa_catalog::{Catalog, KnownSource, SourceProgress, Who};
 use stoa_cluster::sources::StampedReport;
 use stoa_env::{Disk, Transport};
+use stoa_protocol::field_path::PATH_BYTES_MAX;
+use stoa_protocol::source_counts::{COUNTS, DetailMap, OPTIONS_VERSION, SourceDetails};
 use stoa_protocol::source_status::{
     PROBLEM_BYTES_MAX, ReportAnswer, ReportKind, SourceAction, SourceControl, SourceStatus, SourcesAnswer,
     SourcesRequest, WORKER_NAME_BYTES_MAX, WorkerReport,
 };
+use stoa_protocol::tagged::TaggedFields;
+use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_protocol::{ErrorBody, MapVersion, Wire};
 use stoa_raft::root::{RootCommand, RootMachine};
 
@@ -36,17 +40,25 @@ impl Sources {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// The status of all sources if this node leads the metadata group. It contacts no other node.
     pub async fn local_sources(&self) -> Option<SourcesAnswer> {
+        Some(self.local_source_counts().await?.answer)
+    }
+
+    /// The same with their counters.
+    pub(crate) async fn local_source_counts(&self) -> Option<SourceDetails> {
         let root = self.root_replica().filter(|root| root.leads())?;
         let Sources { version, catalog, progress } = root.ask_machine(Sources::of).await.ok()?;
         let now_us = self.cluster_time_us();
         let local = catalog.sources().filter(|source| catalog.is_primary(&source.definition.project));
-        let sources = local.map(|source| progress.status(source, now_us)).collect();
-        Some(SourcesAnswer { version, now_us, sources, next: None })
+        let sources: Vec<_> = local.map(|source| progress.status(source, now_us)).collect();
+        let counts = |of: &SourceStatus| (of.definition.full_name(), (Default::default(), progress.counts(of.epoch)));
+        let details = sources.iter().map(counts).collect();
+        Some(SourceDetails::new(SourcesAnswer { version, now_us, sources, next: None }, details))
     }
 
     pub(crate) async fn source_status(
         &self,
         (who, request): (Who, SourcesRequest),
+        fields: &TaggedFields,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Sources { version, catalog, progress } = self.read_metadata(limit, Sources::of).await?;
@@ -61,31 +73,46 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         let now_us = self.cluster_time_us();
         let (mut page, mut bytes) = (SourcesAnswer { version, now_us, sources: Vec::new(), next: None }, 0);
+        let (options_version, mut details) = (fields.value(OPTIONS_VERSION)?, DetailMap::new());
         for source in wanted {
             if bytes >= PAGE_BYTES {
                 page.next = page.sources.last().map(|last| last.definition.full_name());
                 break;
             }
-            let may_run = catalog.may_write(&who, source.group).is_ok();
+            if options_version.is_some() {
+                let options = catalog.source_options(&source.definition).cloned().unwrap_or_default();
+                let detail = (options, progress.counts(source.epoch));
+                bytes += detail.to_bytes().len();
+                details.insert(source.definition.full_name(), detail);
+            }
+            let may_run = may_run(&catalog, &who, source, options_version);
             let status = SourceStatus { may_run, ..progress.status(source, now_us) };
             bytes += status.to_bytes().len();
             page.sources.push(status);
         }
-        Ok(page.to_bytes())
+        Ok(SourceDetails::new(page, details).to_bytes())
     }
 
     pub(crate) async fn report_sources(
         &self,
         (who, mut report): (Who, WorkerReport),
+        fields: &TaggedFields,
         limit: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let Sources { version, catalog, progress } = self.read_metadata(limit, Sources::of).await?;
         let now_us = self.cluster_time_us();
         truncate(&mut report.worker, WORKER_NAME_BYTES_MAX);
-        report.sources.retain(|report| {
-            catalog.source_with_epoch(report.epoch).is_some_and(|source| catalog.may_write(&who, source.group).is_ok())
-        });
-        if report.sources.is_empty() {
+        let (options_version, mut counts) = (fields.value(OPTIONS_VERSION)?, fields.value(COUNTS)?.unwrap_or_default());
+        let is_allowed =
+            |epoch| catalog.source_with_epoch(epoch).is_some_and(|of| may_run(&catalog, &who, of, options_version));
+        report.sources.retain(|report| is_allowed(report.epoch));
+        let keeps_counts = self.state().cluster_version >= STREAMS_VERSION;
+        counts.all.retain(|report| keeps_counts && is_allowed(report.epoch));
+        for field in counts.all.iter_mut().flat_map(|report| &mut report.counts.fields) {
+            truncate(&mut field.column, PATH_BYTES_MAX);
+            truncate(&mut field.path, PATH_BYTES_MAX);
+        }
+        if report.sources.is_empty() && counts.all.is_empty() {
             return Ok(ReportAnswer { version, now_us }.to_bytes());
         }
         for source in &mut report.sources {
@@ -100,7 +127,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let reason = source.problem.clone().unwrap_or_else(|| format!("stopped by worker {}", report.worker));
             self.propose_once(RootCommand::StopSource((source.epoch, reason)), attempt).await?;
         }
-        self.propose_once(RootCommand::ReportSources(StampedReport { now_us, report }), attempt).await
+        let command = match counts.all.is_empty() {
+            true => RootCommand::ReportSources(StampedReport { now_us, report }),
+            false => RootCommand::ReportCounts((StampedReport { now_us, report }, counts)),
+        };
+        self.propose_once(command, attempt).await
     }
 
     pub(crate) async fn control_source(
@@ -123,6 +154,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.audit_outcome(&who, number, &done).await;
         done
     }
+}
+
+/// An older worker must not run a source whose options it would ignore.
+fn may_run(catalog: &Catalog, who: &Who, source: &KnownSource, options_version: Option<u32>) -> bool {
+    catalog.may_write(who, source.group).is_ok() && catalog.suits_worker(&source.definition, options_version)
 }
 
 /// A source that runs in this cluster.

@@ -151,7 +151,7 @@ impl Compiler<'_> {
 }
 
 /// If the arguments fit the parameters, returns the type of the generic ones, which is `None` if all are `NULL`.
-fn bind(parameters: &[Parameter], arguments: &[Operand]) -> Option<Option<T>> {
+pub(super) fn bind(parameters: &[Parameter], arguments: &[Operand]) -> Option<Option<T>> {
     let converts = |from, to| from == to || (from, to) == (T::Int64, T::Float64);
     let mut generic = None;
     for (parameter, argument) in parameters.iter().zip(arguments) {
@@ -175,7 +175,7 @@ fn is_array(ty: T) -> bool {
 }
 
 /// Explains why no function fits a call.
-fn mismatch(name: &str, arguments: &[Operand]) -> String {
+pub(super) fn mismatch(name: &str, arguments: &[Operand]) -> String {
     const ARGUMENTS_SHOWN: usize = 8;
     let tuple = |types: Vec<String>| format!("({})", types.join(", "));
     let overloads = FUNCTIONS.iter().filter(|function| function.0 == name);

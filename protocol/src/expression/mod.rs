@@ -3,20 +3,27 @@
 //! The catalog stores expressions as text and compiles them when it applies a definition. What compiles is therefore
 //! part of the replicated state machine: new syntax, functions or limits need a new cluster version.
 //!
-//! Start reading at [`Program`]. `functions.rs` defines every operator and function.
+//! Start reading at [`Program`]. `functions.rs` defines every operator and function. Sources use the same language
+//! through [`RecordExpression`].
 
 mod compiler;
+mod decimal;
 mod filter;
 mod functions;
 mod lexer;
 mod parser;
 mod program;
+mod record;
+mod scalar;
 #[cfg(test)]
 mod tests;
 mod vector;
 
+pub use decimal::Decimal;
 pub use filter::{FILTER_BYTES_MAX, Filter};
 pub use program::{CompileError, Output, Program, ResultTooLarge, Source};
+pub use record::{RecordExpression, RecordInput};
+pub use scalar::{Scalar, TimeParser};
 pub use vector::{OutputColumn, Vector};
 
 /// Maximum length of an expression.

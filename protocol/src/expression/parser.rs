@@ -1,6 +1,6 @@
 //! A precedence-climbing parser. Its output is a flat list, so no later stage needs recursion.
 
-use super::lexer::{Token, TokenKind, tokenize};
+use super::lexer::{Names, Token, TokenKind, tokenize};
 use super::{EXPRESSION_BYTES_MAX, EXPRESSION_DEPTH_MAX, ExpressionError};
 use crate::Value;
 
@@ -33,11 +33,15 @@ pub(super) enum NodeKind {
 
 /// Returns the nodes in evaluation order. The last one is the root.
 pub(super) fn parse(text: &str) -> Result<Vec<Node>, ExpressionError> {
+    parse_with(text, Names::Columns)
+}
+
+pub(super) fn parse_with(text: &str, names: Names) -> Result<Vec<Node>, ExpressionError> {
     if text.len() > EXPRESSION_BYTES_MAX {
         let message = format!("it has {} bytes; the limit is {EXPRESSION_BYTES_MAX}", text.len());
         return Err(ExpressionError::at(text, 0, message));
     }
-    let mut parser = Parser { text, tokens: tokenize(text)?, next: 0, depth: 0, nodes: Vec::new() };
+    let mut parser = Parser { text, names, tokens: tokenize(text, names)?, next: 0, depth: 0, nodes: Vec::new() };
     parser.expression(ANY)?;
     match parser.peek().kind {
         TokenKind::End => Ok(parser.nodes),
@@ -47,6 +51,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, ExpressionError> {
 
 struct Parser<'a> {
     text: &'a str,
+    names: Names,
     tokens: Vec<Token<'a>>,
     next: usize,
     depth: usize,
@@ -126,11 +131,15 @@ impl<'a> Parser<'a> {
             (_, "TRUE" | "FALSE") => NodeKind::Literal(Value::Bool(token.is("TRUE"))),
             (TokenKind::Number, _) => NodeKind::Literal(self.number(token)?),
             (TokenKind::String, _) => NodeKind::Literal(Value::String(token.unquoted())),
+            (TokenKind::QuotedName, _) if self.names == Names::Paths => {
+                NodeKind::Name(format!("[\"{}\"]", token.unquoted()))
+            }
             (TokenKind::QuotedName, _) => NodeKind::Name(token.unquoted()),
             (TokenKind::Word, word) if !RESERVED.contains(&word) => {
                 let name = word.to_ascii_lowercase();
                 match self.accept("(") {
                     true => NodeKind::Call(name, if self.accept(")") { Vec::new() } else { self.list()? }),
+                    false if self.names == Names::Paths => NodeKind::Name(token.text.into()),
                     false => NodeKind::Name(name),
                 }
             }

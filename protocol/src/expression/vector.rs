@@ -68,7 +68,7 @@ impl<'a> Vector<'a> {
 }
 
 /// Converts unscaled decimals to the nearest float, which is also the value of a literal with the same digits.
-fn decimal_to_float(scale: u8) -> impl Fn(i128) -> f64 {
+pub(super) fn decimal_to_float(scale: u8) -> impl Fn(i128) -> f64 {
     // A division rounds only once if both operands are exact, as floats are up to 2^53 and 10^22.
     let divisor = (scale <= 22).then(|| 10_u128.pow(scale.into()) as f64);
     move |unscaled| match divisor {

@@ -5,11 +5,19 @@ use super::set::Known;
 use crate::catalog::Definition;
 use crate::limits::DESCRIPTION_BYTES_MAX;
 use crate::listing::ItemKind;
+use crate::source_shape::{AbsentIsNull, Computed, Explode, SourceFilter};
 use crate::versions::{EXTENSIONS_VERSION, LOADS_VERSION};
 use crate::{DecodeError, Reader, Wire};
 
 /// Sorted by tag.
-pub(super) const KNOWN: &[Known] = &[Known::of::<Documentation>(), Known::of::<OfflineOnly>()];
+pub(super) const KNOWN: &[Known] = &[
+    Known::of::<Documentation>(),
+    Known::of::<OfflineOnly>(),
+    Known::of::<SourceFilter>(),
+    Known::of::<Explode>(),
+    Known::of::<Computed>(),
+    Known::of::<AbsentIsNull>(),
+];
 
 /// A link to a definition's documentation or runbook.
 #[derive(Debug, Clone, PartialEq, Eq)]

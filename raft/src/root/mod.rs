@@ -66,6 +66,9 @@ impl Machine for RootMachine {
             // Reports are frequent and cannot fail, so the state is not copied, versioned or published.
             return Ok(self.state.record_progress(report).into());
         }
+        if let RootCommand::ReportCounts((report, counts)) = &command {
+            return Ok(self.state.record_counts(report, counts).into());
+        }
         if let RootCommand::Record(record) = &command {
             // Likewise. A record that is refused changes nothing.
             self.state.check_version(&command)?;

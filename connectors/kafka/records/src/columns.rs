@@ -8,10 +8,14 @@ use std::collections::HashMap;
 use stoa_files::{TimesOf, plain_name};
 use stoa_protocol::field_path::FieldPath;
 use stoa_protocol::source::{RecordFormat, SourceDefinition};
+use stoa_protocol::source_shape::Shape;
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType, Storage};
 
 use crate::convert::{Dialect, Target};
+use crate::formula::Formula;
+use crate::parts::Parts;
 use crate::render::{list, shown};
+use crate::tally::{Counter, Tally};
 use crate::tape::{Datum, NodeId, Tape};
 
 /// Fields of a record, and bytes of a field's name, for which the match is remembered.
@@ -25,10 +29,12 @@ pub struct Column {
     pub target: Target,
     pub storage: Option<Storage>,
     pub origin: Origin,
+    /// For a feature that is not computed.
+    pub counter: Option<Counter>,
 }
 
 /// Where a column's value comes from.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub enum Origin {
     /// The top-level field that [`Matcher`] finds for this slot.
     Name(usize),
@@ -36,6 +42,7 @@ pub enum Origin {
         text: String,
         path: FieldPath,
     },
+    Computed(Formula),
 }
 
 impl Origin {
@@ -48,7 +55,7 @@ impl Column {
     /// The name or path of its field.
     pub fn field(&self) -> &str {
         match &self.origin {
-            Origin::Name(_) => &self.name,
+            Origin::Name(_) | Origin::Computed(_) => &self.name,
             Origin::Path { text, .. } => text,
         }
     }
@@ -64,7 +71,12 @@ pub struct Columns {
 }
 
 impl Columns {
-    pub fn new(source: &SourceDefinition, group: &FeatureGroup) -> Result<(Self, Matcher), String> {
+    pub fn new(
+        source: &SourceDefinition,
+        shape: &Shape,
+        group: &FeatureGroup,
+        tally: &mut Tally,
+    ) -> Result<(Self, Matcher), String> {
         let mut names: Vec<Vec<&str>> = group.entity.keys.iter().map(|key| vec![key.name.as_str()]).collect();
         names.extend(group.writable_features().map(|(_, feature)| feature.names().collect()));
         // The event time column may also be a key column or a feature.
@@ -74,7 +86,13 @@ impl Columns {
                 names.len() - 1
             })
         });
-        let origins = origins(source, group, &names)?;
+        let mut origins = origins(source, group, &names)?;
+        for (name, expression) in &shape.computed {
+            if let Some(slot) = names.iter().position(|names| names.contains(&name.as_str())) {
+                origins[slot] = Origin::Computed(Formula::new(name, expression, tally));
+            }
+        }
+        let has_whole_rows = shape.absent_is_null || group.has_aggregates();
         let dialect = if source.format == RecordFormat::Debezium { Dialect::Debezium } else { Dialect::Plain };
         let target = |ty| Target { ty, times: TimesOf::Values, unit: None, unit_option: None, dialect };
         let column = |slot: usize, target, storage| Column {
@@ -82,6 +100,7 @@ impl Columns {
             target,
             storage,
             origin: origins[slot].clone(),
+            counter: None,
         };
         let keys = group.entity.keys.iter().enumerate();
         let keys: Vec<_> = keys.map(|(slot, key)| column(slot, target(feature_type(key.ty)), None)).collect();
@@ -99,13 +118,23 @@ impl Columns {
                     Target { unit, unit_option: is_timestamp.then_some("the feature's `unit`"), ..target(feature.ty) }
                 }
             };
-            (position, column(slot, target, feature.storage))
+            let counter = match &origins[slot] {
+                Origin::Name(_) if has_whole_rows => Some(tally.add(&feature.name, &feature.name)),
+                Origin::Name(_) => Some(tally.add_optional(&feature.name)),
+                Origin::Path { text, .. } => Some(tally.add(&feature.name, text)),
+                Origin::Computed(_) => None,
+            };
+            (position, Column { counter, ..column(slot, target, feature.storage) })
         });
         let features = features.collect();
         let event_time = match &source.event_time {
-            Some(path) => {
-                Some(Column { name: path.clone(), target: time_target, storage: None, origin: Origin::path(path)? })
-            }
+            Some(path) => Some(Column {
+                name: path.clone(),
+                target: time_target,
+                storage: None,
+                origin: Origin::path(path)?,
+                counter: None,
+            }),
             None => time_slot.map(|slot| column(slot, time_target, None)),
         };
         Ok((Self { keys, features, event_time }, Matcher::new(&names, &origins)))
@@ -123,7 +152,7 @@ fn origins(source: &SourceDefinition, group: &FeatureGroup, names: &[Vec<&str>])
             let known = list(names.iter().map(|names| names[0]));
             return Err(format!("`fields` maps {name}, but the columns of {} are {known}", group.full_name()));
         };
-        if origins[slot] != Origin::Name(slot) {
+        if !matches!(origins[slot], Origin::Name(_)) {
             return Err(format!("`fields` maps {} twice", names[slot][0]));
         }
         origins[slot] = Origin::path(path)?;
@@ -180,7 +209,7 @@ impl Matcher {
         for (slot, name) in
             names.iter().enumerate().flat_map(|(slot, names)| names.iter().map(move |name| (slot, name)))
         {
-            if origins[slot] != Origin::Name(slot) {
+            if !matches!(origins[slot], Origin::Name(_)) {
                 exact.insert((*name).to_owned(), Meaning::Nothing);
                 continue;
             }
@@ -195,11 +224,24 @@ impl Matcher {
         Self { exact, loose, previous: Vec::new(), found: vec![None; names.len()] }
     }
 
-    /// Matches the fields of a row, for [`Matcher::found`].
-    pub fn scan(&mut self, tape: &Tape, row: Option<NodeId>) {
+    /// Matches the fields of a row and of its current element, for [`Matcher::found`].
+    pub fn scan(&mut self, parts: &Parts<'_>) {
         self.found.fill(None);
-        let Some(row) = row.filter(|row| tape.datum(*row) == Datum::Object) else { return };
-        for (at, field) in tape.children(row).enumerate() {
+        let (tape, Some(row)) = (&*parts.tape, parts.row) else { return };
+        let element = parts.element.and_then(|of| Some((tape.follow(row, of.array)?, of.at?.1)));
+        let fields = self.scan_object(tape, row, 0);
+        if let Some((array, element)) = element {
+            self.found.iter_mut().flatten().filter(|found| found.node == array).for_each(|found| found.node = element);
+            self.scan_object(tape, element, fields);
+        }
+    }
+
+    /// Returns the position after the object's last field.
+    fn scan_object(&mut self, tape: &Tape, object: NodeId, mut at: usize) -> usize {
+        if tape.datum(object) != Datum::Object {
+            return at;
+        }
+        for field in tape.children(object) {
             let (node, rank) = if let Datum::Alias(node) = tape.datum(field) { (node, 2) } else { (field, 0) };
             match self.meaning(at, tape.name(field)) {
                 Meaning::Nothing => {}
@@ -211,7 +253,9 @@ impl Matcher {
                     }
                 }
             }
+            at += 1;
         }
+        at
     }
 
     /// The field of a column in the last scanned row.

@@ -12,8 +12,8 @@ use crate::render::{self, shown};
 use crate::tape::{Datum, NodeId, Tape};
 
 /// From these on, a float may stand for several integers: 2^24 and 2^53.
-const FLOAT32_EXACT_END: f64 = 16_777_216.0;
-const FLOAT64_EXACT_END: f64 = 9_007_199_254_740_992.0;
+pub const FLOAT32_EXACT_END: f64 = 16_777_216.0;
+pub const FLOAT64_EXACT_END: f64 = 9_007_199_254_740_992.0;
 /// The days from 1970 to the end of the year 9999. Dates written as digits, such as 20241231, are larger.
 const DAYS_MAX: u64 = 2_932_896;
 /// Bytes of a string that is parsed into another type: enough for the longest array that a feature can store.

@@ -39,6 +39,19 @@ pub fn change(tape: &Tape, event: NodeId) -> Result<Change, String> {
     }
 }
 
+/// The operation of an event, if it states one, and the row before the change.
+pub fn operation(tape: &Tape, event: NodeId, change: Change) -> (Option<&'static str>, Option<NodeId>) {
+    let (op, before) = match change {
+        Change::Upsert { row, .. } if row == event => (tape.text_field(event, "__op"), None),
+        Change::Upsert { .. } => (tape.text_field(event, "op"), tape.field(event, "before")),
+        _ => return (Some("d"), None),
+    };
+    (
+        ["c", "u", "r"].into_iter().find(|known| op == Some(known)),
+        before.filter(|row| tape.datum(*row) == Datum::Object),
+    )
+}
+
 fn flattened(tape: &Tape, row: NodeId) -> Change {
     let time_us = time(tape, row, ["__source_ts_us", "__source_ts_ms"]);
     let is_deleted = tape.field(row, "__deleted").is_some_and(|id| tape.datum(id) == Datum::Bool(true))

@@ -3,17 +3,23 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use stoa_protocol::field_path::{FieldPath, PathRoot};
+use stoa_protocol::FeatureGroup;
+use stoa_protocol::expression::RecordInput;
+use stoa_protocol::extension::Extensions;
+use stoa_protocol::field_path::PathRoot;
 use stoa_protocol::source::{Deletes, RecordFormat, SourceDefinition};
-use stoa_protocol::{FeatureGroup, FeatureType};
+use stoa_protocol::source_counts::SourceCounts;
+use stoa_protocol::source_shape::Shape;
 
 use crate::change::Change;
+use crate::filter::FILTERED;
 use crate::key::KeyReader;
-use crate::mapping::Mapping;
-use crate::parts::Parts;
+use crate::parts::{Knowledge, Parts};
 use crate::reader::ValueReader;
-use crate::tape::{Datum, Tape};
-use crate::{Action, Failure, Record, Registry, Row, SchemaHistory, SchemaId, debezium, hopsworks, render};
+use crate::shaper::{Array, Shaper};
+use crate::tally::Tally;
+use crate::tape::{NodeId, Tape};
+use crate::{Failure, Record, Registry, Rows, SchemaHistory, SchemaId, debezium, hopsworks};
 
 /// Decodes the records of one source.
 #[derive(Debug)]
@@ -21,11 +27,12 @@ pub struct Decoder {
     format: RecordFormat,
     hopsworks_group_id: Option<u64>,
     ignores_deletes: bool,
-    /// The field that marks a delete, and its value in a delete.
-    marker: Option<(FieldPath, String)>,
+    reads_headers: bool,
     values: ValueReader,
     keys: KeyReader,
-    mapping: Mapping,
+    array: Option<Array>,
+    shaper: Shaper,
+    tally: Tally,
     tape: Tape,
     /// The key of each partition's previous record, if that was a Debezium delete event.
     deleted_keys: HashMap<i32, Vec<u8>>,
@@ -33,27 +40,30 @@ pub struct Decoder {
 
 impl Decoder {
     /// # Errors
-    /// If the source's schema is invalid, or its fields do not match the group.
+    /// If the source's schema is invalid, or its fields or options do not match the group.
     pub fn new(
         source: &SourceDefinition,
+        options: &Extensions,
         group: &FeatureGroup,
         registry: Option<Arc<Registry>>,
     ) -> Result<Self, String> {
-        let marker = match &source.deletes {
-            Deletes::When(marker) => {
-                Some((FieldPath::parse(&marker.field).map_err(|error| error.to_string())?, marker.equals.clone()))
-            }
-            Deletes::Tombstones | Deletes::Ignore => None,
-        };
+        let (shape, mut tally) = (Shape::new(source, options, group)?, Tally::default());
+        let array = shape.explode.as_ref().map(|path| Array::new(path, &mut tally)).transpose()?;
+        let shaper = Shaper::new(source, &shape, group, &mut tally)?;
+        let reads_types =
+            shape.inputs().any(|(_, input)| matches!(input, RecordInput::Type(_) | RecordInput::FullType(_)));
         Ok(Self {
             format: source.format,
             hopsworks_group_id: source.hopsworks_group_id,
             ignores_deletes: source.deletes == Deletes::Ignore,
-            marker,
+            reads_headers: shaper.reads(PathRoot::Headers)
+                || shape.inputs().any(|(_, input)| input.steps_in(PathRoot::Headers).is_some()),
             values: ValueReader::new(source, registry.clone())?,
             keys: KeyReader::new(source, registry),
-            mapping: Mapping::new(source, group)?,
-            tape: Tape::default(),
+            array,
+            shaper,
+            tally,
+            tape: if reads_types { Tape::with_types() } else { Tape::default() },
             deleted_keys: HashMap::new(),
         })
     }
@@ -78,10 +88,12 @@ impl Decoder {
     /// Whether [`Decoder::decode`] looks at headers.
     pub fn needs_headers(&self) -> bool {
         // Other formats may have their schema ID in a header.
-        self.format != RecordFormat::Json
-            || self.keys.needs_headers()
-            || self.mapping.reads(PathRoot::Headers)
-            || self.marker.as_ref().is_some_and(|(path, _)| path.root == PathRoot::Headers)
+        self.format != RecordFormat::Json || self.keys.needs_headers() || self.reads_headers
+    }
+
+    /// The counts since the last call. The first call lists the source's paths even without records.
+    pub fn take_counts(&mut self) -> SourceCounts {
+        self.tally.take()
     }
 
     /// Passes the record before the first one to decode, because the result for a tombstone depends on it.
@@ -89,75 +101,99 @@ impl Decoder {
     /// # Errors
     /// If the schema registry is unavailable.
     pub fn prime(&mut self, record: &Record<'_>, now_us: i64) -> Result<(), String> {
-        match self.decode(record, now_us, &mut Row::default()) {
+        let tally = self.tally.clone();
+        let decoded = self.decode(record, now_us, &mut Rows::default());
+        self.tally = tally;
+        match decoded {
             // Without a registry, waiting does not help, and the record may have been a dead letter.
             Err(Failure::Unavailable(why)) if self.values.has_registry() => Err(why),
             _ => Ok(()),
         }
     }
 
-    /// Decodes a record into `row`. `now_us` is the cluster's time, and only rejects events in the future.
+    /// Decodes a record into `rows`. `now_us` is the cluster's time, and only rejects events in the future.
     ///
-    /// After a seek, call [`Decoder::prime`] first. `row` is meaningful only for an upsert or a delete.
+    /// After a seek, call [`Decoder::prime`] first.
     ///
     /// # Errors
-    /// See [`Failure`].
-    pub fn decode(&mut self, record: &Record<'_>, now_us: i64, row: &mut Row) -> Result<Action, Failure> {
-        self.tape.clear();
-        let deleted_key = if self.deleted_keys.is_empty() { None } else { self.deleted_keys.remove(&record.partition) };
-        let change = self.change(record)?;
-        let mut parts = Parts { record, tape: &mut self.tape, keys: &mut self.keys, row: None, key_object: None };
-        match change {
-            Change::Skip(reason) => Ok(Action::Skip(reason)),
-            Change::Upsert { row: node, time_us } => {
-                parts.row = Some(node);
-                match &self.marker {
-                    Some((path, equals)) if is_marked(&mut parts, path, equals)? => {
-                        self.mapping.delete_marked(&mut parts, time_us, now_us, row)
-                    }
-                    _ => self.mapping.upsert(&mut parts, time_us, now_us, row),
-                }
-            }
-            Change::Delete { .. } | Change::Tombstone if self.ignores_deletes => {
-                Ok(Action::Skip("deletes are ignored"))
-            }
-            Change::Delete { row: node, time_us } => {
-                parts.row = node;
-                let action = self.mapping.delete(&mut parts, time_us, now_us, row)?;
-                if let (RecordFormat::Debezium, Some(key)) = (self.format, record.key) {
-                    self.deleted_keys.insert(record.partition, key.to_vec());
-                }
-                Ok(action)
-            }
-            // Its timestamp is when the connector wrote it, so it could erase a row that was inserted again before then.
-            Change::Tombstone if deleted_key.is_some() && deleted_key.as_deref() == record.key => {
-                Ok(Action::Skip("the tombstone of a delete event"))
-            }
-            Change::Tombstone => self.mapping.delete(&mut parts, None, now_us, row),
-        }
+    /// See [`Failure`]. The record then has no rows.
+    pub fn decode(&mut self, record: &Record<'_>, now_us: i64, rows: &mut Rows) -> Result<(), Failure> {
+        rows.clear();
+        self.fill(record, now_us, rows).inspect_err(|_| rows.clear())?;
+        self.tally.note_record(rows);
+        Ok(())
     }
 
-    fn change(&mut self, record: &Record<'_>) -> Result<Change, Failure> {
+    fn fill(&mut self, record: &Record<'_>, now_us: i64, rows: &mut Rows) -> Result<(), Failure> {
+        self.tape.clear();
+        let deleted_key = if self.deleted_keys.is_empty() { None } else { self.deleted_keys.remove(&record.partition) };
+        let (change, value) = self.change(record)?;
+        let is_debezium = self.format == RecordFormat::Debezium;
+        let (operation, before) = match value {
+            _ if !is_debezium => (None, None),
+            Some(event) => debezium::operation(&self.tape, event, change),
+            None => (Some("d"), None),
+        };
+        let Self { tape, keys, tally, shaper, .. } = self;
+        let knowledge = Knowledge::Row;
+        let mut parts = Parts {
+            record,
+            tape,
+            keys,
+            row: None,
+            key_object: None,
+            knowledge,
+            element: None,
+            operation,
+            before,
+            tally,
+        };
+        let (node, time_us) = match change {
+            Change::Skip(reason) => return rows.skip(reason),
+            Change::Upsert { row: node, time_us } => {
+                parts.row = Some(node);
+                return match &self.array {
+                    Some(array) => shaper.explode(array, &mut parts, time_us, now_us, rows),
+                    None => rows.push(None, |row| shaper.upsert(&mut parts, time_us, now_us, row)),
+                };
+            }
+            Change::Delete { .. } | Change::Tombstone if self.ignores_deletes => {
+                return rows.skip("deletes are ignored");
+            }
+            Change::Delete { row, time_us } => (row, time_us),
+            // Its timestamp is when the connector wrote it, so it could erase a row that was inserted again before then.
+            Change::Tombstone if deleted_key.is_some() && deleted_key.as_deref() == record.key => {
+                return rows.skip("the tombstone of a delete event");
+            }
+            Change::Tombstone => (None, None),
+        };
+        // The delete events of Hopsworks also fill the columns outside the key with nulls.
+        (parts.row, parts.knowledge) =
+            (node, if is_debezium || node.is_some() { Knowledge::Key } else { Knowledge::Part });
+        rows.push(None, |row| match (shaper.rules_out_delete(&mut parts)?, &self.array) {
+            (true, _) => Ok(FILTERED),
+            (false, Some(_)) => Err("the rows of an exploded record cannot be deleted; set `deletes: ignore`".into()),
+            (false, None) => shaper.delete(&mut parts, time_us, now_us, row),
+        })?;
+        if let (true, Change::Delete { .. }, Some(key)) = (is_debezium, change, record.key) {
+            self.deleted_keys.insert(record.partition, key.to_vec());
+        }
+        Ok(())
+    }
+
+    /// Also returns the record's value.
+    fn change(&mut self, record: &Record<'_>) -> Result<(Change, Option<NodeId>), Failure> {
         if self.format == RecordFormat::Hopsworks
             && let Some(reason) = hopsworks::skip_reason(record, self.hopsworks_group_id)?
         {
-            return Ok(Change::Skip(reason));
+            return Ok((Change::Skip(reason), None));
         }
-        let Some(row) = self.values.read(record, &mut self.tape)? else { return Ok(Change::Tombstone) };
-        Ok(match self.format {
+        let Some(row) = self.values.read(record, &mut self.tape)? else { return Ok((Change::Tombstone, None)) };
+        let change = match self.format {
             RecordFormat::Debezium => debezium::change(&self.tape, row)?,
             RecordFormat::Hopsworks if hopsworks::is_delete(record) => Change::Delete { row: Some(row), time_us: None },
             _ => Change::Upsert { row, time_us: None },
-        })
+        };
+        Ok((change, Some(row)))
     }
-}
-
-fn is_marked(parts: &mut Parts<'_>, path: &FieldPath, equals: &str) -> Result<bool, Failure> {
-    let Some(node) = parts.follow(path, FeatureType::String)? else { return Ok(false) };
-    Ok(match parts.tape.datum(node) {
-        Datum::Null => equals == "null",
-        Datum::Bool(value) => equals.eq_ignore_ascii_case(if value { "true" } else { "false" }),
-        Datum::Enum { number, .. } if equals.parse() == Ok(number) => true,
-        _ => render::scalar(parts.tape, node).is_ok_and(|text| text == equals),
-    })
 }

@@ -3,7 +3,7 @@
 //! A record passes three stages, the same for every format:
 //!
 //! ```text
-//! bytes --reader (json, avro, protobuf)--> tape --envelope (debezium, hopsworks)--> change --mapping, convert--> row
+//! bytes --reader (json, avro, protobuf)--> tape --envelope (debezium, hopsworks)--> change --shaper, mapping--> rows
 //! ```
 //!
 //! Start reading at [`Decoder::decode`]. The manual is `docs/reference/kafka-formats.md`.
@@ -16,6 +16,8 @@ mod convert;
 mod cursor;
 mod debezium;
 mod decoder;
+mod filter;
+mod formula;
 mod frame;
 mod framed;
 mod hopsworks;
@@ -28,7 +30,10 @@ mod protobuf;
 mod reader;
 mod registry;
 mod render;
+mod rows;
 mod schema;
+mod shaper;
+mod tally;
 mod tape;
 
 use stoa_protocol::Value;
@@ -37,6 +42,7 @@ pub use decoder::Decoder;
 pub use frame::SchemaId;
 pub use own_ids::SchemaHistory;
 pub use registry::Registry;
+pub use rows::Rows;
 
 /// A Kafka record.
 #[derive(Debug, Clone, Copy, Default)]
@@ -71,6 +77,8 @@ pub struct Row {
     pub features: Vec<u16>,
     /// Their values. The store accepts them.
     pub values: Vec<Value>,
+    /// Its index in the exploded array, whatever the filter does with other elements.
+    pub element: Option<u16>,
 }
 
 /// What to do with a record.
@@ -93,6 +101,16 @@ pub enum Failure {
     Unavailable(String),
     /// The record's schema ID differs from that of earlier records, and there is no registry. Retrying cannot help.
     SchemaChanged(String),
+}
+
+impl Failure {
+    /// Says which part of the record is unusable.
+    fn at(self, place: &str) -> Self {
+        match self {
+            Self::Unusable(why) => Self::Unusable(format!("{place}: {why}")),
+            other => other,
+        }
+    }
 }
 
 impl From<String> for Failure {

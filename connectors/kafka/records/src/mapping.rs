@@ -5,6 +5,7 @@ use stoa_protocol::field_path::PathRoot;
 use stoa_protocol::key::encode_key;
 use stoa_protocol::limits::{EVENT_FUTURE_US_MAX, VALUE_BYTES_MAX};
 use stoa_protocol::source::SourceDefinition;
+use stoa_protocol::source_shape::Shape;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType, KeyValue, Value};
 
@@ -13,6 +14,7 @@ use crate::convert::Dialect;
 use crate::debezium::is_placeholder;
 use crate::parts::Parts;
 use crate::render::{contents, list};
+use crate::tally::Tally;
 use crate::tape::{Datum, NodeId, Tape};
 use crate::{Action, Failure, Row};
 
@@ -27,17 +29,35 @@ pub struct Mapping {
     columns: Columns,
     matcher: Matcher,
     key_types: Vec<KeyType>,
+    absent_is_null: bool,
+    has_aggregates: bool,
+    /// Whether the last upsert left out a feature because of a Debezium placeholder.
+    pub had_placeholder: bool,
     /// Buffers that are reused from record to record.
     key_values: Vec<KeyValue>,
     encoded: Vec<u8>,
 }
 
 impl Mapping {
-    pub fn new(source: &SourceDefinition, group: &FeatureGroup) -> Result<Self, String> {
-        let (columns, matcher) = Columns::new(source, group)?;
+    pub fn new(
+        source: &SourceDefinition,
+        shape: &Shape,
+        group: &FeatureGroup,
+        tally: &mut Tally,
+    ) -> Result<Self, String> {
+        let (columns, matcher) = Columns::new(source, shape, group, tally)?;
         let key_types = group.entity.key_types();
         let key_values = vec![KeyValue::Int(0); key_types.len()];
-        Ok(Self { columns, matcher, key_types, key_values, encoded: Vec::new() })
+        Ok(Self {
+            columns,
+            matcher,
+            key_types,
+            absent_is_null: shape.absent_is_null,
+            has_aggregates: group.has_aggregates(),
+            had_placeholder: false,
+            key_values,
+            encoded: Vec::new(),
+        })
     }
 
     /// Whether any column comes from this part of the record.
@@ -45,6 +65,11 @@ impl Mapping {
         let Columns { keys, features, event_time } = &self.columns;
         let mut columns = keys.iter().chain(features.iter().map(|(_, column)| column)).chain(event_time);
         columns.any(|column| matches!(&column.origin, Origin::Path { path, .. } if path.root == root))
+    }
+
+    /// Whether each field of the record's key is a key column, so that no other record key has the same entity.
+    pub fn covers(&self, parts: &Parts<'_>, key: NodeId) -> bool {
+        parts.tape.fields(key).all(|field| self.columns.keys.iter().any(|of| parts.key_field(key, of) == Ok(field)))
     }
 
     /// `time_us` is the event time if the source has no column for it, before the record's timestamp.
@@ -55,7 +80,7 @@ impl Mapping {
         now_us: i64,
         row: &mut Row,
     ) -> Result<Action, Failure> {
-        self.matcher.scan(parts.tape, parts.row);
+        self.matcher.scan(parts);
         for at in 0..self.key_types.len() {
             let column = &self.columns.keys[at];
             let node = self.locate_key(parts, column)?.ok_or_else(|| missing_key(parts, column))?;
@@ -98,6 +123,32 @@ impl Mapping {
         row: &mut Row,
     ) -> Result<Action, Failure> {
         self.deleted_row(parts, row)?;
+        self.delete_at_event_time(parts, time_us, now_us, row)
+    }
+
+    /// Deletes the key that a row had before an update, at the event time of the update.
+    pub fn delete_previous(
+        &mut self,
+        parts: &mut Parts<'_>,
+        time_us: Option<i64>,
+        now_us: i64,
+        row: &mut Row,
+    ) -> Result<Action, Failure> {
+        let after = parts.row;
+        parts.row = parts.before.or(after);
+        self.deleted_row(parts, row)?;
+        parts.row = after;
+        self.matcher.scan(parts);
+        self.delete_at_event_time(parts, time_us, now_us, row)
+    }
+
+    fn delete_at_event_time(
+        &self,
+        parts: &mut Parts<'_>,
+        time_us: Option<i64>,
+        now_us: i64,
+        row: &mut Row,
+    ) -> Result<Action, Failure> {
         let time_us = match &self.columns.event_time {
             Some(column) if self.locate(parts, column)?.is_some_and(|node| parts.tape.datum(node) != Datum::Null) => {
                 self.event_time(parts, column)?
@@ -110,7 +161,7 @@ impl Mapping {
 
     /// Fills in all of a delete but its time.
     fn deleted_row(&mut self, parts: &mut Parts<'_>, row: &mut Row) -> Result<(), Failure> {
-        self.matcher.scan(parts.tape, parts.row);
+        self.matcher.scan(parts);
         for at in 0..self.key_types.len() {
             let column = &self.columns.keys[at];
             let node = self.locate_deleted_key(parts, column)?;
@@ -126,6 +177,9 @@ impl Mapping {
         let node = match &column.origin {
             Origin::Name(slot) => self.matcher.found(parts.tape, *slot)?,
             Origin::Path { path, .. } => parts.follow(path, column.target.ty)?,
+            Origin::Computed(formula) => formula
+                .compute(parts, column.target.ty)
+                .map_err(|why| why.at(&format!("computed column {}", column.name)))?,
         };
         // A change event has the whole row, so there a Protobuf field that is not set is a null.
         let is_absent =
@@ -145,7 +199,9 @@ impl Mapping {
         let node = self
             .locate_key(parts, column)?
             .filter(|node| !matches!(parts.tape.datum(*node), Datum::Null | Datum::Absent));
-        if matches!(&column.origin, Origin::Path { path, .. } if path.root != PathRoot::Value) {
+        if matches!(&column.origin, Origin::Path { path, .. } if path.root != PathRoot::Value)
+            || matches!(column.origin, Origin::Computed(_))
+        {
             return Ok(node.ok_or_else(|| missing_key(parts, column))?);
         }
         let is_debezium = column.target.dialect == Dialect::Debezium;
@@ -188,8 +244,15 @@ impl Mapping {
     fn features(&mut self, parts: &mut Parts<'_>, row: &mut Row) -> Result<Action, Failure> {
         row.features.clear();
         let (mut bytes, mut has_placeholder) = (row.key.len(), false);
+        // A value that is not an object is garbage, not a row whose fields are all absent.
+        let is_row = parts.element.is_some() || parts.row.is_some_and(|row| parts.tape.datum(row) == Datum::Object);
+        let absent = (self.absent_is_null && is_row).then(|| parts.tape.push_root(Datum::Null)).transpose()?;
         for (position, column) in &self.columns.features {
-            let Some(node) = self.locate(parts, column)? else { continue };
+            let node = self.locate(parts, column)?;
+            if let Some(counter) = column.counter {
+                parts.tally.note(counter, node.is_some());
+            }
+            let Some(node) = node.or(absent) else { continue };
             // Checked in every format, since flattened change events are also read as plain records.
             if is_placeholder(parts.tape, node) {
                 has_placeholder = true;
@@ -211,8 +274,10 @@ impl Mapping {
         if bytes > ROW_BYTES_MAX {
             return Err(format!("the row's key and values have {bytes} bytes; the limit is {ROW_BYTES_MAX}").into());
         }
+        self.had_placeholder = has_placeholder;
         match (row.features.is_empty(), has_placeholder) {
             (false, _) => Ok(Action::Upsert),
+            (true, false) if self.has_aggregates && is_row => Ok(Action::Upsert),
             (true, true) => Ok(Action::Skip("no feature changed")),
             (true, false) => {
                 let expected = list(self.columns.features.iter().map(|(_, column)| column.field()));
@@ -251,7 +316,7 @@ fn set_key(tape: &Tape, node: NodeId, column: &Column, out: &mut KeyValue) -> Re
     Ok(())
 }
 
-fn is_zero(tape: &Tape, node: NodeId) -> bool {
+pub fn is_zero(tape: &Tape, node: NodeId) -> bool {
     match tape.datum(node) {
         Datum::Text(text) => {
             matches!(tape.text(text), "" | "0" | "1970-01-01T00:00:00Z" | "1970-01-01T00:00:00.000000Z")
@@ -305,6 +370,7 @@ fn missing_key(parts: &Parts<'_>, column: &Column) -> String {
             format!("key column {name}: the record has no {text}")
         }
         Origin::Path { text, .. } => format!("key column {name}: {text} is missing{}", found(parts)),
+        Origin::Computed(_) => format!("key column {name}: its expression is null{}", found(parts)),
         Origin::Name(_) => format!(
             "key column {name} is missing{}. To use the record's key, set `fields: {{{name}: $key}}`",
             found(parts)
@@ -317,5 +383,9 @@ fn found(parts: &Parts<'_>) -> String {
     let Some(row) = parts.row else { return String::new() };
     let is_change_event = ["op", "before", "after"].iter().all(|name| parts.tape.field(row, name).is_some());
     let hint = if is_change_event { " (for change events, set `format: debezium`)" } else { "" };
-    format!("; found {}{hint}", contents(parts.tape, row))
+    let element = parts
+        .element
+        .and_then(|of| of.at)
+        .map(|(_, node)| format!(", and in the element {}", contents(parts.tape, node)));
+    format!("; found {}{}{hint}", contents(parts.tape, row), element.unwrap_or_default())
 }

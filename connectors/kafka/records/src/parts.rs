@@ -7,6 +7,7 @@ use stoa_protocol::field_path::{FieldPath, PathRoot, PathStep};
 use crate::columns::{Column, Origin};
 use crate::key::KeyReader;
 use crate::render::contents;
+use crate::tally::Tally;
 use crate::tape::{Datum, NodeId, Tape};
 use crate::{Failure, Record};
 
@@ -19,6 +20,33 @@ pub struct Parts<'a> {
     pub row: Option<NodeId>,
     /// The key, once it has turned out to be an object.
     pub key_object: Option<NodeId>,
+    pub knowledge: Knowledge,
+    pub element: Option<Element<'a>>,
+    /// The operation of a change event, and the row before an update.
+    pub operation: Option<&'static str>,
+    pub before: Option<NodeId>,
+    pub tally: &'a mut Tally,
+}
+
+/// How much of its row a record has. It decides what a missing field means to an expression.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Knowledge {
+    /// A missing field is null, and lowers its match rate.
+    Row,
+    /// The row before a change. A missing field is null.
+    PreviousRow,
+    /// A delete. A missing field is unknown.
+    Part,
+    /// A delete in a change stream. Nulls and zeros are unknown too, unless the record's key has the field.
+    Key,
+}
+
+/// The element that the path of an exploded array stands for.
+#[derive(Debug, Clone, Copy)]
+pub struct Element<'a> {
+    pub array: &'a [PathStep],
+    /// Its index and node, unless the record is judged without its elements.
+    pub at: Option<(u16, NodeId)>,
 }
 
 impl Parts<'_> {
@@ -30,7 +58,12 @@ impl Parts<'_> {
     /// The value at a path, for a column of type `ty`.
     pub fn follow(&mut self, path: &FieldPath, ty: FeatureType) -> Result<Option<NodeId>, Failure> {
         let datum = match (path.root, path.steps.as_slice()) {
-            (PathRoot::Value, steps) => return Ok(self.row.and_then(|row| self.tape.follow(row, steps))),
+            (PathRoot::Value, steps) => {
+                let in_element = self.element.and_then(|of| Some((of.at?.1, steps.strip_prefix(of.array)?)));
+                return Ok(in_element
+                    .or(self.row.zip(Some(steps)))
+                    .and_then(|(from, steps)| self.tape.follow(from, steps)));
+            }
             (PathRoot::Key, steps) => {
                 let key = self.key(steps.is_empty().then_some(ty))?;
                 return Ok(key.and_then(|key| self.tape.follow(key, steps)));
@@ -48,6 +81,14 @@ impl Parts<'_> {
             (PathRoot::Headers, _) => None,
         };
         Ok(datum.map(|datum| self.tape.push_root(datum)).transpose()?)
+    }
+
+    /// The record's key, if it is an object.
+    pub fn key_fields(&mut self) -> Result<Option<NodeId>, Failure> {
+        match self.key(None) {
+            Ok(_) | Err(Failure::Unusable(_)) => Ok(self.key_object),
+            Err(other) => Err(other),
+        }
     }
 
     /// A key column's value in the record's key. A key that is not an object is the value of the only column.

@@ -87,16 +87,24 @@ pub struct Tape {
     nodes: Vec<Node>,
     text: String,
     bytes: Vec<u8>,
+    /// The full type names of objects, in the order of their nodes. Kept only if an expression reads them.
+    types: Option<Vec<(NodeId, Span)>>,
 }
 
 impl Tape {
+    /// A tape that keeps type names.
+    pub fn with_types() -> Self {
+        Self { types: Some(Vec::new()), ..Self::default() }
+    }
+
     pub fn clear(&mut self) {
         if self.nodes.len() * size_of::<Node>() + self.text.len() + self.bytes.len() > KEPT_BYTES_MAX {
-            *self = Self::default();
+            *self = if self.types.is_some() { Self::with_types() } else { Self::default() };
         }
         self.nodes.clear();
         self.text.clear();
         self.bytes.clear();
+        self.types.iter_mut().for_each(Vec::clear);
     }
 
     /// Runs a reader. If it fails, removes what it added.
@@ -106,6 +114,7 @@ impl Tape {
             self.nodes.truncate(nodes);
             self.text.truncate(text);
             self.bytes.truncate(bytes);
+            self.types.iter_mut().for_each(|types| types.retain(|(id, _)| *id < nodes));
         })
     }
 
@@ -123,6 +132,23 @@ impl Tape {
     /// Appends a node without a name.
     pub fn push_root(&mut self, datum: Datum) -> Result<NodeId, &'static str> {
         self.push(Span::default(), datum)
+    }
+
+    /// Names the Avro or Protobuf type of the last node.
+    #[inline]
+    pub fn name_type(&mut self, full_name: &str) {
+        if let Some(types) = &mut self.types {
+            types.push((self.nodes.len() - 1, Span::new(self.text.len(), self.text.len() + full_name.len())));
+            self.text.push_str(full_name);
+        }
+    }
+
+    /// The name of a node's type, without and with its namespace.
+    pub fn type_names(&self, id: NodeId) -> Option<(Span, Span)> {
+        let types = self.types.as_ref()?;
+        let full = types[types.binary_search_by_key(&id, |(id, _)| *id).ok()?].1;
+        let start = full.start + self.text(full).rfind('.').map_or(0, |dot| dot as u32 + 1);
+        Some((Span { start, ..full }, full))
     }
 
     pub fn close(&mut self, id: NodeId) {

@@ -39,6 +39,8 @@ const HAS_GENERATIONS: u16 = 1 << 11;
 const HAS_REVOCATIONS: u16 = 1 << 12;
 /// Set in the format number if the load records follow the generations.
 const HAS_LOADS: u16 = 1 << 13;
+/// Set in the format number if the counters of sources follow their checkpoints.
+const HAS_SOURCE_COUNTS: u16 = 1 << 15;
 
 impl RootState {
     /// The bytes of the state, a few at a time: those of a large catalog take longer than anybody should wait.
@@ -47,6 +49,7 @@ impl RootState {
         self.put_around(&mut head, &mut tail);
         let format = self.format();
         let with_abouts = format > FORMAT_WITHOUT_ABOUTS;
+        let counts = self.progress.count_pieces();
         let sources = (format > FORMAT_WITHOUT_SOURCES)
             .then(|| self.catalog.clone().source_pieces().chain(self.progress.pieces()));
         let histories = (format > FORMAT_WITHOUT_HISTORIES)
@@ -59,7 +62,7 @@ impl RootState {
         let generations = self.catalog.all_generations().next().map(|_| self.catalog.clone().generation_pieces());
         let revocations = self.catalog.has_revocations().then(|| self.catalog.clone().revocation_pieces());
         let catalog = self.catalog.pieces(with_abouts).chain(revocations.into_iter().flatten());
-        let catalog = catalog.chain(sources.into_iter().flatten());
+        let catalog = catalog.chain(sources.into_iter().flatten()).chain(counts.into_iter().flatten());
         let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
         let catalog = catalog.chain(extensions.into_iter().flatten()).chain(generations.into_iter().flatten());
         let catalog = catalog.chain((!self.loads.is_empty()).then(|| self.loads.pieces()).into_iter().flatten());
@@ -91,6 +94,7 @@ impl RootState {
         let revocations = if self.catalog.has_revocations() { HAS_REVOCATIONS } else { 0 };
         let loads = if self.loads.is_empty() { 0 } else { HAS_LOADS };
         (format
+            | self.progress.count_pieces().map_or(0, |_| HAS_SOURCE_COUNTS)
             | loads
             | federation
             | revocations
@@ -128,6 +132,7 @@ impl Wire for RootState {
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let format = u16::get(input)?;
+        let (format, has_counts) = (format & !HAS_SOURCE_COUNTS, format & HAS_SOURCE_COUNTS != 0);
         let (format, has_loads) = (format & !HAS_LOADS, format & HAS_LOADS != 0);
         let (format, has_generations) = (format & !HAS_GENERATIONS, format & HAS_GENERATIONS != 0);
         let (format, has_extensions) = (format & !HAS_EXTENSIONS, format & HAS_EXTENSIONS != 0);
@@ -147,6 +152,9 @@ impl Wire for RootState {
         if format > FORMAT_WITHOUT_SOURCES {
             catalog.read_sources(input)?;
             progress = SourceProgress::read(input)?;
+        }
+        if has_counts {
+            progress.read_counts(input)?;
         }
         let mut records = Records::default();
         if format > FORMAT_WITHOUT_HISTORIES {

@@ -248,6 +248,10 @@ class Source:
     deletes: Literal["tombstones", "ignore"] | Mapping[str, str | int | bool] | None = None
     dead_letter_topic: str | None = None
     hopsworks_group_id: int | None = None
+    filter: str | None = None
+    explode: str | None = None
+    computed: Mapping[str, str | int | bool] | None = None
+    absent: Literal["keep", "null"] | None = None
     documentation: str | None = None
 
     @property

@@ -4,6 +4,7 @@
 pub mod federation;
 mod json;
 pub mod loads;
+pub mod source_counts;
 pub mod sources;
 mod wait;
 

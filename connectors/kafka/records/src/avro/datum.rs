@@ -35,6 +35,7 @@ impl Reader<'_> {
     fn root(&mut self, evolution: Evolution) -> Read<NodeId> {
         if let (Kind::Record(fields), Evolution::Appended) = (&self.schema.types[self.schema.root].kind, evolution) {
             let id = self.tape.push_root(Datum::Object)?;
+            self.tape.name_type(&self.schema.types[self.schema.root].name);
             for field in fields {
                 if self.input.rest().is_empty() {
                     break;
@@ -87,6 +88,7 @@ impl Reader<'_> {
         };
         let id = self.tape.push(name, datum)?;
         if matches!(datum, Datum::Array | Datum::Object) {
+            self.tape.name_type(&ty.name);
             self.contents(&ty.kind, depth + 1)?;
             self.tape.close(id);
         }

@@ -64,7 +64,9 @@ fn message(decoded: &DynamicMessage, name: Span, tape: &mut Tape) -> Written {
 /// A field without presence has its default value when it is not on the wire.
 fn fields(decoded: &DynamicMessage, name: Span, tape: &mut Tape) -> Written {
     let id = tape.push(name, Datum::Object)?;
-    for field in decoded.descriptor().fields() {
+    let descriptor = decoded.descriptor();
+    tape.name_type(descriptor.full_name());
+    for field in descriptor.fields() {
         let name = tape.add_text(field.name());
         if field.supports_presence() && !decoded.has_field(&field) {
             tape.push(name, Datum::Absent)?;

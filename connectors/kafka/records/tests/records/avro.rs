@@ -104,6 +104,6 @@ fn the_sources_schema_stands_only_for_its_declared_ids() {
     let record = Record { headers: &[("__value_schema_id", Some(&header))], ..record(None, Some(b"\x02\x04")) };
     assert_eq!(reader.read(&record), "1 a=2");
     for ids in ["2", "[]", "[-1]"] {
-        assert!(Decoder::new(&source(ids), &group, None).unwrap_err().contains("must be a list"));
+        assert!(Decoder::new(&source(ids), &Default::default(), &group, None).unwrap_err().contains("must be a list"));
     }
 }

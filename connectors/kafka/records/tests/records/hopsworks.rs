@@ -47,5 +47,7 @@ fn features_may_be_appended_if_the_group_id_is_known() {
 
 #[test]
 fn the_schema_is_required() {
-    assert!(Decoder::new(&source(Hopsworks), &prices(), None).unwrap_err().contains("avro_schema"));
+    assert!(
+        Decoder::new(&source(Hopsworks), &Default::default(), &prices(), None).unwrap_err().contains("avro_schema")
+    );
 }

@@ -4,6 +4,7 @@
 mod avro;
 mod debezium;
 mod deletes;
+mod expressions;
 mod hopsworks;
 mod json;
 mod mapping;
@@ -11,5 +12,6 @@ mod mock;
 mod mutations;
 mod protobuf;
 mod registry;
+mod shapes;
 mod support;
 mod values;

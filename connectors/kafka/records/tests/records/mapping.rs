@@ -48,7 +48,9 @@ fn paths_reach_into_the_value_key_timestamp_and_headers() {
 
 #[test]
 fn fields_must_name_columns_of_the_group() {
-    let error = Decoder::new(&mapped(Json, &[("prize", "p")]), &group("id:Int64", "price:Int64"), None).unwrap_err();
+    let error =
+        Decoder::new(&mapped(Json, &[("prize", "p")]), &Default::default(), &group("id:Int64", "price:Int64"), None)
+            .unwrap_err();
     assert!(error.contains(r#"maps prize, but the columns of test/prices@1 are "id", "price""#), "{error}");
 }
 

@@ -72,7 +72,7 @@ fn invalid_schemas_are_refused() {
     for (schema, reason) in
         [("message A {\n int32 a = }", "line:2"), ("message A { optional B b = 1; }", "'B'"), (&deep, "nesting")]
     {
-        let error = Decoder::new(&with_schema(Protobuf, schema), &items(), None).unwrap_err();
+        let error = Decoder::new(&with_schema(Protobuf, schema), &Default::default(), &items(), None).unwrap_err();
         assert!(error.contains(reason), "{error}");
     }
 }

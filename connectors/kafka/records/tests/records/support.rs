@@ -4,10 +4,12 @@ use std::sync::{Arc, LazyLock};
 
 use serde_json::Value as Json;
 use stoa_protocol::about::FullName;
+use stoa_protocol::extension::Extensions;
 use stoa_protocol::key::decode_key;
 use stoa_protocol::source::{RecordFormat, SourceDefinition};
+use stoa_protocol::source_shape::{AbsentIsNull, Computed, Explode, SourceFilter};
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType, RowBatchBuilder, Value, text};
-use stoa_records::{Action, Decoder, Failure, Record, Registry, Row};
+use stoa_records::{Action, Decoder, Failure, Record, Registry, Row, Rows};
 
 /// 2026-01-01T00:00:00Z.
 pub const NOW_US: i64 = 1_767_225_600_000_000;
@@ -80,7 +82,7 @@ pub fn assert_unusable(result: &str, part: &str) {
 pub struct Reader {
     pub decoder: Decoder,
     group: FeatureGroup,
-    row: Row,
+    rows: Rows,
 }
 
 impl Reader {
@@ -89,7 +91,28 @@ impl Reader {
     }
 
     pub fn with_registry(source: &SourceDefinition, group: FeatureGroup, registry: Option<Arc<Registry>>) -> Self {
-        Self { decoder: Decoder::new(source, &group, registry).unwrap(), group, row: Row::default() }
+        Self {
+            decoder: Decoder::new(source, &Extensions::default(), &group, registry).unwrap(),
+            group,
+            rows: Rows::default(),
+        }
+    }
+
+    /// Options are separated by semicolons: `filter: …`, `explode: …`, `absent: null`, or a computed `COLUMN: …`.
+    pub fn shaped(source: &SourceDefinition, group: FeatureGroup, text: &str) -> Result<Self, String> {
+        let (mut options, mut computed) = (Extensions::default(), Vec::new());
+        for option in text.split("; ") {
+            match option.split_once(": ").unwrap() {
+                ("filter", condition) => options.set(&SourceFilter::new(condition)),
+                ("explode", path) => options.set(&Explode::new(path)),
+                ("absent", _) => options.set(&AbsentIsNull::default()),
+                (column, expression) => {
+                    computed.push((column.to_owned(), expression.to_owned()));
+                    options.set(&Computed::new(computed.clone()));
+                }
+            }
+        }
+        Ok(Self { decoder: Decoder::new(source, &options, &group, None)?, group, rows: Rows::default() })
     }
 
     pub fn value(&mut self, value: impl AsRef<[u8]>) -> String {
@@ -106,15 +129,20 @@ impl Reader {
 
     /// `KEY name=value… @TIME`, without the time if it is the record's timestamp. Checks that the store takes the row.
     pub fn read(&mut self, record: &Record<'_>) -> String {
-        let action = match self.decoder.decode(record, NOW_US, &mut self.row) {
-            Ok(Action::Skip(why)) => return format!("skip: {why}"),
-            Err(Failure::Unusable(why)) => return format!("unusable: {why}"),
-            Err(Failure::Unavailable(why)) => return format!("unavailable: {why}"),
-            Err(Failure::SchemaChanged(why)) => return format!("schema changed: {why}"),
-            Ok(action) => action,
-        };
-        self.check(action);
-        let (row, group) = (&self.row, &self.group);
+        match self.decoder.decode(record, NOW_US, &mut self.rows) {
+            Err(Failure::Unusable(why)) => format!("unusable: {why}"),
+            Err(Failure::Unavailable(why)) => format!("unavailable: {why}"),
+            Err(Failure::SchemaChanged(why)) => format!("schema changed: {why}"),
+            Ok(()) => Vec::from_iter(self.rows.iter().map(|(action, row)| self.describe(action, row))).join("; "),
+        }
+    }
+
+    fn describe(&self, action: Action, row: &Row) -> String {
+        if let Action::Skip(why) = action {
+            return format!("skip: {why}");
+        }
+        self.check(action, row);
+        let group = &self.group;
         let mut words = Vec::from_iter((action == Action::Delete).then(|| "delete".to_owned()));
         words.extend(decode_key(&group.entity.key_types(), &row.key).unwrap().iter().map(ToString::to_string));
         for (position, value) in row.features.iter().zip(&row.values) {
@@ -130,8 +158,7 @@ impl Reader {
         words.join(" ")
     }
 
-    fn check(&self, action: Action) {
-        let row = &self.row;
+    fn check(&self, action: Action, row: &Row) {
         assert!(row.event_time < NOW_US + 300_000_000);
         assert!(row.features.is_sorted() && row.features.is_empty() == (action == Action::Delete));
         let mut batch = RowBatchBuilder::new(&self.group, &row.features);

@@ -14,7 +14,7 @@ use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 use crate::operator::REQUEST_LIMIT;
 use crate::operator::federation::MissingCluster;
-use crate::operator::sources::{SourceList, SourceSummary};
+use crate::operator::source_counts::{CountedSource, CountedSources};
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
@@ -43,16 +43,16 @@ pub struct RewindRequest {
 
 /// List sources
 #[utoipa::path(get, path = "/v1/sources", tag = "sources",
-    responses((status = 200, description = "The status of each source that the caller may see", body = SourceList)))]
-pub(super) async fn list_sources(asker: Asker) -> Answer<SourceList> {
-    let all = asker.client.all_sources(asker.call.left(REQUEST_LIMIT)?).await?;
-    Ok(Json(SourceList { unreachable_clusters: MissingCluster::list(all.missing), ..SourceList::from(&all.found) }))
+    responses((status = 200, description = "The status of each source that the caller may see", body = CountedSources)))]
+pub(super) async fn list_sources(asker: Asker) -> Answer<CountedSources> {
+    let all = asker.client.all_source_details(asker.call.left(REQUEST_LIMIT)?).await?;
+    Ok(Json(CountedSources::new(&all.found, MissingCluster::list(all.missing))))
 }
 
 /// Get a source's status
 #[utoipa::path(get, path = "/v1/sources/{project}/{source}", tag = "sources", params(SourcePath),
-    responses((status = 200, description = "The source's status", body = SourceSummary)))]
-pub(super) async fn get_source(asker: Asker, At(path): At<SourcePath>) -> Answer<SourceSummary> {
+    responses((status = 200, description = "The source's status", body = CountedSource)))]
+pub(super) async fn get_source(asker: Asker, At(path): At<SourcePath>) -> Answer<CountedSource> {
     status(&asker, &path).await
 }
 
@@ -60,8 +60,8 @@ pub(super) async fn get_source(asker: Asker, At(path): At<SourcePath>) -> Answer
 ///
 /// Requires permission to write its feature group.
 #[utoipa::path(post, path = "/v1/sources/{project}/{source}/pause", tag = "sources", params(SourcePath),
-    responses((status = 200, description = "The source's new status", body = SourceSummary)))]
-pub(super) async fn pause_source(asker: Asker, At(path): At<SourcePath>) -> Answer<SourceSummary> {
+    responses((status = 200, description = "The source's new status", body = CountedSource)))]
+pub(super) async fn pause_source(asker: Asker, At(path): At<SourcePath>) -> Answer<CountedSource> {
     control(&asker, &path, SourceAction::Pause).await
 }
 
@@ -69,8 +69,8 @@ pub(super) async fn pause_source(asker: Asker, At(path): At<SourcePath>) -> Answ
 ///
 /// Continues a paused or stopped source at its checkpoints. Requires permission to write its feature group.
 #[utoipa::path(post, path = "/v1/sources/{project}/{source}/resume", tag = "sources", params(SourcePath),
-    responses((status = 200, description = "The source's new status", body = SourceSummary)))]
-pub(super) async fn resume_source(asker: Asker, At(path): At<SourcePath>) -> Answer<SourceSummary> {
+    responses((status = 200, description = "The source's new status", body = CountedSource)))]
+pub(super) async fn resume_source(asker: Asker, At(path): At<SourcePath>) -> Answer<CountedSource> {
     control(&asker, &path, SourceAction::Resume).await
 }
 
@@ -81,23 +81,24 @@ pub(super) async fn resume_source(asker: Asker, At(path): At<SourcePath>) -> Ans
 /// group.
 #[utoipa::path(post, path = "/v1/sources/{project}/{source}/rewind", tag = "sources", params(SourcePath),
     request_body = RewindRequest,
-    responses((status = 200, description = "The source's new status", body = SourceSummary)))]
-pub(super) async fn rewind_source(asker: Asker, At(path): At<SourcePath>, sent: Sent) -> Answer<SourceSummary> {
+    responses((status = 200, description = "The source's new status", body = CountedSource)))]
+pub(super) async fn rewind_source(asker: Asker, At(path): At<SourcePath>, sent: Sent) -> Answer<CountedSource> {
     let RewindRequest { to } = sent.json()?;
     control(&asker, &path, SourceAction::Rewind(parse_start(&to)?)).await
 }
 
-async fn control(asker: &Asker, path: &SourcePath, action: SourceAction) -> Answer<SourceSummary> {
+async fn control(asker: &Asker, path: &SourcePath, action: SourceAction) -> Answer<CountedSource> {
     let control = SourceControl { name: path.full(), action };
     let limit = asker.call.left(REQUEST_LIMIT)?;
     asker.in_project(&path.project, |client| async move { Ok(client.control_source(&control, limit).await?) }).await?;
     status(asker, path).await
 }
 
-async fn status(asker: &Asker, path: &SourcePath) -> Answer<SourceSummary> {
+async fn status(asker: &Asker, path: &SourcePath) -> Answer<CountedSource> {
     let (name, limit) = (&path.full(), asker.call.left(REQUEST_LIMIT)?);
-    let answer =
-        asker.in_project(&path.project, |client| async move { Ok(client.sources(Some(name), limit).await?) }).await?;
-    let source = answer.sources.first().map(|source| Json(SourceSummary::new(source, answer.now_us)));
+    let details = asker
+        .in_project(&path.project, |client| async move { Ok(client.source_details(Some(name), limit).await?) })
+        .await?;
+    let source = details.answer.sources.first().map(|source| Json(CountedSource::new(&details, source)));
     source.ok_or_else(|| Problem::new(ErrorCode::NotFound, format!("there is no source {name}")))
 }

@@ -1,0 +1,180 @@
+//! Evaluates an expression on the parts of a record.
+
+use stoa_files::TimesOf;
+use stoa_files::spelling::single_value;
+use stoa_protocol::calendar::DAY_US;
+use stoa_protocol::expression::{RecordExpression, RecordInput, Scalar};
+use stoa_protocol::field_path::PathRoot;
+use stoa_protocol::{FeatureType, Value};
+
+use crate::convert::{FLOAT32_EXACT_END, FLOAT64_EXACT_END};
+use crate::debezium::is_placeholder;
+use crate::mapping::is_zero;
+use crate::parts::{Knowledge, Parts};
+use crate::tally::{Counter, Tally};
+use crate::tape::{Datum, NodeId, Tape};
+use crate::{Failure, render};
+
+pub const PLACEHOLDER: &str =
+    "Debezium sent a placeholder for a column that is needed; set the table's REPLICA IDENTITY to FULL";
+/// A float has 15 reliable decimal digits.
+const FLOAT_DIGITS_END: f64 = 1e15;
+
+/// The node of an input, `None` if the record lacks it, or why its value is unknown.
+type Input = Result<Option<NodeId>, String>;
+
+/// A filter or computed column.
+#[derive(Debug, Clone)]
+pub struct Formula {
+    expression: RecordExpression,
+    /// One for each input.
+    counters: Vec<Counter>,
+}
+
+impl Formula {
+    pub fn new(column: &str, expression: &RecordExpression, tally: &mut Tally) -> Self {
+        let counters = expression.inputs().iter().map(|(name, _)| tally.add(column, name)).collect();
+        Self { expression: expression.clone(), counters }
+    }
+
+    /// Whether a condition is true. The inner error says why that is unknown.
+    pub fn test(&self, parts: &mut Parts<'_>) -> Result<Result<bool, String>, Failure> {
+        let inputs = self.inputs(parts)?;
+        Ok(match self.evaluate(parts.tape, &inputs) {
+            Scalar::Null => Ok(false),
+            Scalar::Invalid(why) => Err(why.into_owned()),
+            other => other.to_bool().ok_or_else(|| format!("the result is {other}, not true or false")),
+        })
+    }
+
+    /// Puts the result for a column of type `ty` on the tape. A null is absent if all inputs are.
+    pub fn compute(&self, parts: &mut Parts<'_>, ty: FeatureType) -> Result<Option<NodeId>, Failure> {
+        let (inputs, tape) = (self.inputs(parts)?, &mut *parts.tape);
+        let all = |test: &dyn Fn(&Input) -> bool| !inputs.is_empty() && inputs.iter().all(test);
+        if all(&|input| matches!(input, Ok(Some(node)) if is_placeholder(tape, *node))) {
+            return Ok(inputs[0].clone()?);
+        }
+        let datum = match self.evaluate(tape, &inputs) {
+            Scalar::Null if all(&|input| *input == Ok(None)) => return Ok(None),
+            Scalar::Null => Datum::Null,
+            Scalar::Bool(value) => Datum::Bool(value),
+            Scalar::Exact(number) if let Some(integer) = number.to_i64() => Datum::Int(integer),
+            Scalar::Exact(number) => {
+                let (unscaled, scale) = number.parts();
+                Datum::Decimal { bytes: tape.add_bytes(&unscaled.to_be_bytes()), scale: scale as i32 }
+            }
+            Scalar::Float(number) => match ty {
+                FeatureType::Decimal128 { scale } if number.abs() * 10_f64.powi(scale.into()) >= FLOAT_DIGITS_END => {
+                    return Err(format!("the result {number:?} is not exact enough for {ty}").into());
+                }
+                _ => Datum::Float64(number),
+            },
+            Scalar::Text(text) => {
+                let text = text.into_owned();
+                Datum::Text(tape.add_text(&text))
+            }
+            Scalar::Enum(name, number) => {
+                let name = name.to_owned();
+                Datum::Enum { name: tape.add_text(&name), number }
+            }
+            Scalar::Time(us) => Datum::Timestamp(us),
+            Scalar::Other(node) => return Ok(Some(node)),
+            invalid => return Err(invalid.to_string().into()),
+        };
+        Ok(Some(tape.push_root(datum)?))
+    }
+
+    fn evaluate<'a>(&'a self, tape: &'a Tape, inputs: &'a [Input]) -> Scalar<'a> {
+        let input = |at: usize| match &inputs[at] {
+            Ok(node) => node.map_or(Scalar::Null, |node| scalar(tape, node)),
+            Err(why) => Scalar::Invalid(why.into()),
+        };
+        self.expression.evaluate(input, parse_time)
+    }
+
+    fn inputs(&self, parts: &mut Parts<'_>) -> Result<Vec<Input>, Failure> {
+        let input = |((name, input), counter): (&(String, RecordInput), &Counter)| {
+            let node = match locate(parts, input) {
+                Err(Failure::Unusable(why)) => return Ok(Err(why)),
+                node => node?,
+            };
+            if parts.knowledge == Knowledge::Row {
+                parts.tally.note(*counter, node.is_some());
+            }
+            Ok(match parts.knowledge {
+                Knowledge::Part | Knowledge::Key if node.is_none() => Err(format!("the record has no {name}")),
+                _ => Ok(node),
+            })
+        };
+        self.expression.inputs().iter().zip(&self.counters).map(input).collect()
+    }
+}
+
+fn locate(parts: &mut Parts<'_>, input: &RecordInput) -> Result<Option<NodeId>, Failure> {
+    let in_value = input.steps_in(PathRoot::Value);
+    let datum = match input {
+        RecordInput::Index => Some(Datum::Int(parts.element.and_then(|of| of.at).ok_or(NO_ELEMENT)?.0.into())),
+        RecordInput::Operation => parts.operation.map(|op| Datum::Text(parts.tape.add_text(op))),
+        _ if parts.element.is_some_and(|of| of.at.is_none() && in_value.is_some_and(|it| it.starts_with(of.array))) => {
+            return Err(NO_ELEMENT.into());
+        }
+        RecordInput::Field(path) => {
+            let node = parts.follow(path, FeatureType::String)?.filter(|node| parts.tape.datum(*node) != Datum::Absent);
+            return match (parts.knowledge, in_value) {
+                (Knowledge::Key, Some(steps)) if node.is_none_or(|node| is_filler(parts.tape, node)) => {
+                    Ok(parts.key_fields()?.and_then(|key| parts.tape.follow(key, steps)))
+                }
+                _ => Ok(node),
+            };
+        }
+        RecordInput::Type(path) | RecordInput::FullType(path) => {
+            let name = parts.follow(path, FeatureType::String)?.and_then(|node| parts.tape.type_names(node));
+            name.map(|(short, full)| Datum::Text(if matches!(input, RecordInput::Type(_)) { short } else { full }))
+        }
+        _ => unreachable!("the expression was compiled by this release"),
+    };
+    Ok(datum.map(|datum| parts.tape.push_root(datum)).transpose()?)
+}
+
+const NO_ELEMENT: &str = "the record has no element";
+
+/// Whether a value may be what PostgreSQL puts into the columns of a deleted row that it did not log.
+pub fn is_filler(tape: &Tape, node: NodeId) -> bool {
+    match scalar(tape, node) {
+        Scalar::Null | Scalar::Other(_) | Scalar::Invalid(_) => true,
+        value => value.to_bool() == Some(false) || is_zero(tape, node),
+    }
+}
+
+/// A float stands for its shortest decimal, so that 19.99 is the same number in every format.
+fn scalar(tape: &Tape, node: NodeId) -> Scalar<'_> {
+    match tape.datum(node) {
+        _ if is_placeholder(tape, node) => Scalar::Invalid(PLACEHOLDER.into()),
+        Datum::Null | Datum::Absent => Scalar::Null,
+        Datum::Bool(value) => Scalar::Bool(value),
+        Datum::Int(value) => Scalar::Exact(value.into()),
+        Datum::Float32(value) if value.is_finite() && f64::from(value.abs()) >= FLOAT32_EXACT_END => {
+            Scalar::Float(value.into())
+        }
+        Datum::Float64(value) if value.is_finite() && value.abs() >= FLOAT64_EXACT_END => Scalar::Float(value),
+        Datum::Date(days) => Scalar::Time(i64::from(days).saturating_mul(DAY_US)),
+        Datum::Timestamp(us) => Scalar::Time(us),
+        Datum::Enum { name, number } => Scalar::Enum(tape.text(name), number),
+        Datum::Bytes(_) | Datum::Object | Datum::Array | Datum::Alias(_) => Scalar::Other(node),
+        datum => match (render::scalar(tape, node), datum) {
+            (Ok(text), Datum::Text(_) | Datum::Json(_) | Datum::Uuid(_)) => Scalar::Text(text),
+            (Ok(text), _) => Scalar::number(&text).unwrap_or(Scalar::Null),
+            (Err(why), _) => Scalar::Invalid(why.into()),
+        },
+    }
+}
+
+fn parse_time(text: &str) -> Option<i64> {
+    const BYTES_MAX: usize = 64;
+    let parse = |ty| match single_value(ty, TimesOf::Events, None, text).ok()? {
+        Value::Timestamp(us) => Some(us),
+        Value::Date(days) => i64::from(days).checked_mul(DAY_US),
+        _ => None,
+    };
+    [FeatureType::Timestamp, FeatureType::Date].into_iter().filter(|_| text.len() <= BYTES_MAX).find_map(parse)
+}
