@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_aggregates import COUNT, FIELDS, LAST, NOW, SUM, definition_of, events, read
 
 import stoa
 from stoa import Aggregate, EventId
-from stoa.errors import BadRows, StoaError
+from stoa.errors import BadRows, Conflict, StoaError
 from support import command
+from test_aggregates import COUNT, FIELDS, LAST, NOW, SUM, definition_of, events, read
 
 TOTAL = Aggregate("total", "count", window="lifetime")
 ALL = [
@@ -41,7 +41,7 @@ def test_a_busy_key_refuses_or_reports_what_it_cannot_check(define: Any) -> None
     group, view = define(FIELDS, aggregates=[COUNT], event_time="at", event_id=EventId("item", limit=2))
     assert not group.write(events(1, 2, 3), name="first").notes
     for days in (3, 4):
-        with pytest.raises(StoaError, match=r"may be a duplicate.*name"):
+        with pytest.raises(Conflict, match=r"may be a duplicate.*new `name`.*will fail again"):
             group.write(events(days))
     assert "1 events were counted without a duplicate check" in str(group.write(events(1, 4), name="late"))
     assert read(view) == 4

@@ -26,6 +26,9 @@ use super::{
 /// The batch number in the failure of a write that cannot be repeated safely.
 pub(super) const NO_SESSION: u64 = 0;
 
+/// Part of a partition's refusal of an event whose ID it cannot check.
+const UNCHECKED_EVENT: &str = "may be a duplicate";
+
 /// What to do with a row that cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnBad {
@@ -115,6 +118,7 @@ pub enum LoadFailure {
     #[error(
         "batch {sequence} of partition {partition} was not acknowledged: {error}. {}",
         if *.sequence == NO_SESSION { "Some events may have been counted. A write with a name can be repeated safely" }
+        else if error.contains(UNCHECKED_EVENT) { "Repeating this write will fail again" }
         else { "Run the same load again to resume" }
     )]
     Write {
