@@ -6,6 +6,7 @@
 
 mod delta_bytes;
 pub mod input;
+mod kafka_records;
 pub mod memory_disk;
 pub mod round_trip;
 pub mod sample;

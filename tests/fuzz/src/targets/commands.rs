@@ -115,16 +115,25 @@ impl Pair {
         let outcome = self.one.apply(index, command);
         assert_eq!(self.other.apply(index, command), outcome, "equal commands have equal outcomes");
         match (&outcome, command) {
-            (Outcome::Noop, Command::Noop | Command::Stamp { .. } | Command::Rewind { .. } | Command::RewindClock { .. }) | (Outcome::Defined, _) => {}
-            (Outcome::Wrote(answer), Command::Write { batch, .. } | Command::WriteByRow { batch, .. } | Command::WriteCopied { batch, .. }) => {
+            (
+                Outcome::Noop,
+                Command::Noop | Command::Stamp { .. } | Command::Rewind { .. } | Command::RewindClock { .. },
+            )
+            | (Outcome::Defined, _) => {}
+            (
+                Outcome::Wrote(answer),
+                Command::Write { batch, .. } | Command::WriteByRow { batch, .. } | Command::WriteCopied { batch, .. },
+            ) => {
                 check_answer(answer, batch, index);
             }
             (Outcome::Wrote(answer), Command::WriteRemainder { batch, .. }) => {
                 batch.iter().for_each(|batch| check_answer(answer, batch, index));
             }
-            (Outcome::Swept(removed), Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. }) => assert!(*removed <= sweep.rows_max),
-            (Outcome::Transferred(_), Command::Transfer { .. }) | (Outcome::Restored(_), Command::Restore { .. } | Command::Replace { .. } | Command::Insert { .. }) => {
+            (Outcome::Swept(removed), Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. }) => {
+                assert!(*removed <= sweep.rows_max)
             }
+            (Outcome::Transferred(_), Command::Transfer { .. })
+            | (Outcome::Restored(_), Command::Restore { .. } | Command::Replace { .. } | Command::Insert { .. }) => {}
             (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),
             other => panic!("{other:?}"),
         }

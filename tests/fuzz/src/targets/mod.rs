@@ -2,13 +2,16 @@
 
 pub mod aggregates;
 pub mod answers;
+pub mod avro_records;
 pub mod commands;
 pub mod csv_files;
 pub mod expressions;
 pub mod frames;
 pub mod group_logs;
+pub mod json_records;
 pub mod keys;
 pub mod positions;
+pub mod protobuf_records;
 pub mod raft_messages;
 pub mod read_answers;
 pub mod reads;
@@ -46,13 +49,16 @@ macro_rules! targets {
 targets!(
     aggregates,
     answers,
+    avro_records,
     commands,
     csv_files,
     expressions,
     frames,
     group_logs,
+    json_records,
     keys,
     positions,
+    protobuf_records,
     raft_messages,
     read_answers,
     reads,
