@@ -608,6 +608,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'stoa_source_mismatches{job="stoa", instance="a", source="shop/ill"}', values: 1x70}
+      - {series: 'stoa_source_mismatches{job="stoa", instance="a", source="shop/well"}', values: 1x30 0x40}
+    alert_rule_test:
+      - {alertname: StoaSourceMismatch, eval_time: 30m, exp_alerts: []}
+      - alertname: StoaSourceMismatch
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, source: shop/ill}
+            exp_annotations:
+              summary: Source shop/ill does not match the records of its topic.
+              description: Read the warnings of `stoa source status`, and fix the producer or the source's definition.
+              runbook: docs/operations/runbook.md#stoasourcemismatch
+
+  - interval: 1m
+    input_series:
       - {series: 'stoa_history_state{job="stoa", instance="old", group="shop/ill@1", state="no_archiver"}', values: 1 1 stale}
       - {series: 'stoa_history_state{job="stoa", instance="new", group="shop/ill@1", state="no_archiver"}', values: _x3 1x20}
       - {series: 'stoa_history_state{job="stoa", instance="new", group="shop/brief@1", state="no_archiver"}', values: _x3 1 0x20}

@@ -319,6 +319,15 @@ groups:
           description: Read the reasons in the dead-letter topic, and fix the producer or the source's definition.
           runbook: docs/operations/runbook.md#stoasourcedeadletters
 
+      - alert: StoaSourceMismatch
+        expr: max without (instance) (max_over_time(stoa_source_mismatches[2m])) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Source {{ $labels.source }} does not match the records of its topic."
+          description: Read the warnings of `stoa source status`, and fix the producer or the source's definition.
+          runbook: docs/operations/runbook.md#stoasourcemismatch
+
       # A feature group's series appears with its first duplicate or unchecked event.
       - alert: StoaUncheckedEvents
         expr: >-

@@ -163,7 +163,10 @@ impl SourceCounts {
         let mut warnings = self.mismatches();
         for (count, why) in [
             (self.already_counted, "their offsets were already counted; a few are normal after a worker restarts"),
-            (self.outdated, "they are older than the stored rows, or too late; check their event times"),
+            (
+                self.outdated,
+                "they are older than the stored rows, which is normal after a rewind; otherwise check their event times",
+            ),
         ] {
             if count > 0 && (is_recent || count >= self.rows / 10) {
                 warnings.push(format!("{count} of {} rows were skipped because {why}", self.rows));

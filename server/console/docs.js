@@ -148,9 +148,10 @@ function typeName(schema = {}) {
   return schema.$ref?.split("/").at(-1) ?? (schema.items ? `${typeName(schema.items)}[]` : [schema.type].flat().join(" or "));
 }
 
-/** @param {Schema} schema */
+/** @param {Schema} schema @returns {HTMLElement} */
 function members(schema) {
-  const { properties, required, enum: values } = resolved(schema);
+  const { properties, required, enum: values, allOf } = resolved(schema);
+  if (allOf) return h("div", "stack", allOf.map(members));
   if (!properties) return note(values ? `One of ${values.join(", ")}.` : typeName(schema));
   const rows = Object.entries(properties).map(([name, one]) => [
     [h("code", "", name), note(h("small", "", typeName(one), required?.includes(name) && ", required"))],

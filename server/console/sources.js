@@ -32,11 +32,12 @@ export function sourcesPage() {
 /** @param {string} name */
 export function sourcePage(name) {
   const [project, own] = name.split("/");
-  const [overview, partitions, workers] = [h("div", "stack"), h("div"), h("div")];
+  const [overview, fields, partitions, workers] = [h("div", "stack"), h("div"), h("div"), h("div")];
   async function update() {
     /** @type {Source} */
     const source = await ask(`sources/${name}`);
     renew(overview, summary(source));
+    renew(fields, source.fields.length > 0 && section("Match rates", fieldTable(source)));
     renew(partitions, section("Partitions", partitionTable(source)));
     const rows = source.workers.map((worker) => [worker.name, worker.problem ?? "–"]);
     renew(workers, rows.length > 0 && section("Workers", table(["Worker", "Problem"], rows)));
@@ -46,6 +47,7 @@ export function sourcePage(name) {
     h("div", "stack", heading(["Source in ", link("project", project)], own), h("div", "row", yaml)),
     live(SOURCES_EVERY_MS, update),
     overview,
+    fields,
     partitions,
     workers,
     section(
@@ -73,7 +75,7 @@ export function sourcesOfGroup(group) {
 function sourceTable(sources) {
   const rows = sources.map((source) => [
     link("source", source.name),
-    [state(source), source.problem && h("p", "muted problem", source.problem)],
+    [state(source), [source.problem, ...source.warnings].map((text) => text && h("p", "muted problem", text))],
     h("code", "", source.topic),
     link("group", source.group),
     lag(source),
@@ -96,13 +98,28 @@ function summary(source) {
     Freshness: freshness(source),
     "Records read": whole(source.records),
     "Dead letters": whole(source.dead_letters),
+    Filtered: whole(source.filtered),
+    Skipped: whole(source.skipped + source.already_counted + source.duplicates + source.outdated),
   };
   const notice = [source.problem && h("strong", "", source.problem), h("p", "", prose(ADVICE[source.state]))];
   return [
     pairs(terms, "summary"),
     source.state !== "running" && h("div", { class: `notice ${TONES[source.state]}`, role: "status" }, notice),
+    source.warnings.map((warning) => h("div", { class: "notice troubled", role: "note" }, h("p", "", prose(warning)))),
     pairs(figures, "card figures"),
   ];
+}
+
+/** @param {Source} source */
+function fieldTable({ fields }) {
+  const rows = fields.map((one) => [
+    one.column,
+    h("code", "", one.path),
+    one.match_rate === null ? "–" : `${(one.match_rate * 100).toFixed(1)} %`,
+    whole(one.rows),
+    whole(one.rows_since_match),
+  ]);
+  return table(["Column", "Path", "Match rate", "Rows", "Rows since match"], rows);
 }
 
 /** @param {Source} source */

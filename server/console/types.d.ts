@@ -89,6 +89,13 @@ type Source = Progress & {
   records: number;
   dead_letters: number;
   dead_letter_topic: string;
+  filtered: number;
+  skipped: number;
+  already_counted: number;
+  duplicates: number;
+  outdated: number;
+  warnings: string[];
+  fields: { column: string; path: string; rows: number; match_rate: number | null; rows_since_match: number }[];
   workers: { name: string; problem: string | null }[];
   partitions: (Progress & { partition: number; offset: number; end_offset: number; worker: string })[];
 };
@@ -96,6 +103,7 @@ type Point = { end_us: number; [measure: string]: Maybe };
 type Traffic = { interval_s: number; points: Point[]; nodes_missing: number[] };
 type Schema = {
   $ref?: string;
+  allOf?: Schema[];
   type?: string | string[];
   description?: string;
   enum?: string[];

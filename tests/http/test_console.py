@@ -242,6 +242,11 @@ def test_what_a_worker_reports_is_shown_as_text(page: Page, cluster: Cluster) ->
     expect(region(page, "Partitions").get_by_role("cell")).to_have_text(cells)
     expect(region(page, "Workers").get_by_role("cell")).to_have_text([MARKUP, MARKUP])
     expect(page.get_by_role("main").get_by_role("status")).to_contain_text(MARKUP)
+    field = {"column": "price", "path": MARKUP, "rows": 2000, "match_rate": 0.25, "rows_since_match": 1500}
+    source |= {"fields": [field], "warnings": [MARKUP]}
+    page.reload()
+    expect(region(page, "Match rates").get_by_role("cell")).to_have_text(["price", MARKUP, "25.0 %", "2,000", "1,500"])
+    expect(page.get_by_role("note")).to_have_text(MARKUP)
 
 
 def test_the_overview_leads_to_a_histogram_by_keyboard(page: Page) -> None:

@@ -6,12 +6,15 @@ use stoa_client::{AdminError, Client};
 use stoa_env::{OsEntropy, PeerIdentity, RealClock};
 use stoa_protocol::access::{AuditChain, AuditRequest};
 use stoa_protocol::backup::{CatalogExport, ExportRequest};
-use stoa_protocol::change::{DefinitionsAnswer, DefinitionsRequest};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::change::{ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
+use stoa_protocol::extension::{Extended, Extensions};
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::listing::{ListAnswer, ListRequest};
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::search::{SearchAnswer, SearchRequest};
 use stoa_protocol::source::StartPosition;
+use stoa_protocol::source_shape::SourceFilter;
 use stoa_protocol::source_status::ReportKind::{Progress, Start, Stop};
 use stoa_protocol::source_status::{
     Checkpoint, PROBLEM_BYTES_MAX, PartitionProgress, ReportKind, SOURCE_PARTITIONS_MAX, SourceAction, SourceControl,
@@ -93,6 +96,26 @@ async fn only_stops_and_commands_raise_the_version_and_only_commands_are_audited
     assert!(audit_log(&cluster).await.contains(r#""resumed":"shop/rows""#));
     until("every node has the change", || (1..=3).all(|node| cluster.node(node).map_version() == resumed)).await;
     assert!((1..=3).map(|node| cluster.node(node).state()).all(|state| *state == state.versioned()));
+}
+
+#[tokio::test]
+async fn a_worker_that_would_ignore_an_option_may_not_run_the_source() {
+    let (_cluster, client, epoch) = started().await;
+    send(&client, progress(epoch, Start, &[0])).await;
+    let (source, mut options) = (Definition::Source(status(&client).await.definition), Extensions::default());
+    options.set(&SourceFilter::new("active"));
+    let extensions = [(source.subject().unwrap(), options.clone())].into();
+    let change = ChangeRequest { definitions: vec![source], gone: vec![], seen: vec![] };
+    client.change_extended(&Extended::new(change, extensions), LIMIT).await.unwrap();
+
+    send(&client, progress(epoch, Progress, &[9])).await;
+    assert_eq!((status(&client).await.may_run, offsets(&client).await), (false, vec![0]));
+    let details = client.source_details(Some(NAME), LIMIT).await.unwrap();
+    let source = &details.answer.sources[0];
+    assert_eq!((source.may_run, details.extensions(source)), (true, options));
+    let report = WorkerReport { worker: "w".into(), sources: vec![progress(epoch, Progress, &[5])] };
+    client.report_source_counts(&report, &[], LIMIT).await.unwrap();
+    assert_eq!(offsets(&client).await, [5]);
 }
 
 #[tokio::test]
