@@ -2,7 +2,10 @@
 
 import math
 import random
+import statistics
 import time
+from collections import Counter
+from contextlib import closing
 from datetime import date
 from decimal import Decimal
 
@@ -10,7 +13,9 @@ import pyarrow as pa
 import pytest
 
 from offline_support import all_rows, append, create_table
-from stoa import Aggregate
+from stoa import Aggregate, EventId
+from stoa.offline._duckdb import DuckDB
+from stoa.offline._join_newest import newest_as_served
 from stoa.offline._storage import Storage
 from stoa.offline._table import Table
 from training_support import pins_of, times
@@ -31,6 +36,9 @@ FIELDS = {
 NUMBERS = ["units", "big", "ratio", "score", "price"]
 INPUTS = {"sum": NUMBERS, "mean": NUMBERS, "min": [*NUMBERS, "day"], "max": [*NUMBERS, "day"]}
 INPUTS |= {"count": [None, *FIELDS], "distinct": [*FIELDS], "last": [name for name in FIELDS if name != "price"]}
+INPUTS |= {"stddev": [*NUMBERS, "level"], "most_frequent": INPUTS["last"]}
+FIELDS["level"] = ("Float64", [1e12, 1e12 + 0.5, 1e12 + 2])
+ALIGNED = ["flag", "kind", "ratio"]
 FILTERS = {
     None: lambda e: True,
     "flag OR units BETWEEN -2 AND 1": lambda e: e["flag"] or e["units"] in (-2, 0, 1),
@@ -48,10 +56,13 @@ def is_value(value):
 
 def model(aggregate, events, now_us):
     """`events` are the eligible ones of one key."""
-    window, hop = (int(text[:-1]) * SECOND_US for text in (aggregate.window, aggregate.hop))
-    counted = [e for e in events if e["at"] >= (now_us - window) // hop * hop and FILTERS[aggregate.filter](e)]
-    pairs = [(e["at"], e[aggregate.of or "id"]) for e in counted if is_value(e[aggregate.of or "id"])]
-    values = [value for _, value in sorted(pairs, reverse=True)]
+    counted = [e for e in events if FILTERS[aggregate.filter](e)]
+    if aggregate.window != "lifetime":
+        window, hop = (int(text[:-1]) * SECOND_US for text in (aggregate.window, aggregate.hop))
+        counted = [e for e in counted if e["at"] >= (now_us - window) // hop * hop]
+    names = ["at", *(ALIGNED if aggregate.align else ()), aggregate.of or "id"]
+    rows = [[e[name] for name in names] for e in counted]
+    values = [row[-1] for row in sorted((row for row in rows if all(map(is_value, row))), reverse=True)]
     return {
         "count": lambda: len(values),
         "sum": lambda: sum(values) if -(2**63) <= sum(values) < 2**63 else None,
@@ -59,15 +70,22 @@ def model(aggregate, events, now_us):
         "min": lambda: min(values, default=None),
         "max": lambda: max(values, default=None),
         "last": lambda: values[: aggregate.limit],
+        "stddev": lambda: statistics.stdev(map(float, values)) if len(values) > 1 else None,
+        "most_frequent": lambda: [one for one, _ in Counter(values[: aggregate.among]).most_common(aggregate.limit)],
         "distinct": lambda: min(len(set(values)), aggregate.limit),
     }[aggregate.function]()
 
 
+def has_lifetime(aggregates):
+    return any(one.window == "lifetime" for one in aggregates)
+
+
 def check(rows, labels, aggregates, events, clock):
     """`clock` names the time from which an event is eligible."""
+    ttl_us = math.inf if has_lifetime(aggregates) else TTL_US
     for row, (key, now_us) in zip(rows.to_pylist(), labels, strict=True):
         eligible = [e for e in events if e["id"] == key and e[clock] <= now_us]
-        has_row = any(now_us - e["at"] < TTL_US + (clock == "at") for e in eligible)
+        has_row = any(now_us - e["at"] < ttl_us + (clock == "at") for e in eligible)
         for one in aggregates:
             expected = model(one, eligible, now_us) if has_row else None
             expected = pytest.approx(expected, rel=1e-9, abs=1e-9) if isinstance(expected, float) else expected
@@ -75,34 +93,50 @@ def check(rows, labels, aggregates, events, clock):
 
 
 def draw(seed, now_us):
-    """Three consecutive seeds cover each function with each type. Many times are equal, or at the edge of a hop."""
+    """Three consecutive seeds cover each function with each type. Many times are equal, or at the edge of a hop.
+
+    From seed 3 on, most windows are lifetime windows.
+    """
     chance, aggregates = random.Random(seed), []
     for function, of in [(function, of) for function, inputs in INPUTS.items() for of in inputs][seed % 3 :: 3]:
         window, hop = (f"{seconds}s" for seconds in chance.choice(WINDOWS_S))
-        limit = chance.choice([1, 3, 6]) if function in ("last", "distinct") else None
+        if seed >= 3 and chance.random() < 0.7:
+            window, hop = "lifetime", None
+        limit = chance.choice([1, 3, 6]) if function in ("last", "distinct", "most_frequent") else None
         options = {"of": of, "limit": limit, "filter": chance.choice([None, *FILTERS])}
+        options["among"] = chance.choice([6, 20]) if function == "most_frequent" else None
         aggregates.append(Aggregate(f"a{len(aggregates)}", function, window=window, hop=hop, **options))
+    options = {"window": "3600s", "hop": "300s", "limit": 5, "align": "items", "filter": chance.choice([*FILTERS])}
+    aggregates += [Aggregate(f"last_{name}", "last", of=name, **options) for name in ALIGNED]
 
     def moment():
         step = 300 * SECOND_US
         return (now_us // step - 1 - int(chance.expovariate(1 / 30))) * step + chance.choice([-1, 0, 0, 1, step // 2])
 
     events = [
-        {"id": chance.choices(KEYS, [40, 20, 8, 3, 1, 0])[0], "at": moment(), "arrival": 0}
+        {"id": chance.choices(KEYS, [40, 20, 8, 3, 1, 0])[0], "at": moment(), "arrival": 0, "event": number}
         | {name: chance.choice([None, *values]) for name, (_, values) in FIELDS.items()}
-        for _ in range(300)
+        for number in range(300)
     ]
     labels = [(chance.choice(KEYS), moment() + chance.choice([0, 0, 0, TTL_US // 4, TTL_US])) for _ in range(150)]
     return aggregates, events, labels
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, 1, 2, 3, *(pytest.param(seed, marks=pytest.mark.full) for seed in (4, 5))])
 def test_serving_and_training_agree_with_the_model(define, joiner, here, seed):
     aggregates, events, labels = draw(seed, time.time_ns() // 1000)
     types = {name: kind for name, (kind, _) in FIELDS.items()}
-    group, view = define(types, aggregates=aggregates, event_time="at", ttl="12h", history=True)
-    for part in (events[:1], events[1:100], events[100:]):
-        columns = {name: [event[name] for event in part] for name in ("id", *FIELDS)}
+    options = {
+        "ttl": None if has_lifetime(aggregates) else "12h",
+        "event_id": EventId(["event"], horizon="12h") if seed % 2 else None,
+    }
+    group, view = define(types | {"event": "Int32"}, aggregates=aggregates, event_time="at", history=True, **options)
+    # With IDs, some events are repeated with the time and values of another.
+    within_horizon = [event for event in events if event["at"] > time.time() * SECOND_US - TTL_US // 2]
+    pairs = zip(within_horizon[:40], events[-40:], strict=True) if seed % 2 else ()
+    copies = [other | {"id": one["id"], "event": one["event"]} for one, other in pairs]
+    for part in (events[:1], events[1:100], events[100:] + copies):
+        columns = {name: [event[name] for event in part] for name in ("id", "event", *FIELDS)}
         # Without a name, a write that meets a leader election is not retried.
         group.write(pa.table(columns | {"at": times([event["at"] for event in part])}), name="events")
 
@@ -122,13 +156,15 @@ def test_serving_and_training_agree_with_the_model(define, joiner, here, seed):
     trained = joiner(definition, pins_of(table), frame)
     check(trained, labels, aggregates, events, "at")
     assert [trained[one.name].type for one in aggregates] == [online[one.name].type for one in aggregates]
-    assert len(all_rows(table)) == len(events)
+    assert len(all_rows(table)) == len(events + copies)
 
     # The same events arrive early or late, and some of them twice.
     chance, rows = random.Random(seed), []
     for event in events:
         event["arrival"] = event["at"] + chance.choice([-300, 0, 0, 10, 1000, 5000]) * SECOND_US
-    for offset, event in enumerate(sorted(events, key=lambda event: event["arrival"]), 1):
+    for copy in copies:
+        copy["arrival"] = events[copy["event"]]["arrival"] + SECOND_US
+    for offset, event in enumerate(sorted(events + copies, key=lambda event: event["arrival"]), 1):
         row = event | {"_event_time": event["at"], "_aggregates": offset.to_bytes(16, "big")}
         rows += [row | {"_arrival_time": event["arrival"] + delay} for delay in chance.choice([[0], [0, 10**9]])]
     # The store skips a new record below its key's mark.
@@ -136,3 +172,15 @@ def test_serving_and_training_agree_with_the_model(define, joiner, here, seed):
     delayed = create_table(here / "delayed", table.spec.definition)
     append(delayed, sorted(rows, key=lambda row: row["_arrival_time"]))
     check(joiner(definition, pins_of(delayed), frame, as_served=True), labels, aggregates, events, "arrival")
+
+
+@pytest.mark.parametrize("count", [4, 5, 20, 21, 85])
+def test_labels_take_the_newest_arrived_events_at_each_depth_of_the_prefix_scan(count):
+    clocks = random.Random(count).choices(range(-1, count + 1), k=2 * count)
+    events = [{"k": 1, "_clock": clock, "_position": at} for at, clock in enumerate(clocks, 1)]
+    labels = [{"k": 1, "_row": row, "_time": row} for row in range(count)]
+    with closing(DuckDB()) as engine:
+        relations = (engine.constant(pa.Table.from_pylist(rows)) for rows in (labels, events))
+        found = engine.fetch(f"SELECT _row, _position FROM {newest_as_served(engine, ['k'], *relations, 3)}")
+    arrived = [[e["_position"] for e in events if e["_clock"] <= row] for row in range(count)]
+    assert sorted(found) == [(row, at) for row in range(count) for at in arrived[row][-3:]]

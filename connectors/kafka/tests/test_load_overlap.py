@@ -1,6 +1,6 @@
 """Loads into aggregates that also have a source."""
 
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from harness.pipeline import Record
 
@@ -8,7 +8,7 @@ GROUP = {"event_time": "at", "aggregates": [{"name": "events", "function": "coun
 
 
 def test_a_file_of_a_period_that_the_source_has_counted_is_refused(pipeline, tmp_path):
-    times = [(datetime.now(timezone.utc) - timedelta(hours=hours)).isoformat() for hours in (4, 3, 2, 1)]
+    times = [(datetime.now(UTC) - timedelta(hours=hours)).isoformat() for hours in (4, 3, 2, 1)]
 
     def load(times, *options):
         (tmp_path / "export.csv").write_text("product_id,at,price,stock\n" + "".join(f"1,{at},1,1\n" for at in times))
