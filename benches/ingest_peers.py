@@ -1,6 +1,7 @@
 """The producer and the Redis baseline of `stoa-bench ingest`. Needs `pip install confluent-kafka redis[hiredis]`.
 
 ingest_peers.py produce BROKERS TOPIC FIRST_ID RECORDS RATE   RATE 0 is unlimited; otherwise prints latency probes
+ingest_peers.py acknowledged ...                              the same, with probes timed at the broker's response
 ingest_peers.py events BROKERS TOPIC RECORDS KEYS             random keys, with times over the past week
 ingest_peers.py redis BROKERS TOPIC RECORDS SOCKET            prints a line when done, then waits for its input
 """
@@ -9,9 +10,9 @@ import json
 import random
 import sys
 import time
+from functools import partial
 
-import redis
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Message, Producer
 
 FEATURES = 8
 PROBES_PER_SECOND = 200
@@ -23,7 +24,13 @@ def record_tails(seed: int) -> list[bytes]:
     return [json.dumps(value, separators=(",", ":"))[1:].encode() for value in values]
 
 
-def produce(brokers: str, topic: str, first: int, records: int, rate: int) -> None:
+def print_acknowledged(key: int, produced: float, error: KafkaError | None, message: Message) -> None:
+    """The callback may run later than the response arrived, so the time comes from librdkafka."""
+    assert error is None, error
+    print(key, round((produced + (message.latency() or 0)) * 1e6), flush=True)
+
+
+def produce(brokers: str, topic: str, first: int, records: int, rate: int, *, from_ack: bool) -> None:
     producer = Producer({"bootstrap.servers": brokers, "compression.type": "lz4", "queue.buffering.max.messages": 0})
     tails = record_tails(first)
     if rate:
@@ -36,10 +43,14 @@ def produce(brokers: str, topic: str, first: int, records: int, rate: int) -> No
         if rate:
             # The probe carries its scheduled time, so a producer that falls behind does not hide the delay.
             due = started + done / rate
+            while from_ack and (left := due - time.time()) > 0.001:
+                producer.poll(left)
             time.sleep(max(0.0, due - time.time()))
-            print(first + done, round(due * 1e6), flush=True)
+            if not from_ack:
+                print(first + done, round(due * 1e6), flush=True)
         for key in range(first + done, first + min(done + burst, records)):
-            producer.produce(topic, b'{"id":%d,%s' % (key, tails[key % len(tails)]), b"%d" % key)
+            probe = partial(print_acknowledged, key, time.time()) if from_ack and key == first + done else None
+            producer.produce(topic, b'{"id":%d,%s' % (key, tails[key % len(tails)]), b"%d" % key, on_delivery=probe)
         producer.poll(0)
     if producer.flush(120):
         sys.exit("some records were not delivered")
@@ -53,7 +64,10 @@ def produce_events(brokers: str, topic: str, records: int, keys: int) -> None:
         key, (third, done) = chosen.randrange(keys), divmod(3 * number, records)
         at = now - 3600 * (hours[third] + (hours[third + 1] - hours[third]) * done / records)
         producer.produce(
-            topic, b'{"id":%d,%s' % (key, tails[number % len(tails)]), b"%d" % key, timestamp=int(at * 1e3)
+            topic,
+            b'{"id":%d,"event":%d,%s' % (key, number, tails[number % len(tails)]),
+            b"%d" % key,
+            timestamp=int(at * 1e3),
         )
         if number % 10_000 == 0:
             producer.poll(0)
@@ -62,6 +76,8 @@ def produce_events(brokers: str, topic: str, records: int, keys: int) -> None:
 
 
 def consume_into_redis(brokers: str, topic: str, records: int, socket: str) -> None:
+    import redis  # Only this baseline needs it.
+
     settings = {"bootstrap.servers": brokers, "group.id": "python", "auto.offset.reset": "earliest"}
     consumer = Consumer({**settings, "fetch.queue.backoff.ms": 5})
     consumer.subscribe([topic])
@@ -78,8 +94,8 @@ def consume_into_redis(brokers: str, topic: str, records: int, socket: str) -> N
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["produce", brokers, topic, first, records, rate]:
-            produce(brokers, topic, int(first), int(records), int(rate))
+        case ["produce" | "acknowledged" as action, brokers, topic, first, records, rate]:
+            produce(brokers, topic, int(first), int(records), int(rate), from_ack=action == "acknowledged")
         case ["events", brokers, topic, records, keys]:
             produce_events(brokers, topic, int(records), int(keys))
         case ["redis", brokers, topic, records, socket]:

@@ -4,6 +4,8 @@
 
 #![allow(clippy::disallowed_methods)] // measures real time
 
+mod streams;
+
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
@@ -48,6 +50,9 @@ pub struct IngestBench {
     /// records' times cover a week and fill the windows.
     #[arg(long, value_name = "KEYS", value_parser = value_parser!(u64).range(1..))]
     aggregates: Option<u64>,
+    /// Instead, take these measurements, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    streams: Vec<streams::Measurement>,
     /// Seconds to measure latency.
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u64).range(1..=600))]
     seconds: u64,
@@ -75,6 +80,7 @@ impl IngestBench {
             let mut processes = fixture.processes()?.into_iter().chain([std::process::id()]);
             processes.try_for_each(|id| cores.place(id, Place::All))?;
             match self.aggregates {
+                _ if !self.streams.is_empty() => run.measure_streams(fixture).await,
                 Some(keys) => run.compare_aggregates(fixture, keys).await,
                 None => run.measure(fixture).await,
             }
@@ -109,9 +115,9 @@ impl Run<'_> {
         let python = self.python_into_redis(records.min(PYTHON_RECORDS_MAX)).await?;
 
         step("stoa ingest");
-        let worker = self.start_worker(fixture)?;
+        let worker = self.start_worker(fixture, &[])?;
         let id = worker.id().context("the worker has no process ID")?;
-        let peak = records as f64 / catch_up(&client, records).await?.as_secs_f64();
+        let peak = records as f64 / catch_up(&client, NAME, records).await?.as_secs_f64();
         let stoa = records as f64 / cpu::of_process(id)?.as_secs_f64();
         let peak_mib = cpu::peak_bytes(id)? as f64 / f64::from(1 << 20);
 
@@ -149,23 +155,23 @@ impl Run<'_> {
         for (version, name) in [(1, "plain"), (2, "with_aggregates")] {
             step(name);
             let group = FullName { project: PROJECT.into(), name: NAME.into(), version };
-            // `catch_up` watches the source whose name comes last.
             client
                 .apply(
                     vec![Definition::Source(SourceDefinition::new(name, TOPIC, RecordFormat::Json, group))],
                     WAIT_LIMIT,
                 )
                 .await?;
-            let _worker = self.start_worker(fixture)?;
-            rates.push(records as f64 / catch_up(&client, records).await?.as_secs_f64());
+            let _worker = self.start_worker(fixture, &[])?;
+            rates.push(records as f64 / catch_up(&client, name, records).await?.as_secs_f64());
         }
         println!("records/s: plain {:.0}, aggregates {:.0}", rates[0], rates[1]);
         Ok(print_targets(&[("aggregates / plain rows", rates[1] / rates[0], Target::AtLeast(0.5))]))
     }
 
-    fn start_worker(&self, fixture: &Fixture) -> anyhow::Result<Child> {
+    fn start_worker(&self, fixture: &Fixture, sources: &[String]) -> anyhow::Result<Child> {
         let mut command = Command::new(&self.program);
         command.args(["ingest", "--zone=a", "--brokers", &self.brokers, "--certs"]).arg(fixture.cluster.certs());
+        command.args(sources.iter().map(|name| format!("--source={name}")));
         spawn(command.args(fixture.cluster.seeds().iter().map(|seed| format!("--seeds={seed}"))))
     }
 
@@ -203,10 +209,15 @@ async fn per_cpu_second(command: &mut Command, records: u64) -> anyhow::Result<f
 }
 
 /// The time from storing the starting offsets to storing the last checkpoint.
-async fn catch_up(client: &BenchClient, records: u64) -> anyhow::Result<Duration> {
+async fn catch_up(client: &BenchClient, name: &str, records: u64) -> anyhow::Result<Duration> {
     let (mut started, mut last_change) = (None, (0, Instant::now()));
     loop {
-        let source = client.sources(None, WAIT_LIMIT).await?.sources.pop().context("the source is gone")?;
+        let source = client
+            .sources(Some(&format!("{PROJECT}/{name}")), WAIT_LIMIT)
+            .await?
+            .sources
+            .pop()
+            .context("the source is gone")?;
         ensure!(source.dead_letters() == 0, "some records were unusable");
         if !source.partitions.is_empty() {
             let started = started.get_or_insert_with(Instant::now);

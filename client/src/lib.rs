@@ -22,6 +22,7 @@
 //! | `forget.rs`, `erasures.rs` | erasing keys; the erasure lists |
 //! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
+//! | `buffered_writer.rs` | background writes with a queue for each partition |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
 //! | `generations.rs` | staging, switching and rolling back the rows of a feature group |
 //! | `federation.rs`, `locate.rs` | the administration of a federation; finding the cluster of a project |
@@ -65,6 +66,7 @@ pub mod arrow;
 mod backlog;
 mod backup;
 pub mod budget;
+mod buffered_writer;
 mod change_source;
 pub mod changes;
 pub mod chunks;
@@ -124,6 +126,7 @@ mod session_place;
 mod shared;
 mod sources;
 pub mod split;
+mod stream_marks;
 mod stream_writer;
 mod timeline;
 mod turns;
@@ -131,6 +134,7 @@ pub mod view;
 pub mod writer;
 
 pub use answer::{Column, ValueStatus, ViewAnswer};
+pub use buffered_writer::{BufferStatus, BufferedWriter};
 pub use changes::{After, Change, Changes, ChangesError};
 pub use chunks::{Chunk, ChunkBuilder};
 pub use client::Client;

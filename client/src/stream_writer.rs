@@ -65,36 +65,52 @@ impl<T: Transport> StreamWriter<T> {
     /// # Errors
     /// If a value does not fit. The event is then left out.
     pub fn push(&mut self, event: StreamEvent<'_>) -> Result<(), RowsError> {
-        let row = self.full.iter().map(RowBatch::rows).sum::<usize>() + self.builder.rows();
-        let invalid = |at: u16, why: String| {
-            let feature = self.group.definition().features.get(usize::from(at));
-            RowsError::Value { row, feature: feature.map_or_else(|| at.to_string(), |of| of.name.clone()), why }
-        };
+        self.check(event.features, event.values)?;
         let (origin, fields) = self.row.split_last_mut().expect("the origin is always there");
         fields.fill(Value::Null);
-        for (&at, value) in event.features.iter().zip(event.values) {
-            if matches!(value, Value::String(text) if text.len() > LAST_STRING_BYTES_MAX)
-                && self.limited_strings.contains(&at)
-            {
-                return Err(invalid(at, format!("`last` keeps strings of up to {LAST_STRING_BYTES_MAX} bytes")));
-            }
-            *fields.get_mut(usize::from(at)).ok_or_else(|| invalid(at, "it cannot be written".into()))? = value.clone();
-        }
-        if let Some(&at) = self.id_columns.iter().find(|at| fields.get(usize::from(**at)) == Some(&Value::Null)) {
-            return Err(invalid(at, EventId::MISSING.into()));
-        }
+        event.features.iter().zip(event.values).for_each(|(at, value)| fields[usize::from(*at)] = value.clone());
         *origin = Value::Binary(event.origin.encode().into());
         if self.builder.is_full(event.key.len() + self.row.iter().map(value_bytes).sum::<usize>()) {
             self.full.extend(self.builder.take());
         }
-        self.builder
-            .upsert(event.key, event.event_time, event.sequence, &self.row)
-            .map_err(|(at, error)| invalid(at, error.to_string()))
+        let pushed = self.builder.upsert(event.key, event.event_time, event.sequence, &self.row);
+        pushed.map_err(|(at, error)| self.invalid(at, error.to_string()))
+    }
+
+    /// Checks what aggregates require of an event beyond the types of its values, as [`Self::push`] does.
+    ///
+    /// # Errors
+    /// [`RowsError::Value`].
+    pub fn check(&self, features: &[u16], values: &[Value]) -> Result<(), RowsError> {
+        for (&at, value) in features.iter().zip(values) {
+            if matches!(value, Value::String(text) if text.len() > LAST_STRING_BYTES_MAX)
+                && self.limited_strings.contains(&at)
+            {
+                return Err(self.invalid(at, format!("`last` keeps strings of up to {LAST_STRING_BYTES_MAX} bytes")));
+            }
+            if usize::from(at) >= self.row.len() - 1 {
+                return Err(self.invalid(at, "it cannot be written".into()));
+            }
+        }
+        let is_set = |id: &u16| features.iter().zip(values).any(|(at, value)| at == id && *value != Value::Null);
+        let missing = self.id_columns.iter().find(|id| !is_set(id));
+        missing.map_or(Ok(()), |at| Err(self.invalid(*at, EventId::MISSING.into())))
+    }
+
+    fn invalid(&self, at: u16, why: String) -> RowsError {
+        let row = self.full.iter().map(RowBatch::rows).sum::<usize>() + self.builder.rows();
+        let feature = self.group.definition().features.get(usize::from(at));
+        RowsError::Value { row, feature: feature.map_or_else(|| at.to_string(), |of| of.name.clone()), why }
     }
 
     /// The size of the buffered events.
     pub fn bytes(&self) -> usize {
         self.full.iter().map(|batch| batch.bytes().len()).sum::<usize>() + self.builder.bytes()
+    }
+
+    /// Removes all events, in order, for a [`BufferedWriter`](crate::BufferedWriter).
+    pub fn take(&mut self) -> Vec<RowBatch> {
+        self.full.drain(..).chain(self.builder.take()).collect()
     }
 
     /// Writes and removes all events. Returns how many were skipped because they were counted before or are erased.
@@ -104,7 +120,7 @@ impl<T: Transport> StreamWriter<T> {
     pub async fn flush(&mut self) -> Result<usize, WriteError> {
         let mut skipped = 0;
         // One at a time: a key that got a later batch first would skip the earlier one.
-        for batch in std::mem::take(&mut self.full).into_iter().chain(self.builder.take()) {
+        for batch in self.take() {
             for part in self.writer.write_batch(&batch).await? {
                 skipped += part.result?.older.len();
             }

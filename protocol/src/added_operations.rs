@@ -20,7 +20,8 @@ use crate::operations::{Kind, Repeat, Right};
 use crate::recent_writes::{RecentWrites, RecentWritesRequest};
 use crate::revocation::{Effect, Revocations, Rule};
 use crate::row_count::{CountPage, CountRequest};
-use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION};
+use crate::streams::{MarksPage, MarksRequest};
+use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION, STREAMS_VERSION};
 use crate::{FeatureGroupId, PartitionId, Wire};
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
@@ -108,6 +109,8 @@ added_operations! {
     MovedAfter = 175, FeatureGroupId => Option<ChangePosition>, Find, Freely, LOADS_VERSION;
     /// Counts the rows that a drop or a shorter TTL would remove.
     CountRows = 150, CountRequest => CountPage, Define, Freely, GENERATIONS_VERSION;
+    /// Summarizes the offset marks of a feature group with aggregates.
+    ListStreamMarks = 190, MarksRequest => MarksPage, Write, Freely, STREAMS_VERSION;
     /// Sets a node's cluster time to the wall clocks, if they match the given time. Returns the new time.
     AcceptClocks = 151, Option<i64> => i64, Operate, Freely, GENERATIONS_VERSION;
     /// Asks a partition's leader about the last writes to a feature group.

@@ -74,6 +74,7 @@ pub mod source_shape;
 pub mod source_status;
 pub mod storage;
 pub mod stored_rows;
+pub mod streams;
 pub mod tagged;
 pub mod text;
 pub mod timeline;

@@ -1,22 +1,16 @@
-//! Collects rows into batches and writes them.
+//! Collects plain rows into batches.
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-use stoa_client::{Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
+use stoa_client::Group;
 use stoa_env::QuicTransport;
 use stoa_protocol::{RowBatch, RowBatchBuilder, Value};
 use stoa_records::{Action, Row};
 
-use crate::cluster::{Cluster, DEADLINE};
-
 /// A batch has one set of features. Beyond this many sets, rows are written one feature at a time, so that sparse
 /// records do not each need a batch.
 const FEATURE_SETS_MAX: usize = 16;
-/// Batches written at the same time. Each becomes one request per partition.
-const CONCURRENCY: usize = 8;
 
 pub struct Batches {
     group: Group<QuicTransport>,
-    writer: GroupWriter<QuicTransport>,
     sets: Vec<(Vec<u16>, Option<RowBatchBuilder>)>,
     /// By feature position.
     singles: Vec<Option<RowBatchBuilder>>,
@@ -25,11 +19,8 @@ pub struct Batches {
 }
 
 impl Batches {
-    pub fn new(group: Group<QuicTransport>) -> Result<Self, WriteError> {
-        // Repeating a batch is harmless, because each row has its own event time and sequence.
-        let options = WriterOptions { deadline: DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
-        let writer = group.writer(&[], options)?;
-        Ok(Self { group, writer, sets: Vec::new(), singles: Vec::new(), full: Vec::new(), bytes: 0 })
+    pub fn new(group: Group<QuicTransport>) -> Self {
+        Self { group, sets: Vec::new(), singles: Vec::new(), full: Vec::new(), bytes: 0 }
     }
 
     /// The size of the rows that wait to be written.
@@ -77,15 +68,8 @@ impl Batches {
         })
     }
 
-    /// Writes and removes all rows. After an error, any of them may have been written.
-    pub fn write(&mut self, cluster: &Cluster) -> Result<(), WriteError> {
-        let batches = self.take();
-        let write =
-            async |batch| self.writer.write_batch(batch).await?.into_iter().try_for_each(|part| part.result.map(drop));
-        cluster.runtime.block_on(stream::iter(&batches).map(write).buffer_unordered(CONCURRENCY).try_collect())
-    }
-
-    fn take(&mut self) -> Vec<RowBatch> {
+    /// Removes all rows.
+    pub fn take(&mut self) -> Vec<RowBatch> {
         self.bytes = 0;
         let builders = self.sets.drain(..).map(|(_, builder)| builder).chain(self.singles.drain(..)).flatten();
         self.full.drain(..).chain(builders.filter_map(RowBatchBuilder::finish)).collect()

@@ -7,7 +7,7 @@ use stoa_protocol::source::StartPosition;
 use stoa_protocol::source_status::{Checkpoint, ReportKind, SourceReport, SourceStatus};
 
 use crate::cluster::Cluster;
-use crate::offsets::{MissingTopic, Topic, recreated};
+use crate::offsets::{MissingTopic, Offsets, Topic, recreated};
 use crate::progress::Partition;
 
 pub struct Checkpoints<'a> {
@@ -68,4 +68,9 @@ impl<'a> Checkpoints<'a> {
         };
         Ok(Some(self.topic.offsets(partitions, StartPosition::Latest)?.into_iter().map(load).collect()))
     }
+}
+
+/// The offsets at which a source continues.
+pub fn next_offsets(source: &SourceStatus) -> Offsets {
+    source.partitions.iter().map(|of| (of.progress.checkpoint.partition, of.progress.checkpoint.next_offset)).collect()
 }

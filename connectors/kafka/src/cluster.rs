@@ -9,7 +9,8 @@ use stoa_client::{Client, Group};
 use stoa_env::{Address, QuicTransport};
 use stoa_protocol::source_counts::{CountsReport, SourceDetails};
 use stoa_protocol::source_status::{SourceReport, SourceStatus, SourcesAnswer, WorkerReport};
-use stoa_protocol::{ClusterId, MapVersion};
+use stoa_protocol::streams::StreamMarks;
+use stoa_protocol::{ClusterId, ErrorCode, MapVersion};
 use stoa_records::Decoder;
 use tokio::runtime::Handle;
 
@@ -120,6 +121,25 @@ impl Cluster {
         let answer = self.runtime.block_on(self.client.report_source_counts(&report, counts, DEADLINE))?;
         self.set_time(answer.now_us);
         Ok(answer.version)
+    }
+
+    /// Fails if the source has been changed or rewound.
+    pub fn check_current(&self, source: &Source) -> anyhow::Result<()> {
+        let details = self.source_details(Some(&source.definition().full_name()))?;
+        let is_current =
+            details.answer.sources.iter().any(|status| source.matches(status, &details.extensions(status)));
+        ensure!(is_current, "the source has just been changed");
+        Ok(())
+    }
+
+    /// What a source's feature group has counted, or `None` if a node is too old to know the request.
+    pub fn stream_marks(&self, source: &Source) -> anyhow::Result<Option<StreamMarks>> {
+        match self.runtime.block_on(source.group.stream_marks()) {
+            Err(error) if error.code() == Some(ErrorCode::BadRequest) => Ok(None),
+            marks => marks
+                .map(Some)
+                .with_context(|| format!("cannot read the offsets that {} has counted", source.definition().group)),
+        }
     }
 
     /// The feature group that a source writes.

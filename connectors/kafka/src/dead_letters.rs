@@ -35,6 +35,10 @@ pub struct DeadLetter {
     pub headers: Vec<(String, Option<Vec<u8>>)>,
     /// The key, value and headers did not fit into the dead-letter topic.
     pub omitted: bool,
+    /// The aggregates and `stream` that count the record only through a replay.
+    pub stream: Option<String>,
+    /// See [`crate::replay::events`].
+    pub pass: u8,
 }
 
 impl DeadLetter {
@@ -50,6 +54,8 @@ impl DeadLetter {
             value: record.value.map(<[u8]>::to_vec),
             headers: owned_headers(record.headers),
             omitted: false,
+            stream: None,
+            pass: 0,
         }
     }
 
@@ -70,7 +76,16 @@ impl DeadLetter {
             value: record.value.map(<[u8]>::to_vec),
             headers: owned_headers(original),
             omitted: ours.contains_key("stoa.omitted"),
+            stream: text("stoa.stream"),
+            pass: text("stoa.pass").map_or(Some(0), |pass| pass.parse().ok())?,
         })
+    }
+
+    /// Calls `visit` with the original record.
+    pub fn with_record<R>(&self, visit: impl FnOnce(&Record<'_>) -> R) -> R {
+        let headers = &Vec::from_iter(self.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())));
+        let Self { partition, timestamp_ms, .. } = *self;
+        visit(&Record { key: self.key.as_deref(), value: self.value.as_deref(), headers, timestamp_ms, partition })
     }
 
     /// Roughly its size in memory.
@@ -91,6 +106,9 @@ impl DeadLetter {
             ("stoa.error", text(&self.error)),
             ("stoa.key", self.key.clone()),
             ("stoa.omitted", text(&true).filter(|_| self.omitted)),
+            ("stoa.stream", self.stream.as_ref().filter(|_| !self.omitted).and_then(|stream| text(stream))),
+            // Always with the stream, so that a letter still fits the topic when it moves to another pass.
+            ("stoa.pass", text(&format!("{:03}", self.pass)).filter(|_| self.stream.is_some())),
         ];
         let ours = ours.into_iter().filter(|(_, value)| value.is_some()).map(|(name, value)| (name.to_owned(), value));
         self.headers.iter().cloned().chain(ours).collect()

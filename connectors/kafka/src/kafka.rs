@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, anyhow, bail};
+use rdkafka::admin::{AdminClient, AdminOptions, ResourceSpecifier};
 use rdkafka::config::{FromClientConfigAndContext, RDKafkaLogLevel};
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
@@ -14,6 +15,7 @@ use stoa_protocol::ClusterId;
 use stoa_protocol::source::SourceDefinition;
 use stoa_records::{Record, Registry};
 
+use crate::cluster::DEADLINE;
 use crate::job::KafkaOptions;
 use crate::login::{KafkaClient, Login};
 use crate::properties::{self, Properties};
@@ -65,6 +67,7 @@ pub struct Kafka {
     /// Measures lag. It sees the records behind an open transaction, so that a hung producer does not go unnoticed.
     pub observer: Arc<Consumer>,
     pub registry: Option<Arc<Registry>>,
+    scans: Arc<Mutex<()>>,
 }
 
 impl Kafka {
@@ -98,13 +101,26 @@ impl Kafka {
         // librdkafka reveals topic IDs only in this log; see `Events::log`.
         config.set("debug", given.get("debug").map_or("metadata".into(), |contexts| format!("{contexts},metadata")));
         config.set_log_level(RDKafkaLogLevel::Debug);
-        Ok(Self { config, login, group_prefix, observer, registry })
+        Ok(Self { config, login, group_prefix, observer, registry, scans: Arc::default() })
     }
 
     /// A consumer in the source's group. The cluster ID keeps two clusters from dividing one topic between them.
     pub fn consumer(&self, cluster: ClusterId, source: &SourceDefinition) -> anyhow::Result<Arc<Consumer>> {
         let group = format!("{}.{}.{}.{cluster}", self.group_prefix, source.project, source.name);
         Ok(create(self.config.clone().set("group.id", group), self.login.as_ref())?)
+    }
+
+    /// Held while an additional consumer reads a topic, so that many sources do not multiply its memory.
+    pub fn lock_scans(&self) -> MutexGuard<'_, ()> {
+        self.scans.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a topic is compacted, or `None` if the brokers do not tell.
+    pub async fn is_compacted(&self, topic: &str) -> Option<bool> {
+        let admin: Arc<AdminClient<Events>> = self.writer().ok()?;
+        let options = AdminOptions::new().request_timeout(Some(DEADLINE));
+        let config = admin.describe_configs([&ResourceSpecifier::Topic(topic)], &options).await.ok()?.pop()?.ok()?;
+        Some(config.get("cleanup.policy")?.value.as_ref()?.contains("compact"))
     }
 
     /// A producer or admin client for dead letters.

@@ -31,6 +31,10 @@ pub struct MustStop(pub String);
 #[error("topic {0} does not exist")]
 pub struct MissingTopic(String);
 
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read topic {0}: {denied}", denied = RDKafkaErrorCode::TopicAuthorizationFailed)]
+pub struct TopicDenied(pub String);
+
 #[derive(Clone, Copy)]
 pub struct Topic<'a> {
     pub consumer: &'a Consumer,
@@ -46,6 +50,7 @@ impl Topic<'_> {
         match topic.error().map(RDKafkaErrorCode::from) {
             None => Ok(topic.partitions().iter().map(|partition| partition.id()).collect()),
             Some(RDKafkaErrorCode::UnknownTopicOrPartition) => bail!(MissingTopic(self.name.to_owned())),
+            Some(RDKafkaErrorCode::TopicAuthorizationFailed) => bail!(TopicDenied(self.name.to_owned())),
             Some(error) => bail!("cannot read topic {}: {error}", self.name),
         }
     }
@@ -200,8 +205,8 @@ pub fn check_last_record(
 
 pub fn recreated(topic: &str, evidence: &str) -> MustStop {
     MustStop(format!(
-        "topic {topic} {TOPIC_RECREATED}: {evidence}. To read it again, rewind the source to `earliest`; if the \
-         feature group has aggregates, use a topic with a new name instead"
+        "topic {topic} {TOPIC_RECREATED}, or is on another Kafka cluster: {evidence}. To read it from the source's \
+         `start`, set its `stream` to a new name. Without aggregates, you can also rewind the source to `earliest`"
     ))
 }
 

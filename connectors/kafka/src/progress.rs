@@ -1,6 +1,7 @@
 //! What the threads of one source share: its checkpoints, its lag and its problems.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use stoa_protocol::source_counts::SourceCounts;
 use stoa_protocol::source_status::{Checkpoint, PartitionProgress, ReportKind, SourceReport};
@@ -21,6 +22,8 @@ pub struct Progress {
     pub schema_id: Option<SchemaId>,
     /// Why the reader failed and is retrying.
     pub stalled: Option<String>,
+    /// Why queued rows are being retried.
+    pub unwritten: Option<String>,
     /// Why Kafka cannot be queried.
     pub unreachable: Option<String>,
     /// Why the source must stop, until the cluster knows.
@@ -37,7 +40,9 @@ impl Progress {
             epoch,
             kind: if self.must_stop.is_some() { ReportKind::Stop } else { ReportKind::Progress },
             partitions: self.partitions.values().map(|partition| partition.progress(now_us)).collect(),
-            problem: self.must_stop.as_ref().or(self.unreachable.as_ref()).or(self.stalled.as_ref()).cloned(),
+            problem: [&self.must_stop, &self.unreachable, &self.unwritten, &self.stalled]
+                .into_iter()
+                .find_map(Clone::clone),
         }
     }
 }
@@ -45,8 +50,8 @@ impl Progress {
 #[derive(Clone)]
 pub struct Partition {
     pub checkpoint: Checkpoint,
-    /// Offsets before this one do not count as lag: compaction can leave the last ones without records.
-    pub drained_to: i64,
+    /// Offsets that do not count as lag: compaction can leave the last ones without records.
+    pub empty: Range<i64>,
     /// End offsets, ascending, each with the earliest time at which the records before it may have been waiting.
     ends: VecDeque<(i64, i64)>,
     measured_us: i64,
@@ -54,7 +59,12 @@ pub struct Partition {
 
 impl Partition {
     pub fn new(checkpoint: Checkpoint) -> Self {
-        Self { checkpoint, drained_to: 0, ends: VecDeque::new(), measured_us: 0 }
+        Self { checkpoint, empty: 0..0, ends: VecDeque::new(), measured_us: 0 }
+    }
+
+    /// Whether the last measurement found records at or after this offset.
+    pub fn extends_past(&self, offset: i64) -> bool {
+        self.ends.back().is_some_and(|(end, _)| *end > offset)
     }
 
     /// Notes an end offset that was queried at or after `since_us`.
@@ -75,7 +85,8 @@ impl Partition {
     /// which producers can set to anything.
     fn progress(&self, now_us: i64) -> PartitionProgress {
         let next = self.checkpoint.next_offset;
-        let waiting = self.ends.iter().find(|(end, _)| *end > next.max(self.drained_to));
+        let drained_to = if self.empty.contains(&next) { self.empty.end } else { next };
+        let waiting = self.ends.iter().find(|(end, _)| *end > drained_to);
         let unknown_since = Some(self.measured_us).filter(|measured_us| now_us - measured_us > MEASUREMENT_AGE_MAX_US);
         PartitionProgress {
             checkpoint: self.checkpoint,

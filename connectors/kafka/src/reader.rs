@@ -1,7 +1,7 @@
 //! The thread that reads one source.
 //!
-//! Every interruption is handled the same way, whether it is a rebalance, a pause or an outage: stop fetching, keep
-//! polling to stay in the consumer group, and later fetch again from the checkpoints. Nothing is buffered meanwhile.
+//! Every interruption is handled the same way, whether it is a rebalance, a pause, an outage or a lack of memory: stop
+//! fetching, keep polling to stay in the consumer group, and later fetch again. Rows that are queued are still written.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -15,13 +15,23 @@ use stoa_protocol::source_status::Checkpoint;
 
 use crate::checkpoints::Checkpoints;
 use crate::cluster::Cluster;
-use crate::kafka::is_connection_error;
+use crate::kafka::{Kafka, is_connection_error};
+use crate::memory::Share;
 use crate::offsets::{MustStop, Offsets, Topic, offsets_of, recreated, resume_offset};
+use crate::pending::Pending;
 use crate::round::Round;
 use crate::run::Run;
 
-/// How long a round waits for more records after its first one. It trades freshness for fewer, larger writes.
-const LINGER: Duration = Duration::from_millis(10);
+/// The time between rounds that are not full. Each costs a log entry in every partition that it has rows for.
+const ROUND_INTERVAL: Duration = Duration::from_millis(25);
+/// How long a round waits for more records after its first one, at least.
+const LINGER: Duration = Duration::from_millis(2);
+/// A source with more unread offsets needs a turn to start fetching.
+const BACKLOG_OFFSETS: i64 = 500;
+/// How long a source with full queues keeps what it has prefetched.
+const ROOM_WAIT: Duration = Duration::from_secs(1);
+/// How long a source that stops or ends waits for its queued rows.
+const FLUSH_WAIT: Duration = Duration::from_secs(4);
 const IDLE_POLL: Duration = Duration::from_millis(100);
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(3);
@@ -32,9 +42,17 @@ const DEAD_LETTER_LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Reader<'a> {
     run: &'a Run,
     cluster: &'a Cluster,
+    kafka: &'a Kafka,
     topic: Topic<'a>,
     checkpoints: Checkpoints<'a>,
-    round: Round,
+    round: Round<'a>,
+    pending: Pending,
+    share: Share<'a>,
+    submitted_at: Instant,
+    /// The partitions whose last event was their end.
+    at_end: BTreeSet<i32>,
+    /// The offsets of the checkpoints' last records, until those have been fetched again.
+    expected: Offsets,
     /// Since when the consumer has been waiting for an assignment.
     joining_since: Option<Instant>,
     /// Assigned partitions whose checkpoints have not been loaded yet.
@@ -54,16 +72,26 @@ impl<'a> Reader<'a> {
     pub fn new(
         run: &'a Run,
         cluster: &'a Cluster,
+        kafka: &'a Kafka,
         topic: Topic<'a>,
         checkpoints: Checkpoints<'a>,
-        round: Round,
-    ) -> Self {
-        Self {
+        share: Share<'a>,
+    ) -> anyhow::Result<Self> {
+        let mut round = Round::new(cluster, kafka, &run.source)?;
+        // This replaces the paths of an earlier definition in the status.
+        run.progress().counts = round.decoder.take_counts();
+        Ok(Self {
             run,
             cluster,
+            kafka,
             topic,
             checkpoints,
             round,
+            pending: Pending::default(),
+            share,
+            submitted_at: Instant::now(),
+            at_end: BTreeSet::new(),
+            expected: Offsets::new(),
             joining_since: Some(Instant::now()),
             unloaded: Vec::new(),
             ends_at_start: None,
@@ -72,7 +100,7 @@ impl<'a> Reader<'a> {
             retry_at: Instant::now(),
             retry_delay: RETRY_MIN,
             dead_letters_logged: None,
-        }
+        })
     }
 
     /// Polls the consumer, and reads one round if it can.
@@ -80,6 +108,21 @@ impl<'a> Reader<'a> {
         self.prepare().unwrap_or_else(|error| self.fail(&error));
         let polled = if self.ends_at_start.is_some() { self.read_round() } else { self.poll_without_fetching() };
         polled.unwrap_or_else(|error| self.fail(&error));
+        self.settle();
+    }
+
+    /// Gives the queued rows some time, so that the checkpoints include them.
+    pub fn flush(&mut self) {
+        self.round.sink.wait_below(1, FLUSH_WAIT);
+        self.settle();
+    }
+
+    /// Advances the checkpoints over the rounds that are written. Returns the size of the remaining rows.
+    fn settle(&mut self) -> usize {
+        let status = self.round.sink.status();
+        self.pending.settle(&status, self.run.source.group.definition(), &mut self.run.progress());
+        self.share.set_queued(status.bytes);
+        status.bytes
     }
 
     /// Starts or stops fetching.
@@ -93,12 +136,17 @@ impl<'a> Reader<'a> {
             let mut progress = self.run.progress();
             (progress.partitions, progress.stalled) = Default::default();
             self.failed_at.clear();
+            self.pending.clear();
+            self.round.seek(Default::default());
+            self.share.end_turn();
             self.joining_since = assignment.is_none().then(Instant::now);
             (self.unloaded, self.ends_at_start, self.retry_at) = (assignment.unwrap_or_default(), None, Instant::now());
         }
         let is_active = self.run.is_active.load(Ordering::Relaxed) && self.run.progress().must_stop.is_none();
-        if self.topic_replaced || !is_active {
+        let may_fetch = is_active && self.wait_for_room();
+        if self.topic_replaced || !may_fetch {
             self.stop_fetching();
+            self.share.end_turn();
         }
         if self.ends_at_start.is_some() || Instant::now() < self.retry_at {
             return Ok(());
@@ -109,10 +157,29 @@ impl<'a> Reader<'a> {
                 self.retry_at = Instant::now() + RETRY_MAX;
                 return Ok(());
             };
+            self.round.seek(loaded.iter().map(|(partition, known)| (*partition, known.checkpoint)).collect());
             self.run.progress().partitions = loaded;
             tracing::info!("assigned partitions {:?} of topic {}", std::mem::take(&mut self.unloaded), self.topic.name);
         }
-        if is_active && self.joining_since.is_none() { self.start_fetching() } else { Ok(()) }
+        if may_fetch && self.joining_since.is_none() && !self.share.is_waiting() {
+            self.start_fetching()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Records pile up in the consumer meanwhile, so waiting takes a turn.
+    fn wait_for_room(&mut self) -> bool {
+        let started = Instant::now();
+        while !self.share.has_room() {
+            if self.ends_at_start.is_none() || started.elapsed() > ROOM_WAIT || !self.share.take_turn() {
+                return false;
+            }
+            let bytes = self.settle();
+            self.round.sink.wait_below(bytes.max(1), IDLE_POLL);
+            self.settle();
+        }
+        true
     }
 
     fn poll_without_fetching(&self) -> anyhow::Result<()> {
@@ -141,6 +208,10 @@ impl<'a> Reader<'a> {
 
     fn fail(&mut self, error: &anyhow::Error) {
         self.stop_fetching();
+        self.share.end_turn();
+        if error.is::<MustStop>() {
+            self.flush();
+        }
         let mut progress = self.run.progress();
         match error.is::<MustStop>() {
             true => (progress.must_stop, progress.stalled) = (Some(error.to_string()), None),
@@ -155,8 +226,7 @@ impl<'a> Reader<'a> {
     }
 
     fn start_fetching(&mut self) -> anyhow::Result<()> {
-        let checkpoints = &mut self.round.checkpoints;
-        *checkpoints = self.run.progress().checkpoints().map(|checkpoint| (checkpoint.partition, checkpoint)).collect();
+        let checkpoints = &self.round.checkpoints;
         if std::mem::take(&mut self.topic_replaced) && checkpoints.values().any(|checkpoint| checkpoint.next_offset > 0)
         {
             bail!(recreated(self.topic.name, "it has a new ID"));
@@ -169,8 +239,19 @@ impl<'a> Reader<'a> {
         let resume = |(partition, range): (&i32, _)| {
             Ok((*partition, resume_offset(self.topic.name, &checkpoints[partition], range)?))
         };
-        self.topic.fetch(&retained.iter().map(resume).collect::<anyhow::Result<_>>()?)?;
-        self.ends_at_start = Some(retained.into_iter().map(|(partition, range)| (partition, range.end)).collect());
+        let mut starts: Offsets = retained.iter().map(resume).collect::<anyhow::Result<_>>()?;
+        let backlog: i64 =
+            retained.iter().map(|(partition, range)| range.end - checkpoints[partition].next_offset).sum();
+        if backlog <= BACKLOG_OFFSETS {
+            self.share.end_turn();
+        } else if !self.share.take_turn() {
+            return Ok(());
+        }
+        self.topic.fetch(&starts)?;
+        starts.retain(|partition, start| *start < checkpoints[partition].next_offset);
+        let ends = retained.into_iter().map(|(partition, range)| (partition, range.end)).collect();
+        self.round.note_ends(&ends);
+        (self.ends_at_start, self.expected, self.at_end) = (Some(ends), starts, BTreeSet::new());
         Ok(())
     }
 
@@ -179,30 +260,38 @@ impl<'a> Reader<'a> {
         if let Ok(drained) = &collected {
             self.skip_to_ends(drained);
         }
-        let reached: Offsets =
-            self.round.checkpoints.iter().map(|(id, checkpoint)| (*id, checkpoint.next_offset)).collect();
-        let had_records = !self.round.is_empty();
-        let dead_letters = self.round.write(self.cluster).inspect_err(|_| self.failed_at.clone_from(&reached))?;
-        if dead_letters > 0 && self.dead_letters_logged.is_none_or(|at| at.elapsed() > DEAD_LETTER_LOG_INTERVAL) {
-            let name = self.run.source.status.definition.full_name();
+        let (reached, had_records, was_full) =
+            (self.round.next_offsets(), !self.round.is_empty(), self.round.is_full());
+        if self.round.has_dead_letters()
+            && self.dead_letters_logged.is_none_or(|at| at.elapsed() > DEAD_LETTER_LOG_INTERVAL)
+        {
+            let name = self.run.source.definition().full_name();
             tracing::warn!("some records are unusable; `stoa source dead-letters {name}` lists them");
             self.dead_letters_logged = Some(Instant::now());
         }
-        let mut progress = self.run.progress();
-        progress.counts.add(&self.round.decoder.take_counts());
-        progress.schema_id = self.round.schema_id().or(progress.schema_id);
-        for (known, checkpoint) in progress.partitions.values_mut().zip(self.round.checkpoints.values()) {
-            known.checkpoint = *checkpoint;
+        self.pending.push(self.round.submit().inspect_err(|_| self.failed_at.clone_from(&reached))?);
+        if had_records {
+            self.submitted_at = Instant::now();
         }
+        let mut progress = self.run.progress();
+        progress.schema_id = self.round.schema_id().or(progress.schema_id);
         let drained = collected?;
         for (partition, end) in self.ends_at_start.iter().flatten().filter(|(partition, _)| drained.contains(partition))
         {
-            progress.partitions.entry(*partition).and_modify(|known| known.drained_to = *end);
+            progress.partitions.entry(*partition).and_modify(|known| known.empty = reached[partition]..*end);
         }
         let has_progressed = had_records || !drained.is_empty();
         self.failed_at.retain(|partition, offset| reached.get(partition).is_some_and(|reached| reached < offset));
         if has_progressed && self.failed_at.is_empty() {
             (progress.stalled, self.retry_delay) = (None, RETRY_MIN);
+        }
+        let is_behind =
+            progress.partitions.iter().any(|(id, known)| !self.at_end.contains(id) && known.extends_past(reached[id]));
+        drop(progress);
+        if !(was_full || (is_behind && self.share.has_turn())) {
+            self.share.end_turn();
+        } else if !self.share.take_turn() {
+            self.stop_fetching();
         }
         Ok(())
     }
@@ -224,20 +313,38 @@ impl<'a> Reader<'a> {
             match polled {
                 Some(Ok(message)) => {
                     if self.round.is_empty() {
-                        deadline = deadline.min(Instant::now() + LINGER);
+                        deadline = (Instant::now() + LINGER).max(self.submitted_at + ROUND_INTERVAL);
                     }
+                    self.check_first(message.partition(), Some(message.offset()))?;
+                    self.at_end.remove(&message.partition());
                     let position = (message.partition(), message.offset() + 1);
                     self.round.add(&message, now_us).inspect_err(|error| {
                         self.failed_at.extend((!error.is::<MustStop>()).then_some(position));
                     })?;
                 }
-                Some(Err(KafkaError::PartitionEOF(partition))) => _ = drained.insert(partition),
+                Some(Err(KafkaError::PartitionEOF(partition))) => {
+                    self.check_first(partition, None)?;
+                    self.at_end.insert(partition);
+                    drained.insert(partition);
+                }
                 Some(Err(error)) => ensure!(is_connection_error(&error), error),
                 None if Instant::now() >= deadline => break,
                 None => {}
             }
         }
         Ok(drained)
+    }
+
+    /// Only compaction removes a record from within a partition. In another topic, its offset can be a transaction marker.
+    fn check_first(&mut self, partition: i32, found: Option<i64>) -> anyhow::Result<()> {
+        let Some(offset) = self.expected.remove(&partition).filter(|offset| Some(*offset) != found) else {
+            return Ok(());
+        };
+        if self.cluster.runtime.block_on(self.kafka.is_compacted(self.topic.name)) == Some(false) {
+            bail!(recreated(self.topic.name, &format!("offset {offset} of partition {partition} holds no record")));
+        }
+        self.expected.clear();
+        Ok(())
     }
 
     fn is_interrupted(&self) -> bool {

@@ -1,20 +1,21 @@
 //! `stoa source dead-letters` and `stoa source replay`.
 
+pub mod events;
+
 use std::collections::HashSet;
-use std::ops::ControlFlow;
 
 use anyhow::bail;
 use serde_json::json;
 use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::text;
-use stoa_records::{Action, Failure, Record, Rows};
+use stoa_records::{Action, Failure, Rows};
 
-use crate::batches::Batches;
 use crate::cluster::{self, Cluster};
 use crate::dead_letters::DeadLetter;
 use crate::kafka::Kafka;
-use crate::offsets::{MissingTopic, Topic};
-use crate::scan::scan;
+use crate::letter_index::scan_letters;
+use crate::sink::Sink;
+use crate::source::Source;
 use crate::{print, printable};
 
 const WRITE_BYTES: usize = 2 << 20;
@@ -40,68 +41,93 @@ pub fn list(cluster: &Cluster, kafka: &Kafka, name: &str, as_json: bool) -> anyh
     Ok(0)
 }
 
-/// Rows keep their original event time and sequence, so a replay can be repeated and never overwrites newer values.
-/// Exits with status 1 if some records are still unusable.
+/// What became of the dead letters.
+#[derive(Default)]
+pub struct Outcome {
+    pub written: u64,
+    pub skipped: u64,
+    pub unusable: u64,
+    /// Why the first of them are unusable.
+    pub reasons: Vec<String>,
+    /// Events that the store had counted before.
+    repeated: usize,
+    /// Letters that are not marked for the source's stream.
+    uncertain: usize,
+    /// Letters beyond the checkpoints.
+    early: usize,
+}
+
+impl Outcome {
+    /// `decoded` says whether the letter has rows, or why it is unusable.
+    fn count(&mut self, DeadLetter { partition, offset, .. }: &DeadLetter, decoded: Result<bool, String>) {
+        match decoded {
+            Ok(true) => self.written += 1,
+            Ok(false) => self.skipped += 1,
+            Err(reason) => {
+                self.unusable += 1;
+                if self.unusable <= REASONS_SHOWN {
+                    self.reasons.push(format!("partition {partition} offset {offset}: {}", printable(&reason)));
+                }
+            }
+        }
+    }
+}
+
+/// Exits with status 1 if some records are still unusable or were left out.
 pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str) -> anyhow::Result<u8> {
     let source = cluster.open_source(name)?;
-    let group = source.group.clone();
-    if group.definition().has_aggregates() {
-        bail!(
-            "source {name} feeds aggregates, which count records only in order; produce the records to its topic again"
-        );
+    let replay = if source.group.definition().has_aggregates() { events::replay } else { replay_rows };
+    let Outcome { written, skipped, unusable, reasons, repeated, uncertain, early } = replay(cluster, kafka, &source)?;
+    reasons.iter().try_for_each(|reason| print(reason))?;
+    print(&format!("{written} written, {skipped} skipped, {unusable} still unusable"))?;
+    if repeated > 0 {
+        print(&format!("{repeated} events had been counted or erased before, and did not count again"))?;
     }
-    let horizon_us = cluster.now_us().saturating_sub(group.definition().late_horizon_us);
-    let (mut decoder, mut batches) = (cluster::decoder(cluster, kafka, &source)?, Batches::new(group)?);
-    let (mut rows, mut written, mut skipped, mut unusable, mut old) = (Rows::default(), 0_u64, 0_u64, 0, 0);
+    if early > 0 {
+        print(&format!("{early} left out because the source has not passed them yet; replay again when it has"))?;
+    }
+    if uncertain > 0 {
+        print(&format!(
+            "{uncertain} left out because they may have been counted already, or were too large to keep; \
+             `stoa rebuild {}` counts each record of the topic once",
+            source.definition().group
+        ))?;
+    }
+    Ok(u8::from(unusable > 0 || early + uncertain > 0))
+}
+
+/// Rows keep their original event time and sequence, so a replay can be repeated and never overwrites newer values.
+fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source) -> anyhow::Result<Outcome> {
+    let horizon_us = cluster.now_us().saturating_sub(source.group.definition().late_horizon_us);
+    let (mut decoder, mut sink) = (cluster::decoder(cluster, kafka, source)?, Sink::new(cluster, source));
+    let (mut rows, mut outcome, mut old) = (Rows::default(), Outcome::default(), 0);
     for_each_letter(cluster, kafka, source.definition(), |letter| {
-        let DeadLetter { partition, offset, timestamp_ms, .. } = *letter;
-        let headers = Vec::from_iter(letter.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref())));
-        let record = Record {
-            key: letter.key.as_deref(),
-            value: letter.value.as_deref(),
-            headers: &headers,
-            timestamp_ms,
-            partition,
-        };
         let decoded = match letter.omitted {
-            true => Err(Failure::Unusable(
-                "the record was too large for the dead-letter topic; rewind the source instead".into(),
-            )),
-            false => decoder.decode(&record, cluster.now_us(), &mut rows),
+            true => Err("the record was too large for the dead-letter topic; rewind the source instead".into()),
+            false => letter.with_record(|record| decoder.decode(record, cluster.now_us(), &mut rows)),
         };
         match decoded {
             Ok(()) => {
-                for (action, row) in rows.iter() {
-                    if let Action::Skip(_) = action {
-                        skipped += 1;
-                        continue;
-                    }
-                    batches.add(action, row, (partition, offset))?;
-                    written += 1;
-                    old += u64::from(row.event_time < horizon_us);
-                }
+                let kept = || rows.iter().filter(|(action, _)| !matches!(action, Action::Skip(_)));
+                kept().try_for_each(|(action, row)| sink.add(action, row, (letter.partition, letter.offset)))?;
+                old += u64::from(kept().any(|(_, row)| row.event_time < horizon_us));
+                outcome.count(letter, Ok(kept().next().is_some()));
             }
             Err(Failure::Unavailable(reason) | Failure::SchemaChanged(reason)) => bail!(reason),
-            Err(Failure::Unusable(reason)) => {
-                unusable += 1;
-                if unusable <= REASONS_SHOWN {
-                    print(&format!("partition {partition} offset {offset}: {}", printable(&reason)))?;
-                }
-            }
+            Err(Failure::Unusable(reason)) => outcome.count(letter, Err(reason)),
         }
-        if batches.bytes() >= WRITE_BYTES {
-            batches.write(cluster)?;
+        if sink.bytes() >= WRITE_BYTES {
+            sink.flush()?;
         }
         Ok(())
     })?;
-    batches.write(cluster)?;
+    sink.flush()?;
     if old > 0 {
         tracing::warn!(
             "{old} records are older than the feature group's late_horizon and may have recreated deleted rows"
         );
     }
-    print(&format!("{written} written, {skipped} skipped, {unusable} still unusable"))?;
-    Ok(u8::from(unusable > 0))
+    Ok(outcome)
 }
 
 /// Visits each dead letter of a source once.
@@ -111,21 +137,10 @@ fn for_each_letter(
     source: &SourceDefinition,
     mut visit: impl FnMut(&DeadLetter) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let consumer = kafka.consumer(cluster.id(), source)?;
-    let topic = Topic { consumer: &consumer, name: &source.dead_letter_topic() };
-    let partitions = match topic.partitions_after_events() {
-        Err(error) if error.is::<MissingTopic>() => return Ok(()),
-        partitions => partitions?,
-    };
     let (name, mut seen) = (source.full_name(), HashSet::new());
-    scan(topic, topic.ranges(&partitions)?, |_, record| {
+    scan_letters(cluster, kafka, source, |letter| {
         // Sources may share a dead-letter topic. The timestamp tells apart the offsets of a recreated topic.
-        if let Some(letter) =
-            DeadLetter::parse(record).filter(|letter| letter.source == name && letter.topic == source.topic)
-            && seen.insert((letter.partition, letter.offset, letter.timestamp_ms))
-        {
-            visit(&letter)?;
-        }
-        Ok(ControlFlow::Continue(()))
+        let is_new = letter.source == name && seen.insert((letter.partition, letter.offset, letter.timestamp_ms));
+        if is_new { visit(&letter) } else { Ok(()) }
     })
 }

@@ -1,49 +1,77 @@
-//! The records that are written together, and the checkpoints that follow from them.
+//! The records that are submitted together, and the checkpoints that follow from them.
 
 use std::collections::BTreeMap;
 
 use anyhow::Context;
 use rdkafka::Message;
 use rdkafka::message::BorrowedMessage;
-use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::source_status::Checkpoint;
-use stoa_records::{Decoder, Failure, Rows, SchemaId};
+use stoa_records::{Decoder, Failure, Record, Rows, SchemaId};
 
-use crate::cluster::Cluster;
+use crate::cluster::{self, Cluster};
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
-use crate::kafka;
-use crate::offsets::{MustStop, check_last_record, fingerprint};
+use crate::guard::Guard;
+use crate::kafka::{self, Kafka};
+use crate::offsets::{MustStop, Offsets, check_last_record, fingerprint};
+use crate::pending::Submitted;
 use crate::sink::Sink;
+use crate::source::Source;
 
-const RECORDS_MAX: usize = 16_384;
-const BYTES_MAX: usize = 4 << 20;
+const RECORDS_MAX: usize = 8_192;
+const BYTES_MAX: usize = 1 << 20;
 
-pub struct Round {
-    source: SourceDefinition,
+pub struct Round<'a> {
+    cluster: &'a Cluster,
+    source: &'a Source,
     pub decoder: Decoder,
-    sink: Sink,
+    pub sink: Sink,
+    /// Only for aggregates.
+    guard: Option<Guard<'a>>,
     dead_letter_topic: DeadLetterTopic,
     rows: Rows,
     dead_letters: Vec<DeadLetter>,
     dead_letter_bytes: usize,
     records: usize,
-    /// The checkpoints as they will be once the round is written.
+    /// The checkpoints as they will be once this round and all earlier ones are written.
     pub checkpoints: BTreeMap<i32, Checkpoint>,
+    /// The same without this round.
+    submitted: BTreeMap<i32, Checkpoint>,
 }
 
-impl Round {
-    pub fn new(source: SourceDefinition, decoder: Decoder, sink: Sink, dead_letter_topic: DeadLetterTopic) -> Self {
-        Self {
+impl<'a> Round<'a> {
+    pub fn new(cluster: &'a Cluster, kafka: &'a Kafka, source: &'a Source) -> anyhow::Result<Self> {
+        Ok(Self {
+            cluster,
             source,
-            decoder,
-            sink,
-            dead_letter_topic,
+            decoder: cluster::decoder(cluster, kafka, source)?,
+            sink: Sink::new(cluster, source),
+            guard: source.group.definition().has_aggregates().then(|| Guard::new(cluster, kafka, source)),
+            dead_letter_topic: DeadLetterTopic::new(kafka, source.definition()),
             rows: Rows::default(),
             dead_letters: Vec::new(),
             dead_letter_bytes: 0,
             records: 0,
             checkpoints: BTreeMap::new(),
+            submitted: BTreeMap::new(),
+        })
+    }
+
+    /// Continues at these checkpoints, after which records may have been read before.
+    pub fn seek(&mut self, checkpoints: BTreeMap<i32, Checkpoint>) {
+        (self.submitted, self.checkpoints) = (checkpoints.clone(), checkpoints);
+        let starts = self.next_offsets();
+        if let Some(guard) = &mut self.guard {
+            guard.reset(starts);
         }
+    }
+
+    pub fn next_offsets(&self) -> Offsets {
+        self.checkpoints.iter().map(|(partition, checkpoint)| (*partition, checkpoint.next_offset)).collect()
+    }
+
+    /// Notes the end offsets at the start of fetching.
+    pub fn note_ends(&mut self, ends: &Offsets) {
+        self.guard.iter_mut().for_each(|guard| guard.note_ends(ends));
     }
 
     pub fn schema_id(&self) -> Option<SchemaId> {
@@ -58,51 +86,83 @@ impl Round {
         self.records >= RECORDS_MAX || self.sink.bytes() + self.dead_letter_bytes >= BYTES_MAX
     }
 
+    pub fn has_dead_letters(&self) -> bool {
+        !self.dead_letters.is_empty()
+    }
+
     /// Decodes a record. After an error, the round holds everything before it.
     pub fn add(&mut self, message: &BorrowedMessage<'_>, now_us: i64) -> anyhow::Result<()> {
         let (partition, offset) = (message.partition(), message.offset());
-        let checkpoint =
-            self.checkpoints.get_mut(&partition).context("received a record of an unassigned partition")?;
+        let mut checkpoint =
+            *self.checkpoints.get(&partition).context("received a record of an unassigned partition")?;
         let headers = if self.decoder.needs_headers() { kafka::headers(message) } else { Vec::new() };
         let record = kafka::record(message, &headers);
         if offset < checkpoint.next_offset {
-            check_last_record(&self.source.topic, checkpoint, offset, &record)?;
+            check_last_record(&self.source.definition().topic, &checkpoint, offset, &record)?;
             return self.decoder.prime(&record, now_us).map_err(anyhow::Error::msg);
         }
-        let unusable = match self.decoder.decode(&record, now_us, &mut self.rows) {
-            Err(Failure::Unavailable(reason)) => anyhow::bail!(reason),
-            Err(Failure::SchemaChanged(reason)) => anyhow::bail!(MustStop(reason)),
-            Ok(()) => self
-                .rows
-                .iter()
-                .find_map(|(action, row)| {
-                    self.sink.add(action, row, &self.source.topic, (partition, offset)).transpose()
-                })
-                .transpose()?,
-            Err(Failure::Unusable(reason)) => Some(reason),
-        };
-        if let Some(reason) = unusable {
-            let letter =
-                DeadLetter::new(&self.source, &kafka::record(message, &kafka::headers(message)), offset, &reason);
-            self.dead_letter_bytes += letter.bytes();
-            self.dead_letters.push(letter);
+        if !self.guard.as_mut().map_or(Ok(true), |guard| guard.admits(offset, &record))? {
+            checkpoint.dead_letters += 1;
+        } else if let Some(reason) = self.add_rows(&record, offset, now_us)? {
+            self.add_dead_letter(message, &reason)?;
             checkpoint.dead_letters += 1;
         }
         checkpoint.next_offset = offset + 1;
         checkpoint.last_record = Some((offset, fingerprint(&record)));
         checkpoint.records += 1;
+        self.checkpoints.insert(partition, checkpoint);
         self.records += 1;
         Ok(())
     }
 
-    /// Writes and removes the records, and returns how many were dead letters. After an error, `checkpoints` is invalid.
-    pub fn write(&mut self, cluster: &Cluster) -> anyhow::Result<usize> {
-        let dead_letters = std::mem::take(&mut self.dead_letters);
-        let count = dead_letters.len();
+    /// Writes the dead letters and queues the rows. After an error, the round is undone and must be fetched again.
+    pub fn submit(&mut self) -> anyhow::Result<Submitted> {
         (self.records, self.dead_letter_bytes) = (0, 0);
-        // Rows go first, so that retries during an outage of the store do not repeat dead letters.
-        self.sink.write(cluster).with_context(|| format!("cannot write to {}", self.source.group))?;
-        self.dead_letter_topic.send(cluster, dead_letters)?;
-        Ok(count)
+        let counts = self.decoder.take_counts();
+        let number = self.send().inspect_err(|_| {
+            self.sink.take();
+            self.seek(self.submitted.clone());
+        })?;
+        let mut checkpoints = self.checkpoints.clone();
+        checkpoints.retain(|partition, checkpoint| self.submitted.insert(*partition, *checkpoint) != Some(*checkpoint));
+        Ok(Submitted { number, checkpoints, counts })
+    }
+
+    /// Returns why the record is unusable, if it is.
+    fn add_rows(&mut self, record: &Record<'_>, offset: i64, now_us: i64) -> anyhow::Result<Option<String>> {
+        match self.decoder.decode(record, now_us, &mut self.rows).and_then(|()| self.sink.check(&self.rows)) {
+            Err(Failure::Unavailable(reason)) => anyhow::bail!(reason),
+            Err(Failure::SchemaChanged(reason)) => anyhow::bail!(MustStop(reason)),
+            Err(Failure::Unusable(reason)) => return Ok(Some(reason)),
+            Ok(()) => {}
+        }
+        for (action, row) in self.rows.iter() {
+            self.sink.add(action, row, (record.partition, offset))?;
+        }
+        Ok(None)
+    }
+
+    fn add_dead_letter(&mut self, message: &BorrowedMessage<'_>, reason: &str) -> anyhow::Result<()> {
+        let (headers, offset) = (kafka::headers(message), message.offset());
+        let mut letter = DeadLetter::new(self.source.definition(), &kafka::record(message, &headers), offset, reason);
+        if let Some(guard) = &mut self.guard
+            && guard.may_replay(letter.partition, offset)?
+        {
+            letter.stream = Some(self.source.letter_stream());
+        }
+        self.dead_letter_bytes += letter.bytes();
+        self.dead_letters.push(letter);
+        Ok(())
+    }
+
+    /// Dead letters go first, so that a record below an offset mark without a letter is known to have been usable.
+    fn send(&mut self) -> anyhow::Result<u64> {
+        let letters = std::mem::take(&mut self.dead_letters);
+        // With aggregates a dead letter is final, so it must not come from an outdated definition.
+        if self.guard.is_some() && !letters.is_empty() {
+            self.cluster.check_current(self.source)?;
+        }
+        self.dead_letter_topic.send(self.cluster, letters)?;
+        self.sink.submit().with_context(|| format!("cannot write to {}", self.source.definition().group))
     }
 }

@@ -6,15 +6,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use rdkafka::consumer::Consumer as _;
 
 use crate::checkpoints::Checkpoints;
-use crate::cluster::{self, Cluster};
-use crate::dead_letters::DeadLetterTopic;
+use crate::cluster::Cluster;
 use crate::kafka::Kafka;
+use crate::memory::Memory;
 use crate::monitor::monitor;
 use crate::offsets::Topic;
 use crate::progress::Progress;
 use crate::reader::Reader;
-use crate::round::Round;
-use crate::sink::Sink;
 use crate::source::Source;
 
 /// Shared by the worker and the source's threads.
@@ -34,24 +32,20 @@ impl Run {
     }
 
     /// Reads until `must_end` is set.
-    pub fn read(&self, cluster: &Cluster, kafka: &Kafka, worker: &str) -> anyhow::Result<()> {
+    pub fn read(&self, cluster: &Cluster, kafka: &Kafka, memory: &Memory, worker: &str) -> anyhow::Result<()> {
         let definition = self.source.definition();
-        let mut decoder = cluster::decoder(cluster, kafka, &self.source)?;
-        // This replaces the paths of an earlier definition in the status.
-        self.progress().counts = decoder.take_counts();
-        let dead_letters = DeadLetterTopic::new(kafka, definition);
-        let round = Round::new(definition.clone(), decoder, Sink::new(self.source.group.clone())?, dead_letters);
         let consumer = kafka.consumer(cluster.id(), definition)?;
         consumer.subscribe(&[&definition.topic])?;
         let topic = Topic { consumer: &consumer, name: &definition.topic };
-        let mut reader =
-            Reader::new(self, cluster, topic, Checkpoints::new(cluster, topic, &self.source.status, worker), round);
+        let checkpoints = Checkpoints::new(cluster, topic, &self.source.status, worker);
+        let mut reader = Reader::new(self, cluster, kafka, topic, checkpoints, memory.share())?;
         std::thread::scope(|scope| {
             let (_alive, ended) = std::sync::mpsc::channel();
             scope.spawn(move || monitor(self, cluster, kafka, topic, &ended));
             while !self.must_end.load(Ordering::Relaxed) {
                 reader.step();
             }
+            reader.flush();
             self.has_ended.store(true, Ordering::Release);
         });
         Ok(())

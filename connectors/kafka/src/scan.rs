@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use rdkafka::Message;
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use stoa_records::Record;
 
 use crate::kafka::{self, is_connection_error};
-use crate::offsets::Topic;
+use crate::offsets::{Topic, TopicDenied};
 
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
@@ -37,6 +37,9 @@ pub fn scan(
                 heard = Instant::now();
             }
             Some(Err(KafkaError::PartitionEOF(partition))) => _ = ranges.remove(&partition),
+            Some(Err(KafkaError::MessageConsumption(RDKafkaErrorCode::TopicAuthorizationFailed))) => {
+                bail!(TopicDenied(topic.name.to_owned()))
+            }
             Some(Err(error)) => ensure!(is_connection_error(&error), "reading topic {}: {error}", topic.name),
             None => {}
         }

@@ -17,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cluster::Cluster;
 use crate::job::ClusterOptions;
 use crate::kafka::Kafka;
+use crate::memory::Memory;
 use crate::progress::Progress;
 use crate::run::Run;
 use crate::source::Source;
@@ -53,7 +54,15 @@ pub fn run(
         format!("{}-{}", host.trim(), std::process::id())
     });
     tracing::info!("worker {name} started");
-    let mut worker = Worker { cluster, kafka: Arc::new(kafka), only, name, version: None, running: BTreeMap::new() };
+    let mut worker = Worker {
+        cluster,
+        kafka: Arc::new(kafka),
+        memory: Arc::default(),
+        only,
+        name,
+        version: None,
+        running: BTreeMap::new(),
+    };
     worker.cluster.enter_timeline();
     let mut last_error = None;
     loop {
@@ -102,6 +111,7 @@ fn watch_signals(runtime: &Handle) -> anyhow::Result<Receiver<()>> {
 struct Worker<'a> {
     cluster: Cluster,
     kafka: Arc<Kafka>,
+    memory: Arc<Memory>,
     only: &'a [String],
     name: String,
     /// The version of the cluster metadata that `running` reflects.
@@ -212,9 +222,10 @@ impl Worker<'_> {
 
     fn spawn(&self, name: &str, run: Arc<Run>) -> std::io::Result<JoinHandle<()>> {
         let (cluster, kafka, worker) = (self.cluster.clone(), self.kafka.clone(), self.name.clone());
+        let memory = self.memory.clone();
         let span = tracing::error_span!("source", name);
         std::thread::Builder::new().name("source".into()).stack_size(8 << 20).spawn(move || {
-            let read = std::panic::AssertUnwindSafe(|| span.in_scope(|| run.read(&cluster, &kafka, &worker)));
+            let read = std::panic::AssertUnwindSafe(|| span.in_scope(|| run.read(&cluster, &kafka, &memory, &worker)));
             match std::panic::catch_unwind(read) {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => run.progress().stalled = Some(format!("{error:#}")),

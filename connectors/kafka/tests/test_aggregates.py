@@ -40,7 +40,7 @@ def test_what_would_miscount_is_refused(pipeline):
     worker = pipeline.start()
     assert counts(pipeline) == {1: 2}
     assert "cannot be deleted" in pipeline.reasons()[1]
-    assert "only in order" in pipeline.command("replay").stderr
+    assert "0 written, 0 skipped, 1 still unusable" in pipeline.command("replay").stdout
     assert "only after it has stopped" in pipeline.command("rewind", "--to", "earliest").stderr
 
     worker.stop()

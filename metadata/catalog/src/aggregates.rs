@@ -2,6 +2,7 @@
 
 use stoa_protocol::source::{Deletes, RecordFormat, SourceDefinition, StartPosition};
 use stoa_protocol::source_status::TOPIC_RECREATED;
+use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
 use crate::{Catalog, KnownSource, bad, refuse};
@@ -11,6 +12,7 @@ impl Catalog {
         &self,
         source: &SourceDefinition,
         group: &FeatureGroup,
+        cluster_version: u32,
     ) -> Result<(), ErrorBody> {
         if !group.has_aggregates() {
             return Ok(());
@@ -20,9 +22,10 @@ impl Catalog {
         if source.format == RecordFormat::Debezium || matches!(source.deletes, Deletes::When(_)) {
             return refusal("it needs a topic of events, without updates or deletes");
         }
-        if self
-            .sources_of(group.id)
-            .any(|other| other.definition.name != source.name && other.definition.topic == source.topic)
+        if cluster_version < STREAMS_VERSION
+            && self
+                .sources_of(group.id)
+                .any(|other| other.definition.name != source.name && other.definition.topic == source.topic)
         {
             return refusal("only one of its sources can read each topic");
         }
@@ -63,11 +66,9 @@ impl Catalog {
             return Ok(());
         }
         let why = match (&source.stopped, source.definition.start, to) {
-            (None, ..) => {
-                "it can be rewound only after it has stopped. To count again, define a new version of the feature group"
-            }
+            (None, ..) => "it can be rewound only after it has stopped. To count again, run `stoa rebuild`",
             (Some(reason), ..) if reason.contains(TOPIC_RECREATED) => {
-                "it would take the recreated topic's records for repeats. Use a topic with another name"
+                "it would take the recreated topic's records for repeats. Set its `stream` to another name instead"
             }
             (_, StartPosition::Time(start), StartPosition::Time(to)) if to < start => BEFORE_START,
             (_, StartPosition::Time(_) | StartPosition::Latest, StartPosition::Earliest) => BEFORE_START,

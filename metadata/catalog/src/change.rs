@@ -152,10 +152,12 @@ impl Catalog {
             true => &asked.definitions[..asked.definitions.len().div_ceil(2)],
             false => &asked.definitions[..],
         };
+        let before = self.clone();
         (changed.changed, changed.unchanged) = self.define(definitions, around)?;
         for definition in definitions {
             changed.changed += u32::from(self.extend(definition, extensions)?);
         }
+        self.assign_streams(&before, definitions, around)?;
         for id in &gone[first..] {
             changed.gone += u32::from(self.remove(id)?);
         }

@@ -50,6 +50,7 @@ mod shop;
 mod source_progress;
 mod source_shapes;
 mod sources;
+mod streams;
 mod views;
 mod write;
 

@@ -117,7 +117,7 @@ impl Catalog {
         let group = self.find_group(&definition.project, &definition.group.name, definition.group.version)?;
         check_fields(definition, group)
             .or_else(|error| refuse(error.code, format!("source {name}: {}", error.message)))?;
-        self.check_aggregated_source(definition, group)?;
+        self.check_aggregated_source(definition, group, around.cluster_version)?;
         let source = match self.source(&name) {
             Some(old) if old.group == group.id && old.definition == *definition => return Ok(false),
             Some(old) if old.group == group.id && old.definition.topic == definition.topic => KnownSource {

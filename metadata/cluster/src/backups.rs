@@ -107,6 +107,7 @@ impl RootState {
             let (catalog, mut around) = self.catalog_and_around();
             catalog.restore(entry, &mut around)?;
             catalog.extend(&entry.definition, extensions)?;
+            catalog.check_stream(&entry.definition)?;
             if let Definition::Group(group) = &entry.definition {
                 let created = catalog.find_group(&group.project, &group.name, group.version)?;
                 backups.restoring.push((created.id, restore.backup));

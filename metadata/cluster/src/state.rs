@@ -199,10 +199,12 @@ impl RootState {
             RootCommand::Define(definitions) => {
                 self.place_pools(&definitions.definitions)?;
                 let (catalog, mut around) = self.catalog_and_around();
+                let before = catalog.clone();
                 let (created, unchanged) = catalog.define(&definitions.definitions, &mut around)?;
                 for definition in &definitions.definitions {
                     catalog.extend(definition, extensions)?;
                 }
+                catalog.assign_streams(&before, &definitions.definitions, &mut around)?;
                 let raised = MapVersion(self.map.version.0 + u64::from(created > 0));
                 Ok(ApplyAnswer { version: raised, created, unchanged }.to_bytes())
             }

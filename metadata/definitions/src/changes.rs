@@ -10,6 +10,7 @@ use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, Seen};
 use stoa_protocol::extension::options::OfflineOnly;
+use stoa_protocol::extension::options::StreamName;
 use stoa_protocol::extension::{Extended, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 
@@ -131,6 +132,7 @@ impl Changes {
                 pair.before.extensions = known_extensions.remove(subject).unwrap_or_default();
                 pair.after.extensions = wanted_extensions.remove(subject).unwrap_or_default();
                 pair.after.extensions.keep_unknown(&pair.before.extensions);
+                pair.after.extensions.keep::<StreamName>(&pair.before.extensions);
             }
         }
         let mut found = Self { pairs, wanted };

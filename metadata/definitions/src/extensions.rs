@@ -1,7 +1,7 @@
 //! Parses the fields of a document that are stored as [extensions](stoa_protocol::extension).
 
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::extension::options::{Documentation, OfflineOnly};
+use stoa_protocol::extension::options::{AllowOverlap, Documentation, OfflineOnly, StreamName};
 use stoa_protocol::extension::{Extension, Extensions};
 use stoa_protocol::source_shape::{AbsentIsNull, Explode, SourceFilter};
 
@@ -14,6 +14,8 @@ pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Defini
     let fields = Fields::known(notes, node, String::new())?;
     let mut parser = Parser { fields, definition, found: Extensions::default() };
     parser.option(|fields, name| fields.text(name, "a URL").map(Documentation::new));
+    parser.option(|fields, name| fields.text(name, "a name").map(StreamName::new));
+    parser.option(|fields, name| fields.flag(name)?.then(AllowOverlap::default));
     parser.option(|fields, name| (!fields.flag(name)?).then(OfflineOnly::default));
     parser.option(|fields, name| fields.text(name, "a condition such as type = 'order'").map(SourceFilter::new));
     parser.option(|fields, name| fields.text(name, "the path of an array").map(Explode::new));

@@ -2,6 +2,7 @@
 
 pub(crate) mod followers;
 mod history;
+mod marks;
 mod scan;
 
 use std::collections::BTreeSet;

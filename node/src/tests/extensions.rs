@@ -175,7 +175,9 @@ async fn every_added_operation_checks_the_callers_permissions() {
             | AddedKind::ListLoads
             | AddedKind::ListUnserved => "carl",
             AddedKind::RecordLoad | AddedKind::SetTablePosition | AddedKind::FinishRefill => "rita",
-            AddedKind::HoldGroups | AddedKind::CountRows | AddedKind::ListRecentWrites => "rita",
+            AddedKind::HoldGroups | AddedKind::ListStreamMarks | AddedKind::CountRows | AddedKind::ListRecentWrites => {
+                "rita"
+            }
             _ => "bert",
         };
         let request = match kind {
@@ -193,6 +195,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
                 stoa_protocol::row_count::CountRequest::new(stoa_protocol::PartitionId(1), group.id, None).to_bytes()
             }
             AddedKind::ListRecentWrites => ((stoa_protocol::PartitionId(1), group.id), 0_u128).to_bytes(),
+            AddedKind::ListStreamMarks => ((stoa_protocol::PartitionId(1), group.id), None::<Vec<u8>>).to_bytes(),
             AddedKind::AcceptClocks => None::<i64>.to_bytes(),
             AddedKind::ListGenerations => Some(name.clone()).to_bytes(),
             AddedKind::ChangeGeneration => stoa_protocol::generation::GenerationCommand::Rollback(group.id).to_bytes(),

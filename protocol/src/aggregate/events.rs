@@ -17,7 +17,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// The origin of a Kafka record. It is the same in every cluster, source and feature group.
+    /// The origin of a Kafka record. See [`SourceStreams`](crate::streams::SourceStreams) for those of a source.
     pub fn of_record(topic: &str, partition: i32, offset: i64) -> Self {
         Self { stream: xxh3_64_with_seed(topic.as_bytes(), partition as u64), offset: offset as u64 }
     }

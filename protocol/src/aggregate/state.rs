@@ -6,6 +6,7 @@
 mod aligned;
 mod combine;
 mod ids;
+mod marks;
 mod redact;
 
 use std::ops::Range;

@@ -1,12 +1,12 @@
 //! The extensions that this release supports.
 
-use super::Extension;
 use super::set::Known;
+use super::{Extension, Extensions};
 use crate::catalog::Definition;
 use crate::limits::DESCRIPTION_BYTES_MAX;
 use crate::listing::ItemKind;
 use crate::source_shape::{AbsentIsNull, Computed, Explode, SourceFilter};
-use crate::versions::{EXTENSIONS_VERSION, LOADS_VERSION};
+use crate::versions::{EXTENSIONS_VERSION, LOADS_VERSION, STREAMS_VERSION};
 use crate::{DecodeError, Reader, Wire};
 
 /// Sorted by tag.
@@ -17,6 +17,8 @@ pub(super) const KNOWN: &[Known] = &[
     Known::of::<Explode>(),
     Known::of::<Computed>(),
     Known::of::<AbsentIsNull>(),
+    Known::of::<StreamName>(),
+    Known::of::<AllowOverlap>(),
 ];
 
 /// A link to a definition's documentation or runbook.
@@ -81,5 +83,72 @@ impl Extension for OfflineOnly {
 
     fn to_json(&self) -> String {
         false.to_string()
+    }
+}
+
+/// `stream`: names the sequence of offsets that a source reads. Another name starts the source over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamName {
+    /// The name.
+    pub name: String,
+}
+crate::wire_struct!(StreamName { name });
+
+impl StreamName {
+    /// The stream of a source without this option.
+    pub const DEFAULT: &str = "default";
+
+    /// The option with this value.
+    pub fn new(name: &str) -> Self {
+        Self { name: name.to_owned() }
+    }
+
+    /// The stream of a source with these options.
+    pub fn of(options: &Extensions) -> String {
+        options.value::<Self>().ok().flatten().map_or_else(|| Self::DEFAULT.to_owned(), |stream| stream.name)
+    }
+}
+
+impl Extension for StreamName {
+    const TAG: u16 = 29;
+    const NAME: &str = "stream";
+    const VERSION: u32 = STREAMS_VERSION;
+    const KINDS: &[ItemKind] = &[ItemKind::Source];
+
+    fn check(&self, _: &Definition) -> Result<(), DecodeError> {
+        crate::codec::check_name("the name of a stream", &self.name)
+    }
+
+    fn to_json(&self) -> String {
+        format!("{:?}", self.name)
+    }
+}
+
+/// `allow_overlap: true`: a source may add events to a period that its aggregates have counted from another source.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AllowOverlap {}
+
+impl Wire for AllowOverlap {
+    fn put(&self, _: &mut Vec<u8>) {}
+
+    fn get(_: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {})
+    }
+}
+
+impl Extension for AllowOverlap {
+    const TAG: u16 = 30;
+    const NAME: &str = "allow_overlap";
+    const VERSION: u32 = STREAMS_VERSION;
+    const KINDS: &[ItemKind] = &[ItemKind::Source];
+
+    fn check(&self, _: &Definition) -> Result<(), DecodeError> {
+        Ok(())
+    }
+
+    fn to_json(&self) -> String {
+        true.to_string()
     }
 }

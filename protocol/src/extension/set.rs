@@ -61,6 +61,13 @@ impl Extensions {
         self.0.extend(current.0.clone().into_iter().filter(|(tag, _)| Known::find(*tag).is_none()));
     }
 
+    /// Takes an option from `current`, unless it is set.
+    pub fn keep<E: Extension>(&mut self, current: &Self) {
+        if let Some(entry) = current.0.get(&E::TAG) {
+            self.0.entry(E::TAG).or_insert_with(|| entry.clone());
+        }
+    }
+
     /// A hash, or 0 if there are none. The precondition of an extended change XORs it into [`Definition::fingerprint`].
     pub fn fingerprint(&self) -> u64 {
         if self.is_empty() { 0 } else { xxhash_rust::xxh3::xxh3_64(&self.to_bytes()) }

@@ -110,7 +110,7 @@ impl Catalog {
     ) -> Result<(), ErrorBody> {
         match step {
             Step::Put(definitions) => {
-                let first_new_id = *around.next_id;
+                let (before, first_new_id) = (self.clone(), *around.next_id);
                 for definition in &definitions.all {
                     // A view must keep its ID if only its extensions change.
                     let is_extended = definition.subject().is_some_and(|subject| extensions.contains_key(&subject));
@@ -119,6 +119,7 @@ impl Catalog {
                     }
                     self.extend(definition, extensions)?;
                 }
+                self.restart_changed_streams(&before, &definitions.all, around)?;
             }
             Step::Remove(id) => self.remove_copied(id)?,
             Step::Locate(location) => self.relocate(location)?,

@@ -246,6 +246,8 @@ class Source:
     event_time: str | None = None
     start: datetime | str | None = None
     deletes: Literal["tombstones", "ignore"] | Mapping[str, str | int | bool] | None = None
+    stream: str | None = None
+    allow_overlap: bool | None = None
     dead_letter_topic: str | None = None
     hopsworks_group_id: int | None = None
     filter: str | None = None

@@ -146,6 +146,7 @@ fn added(kind: AddedKind, body: &[u8]) {
             drop((canonical::<String>(body), canonical::<stoa_protocol::failover::ProjectCopy>(body)))
         }
         AddedKind::MovedAfter => drop(canonical::<Option<stoa_protocol::change_position::ChangePosition>>(body)),
+        AddedKind::ListStreamMarks => drop(canonical::<stoa_protocol::streams::MarksRequest>(body)),
         AddedKind::CountRows => drop(canonical::<stoa_protocol::row_count::CountRequest>(body)),
         AddedKind::AcceptClocks => drop(canonical::<Option<i64>>(body)),
         AddedKind::RecordLoad => {

@@ -1,0 +1,62 @@
+//! Reads a source's dead-letter topic, and finds the records that only a replay may count.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use stoa_protocol::source::SourceDefinition;
+use stoa_records::Record;
+
+use crate::cluster::Cluster;
+use crate::dead_letters::DeadLetter;
+use crate::kafka::Kafka;
+use crate::offsets::{MissingTopic, Topic};
+use crate::scan::scan;
+use crate::source::Source;
+
+/// The partition, offset and timestamp of each record.
+#[derive(Default)]
+pub struct LetterIndex(BTreeSet<(i32, i64, Option<i64>)>);
+
+impl LetterIndex {
+    /// Keeps the letters whose partition and offset are wanted.
+    pub fn load(
+        cluster: &Cluster,
+        kafka: &Kafka,
+        source: &Source,
+        is_wanted: impl Fn(i32, i64) -> bool,
+    ) -> anyhow::Result<Self> {
+        let (stream, mut found) = (Some(source.letter_stream()), BTreeSet::new());
+        scan_letters(cluster, kafka, source.definition(), |letter| {
+            if letter.stream == stream && is_wanted(letter.partition, letter.offset) {
+                found.insert((letter.partition, letter.offset, letter.timestamp_ms));
+            }
+            Ok(())
+        })?;
+        Ok(Self(found))
+    }
+
+    pub fn contains(&self, offset: i64, record: &Record<'_>) -> bool {
+        self.0.contains(&(record.partition, offset, record.timestamp_ms))
+    }
+}
+
+/// Visits the dead letters for a source's topic, with repeats and with those of other sources.
+pub fn scan_letters(
+    cluster: &Cluster,
+    kafka: &Kafka,
+    source: &SourceDefinition,
+    mut visit: impl FnMut(DeadLetter) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let name = &source.dead_letter_topic();
+    let partitions = match (Topic { consumer: &kafka.observer, name }).partitions_after_events() {
+        Err(error) if error.is::<MissingTopic>() => return Ok(()),
+        partitions => partitions?,
+    };
+    let _one_at_a_time = kafka.lock_scans();
+    let consumer = kafka.consumer(cluster.id(), source)?;
+    let topic = Topic { consumer: &consumer, name };
+    scan(topic, topic.ranges(&partitions)?, |_, record| {
+        DeadLetter::parse(record).filter(|letter| letter.topic == source.topic).map_or(Ok(()), &mut visit)?;
+        Ok(ControlFlow::Continue(()))
+    })
+}

@@ -1,0 +1,169 @@
+//! The [`stream`](StreamName) of each source. Sources that share a topic and aggregates advance independently, so each
+//! needs its own offset marks.
+
+use stoa_protocol::about::Subject;
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::Extension;
+use stoa_protocol::extension::Extensions;
+use stoa_protocol::extension::options::{AllowOverlap, Documentation, OfflineOnly, StreamName};
+use stoa_protocol::source::SourceDefinition;
+use stoa_protocol::source_shape::Explode;
+use stoa_protocol::source_status::SourceAction;
+use stoa_protocol::{ErrorBody, ErrorCode};
+
+use crate::{Around, Catalog, KnownSource, bad, refuse};
+
+impl Catalog {
+    /// Keeps or assigns the streams of the sources that a user has just defined, with their extensions.
+    ///
+    /// # Errors
+    /// If aggregates would skip events or count them twice.
+    pub fn assign_streams(
+        &mut self,
+        before: &Self,
+        definitions: &[Definition],
+        around: &mut Around<'_>,
+    ) -> Result<(), ErrorBody> {
+        for source in sources(definitions) {
+            let mut options = self.options_of(source);
+            options.keep::<StreamName>(&before.options_of(source));
+            self.put_extensions((Subject::Source(source.full_name()), options).into());
+        }
+        // In reverse, so that the first of several new sources keeps the default.
+        for source in sources(definitions).rev() {
+            self.check_offline_move(before, source)?;
+            match before.same_source(source) {
+                Some(old) => self.check_explode(before, old)?,
+                None => self.name_stream(source)?,
+            }
+        }
+        definitions.iter().try_for_each(|definition| self.check_stream(definition))?;
+        self.restart_changed_streams(before, definitions, around)
+    }
+
+    /// Checks that a source has its stream to itself.
+    ///
+    /// # Errors
+    /// [`ErrorCode::BadRequest`].
+    pub fn check_stream(&self, definition: &Definition) -> Result<(), ErrorBody> {
+        let Definition::Source(source) = definition else { return Ok(()) };
+        let Some(other) = self.sibling_with_same_stream(source) else { return Ok(()) };
+        bad(format!(
+            "sources {} and {} read the same topic into aggregates, so each needs a different `stream`",
+            source.full_name(),
+            other.full_name()
+        ))
+    }
+
+    /// Discards the checkpoints of the sources whose stream has changed.
+    pub(crate) fn restart_changed_streams(
+        &mut self,
+        before: &Self,
+        definitions: &[Definition],
+        around: &mut Around<'_>,
+    ) -> Result<(), ErrorBody> {
+        for source in sources(definitions) {
+            if before.same_source(source).is_some() && before.stream(source) != self.stream(source) {
+                self.control_source(&source.full_name(), SourceAction::Rewind(source.start), around)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the stream of a new source after it, if the default is taken.
+    fn name_stream(&mut self, source: &SourceDefinition) -> Result<(), ErrorBody> {
+        let mut options = self.options_of(source);
+        if options.has::<StreamName>() || self.sibling_with_same_stream(source).is_none() {
+            return Ok(());
+        }
+        let mapping = |of: &SourceDefinition| {
+            let shapes_rows = |name: &str| ![Documentation::NAME, StreamName::NAME, AllowOverlap::NAME].contains(&name);
+            let options = Vec::from_iter(self.options_of(of).fields().filter(|(name, _)| shapes_rows(name)));
+            (of.fields.clone(), of.event_time.clone(), of.hopsworks_group_id, options)
+        };
+        if self.counts_repeats(source)
+            && !options.has::<AllowOverlap>()
+            && let Some(twin) = self.siblings(source).find(|other| mapping(other) == mapping(source))
+        {
+            return bad(format!(
+                "source {}: {} has aggregates without an `event_id`, so only one of its sources can read a topic in the \
+                 same way. Drop {} first, or give them different `fields` or filters",
+                source.full_name(),
+                source.group,
+                twin.full_name()
+            ));
+        }
+        options.set(&StreamName::new(&source.name));
+        self.put_extensions((Subject::Source(source.full_name()), options).into());
+        Ok(())
+    }
+
+    /// Exploded rows have other origins, so the records after the checkpoints would not be recognized as repeats.
+    fn check_explode(&self, before: &Self, old: &KnownSource) -> Result<(), ErrorBody> {
+        let (source, is_idle) = (&old.definition, old.paused || old.stopped.is_some());
+        let explodes = |catalog: &Self| catalog.options_of(source).has::<Explode>();
+        if is_idle || explodes(before) == explodes(self) || !self.counts_repeats(source) {
+            return Ok(());
+        }
+        let name = source.full_name();
+        let message = format!(
+            "source {name}: adding or removing `explode` while it runs could count records twice. Run `stoa source \
+             pause {name}`, wait until its offsets stop changing, apply again, and resume it"
+        );
+        refuse(ErrorCode::Conflict, message)
+    }
+
+    /// Workers find overlaps in the online rows, which an offline-only feature group lacks.
+    fn check_offline_move(&self, before: &Self, source: &SourceDefinition) -> Result<(), ErrorBody> {
+        let old = before.source(&source.full_name()).map(|old| &old.definition).filter(|old| old.group == source.group);
+        let moves = old.is_some_and(|old| old.topic != source.topic || before.stream(old) != self.stream(source));
+        let is_offline =
+            self.extensions(&Subject::Group(source.group.clone())).is_some_and(Extensions::has::<OfflineOnly>);
+        if !(moves && is_offline && self.counts_repeats(source)) || self.options_of(source).has::<AllowOverlap>() {
+            return Ok(());
+        }
+        let message = format!(
+            "source {}: {} has neither an `event_id` nor online rows, so copies of counted events would count twice. Choose \
+             a `start` after the last counted record, and confirm it with `allow_overlap: true`",
+            source.full_name(),
+            source.group
+        );
+        refuse(ErrorCode::Conflict, message)
+    }
+
+    fn counts_repeats(&self, source: &SourceDefinition) -> bool {
+        let group = self.find_group(&source.project, &source.group.name, source.group.version);
+        group.is_ok_and(|group| group.has_aggregates() && !group.has_event_id())
+    }
+
+    /// The other sources that read the same topic into the same aggregates.
+    fn siblings(&self, source: &SourceDefinition) -> impl Iterator<Item = &SourceDefinition> {
+        let group = self.find_group(&source.project, &source.group.name, source.group.version);
+        let all = group.into_iter().filter(|group| group.has_aggregates()).flat_map(|group| self.sources_of(group.id));
+        all.map(|known| &known.definition).filter(|other| other.name != source.name && other.topic == source.topic)
+    }
+
+    fn sibling_with_same_stream(&self, source: &SourceDefinition) -> Option<&SourceDefinition> {
+        self.siblings(source).find(|other| self.stream(other) == self.stream(source))
+    }
+
+    /// The source of this name, if it has the same topic and feature group.
+    fn same_source(&self, source: &SourceDefinition) -> Option<&KnownSource> {
+        let known = self.source(&source.full_name());
+        known.filter(|known| (&known.definition.topic, &known.definition.group) == (&source.topic, &source.group))
+    }
+
+    fn stream(&self, source: &SourceDefinition) -> String {
+        StreamName::of(&self.options_of(source))
+    }
+
+    fn options_of(&self, source: &SourceDefinition) -> Extensions {
+        self.source_options(source).cloned().unwrap_or_default()
+    }
+}
+
+fn sources(definitions: &[Definition]) -> impl DoubleEndedIterator<Item = &SourceDefinition> {
+    definitions
+        .iter()
+        .filter_map(|definition| if let Definition::Source(source) = definition { Some(source) } else { None })
+}
