@@ -1,10 +1,13 @@
-//! Exact arithmetic for the expressions of sources. An operation returns `None` if its result cannot be exact.
+//! Exact arithmetic for the expressions of sources. An operation returns `None` if its result does not fit.
 
 use std::cmp::Ordering;
 use std::fmt;
 
 /// The largest power of ten in an `i128`.
 const SCALE_MAX: u32 = 38;
+/// An endless quotient is truncated if it keeps this many significant digits and decimal places. As a float, that of a
+/// 64-bit integer could be rounded to the next integer.
+const QUOTIENT_DIGITS_MIN: u32 = 18;
 
 /// An integer or decimal of up to 38 digits, without trailing zeros in its fraction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +75,15 @@ impl Decimal {
             "/" => {
                 let (mut dividend, mut scale) = (self.unscaled, i64::from(self.scale) - i64::from(other.scale));
                 while dividend.checked_rem(other.unscaled)? != 0 {
-                    (dividend, scale) = (dividend.checked_mul(10)?, scale + 1);
+                    match dividend.checked_mul(10).filter(|_| scale < SCALE_MAX.into()) {
+                        Some(longer) => (dividend, scale) = (longer, scale + 1),
+                        None if scale >= QUOTIENT_DIGITS_MIN.into()
+                            && (dividend / other.unscaled).unsigned_abs().checked_ilog10()? >= QUOTIENT_DIGITS_MIN =>
+                        {
+                            break;
+                        }
+                        None => return None,
+                    }
                 }
                 Self::new(dividend / other.unscaled, scale)
             }

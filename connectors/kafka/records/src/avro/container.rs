@@ -73,7 +73,8 @@ fn decompress<'a>(codec: &[u8], block: &'a [u8]) -> Result<Cow<'a, [u8]>, String
     let bytes = match codec {
         b"null" => return Ok(Cow::Borrowed(block)),
         b"deflate" => read_bounded(flate2::read::DeflateDecoder::new(block)),
-        b"zstandard" => zstd::Decoder::with_buffer(block).ok().and_then(read_bounded),
+        // A streaming decoder would allocate the window that the frame asks for, up to 128 MiB.
+        b"zstandard" => zstd::bulk::decompress(block, BYTES_MAX).ok(),
         b"snappy" => snappy(block),
         _ => {
             let codec = shown(&String::from_utf8_lossy(codec));
