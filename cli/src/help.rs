@@ -8,7 +8,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Build training sets", &["archive", "history", "training-set", "compare"]),
     ("Manage access and personal data", &["key", "certificate", "audit", "forget"]),
     ("Operate a cluster", &["status", "node", "capacity", "placement", "partition", "replica", "clock", "federation"]),
-    ("Back up and recover", &["backup", "restore", "rollback", "recover"]),
+    ("Back up and recover", &["backup", "restore", "rollback", "rebuild", "recover"]),
     ("Other", &["completions", "help"]),
 ];
 

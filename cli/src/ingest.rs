@@ -71,7 +71,7 @@ impl ReplayCommand {
 }
 
 #[derive(Debug, Args)]
-struct KafkaOptions {
+pub(crate) struct KafkaOptions {
     /// Kafka brokers, separated by commas. [default: bootstrap.servers in --kafka-config]
     #[arg(long, env = "STOA_KAFKA_BROKERS", value_name = "HOST:PORT")]
     brokers: Option<String>,
@@ -85,15 +85,15 @@ struct KafkaOptions {
     #[arg(short = 'X', long = "kafka-property", value_name = "KEY=VALUE")]
     properties: Vec<String>,
     #[command(flatten)]
-    connect: Connect,
+    pub connect: Connect,
 }
 
 impl KafkaOptions {
-    /// Replaces this process. The job is defined in `connectors/kafka/src/job.rs`, and is passed in the environment
+    /// The job is defined in `connectors/kafka/src/job.rs`, and is passed in the environment
     /// because it contains secrets.
-    fn execute(self, command: serde_json::Value) -> anyhow::Result<u8> {
+    pub fn job(&self, command: serde_json::Value) -> anyhow::Result<serde_json::Value> {
         let found = self.connect.find(Path::new(stoa::dev::DIR))?;
-        let job = json!({
+        Ok(json!({
             "command": command,
             "kafka": {
                 "brokers": self.brokers,
@@ -110,8 +110,12 @@ impl KafkaOptions {
                 "api_key": self.connect.api_key,
                 "token": self.connect.token,
             },
-        });
-        let program = find_program();
+        }))
+    }
+
+    /// Replaces this process.
+    fn execute(self, command: serde_json::Value) -> anyhow::Result<u8> {
+        let (job, program) = (self.job(command)?, find_program());
         let error = Command::new(&program).env("STOA_INGEST_JOB", job.to_string()).exec();
         if error.kind() == ErrorKind::NotFound {
             bail!(
@@ -126,7 +130,7 @@ impl KafkaOptions {
 }
 
 /// `STOA_INGEST_PROGRAM`, the program beside this one, or the one on the `PATH`.
-fn find_program() -> PathBuf {
+pub(crate) fn find_program() -> PathBuf {
     let beside = || Some(std::env::current_exe().ok()?.with_file_name(PROGRAM)).filter(|path| path.is_file());
     std::env::var_os("STOA_INGEST_PROGRAM").map(PathBuf::from).or_else(beside).unwrap_or_else(|| PROGRAM.into())
 }

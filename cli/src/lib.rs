@@ -39,6 +39,7 @@ mod partition;
 mod placement;
 mod plan;
 mod quotas;
+mod rebuild;
 mod recover;
 #[cfg(test)]
 mod reference;
@@ -135,6 +136,8 @@ enum Command {
     Restore(restore::RestoreCommand),
     /// Undo the last load or restore of a feature group, or return it to an earlier time.
     Rollback(rollback::RollbackCommand),
+    /// Compute aggregates again from Kafka and history.
+    Rebuild(rebuild::RebuildCommand),
     /// Read a feature view.
     Get(get::GetCommand),
     /// Delete rows of a feature group by their keys.
@@ -217,6 +220,7 @@ impl Cli {
             Command::Compare(command) => command.run(),
             Command::Dump(command) => finish(Box::pin(command.run())),
             Command::Backup(command) => finish(Box::pin(command.run())),
+            Command::Rebuild(command) => finish(Box::pin(command.run())),
             Command::Rollback(command) => finish(Box::pin(command.run())),
             Command::Restore(command) => finish(Box::pin(command.run())),
             Command::Get(command) => finish(Box::pin(command.run())),

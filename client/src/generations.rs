@@ -16,6 +16,7 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::generation::{Fenced, Fill, GenerationCommand, Generations, HOLD_US, Hold, Origin};
 use stoa_protocol::message::{NodeStatus, ReplicaStatus};
+use stoa_protocol::rebuild::{RebuildCommand, Redefinition};
 use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, FeatureGroupId, NodeId, ViewId};
 
 use crate::admin::failed;
@@ -96,6 +97,21 @@ impl<T: Transport> Client<T> {
         fill.origin = Some(Origin::new(self.map().cluster, current.id, fill.data_as_of_us));
         self.change_generation(&GenerationCommand::Describe((staged.id, fill))).await?;
         Ok(staged)
+    }
+
+    /// Like [`Self::stage`], for [a rebuild](stoa_protocol::rebuild). Events with origins are not copied to it.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller owns the project and a rebuild can make this change.
+    pub async fn stage_rebuild(
+        &self,
+        current: &FeatureGroup,
+        fill: Fill,
+        change: Redefinition,
+    ) -> Result<FeatureGroup, AdminError> {
+        let step = (current.id, RebuildCommand::Stage((fill.input, change)));
+        self.change_generation(&GenerationCommand::Rebuild(step.into())).await?;
+        self.fence_staged(&current.full_name(), fill).await
     }
 
     async fn fence_staged(&self, name: &str, fill: Fill) -> Result<FeatureGroup, AdminError> {

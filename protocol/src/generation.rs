@@ -52,8 +52,10 @@ pub enum Cause {
     Replace,
     /// It holds the rows that history has for an earlier time.
     History,
+    /// It holds aggregates that were [computed again](crate::rebuild). Needs cluster version 17.
+    Rebuild,
 }
-crate::wire_enum!(Cause { 1 => Restore, 2 => Rollback, 3 => Mirror, 4 => Replace, 5 => History });
+crate::wire_enum!(Cause { 1 => Restore, 2 => Rollback, 3 => Mirror, 4 => Replace, 5 => History, 6 => Rebuild });
 
 impl Cause {
     /// Its name in messages and JSON.
@@ -64,12 +66,13 @@ impl Cause {
             Self::Mirror => "mirror",
             Self::Replace => "replace",
             Self::History => "history",
+            Self::Rebuild => "rebuild",
         }
     }
 
-    /// Whether the generation has its predecessor's definition, and is filled by ordinary writes. Needs cluster version 16.
+    /// Whether the generation is filled by ordinary writes. Needs cluster version 16.
     pub fn is_load(self) -> bool {
-        matches!(self, Self::Replace | Self::History)
+        matches!(self, Self::Replace | Self::History | Self::Rebuild)
     }
 }
 
@@ -136,6 +139,11 @@ impl Generation {
     /// One without a start position.
     pub fn new(id: FeatureGroupId, fill: Option<Fill>) -> Self {
         Self { id, fill, start: None }
+    }
+
+    /// Whether a rebuild fills it, or has filled it.
+    pub fn is_rebuild(&self) -> bool {
+        self.fill.is_some_and(|fill| fill.cause == Cause::Rebuild)
     }
 
     /// Whether its cause is [a load](Cause::is_load).
@@ -233,7 +241,7 @@ impl Generations {
                 until_us = match fill.cause {
                     Cause::Rollback => fill.data_as_of_us.saturating_sub(1),
                     Cause::Restore | Cause::History => fill.data_as_of_us,
-                    Cause::Mirror | Cause::Replace => *at_us,
+                    Cause::Mirror | Cause::Replace | Cause::Rebuild => *at_us,
                 };
             }
         }
@@ -280,10 +288,12 @@ pub enum GenerationCommand {
     Describe((FeatureGroupId, Fill)),
     /// Like `Stage`, for [a load](Cause::is_load), with the definition of this current generation.
     StageLoad((FeatureGroupId, Fill)),
+    /// A step of a rebuild.
+    Rebuild(std::sync::Arc<crate::rebuild::RebuildStep>),
 }
 crate::wire_enum!(GenerationCommand {
     1 => Stage(x), 2 => Seal(x), 3 => Switch(x), 4 => Rollback(x), 5 => Discard(x), 44 => Describe(x),
-    48 => StageLoad(x)
+    48 => StageLoad(x), 102 => Rebuild(x)
 });
 
 /// The contents of [`GenerationCommand::Switch`].

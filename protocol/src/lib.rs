@@ -58,6 +58,7 @@ pub mod position;
 pub mod pulse;
 pub mod quota;
 pub mod read;
+pub mod rebuild;
 pub mod recent_writes;
 pub mod recovery;
 pub mod repartition;

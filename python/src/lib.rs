@@ -24,6 +24,7 @@ mod load_records;
 mod lost_erasures;
 mod mailbox;
 mod on_demand;
+mod rebuild;
 mod records;
 mod refill;
 mod storage;
@@ -48,6 +49,8 @@ mod _native {
 
     #[pymodule_export]
     use crate::load_job::{LoadJob, LoadPart, load_target};
+    #[pymodule_export]
+    use crate::rebuild::Rebuild;
 
     #[pymodule_export]
     use crate::load_records::{RunningLoad, list_loads, revise_loads};

@@ -9,12 +9,13 @@ use crate::backup::time;
 pub(crate) fn lines(of: &Generations) -> Vec<String> {
     let name = &of.name;
     let staged = of.staged.as_ref().and_then(|staged| staged.fill).map(|fill| match fill.cause {
-        Cause::Restore | Cause::Replace | Cause::History => format!(
+        Cause::Restore | Cause::Replace | Cause::History | Cause::Rebuild => format!(
             "{name}: a {} has been staging rows since {}; if it was interrupted, run it again or cancel it with \
              `stoa rollback {name} --discard staged`",
             match fill.cause {
                 Cause::Replace => "replacing load",
                 Cause::History => "rollback",
+                Cause::Rebuild => "rebuild",
                 _ => "restore",
             },
             time(fill.started_us)

@@ -28,6 +28,7 @@ pub enum Command {
     DryRun { sources: Vec<String> },
     DeadLetters { source: String, json: bool },
     Replay { source: String },
+    Rebuild { group: String },
 }
 
 #[derive(Deserialize, Default)]

@@ -8,6 +8,7 @@ mod checkpoints;
 mod cluster;
 mod dead_letters;
 mod dry_run;
+mod export;
 mod guard;
 mod job;
 mod kafka;
@@ -65,6 +66,7 @@ fn run(job: Job) -> anyhow::Result<u8> {
         Command::Run { sources, name } => worker::run(runtime.handle(), &job.cluster, kafka, sources, name.clone()),
         Command::DryRun { sources } => dry_run::run(&connect()?, &kafka, sources),
         Command::DeadLetters { source, json } => replay::list(&connect()?.for_source(source)?, &kafka, source, *json),
+        Command::Rebuild { group } => export::run(&connect()?.for_source(group)?, &kafka),
         Command::Replay { source } => replay::replay(&connect()?.for_source(source)?, &kafka, source),
     }
 }

@@ -142,8 +142,7 @@ impl<T: Transport> Replacement<T> {
     }
 
     pub async fn release(self) {
-        drop(self.lease.held);
-        _ = self.lease.task.await;
+        self.lease.release().await;
     }
 
     /// The start of the run that makes this one unnecessary.
@@ -217,13 +216,18 @@ fn has_same_columns(a: &FeatureGroup, b: &FeatureGroup) -> bool {
 }
 
 /// Renewed in the background until it is dropped.
-struct Lease {
+pub(super) struct Lease {
     held: oneshot::Sender<()>,
     task: JoinHandle<Option<Result<(), AdminError>>>,
 }
 
 impl Lease {
-    async fn take<T: Transport>(client: &Client<T>, group: &str) -> Result<Self, AdminError> {
+    pub async fn release(self) {
+        drop(self.held);
+        _ = self.task.await;
+    }
+
+    pub async fn take<T: Transport>(client: &Client<T>, group: &str) -> Result<Self, AdminError> {
         let (client, name) = (client.clone(), FullName::parse("the name of a feature group", group)?);
         let ((held, released), (taken, is_taken)) = (oneshot::channel(), oneshot::channel());
         let wait = async move {

@@ -23,15 +23,31 @@ pub(super) async fn check<T: Transport>(
     input: &Survey,
     is_retry: bool,
 ) -> Result<Option<String>, LoadFailure> {
+    let features = group.definition().features.iter();
+    let widths = features.map(|of| if let Width::Fixed(bytes) = of.stored_width() { bytes as u64 } else { 8 });
+    let bytes_each = ROW_OVERHEAD_BYTES + widths.sum::<u64>() + input.bytes / input.rows.max(1);
+    let remedy = "Add memory, or load without --replace";
+    check_rows(group, NewRows { keys: input.keys(), bytes_each, remedy }, is_retry).await
+}
+
+pub(super) struct NewRows {
+    pub keys: u64,
+    /// The size of the current rows is used if it is lower.
+    pub bytes_each: u64,
+    pub remedy: &'static str,
+}
+
+pub(super) async fn check_rows<T: Transport>(
+    group: &Group<T>,
+    NewRows { keys, bytes_each, remedy }: NewRows,
+    is_retry: bool,
+) -> Result<Option<String>, LoadFailure> {
     let (client, definition, set) = (group.client(), group.definition(), partitions_of(group)?);
     let all = client.all_generations(METADATA_DEADLINE).await.map_err(failed(definition))?;
     let nodes = Vec::from_iter(client.map().nodes.iter().map(|node| node.id).filter(|node| set.share_of(*node) > 0.0));
     let asked =
         Vec::from_iter(nodes.iter().map(|node| try_join(client.room(*node, DEADLINE), client.memory(*node, DEADLINE))));
     let responses = join_all(asked).await;
-    let widths =
-        definition.features.iter().map(|of| if let Width::Fixed(bytes) = of.stored_width() { bytes as u64 } else { 8 });
-    let row_bytes = ROW_OVERHEAD_BYTES + widths.sum::<u64>() + input.bytes / input.rows.max(1);
     let mut note = None;
     // A node that is down has the same rows as those of the other zones.
     for (node, (room, memory)) in nodes.into_iter().zip(responses).filter_map(|(node, of)| Some((node, of.ok()?))) {
@@ -41,8 +57,8 @@ pub(super) async fn check<T: Transport>(
         let evictable = all.iter().filter(|of| !is_retry || of.current.id != definition.id);
         let (previous, live) = (evictable.map(|of| bytes(&of.previous)).sum(), used_by(definition.id));
         // Repeated strings are stored once, which only the current rows show. A fill that does not fit fails safely.
-        let row_bytes = row_bytes.min(live.total.checked_div(live.rows).unwrap_or(0));
-        let needed = (row_bytes as f64 * input.keys() as f64 * set.share_of(node)) as u64;
+        let row_bytes = bytes_each.min(live.total.checked_div(live.rows).unwrap_or(0));
+        let needed = (row_bytes as f64 * keys as f64 * set.share_of(node)) as u64;
         let fits = |freed: u64| (room.used + needed).saturating_sub(staged + freed) < room.max / 100 * EVICT_AT_PERCENT;
         if room.max == 0 || needed == 0 || fits(0) {
             continue;
@@ -53,7 +69,6 @@ pub(super) async fn check<T: Transport>(
              about {new} MiB"
         );
         if !fits(previous) {
-            let remedy = "Add memory, or load without --replace";
             return Err(refused(definition, format!("there is no room for both copies: {numbers}. {remedy}")));
         }
         note = Some(format!("previous generations are discarded to make room: {numbers}"));

@@ -11,10 +11,13 @@ use stoa_protocol::catalog::{
 use stoa_protocol::codec::check_name;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::limits::{DESCRIPTION_BYTES_MAX, GROUP_FEATURES_MAX_BEFORE_5};
-use stoa_protocol::versions::{CATALOG_VERSION, EVOLUTION_VERSION, FILE_COLUMNS_VERSION, WIDE_VERSION};
+use stoa_protocol::versions::{
+    CATALOG_VERSION, EVOLUTION_VERSION, FILE_COLUMNS_VERSION, STREAMS_VERSION, WIDE_VERSION,
+};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
 use crate::catalog::{Catalog, KnownGroup};
+use crate::generations::rebuild::rebuild_obstacle;
 use crate::{Around, bad, named, pools_named, refuse};
 
 /// Groups, views, entities, projects and grants that a catalog holds at the most, each. With 50 features a group that is 5 million
@@ -185,6 +188,13 @@ impl Catalog {
         let features = match evolve(&group.features, &definition.features, schema_version) {
             Ok(features) => features,
             Err(_) if planted!(ExchangeFeatures) => definition.features.clone(),
+            Err(_) if cluster_version >= STREAMS_VERSION && rebuild_obstacle(known, definition).is_none() => {
+                let message = format!(
+                    "feature group {name} already exists, and this change needs its aggregates to be computed again. \
+                     Run `stoa rebuild {name} -f FILE` with these definitions and then apply them, or define a new version"
+                );
+                return refuse(ErrorCode::Conflict, message);
+            }
             Err(why) => return contradicts(why),
         };
         if features.iter().any(Feature::has_more) && cluster_version < EVOLUTION_VERSION {

@@ -1,6 +1,7 @@
 //! The staged and previous [generations](stoa_protocol::generation) of feature groups. They have rows but no name.
 
 mod archiving;
+pub(crate) mod rebuild;
 mod switch;
 
 use std::sync::Arc;

@@ -17,6 +17,7 @@ use stoa_protocol::generation::GenerationCommand;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{AbortMove, MoveReport, ReplaceNode, ReplaceReplica};
 use stoa_protocol::placement::LifecycleRequest;
+use stoa_protocol::rebuild::RebuildCommand;
 use stoa_protocol::repartition::RepartitionReport;
 use stoa_protocol::requirements::{version_of, version_of_id};
 use stoa_protocol::revocation::{Effect, Revocations};
@@ -24,7 +25,7 @@ use stoa_protocol::source_status::SourceControl;
 use stoa_protocol::versions::{
     BACKUP_VERSION, CATALOG_VERSION, DROP_VERSION, EXTENSIONS_VERSION, FEDERATION_VERSION, FIRST_VERSION,
     GENERATIONS_VERSION, HISTORY_VERSION, LOADS_VERSION, MOVES_VERSION, PLACEMENT_VERSION, REPARTITION_VERSION,
-    SOURCES_VERSION, WRITES_VERSION,
+    SOURCES_VERSION, STREAMS_VERSION, WRITES_VERSION,
 };
 use stoa_protocol::{FeatureGroupId, ReplicaId};
 
@@ -226,6 +227,13 @@ impl RootCommand {
             Self::Generation((GenerationCommand::Switch(activation), _)) => {
                 activation.extensions.values().map(Extensions::version).fold(GENERATIONS_VERSION, u32::max)
             }
+            Self::Generation((GenerationCommand::Rebuild(step), _)) => match &step.1 {
+                RebuildCommand::Stage((_, change)) => {
+                    let extensions = change.extensions.values().map(Extensions::version);
+                    change.definitions.iter().map(version_of).chain(extensions).fold(STREAMS_VERSION, u32::max)
+                }
+                _ => STREAMS_VERSION,
+            },
             Self::Generation((GenerationCommand::StageLoad(_), _)) => stoa_protocol::versions::LOADS_VERSION,
             Self::Generation((GenerationCommand::Stage((_, fill)) | GenerationCommand::Describe((_, fill)), _))
                 if fill.cause.is_load() =>

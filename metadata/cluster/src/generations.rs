@@ -35,6 +35,7 @@ impl RootState {
                     catalog.save_checkpoints(*id, sources(*id));
                 }
             }
+            GenerationCommand::Rebuild(step) => self.apply_rebuild(step, now_us)?,
             GenerationCommand::Describe((id, fill)) => catalog.describe_fill(*id, *fill, now_us),
             GenerationCommand::Seal(id) => catalog.seal(*id)?,
             GenerationCommand::Discard(id) => catalog.discard(*id),
@@ -54,6 +55,8 @@ impl RootState {
                 self.fields.set(BACKUPS, Some(&backups));
             }
             GenerationCommand::Rollback(id) => {
+                self.exchange_sources(*id)?;
+                let (catalog, mut around) = self.catalog_and_around();
                 catalog.roll_back(*id, (now_us, &sources), &mut around)?;
                 self.hand_over(&before, *id);
                 let saved = before.catalog.hidden(*id).map_or(&[][..], |hidden| &hidden.sources);
@@ -71,7 +74,7 @@ impl RootState {
         Ok(())
     }
 
-    fn check_not_restoring(&self, id: FeatureGroupId) -> Result<(), ErrorBody> {
+    pub(crate) fn check_not_restoring(&self, id: FeatureGroupId) -> Result<(), ErrorBody> {
         let is_restoring = self.is_restoring(id) || self.catalog.generations(id).is_some_and(|of| of.is_restoring());
         let Some(known) = self.catalog.group(id).filter(|_| is_restoring) else { return Ok(()) };
         let message = format!("a restore of {} has not finished; see `stoa status`", known.group.full_name());
@@ -95,7 +98,7 @@ impl RootState {
     }
 
     /// Generations share their logs, so consumers keep retaining them from where they are.
-    fn hand_over(&mut self, before: &Self, to: FeatureGroupId) {
+    pub(crate) fn hand_over(&mut self, before: &Self, to: FeatureGroupId) {
         let from = before.catalog.generations(to).expect("it was hidden").current.id;
         self.followers.iter_mut().filter(|consumer| consumer.group == from).for_each(|consumer| consumer.group = to);
         self.records.move_history(from, to);
@@ -105,7 +108,7 @@ impl RootState {
         }
     }
 
-    fn saved_source(&self, source: &KnownSource, taken_us: i64) -> (String, RestoreSource) {
+    pub(crate) fn saved_source(&self, source: &KnownSource, taken_us: i64) -> (String, RestoreSource) {
         let status = self.progress.status(source, taken_us);
         let checkpoints = status.partitions.iter().map(|partition| partition.progress.checkpoint).collect();
         let name = source.definition.full_name();

@@ -127,6 +127,7 @@ impl RootState {
         if let Some(before) = before {
             self.settle_federation(command, &before)?;
             self.catalog.prune_generations(&before);
+            self.prune_rebuilds();
             self.settle_offline(command, &before)?;
         }
         if command.changes_definitions() {

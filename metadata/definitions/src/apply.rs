@@ -6,6 +6,7 @@ use std::time::Duration;
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::MapVersion;
+use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::versions::CATALOG_VERSION;
@@ -55,7 +56,9 @@ pub async fn plan(
     }
     let request = changes.request_extended();
     client.plan_extended(&request).await?;
-    Ok(Planned { changes, warnings: erasure_warnings(client, &request.base.definitions).await })
+    let warnings =
+        [erasure_warnings(client, &request.base.definitions).await, rebuild_warnings(client, &changes).await].concat();
+    Ok(Planned { changes, warnings })
 }
 
 /// Applies definitions atomically. [`crate::confirm_nodes`] waits for the change to reach every node.
@@ -90,7 +93,8 @@ pub async fn apply(
     }
     let request = changes.request_extended();
     let version = client.change_extended(&request, APPLY_DEADLINE).await?.version;
-    let warnings = erasure_warnings(client, &request.base.definitions).await;
+    let warnings =
+        [erasure_warnings(client, &request.base.definitions).await, rebuild_warnings(client, &changes).await].concat();
     Ok(Applied { defined: created + changed, unchanged, deleted, losses: changes.losses(), version, warnings })
 }
 
@@ -102,6 +106,22 @@ async fn supports_changes(client: &Client<impl Transport>) -> bool {
         }
     }
     false
+}
+
+/// A warning for each changed source that feeds aggregates. A failed check is ignored.
+async fn rebuild_warnings(client: &Client<impl Transport>, changes: &Changes) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for source in changes.corrected_sources() {
+        let found = client.definitions(&[DefinitionId::Of(Subject::Group(source.group.clone()))]).await;
+        if found.is_ok_and(|found| found.iter().any(Definition::has_aggregates)) {
+            warnings.push(format!(
+                "the change to source {} applies only to new records; to correct earlier ones, run `stoa rebuild {}` after applying it",
+                source.full_name(),
+                source.group
+            ));
+        }
+    }
+    warnings
 }
 
 /// A warning for each entity among the definitions that an erasure list applies to. A failed check is ignored.

@@ -13,6 +13,7 @@ use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::extension::options::StreamName;
 use stoa_protocol::extension::{Extended, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
+use stoa_protocol::source::SourceDefinition;
 
 use crate::Loss;
 
@@ -279,6 +280,20 @@ impl Changes {
             before: text(&pair.before),
             after: text(&pair.after),
             loss: pair.loss.clone(),
+        })
+        .collect()
+    }
+
+    /// The sources that change and keep their checkpoints.
+    pub(crate) fn corrected_sources(&self) -> Vec<&SourceDefinition> {
+        let kept = self.pairs.values().filter(|pair| pair.differs() && pair.loss.is_none());
+        kept.filter_map(|Pair { before, after, .. }| match &after.definition {
+            Some(Definition::Source(source))
+                if before.definition != after.definition || before.extensions != after.extensions =>
+            {
+                Some(source)
+            }
+            _ => None,
         })
         .collect()
     }

@@ -2,6 +2,8 @@
 
 use stoa_catalog::Who;
 use stoa_protocol::generation::{Activation, Cause, FILL_SCHEMA, Fill, GenerationCommand, Generations};
+use stoa_protocol::rebuild::RebuildCommand;
+use stoa_protocol::versions::{LOADS_VERSION, STREAMS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, RowBatch};
 use stoa_raft::root::RootState;
 
@@ -15,8 +17,25 @@ pub(super) fn may_change(state: &RootState, who: &Who, command: &GenerationComma
         let staged = catalog.generations(id)?.staged.as_ref().filter(|staged| staged.id == id)?;
         Some(staged.fill?.cause)
     };
+    let misused = || Err(ErrorBody::new(ErrorCode::BadRequest, "a rebuild is staged and switched by its own commands"));
     let (id, cause) = match command {
         GenerationCommand::Rollback(id) => return as_owner(*id),
+        GenerationCommand::Rebuild(step) => {
+            if let RebuildCommand::Stage((_, change)) = &step.1 {
+                catalog.may_change(who, &change.definitions, &[])?;
+            }
+            return as_owner(step.0);
+        }
+        GenerationCommand::Stage((_, fill))
+        | GenerationCommand::StageLoad((_, fill))
+        | GenerationCommand::Describe((_, fill))
+            if fill.cause == Cause::Rebuild =>
+        {
+            return misused();
+        }
+        GenerationCommand::Switch(of) if of.generations.iter().any(|(id, _)| staged(*id) == Some(Cause::Rebuild)) => {
+            return misused();
+        }
         GenerationCommand::Discard(id) if staged(*id) != Some(Cause::Replace) => return as_owner(*id),
         GenerationCommand::StageLoad((id, fill)) => (*id, Some(fill.cause)),
         GenerationCommand::Discard(id) | GenerationCommand::Seal(id) | GenerationCommand::Describe((id, _)) => {
@@ -30,7 +49,7 @@ pub(super) fn may_change(state: &RootState, who: &Who, command: &GenerationComma
     };
     match cause {
         Some(Cause::Replace) => as_owner(id).or_else(|_| catalog.may_write(who, id)),
-        Some(Cause::History) => as_owner(id),
+        Some(Cause::History | Cause::Rebuild) => as_owner(id),
         _ => catalog.may_operate(who).or_else(|forbidden| known_group(state, id).and(Err(forbidden))),
     }
 }
@@ -48,13 +67,16 @@ pub(crate) fn check_fill(state: &RootState, batch: &RowBatch) -> Result<(), Erro
     Ok(())
 }
 
-/// Clients before version 16 cannot decode the causes of loads. They see a restore of unknown origin, after which an
+/// Older clients cannot decode the causes of loads. They see a restore of unknown origin, after which an
 /// archiver takes a new baseline. A staged load has no cause for them, because a staged restore would stop their backups.
-pub(super) fn hide_causes(of: &mut Generations) {
-    of.staged.iter_mut().filter(|staged| staged.is_load()).for_each(|staged| staged.fill = None);
+pub(super) fn hide_causes(of: &mut Generations, client_version: Option<u32>) {
+    let is_unknown = |cause: Cause| {
+        cause.is_load() && client_version < Some(if cause == Cause::Rebuild { STREAMS_VERSION } else { LOADS_VERSION })
+    };
+    of.staged.iter_mut().for_each(|staged| _ = staged.fill.take_if(|fill| is_unknown(fill.cause)));
     let stored = of.previous.iter_mut().chain([&mut of.current]).filter_map(|one| one.fill.as_mut());
     for Fill { cause, origin, .. } in stored.chain(of.switches.iter_mut().map(|switch| &mut switch.fill)) {
-        if cause.is_load() {
+        if is_unknown(*cause) {
             (*cause, *origin) = (Cause::Restore, None);
         }
     }

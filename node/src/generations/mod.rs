@@ -14,7 +14,7 @@ use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::{Fenced, GenerationCommand, GenerationList, Generations};
 use stoa_protocol::message::GroupRequest;
-use stoa_protocol::versions::LOADS_VERSION;
+use stoa_protocol::rebuild::RebuildCommand;
 use stoa_protocol::{ErrorBody, FeatureGroupId, PartitionId, Wire};
 use stoa_raft::root::RootCommand;
 
@@ -23,6 +23,7 @@ pub(crate) use self::holds::Holds;
 pub(crate) use self::loads::check_fill;
 pub(crate) use self::writes::{PendingWrite, logged_schema};
 use crate::Node;
+use crate::auth::audit::differences;
 use crate::changes::known_group;
 use crate::metadata::propose::Attempt;
 use crate::write::writes::check_json_defaults;
@@ -38,9 +39,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (catalog, mut list) = (&state.catalog, GenerationList::default());
         list.version = state.map.version;
         let encode = |mut list: GenerationList| {
-            if client_version < Some(LOADS_VERSION) {
-                list.groups.iter_mut().for_each(loads::hide_causes);
-            }
+            list.groups.iter_mut().for_each(|of| loads::hide_causes(of, client_version));
             list.to_bytes()
         };
         if let Some(full) = name {
@@ -91,6 +90,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let groups = Vec::from_iter(activation.generations.iter().map(|(id, _)| name(id)));
                 ("switch generation", json!({"groups": groups}))
             }
+            GenerationCommand::Rebuild(step) => match &step.1 {
+                RebuildCommand::Stage((_, change)) => {
+                    let changes = differences(&state.catalog, &change.definitions, &change.extensions, &[]);
+                    let group = known_group(&state, step.0)?.full_name();
+                    ("stage generation", json!({"group": group, "cause": "rebuild", "changes": changes}))
+                }
+                RebuildCommand::Pause(_) => ("pause for rebuild", json!({"group": name(&step.0)})),
+                _ => ("switch generation", json!({"groups": [name(&step.0)]})),
+            },
             GenerationCommand::Describe((id, _)) => ("describe generation", json!({"group": name(id), "id": id.0})),
             GenerationCommand::Seal(id) => ("seal generation", json!({"group": name(id)})),
             GenerationCommand::Rollback(id) => ("rollback", json!({"group": name(id)})),

@@ -10,10 +10,12 @@ use std::sync::Arc;
 
 use stoa_catalog::Who;
 use stoa_env::{BootTime, Disk, Transport, planted};
-use stoa_protocol::aggregate::Origin;
 use stoa_protocol::batch::Retarget;
+use stoa_protocol::extension::options::StreamName;
 use stoa_protocol::generation::{COPY_SCHEMA, Cause};
+use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SOURCE_PARTITIONS_MAX;
+use stoa_protocol::streams::SourceStreams;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, RowBatch};
 use stoa_raft::root::RootState;
 use stoa_store::Command;
@@ -22,6 +24,9 @@ use super::replaced;
 use crate::changes::known_group;
 use crate::replicas::upkeep::teach;
 use crate::{Hosted, Node};
+
+/// The last round of a rebuild takes about a second.
+const PAUSE_RETRY_MS: u32 = 100;
 
 /// A write that has been proposed.
 pub(crate) struct PendingWrite {
@@ -142,17 +147,31 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let Some(to) = catalog.successor(id).filter(|_| !planted!(SkipStagedCopy)) else { return Ok(None) };
         let from = known_group(state, id)?;
         let unfit = |why: String| {
-            let message = format!("{} is being restored, and this write cannot be carried over: {why}", to.full_name());
+            let message = format!(
+                "{} is being restored or rebuilt, and this write cannot be carried over: {why}",
+                to.full_name()
+            );
             ErrorBody::new(ErrorCode::Conflict, message)
         };
         let staged = catalog.generations(id).and_then(|of| of.staged.as_ref());
+        if staged.is_some_and(|staged| staged.id == to.id && staged.is_rebuild()) && has_origins(batch, from) {
+            // The rebuild takes these events from Kafka or history, in order. They wait while it takes the last ones.
+            if !state.is_paused_for(to.id, self.cluster_time_us()) {
+                return Ok(None);
+            }
+            let paused = ErrorBody::new(ErrorCode::NotReady, format!("a rebuild of {} is finishing", to.full_name()));
+            return Err(ErrorBody { leader: Some(self.info.id), retry_after_ms: PAUSE_RETRY_MS, ..paused });
+        }
         let has_checkpoints = catalog.hidden(to.id).is_some_and(|hidden| !hidden.sources.is_empty());
         let sources_continue = staged.is_some_and(|staged| staged.id == to.id && staged.is_load()) && !has_checkpoints;
         if has_origins(batch, from) && !sources_continue {
             // Sources replay these events after the switch. A later offset would make their keys skip that replay.
             let sources = catalog.sources_of(id).chain(catalog.sources_of(to.id));
-            let topics = Vec::from_iter(sources.map(|source| source.definition.topic.as_str()));
-            return if is_from(batch, &topics) { Ok(None) } else { Err(unfit("its events have offsets".into())) };
+            let streams = Vec::from_iter(sources.map(|source| {
+                let options = catalog.source_options(&source.definition).cloned().unwrap_or_default();
+                SourceStreams::new(&source.definition.topic, Some(&StreamName::of(&options)), options.has::<Explode>())
+            }));
+            return if is_from(batch, &streams) { Ok(None) } else { Err(unfit("its events have offsets".into())) };
         }
         // A restored row is added to the events that its key already has, so they must not repeat any of its own.
         let restore = staged.and_then(|staged| staged.fill).filter(|fill| fill.cause == Cause::Restore);
@@ -181,13 +200,13 @@ fn has_origins(batch: &RowBatch, group: &FeatureGroup) -> bool {
     batch.has_origins(group)
 }
 
-/// Whether the origins of a batch, which are its last column, are all in these Kafka topics.
-fn is_from(batch: &RowBatch, topics: &[&str]) -> bool {
+/// Whether the origins of a batch, which are its last column, are all records of these sources.
+fn is_from(batch: &RowBatch, sources: &[SourceStreams]) -> bool {
     let origins = batch.column(batch.columns().len() - 1);
     let streams = (0..batch.rows()).filter_map(|row| origins.value(row)?.first_chunk().copied());
     let mut unknown = BTreeSet::from_iter(streams.map(u64::from_be_bytes));
     (0..SOURCE_PARTITIONS_MAX as i32).any(|partition| {
-        topics.iter().for_each(|topic| _ = unknown.remove(&Origin::of_record(topic, partition, 0).stream));
+        sources.iter().for_each(|source| _ = unknown.remove(&source.record(partition, 0, 0).stream));
         unknown.is_empty()
     })
 }

@@ -176,7 +176,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 }
                 self.metrics.written(rows, self.now().since(came));
                 let logged = divided.as_ref().map_or(rows, |divided| divided.kept.len());
-                if (answer.applied as usize) < logged && group.has_event_id() {
+                // A rebuild has removed all duplicates before it fills its generation.
+                let staged = || state.catalog.generations(group.id)?.staged.as_ref().filter(|of| of.id == group.id);
+                if (answer.applied as usize) < logged
+                    && group.has_event_id()
+                    && !staged().is_some_and(|of| of.is_rebuild())
+                {
                     self.metrics.checked_ids(&group.full_name(), answer.older.len(), answer.unchecked(logged));
                 }
                 Ok(match divided {

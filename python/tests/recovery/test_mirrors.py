@@ -110,3 +110,24 @@ def test_a_mirror_without_memory_for_two_generations_is_refilled_in_place(testbe
 
     until(is_restored)
     assert any("refilled in place" in member.log(f"node-{node}") for node in member.nodes)
+
+
+@pytest.mark.full
+def test_a_mirror_follows_an_owners_rebuild_and_its_rollback(federation: tuple[Cluster, Cluster]) -> None:
+    home, member = federation
+    shop = project("shop", cluster="home", mirrors=["ranking"])
+    home.apply(shop, CUSTOMER, *table("shop/orders", aggregates=SUMS[1:], history=True))
+    home.archiver()
+    home.write("shop/orders", each(5))
+    home.write("shop/orders", each(7))
+    member.reads("shop/orders", each(12))
+    changed = group("shop/orders", aggregates=[SUMS[0], SUMS[1] | {"filter": "n > 5"}])
+    rebuild = ["rebuild", "shop/orders@1", "-f", home.definitions(changed), "--api-key"]
+    refused = home.run(*rebuild, home.key("writer", "shop", "writer"))
+    assert refused.code == 1 and "may not" in refused.output
+    with steady_reads(member, "shop/orders", {12, 7}):
+        home.must(*rebuild, home.key("owner", "shop", "owner"))
+        member.reads("shop/orders", each(7))
+    assert "pause for rebuild" in home.must("audit")
+    home.must("rollback", "shop/orders@1", "--yes")
+    member.reads("shop/orders", each(12))

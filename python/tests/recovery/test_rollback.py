@@ -263,7 +263,7 @@ def test_rows_dated_before_the_start_of_their_load_are_undone(
         # These make up for the load's rows in the count after its start.
         cluster.write(SCORES, {3: 3, 4: 4})
     monkeypatch.setattr(stoa.Group, "loads", lambda _: [replace(last, started_us=last.ended_us)])
-    monkeypatch.setattr(_rollback, "_SKEW_US_MAX", 600 * 10**6)
+    monkeypatch.setattr(_rollback, "SKEW_US_MAX", 600 * 10**6)
     job = dict.fromkeys(("offline", "previous", "dry_run", "json"), False)
     job |= {"group": scores.name, "to_us": last.ended_us, "undoes": "the load", "yes": True}
     if neighbor:

@@ -38,15 +38,21 @@ impl Catalog {
             late_horizon_us: if fill.cause == Cause::Mirror { definition.late_horizon_us } else { FILLING_HORIZON_US },
             ..scratch.find_group(&definition.project, &definition.name, definition.version)?.clone()
         };
-        let first_fence = self.unfenced(current.clone()).schema_version;
-        self.put_group(self.fenced(current.id));
+        self.fence_generation(current.id);
         self.update_generations(&current, |generations| {
-            generations.fences = Some((first_fence, current.schema_version + 1));
             generations.summary.staged = Some(Generation::new(group.id, Some(fill)));
             let (known, about) = (KnownGroup { definition: definition.clone(), group }, entry.about.clone());
             generations.hidden.push(Hidden { known, about, extensions: Extensions::default(), sources: Vec::new() });
         });
         Ok(())
+    }
+
+    /// Raises the schema version of a current generation, so that no leader writes to it with an older catalog.
+    pub fn fence_generation(&mut self, id: FeatureGroupId) {
+        let (first, known) = (self.unfenced(self.groups[&id].group.clone()).schema_version, self.fenced(id));
+        let group = known.group.clone();
+        self.put_group(known);
+        self.update_generations(&group, |generations| generations.fences = Some((first, group.schema_version)));
     }
 
     /// Stages a generation with the definition of the current one, whose annotations and grants apply to it.
@@ -134,6 +140,7 @@ impl Catalog {
         let Some((generations, hidden)) = found else { return gone(id, "previous") };
         if let Some(staged) = &generations.staged {
             let (name, what) = (&generations.name, if staged.is_load() { "replacement" } else { "restore" });
+            let what = if staged.is_rebuild() { "rebuild" } else { what };
             let message = format!(
                 "a {what} of {name} has not finished; run it again, or cancel it with `stoa rollback {name} --discard staged`"
             );
@@ -193,7 +200,9 @@ impl Catalog {
         {
             return refuse(ErrorCode::Conflict, format!("{} was changed while its mirror was filled", old.full_name()));
         }
-        if fill.cause.is_load() && self.stored_group(next.id).is_none_or(|staged| staged.definition != known.definition)
+        if fill.cause.is_load()
+            && fill.cause != Cause::Rebuild
+            && self.stored_group(next.id).is_none_or(|staged| staged.definition != known.definition)
         {
             let message = format!("the definition of {} changed during the replacement; run it again", old.full_name());
             return refuse(ErrorCode::Conflict, message);

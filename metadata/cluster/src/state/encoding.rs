@@ -215,6 +215,7 @@ impl Wire for RootState {
         state.fields.value(stoa_protocol::timeline::TIMELINES)?;
         state.fields.value(crate::member_checks::MEMBER_CHECKS)?;
         state.fields.value(crate::pruned_grants::PRUNED_GRANTS)?;
+        state.fields.value(crate::rebuilds::REBUILDS)?;
         state.fields.value(BACKUPS)?;
         state.fields.value(crate::backups::DESTINATIONS)?;
         state.fields.value(crate::history_starts::LOG_MARKS)?;

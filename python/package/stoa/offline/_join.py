@@ -9,6 +9,7 @@
 import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any
 
 import pyarrow as pa
@@ -20,6 +21,7 @@ from ._join_aggregates import above_marks, aggregate, events_of, needed_events, 
 from ._join_duplicates import later_copies, warn_if_overlapping, warn_if_unchecked
 from ._join_engine import NARROW_TYPES, Engine, same_keys
 from ._join_history import FeatureSet, Pin
+from ._join_rebuilds import archived_spec, served_views
 from ._join_served import replay
 from ._outages import without_outages
 from ._schema import FeatureSpec, GroupSpec
@@ -111,6 +113,27 @@ def join(
 def _join(
     engine: Engine, view: Mapping[str, Any], pins: Mapping[str, Pin], labels: LabelTable, as_served: bool, details: bool
 ) -> Joined:
+    """As served, each label gets the definitions of its time, which a rebuild may have changed since."""
+    views = served_views(view, pins, labels.first_us, labels.last_us) if as_served else {labels.first_us: view}
+    if len(views) == 1:
+        return _join_view(engine, views[labels.first_us], pins, labels, as_served, details)
+    parts = []
+    for since_us, until_us in pairwise([*views, labels.last_us + 1]):
+        own = f"(SELECT * FROM {labels.relation} l WHERE _time >= {since_us} AND _time < {until_us})"
+        parts.append(_join_view(engine, views[since_us], pins, LabelTable.of(engine, own), as_served, details))
+    names = ", ".join(["_row", *map(engine.quote, parts[0].columns)])
+    rows = " UNION ALL ".join(f"SELECT {names} FROM {part.relation}" for part in parts)
+    relation = engine.store(f"SELECT * FROM ({rows}) j {engine.in_row_order}")
+    engine.drop(*(part.relation for part in parts))
+    missing = {name: sum(part.report.missing[name] for part in parts) for name in parts[0].report.missing}
+    late = {name: sum(part.report.late[name] for part in parts) for name in missing}
+    report = TrainingReport(labels.rows, missing, late)
+    return Joined(relation, parts[0].columns, report, sum(part.checksum for part in parts))
+
+
+def _join_view(
+    engine: Engine, view: Mapping[str, Any], pins: Mapping[str, Pin], labels: LabelTable, as_served: bool, details: bool
+) -> Joined:
     places = {name: at for at, (name, _) in enumerate(view["keys"])}
     roles: dict[tuple[int, tuple[str, ...]], list[int]] = {}
     for column in view["columns"]:
@@ -120,7 +143,7 @@ def _join(
     for group in dict.fromkeys(group for group, _ in roles):
         wanted = {column["feature"] for column in view["columns"] if column["group"] == group}
         pin = pins[specs[group].name]
-        specs[group] = specs[group].with_aggregates_of(pin.table.spec)
+        specs[group] = specs[group].with_aggregates_of(archived_spec(pin))
         sources[group] = _Source(engine, specs[group], pin, wanted, labels, as_served, details)
     projection = _Projection(engine, labels, details)
     for (group, keys), positions in roles.items():

@@ -12,6 +12,7 @@ from ._events import IS_EVENT, origin_of
 from ._join_engine import NARROW_TYPES, Engine, same_keys, top
 from ._join_newest import newest_as_served, newest_by_event_time
 from ._schema import AggregateSpec, GroupSpec
+from ._segments import Segments, condition
 from ._table import Table
 
 _FUTURE_US = 300_000_000
@@ -36,6 +37,9 @@ def events_of(
     """The events among the rows of a table. `_value_N` is the input of aggregate N, or null if it skips the event."""
     event, arrival = engine.microseconds("_event_time"), engine.microseconds("_arrival_time")
     clock = f"greatest({arrival} + {_FUTURE_US}, {event}) - {_FUTURE_US}" if as_served else event
+    if repeated := Segments(table.state).repeated():
+        # An event is not late because a rollback or rebuild has written it again.
+        arrival = f"CASE WHEN NOT {condition(engine, repeated)} THEN {arrival} END"
     kept = keys | {
         "_event": event,
         "_arrival": arrival,

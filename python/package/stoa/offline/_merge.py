@@ -40,6 +40,10 @@ def merge(earlier: Table, later: Table, generations: Generations, now_us: int) -
         backfills=(*base.backfills, *(replace(one, block=base.blocks + one.block) for one in theirs.backfills)),
         inherited=(*base.inherited, *(replace(one, block=base.blocks + one.block) for one in theirs.inherited)),
         refills_us=base.refills_us + theirs.refills_us,
+        rebuilds=(
+            *base.rebuilds,
+            *(replace(one, blocks=[base.blocks + at for at in one.blocks]) for one in theirs.rebuilds),
+        ),
         erasures=base.erasures,
         retained_from_us=max(filter(None, [base.retained_from_us, theirs.retained_from_us]), default=None),
         switches=(*base.switches, *(_shifted(switch, base) for switch in theirs.switches)),

@@ -38,7 +38,7 @@ _LATER_US = 3_600 * 10**6
 # As in cli/src/rollback/target.rs.
 _RETRY_WITHIN_US = 12 * 3_600 * 10**6
 # Five times the difference between nodes while cluster time follows a clock step.
-_SKEW_US_MAX = 250_000
+SKEW_US_MAX = 250_000
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
@@ -58,7 +58,7 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
     if not statuses_of(group._link, [group.name])[group.name]["may_archive"]:
         raise Forbidden(f"a rollback from the history of {group.name} needs the permissions for archiving it")
     is_offline = job["offline"]
-    table = _table(group, meter, wait=not is_offline)
+    table = flushed_table(group, meter, wait=not is_offline)
     to_us = _before_last_change(group, table.state, job) if job["to_us"] is None else job["to_us"]
     _check(table, to_us)
     loads, has_sources = group.loads(), bool(group._open().sources())
@@ -85,7 +85,7 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
     print(json.dumps(report) if job["json"] else outcome)
 
 
-def _table(group: Group, meter: Meter, *, wait: bool = True) -> Table:
+def flushed_table(group: Group, meter: Meter, *, wait: bool = True) -> Table:
     try:
         return current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
     except Unavailable as error:
@@ -159,8 +159,8 @@ def before_first_write(table: Table, load: Load) -> int:
     """
     state, started_us, segments = table.state, load.started_us, Segments(table.state)
     at = segments.at(started_us)
-    since_us = max([started_us - _SKEW_US_MAX, *(switch.at_us + 1 for switch in state.switches[:at])])
-    span = Span(segments.streamed(at).first, state.order, since_us, (load.ended_us or started_us) + _SKEW_US_MAX)
+    since_us = max([started_us - SKEW_US_MAX, *(switch.at_us + 1 for switch in state.switches[:at])])
+    span = Span(segments.streamed(at).first, state.order, since_us, (load.ended_us or started_us) + SKEW_US_MAX)
     missing, early = load.counts["written"], []
     for rows in table.read_all(files_of_span(table.files, span), ["_order", "_arrival_time", "_sequence"]):
         times = rows.filter(span.expression() & (pc.field("_sequence") == 0))["_arrival_time"].cast("int64").to_numpy()
@@ -197,7 +197,14 @@ def _check(table: Table, to_us: int) -> None:
             f"retention has removed the history of {name} before {format_time(state.retained_from_us)}; choose a later "
             "time, or restore a backup"
         )
-    for gap in (gap for gap in state.gaps if gap.cause != "inherited"):
+    segments = Segments(state)
+    if segments.rebuilds_of(segments.at(to_us)) != segments.rebuilds_of(segments.newest):
+        raise Conflict(
+            f"a rebuild of {name} was made or undone after {format_time(to_us)}, which history cannot reverse. While "
+            f"`stoa status` shows the previous generation, run `stoa rollback {name} --to previous` first; otherwise "
+            "choose a later time, or rebuild with the earlier definitions"
+        )
+    for gap in (gap for gap in state.gaps if gap.cause not in ("inherited", "rebuild")):
         # A baseline repairs values, but brings no events back.
         if gap.overlaps(to_us, to_us) or (span_us and gap.until_us >= to_us - span_us):
             raise Conflict(
@@ -267,7 +274,7 @@ def _switch(group: Group, to_us: int, meter: Meter) -> None:
     source = f"history at {format_time(to_us)}"
     with LoadJob(group, {"replace": True, "max_shrink": 1.0}, input=source, as_of_us=to_us) as job:
         # Read after staging, so that each Kafka record is in the table, or reaches the new generation by itself.
-        table = _table(group, meter)
+        table = flushed_table(group, meter)
         _check(table, to_us)
         if not table.state.fill:
             raise Conflict(f"the archiver of {group.name} is too old to follow this rollback; upgrade it")
@@ -300,4 +307,6 @@ def _streamed_since(state: State, to_us: int) -> list[Span]:
     segments = Segments(state)
     first = segments.at(to_us)
     starts = [to_us + 1, *(switch.at_us for switch in state.switches[first:])]
-    return [replace(segments.streamed(at), since_us=since_us) for at, since_us in enumerate(starts, first)]
+    # Sources have read the records of an undone rebuild again.
+    kept = (one for one in enumerate(starts, first) if segments.rebuilds_of(one[0]) == segments.rebuilds_of(first))
+    return [replace(segments.streamed(at), since_us=since_us) for at, since_us in kept]

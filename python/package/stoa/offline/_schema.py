@@ -119,7 +119,7 @@ class GroupSpec:
         """The positions of the features that identify an event of a key."""
 
     def with_aggregates_of(self, archived: "GroupSpec") -> "GroupSpec":
-        """A grant hides aggregates and their inputs. They never change, so the history table's definition has them."""
+        """A grant hides aggregates and their inputs. `archived` is the same definition from the history table."""
         if self.aggregates or not archived.aggregates:
             return self
         parts = [part for part in archived.definition if part.startswith(("features", "aggregates", "event_id"))]

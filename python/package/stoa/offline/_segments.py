@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import pyarrow.compute as pc
 
 from ._schema import ORIGIN
-from ._state import BLOCK_ROWS, Inherited, State, first_order_of
+from ._state import BLOCK_ROWS, Inherited, Rebuilt, State, first_order_of
 
 if TYPE_CHECKING:
     from ._join_engine import Engine
@@ -101,6 +101,8 @@ class Segments:
         self._switches = [switch for switch in state.switches if switch.order < self._order]
         self.newest = len(self._switches)
         self._generations = [*(switch.from_generation for switch in state.switches), state.group["id"]]
+        rebuilds = ((at, one) for at, one in enumerate(self._switches, 1) if one.cause == "rebuild")
+        self._rebuilds = {at: state.rebuilt(one.from_cluster, self._generations[at]) for at, one in rebuilds}
         self._refills_us = state.refills_us
         self._blocks: list[int] = []
         # By segment, the commit times and blocks of offline writes.
@@ -167,13 +169,14 @@ class Segments:
 
     def by_event_time(self) -> list[Period]:
         """Undone writes count for no label. Lost and replaced ones count for the labels before their switch."""
-        return [part for at, period in self._by_event_time[0] for part in self._with_inherited(at, period)]
+        parts = (part for at, period in self._by_event_time[0] for part in self._with_inherited(at, period))
+        return [replace(part, spans=self._without_rebuilt(part.spans)) for part in parts]
 
     def backdated(self) -> list[tuple[Span, int]]:
         """Rows with the start of their era. Those with an earlier event time also count in the era of that time."""
         periods, spans = self._by_event_time
         if (era_us := self._with_inherited(*periods[0])[-1].era_us) > START_US:
-            spans = spans + [(span, era_us) for span in periods[0][1].spans]
+            spans = spans + [(span, era_us) for span in self._without_rebuilt(periods[0][1].spans)]
         if (first_us := self.first_replacement_us()) is None:
             return spans
         # The periods of the first era list their backfills themselves.
@@ -187,13 +190,22 @@ class Segments:
         """The rows for a refill: those that count now, and those that the cluster has lost."""
         periods = reversed(self._by_event_time[0])
         at, last = next((at, period) for at, period in periods if not (at and self._switches[at - 1].is_lossy))
-        spans = self._with_inherited(at, replace(last, until_us=None))[-1].spans
+        spans = self._without_rebuilt(self._with_inherited(at, replace(last, until_us=None))[-1].spans)
         return spans + [span_of_block(block, last.era_us) for block in self._blocks if last.era_us > START_US]
 
     def repeated(self) -> list[Span]:
-        """The rows that rollbacks have copied from this table."""
-        fills = [(at, one) for at, one in enumerate(self._switches, 1) if one.cause == "history"]
+        """The rows that rollbacks and rebuilds have copied from this table."""
+        fills = [(at, one) for at, one in enumerate(self._switches, 1) if one.cause in ("history", "rebuild")]
         return [Span(one.order + 1, self.streamed(at).last, until_us=one.at_us) for at, one in fills]
+
+    def rebuilds_of(self, at: int) -> list[Rebuilt]:
+        """The rebuilds that led to a segment and had not been undone, newest first."""
+        found = []
+        while at and self._rebuilds:
+            found.append(self._rebuilds.get(at))
+            switch = self._switches[at - 1]
+            at = at - 1 if switch.parent is None or switch.is_lossy else switch.parent
+        return list(filter(None, found))
 
     def streamed(self, at: int) -> Span:
         """The rows of a segment, apart from the baseline of its switch."""
@@ -220,25 +232,33 @@ class Segments:
         later: list[Span] = []
         at, backdated = self.newest, []
         as_of_us = until_us = None
+        is_superseded = False
         while True:
             switch = self._switches[at - 1] if at else None
             undoes = switch is not None and switch.parent is not None and not switch.is_lossy
-            if not (switch and undoes and switch.inherits):
+            if not ((switch and undoes and switch.inherits) or at in self._rebuilds):
                 (spans, floor), since_us = self._stored(at, as_of_us), switch.at_us if switch else None
-                era.append((at, Period(since_us, until_us, spans + later), floor))
+                era.append((at, Period(since_us, until_us, spans * (not is_superseded) + later), floor))
                 until_us = since_us
             if not switch:
                 break
-            later = self._copied(at) + self._own(at, as_of_us) + later
+            if not is_superseded:
+                later = self._copied(at) + self._own(at, as_of_us) + later
+                is_superseded = self._rebuilds.get(at) is not None
             if switch.cause == "replace":
                 periods += [(first, replace(period, era_us=switch.at_us)) for first, period, _ in era]
                 backdated += [(span, switch.at_us) for span in later]
-                era, later = [], []
+                era, later, is_superseded = [], [], False
             at, as_of_us = (switch.parent or 0, switch.as_of_us) if undoes else (at - 1, None)
         for first, period, floor in era:
             backfills = [span_of_block(block) for block in self._blocks if block >= floor]
             periods.append((first, replace(period, spans=backfills + period.spans)))
         return periods[::-1], backdated
+
+    def _without_rebuilt(self, spans: list[Span]) -> list[Span]:
+        """Leaves out the backfills whose events a rebuild has copied."""
+        copied = {span_of_block(block) for one in self.rebuilds_of(self.newest) for block in one.blocks}
+        return [span for span in spans if span not in copied]
 
     def _with_inherited(self, at: int, period: Period) -> list[Period]:
         """Divides a period of the first era by the inherited ones. The table's own rows continue their last era."""

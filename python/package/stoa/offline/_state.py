@@ -16,8 +16,8 @@ _FORMAT_2_FIELDS = ("switches", "columns", "switched_us", "anchor", "skip_before
 # Likewise for format 2, which also lacks `Backfill.at_us` and the switches of loads.
 _FORMAT_3_FIELDS = ("fill", "inherited", "refills_us")
 
-LOAD_CAUSES = ("replace", "history")
-"""The switches of a replacing load, and of a rollback to a time."""
+LOAD_CAUSES = ("replace", "history", "rebuild")
+"""The switches of a replacing load, a rollback to a time, and a rebuild."""
 
 BLOCK_ROWS = 1 << 40
 """A backfill or a baseline numbers its rows within one block of `_order`."""
@@ -31,6 +31,7 @@ _CAUSES = {
     "moved": "the project moved to another cluster",
     "unrecorded": "the feature group switched to values or events that could not all be archived",
     "inherited": "the history that was inherited from another feature group lacks writes",
+    "rebuild": "a rebuild could not decode these events again, so they lack its corrections and new fields",
 }
 
 LossyCause = Literal["adopted", "recovered", "moved"]
@@ -40,7 +41,7 @@ LossyCause = Literal["adopted", "recovered", "moved"]
 class HistoryGap:
     """Writes that arrived between `since_us` (None: any time) and `until_us` may be missing."""
 
-    cause: Literal["overflow", "late_start", "adopted", "recovered", "moved", "unrecorded", "inherited"]
+    cause: Literal["overflow", "late_start", "adopted", "recovered", "moved", "unrecorded", "inherited", "rebuild"]
     since_us: int | None
     until_us: int
     repaired: bool = False
@@ -95,6 +96,21 @@ class Fill:
     base: int
     """The `_order` before its first row."""
     rows: int = 0
+
+
+@dataclass(frozen=True)
+class Rebuilt:
+    """A generation whose fill has all events again. By event time, it supersedes the earlier segments of its era."""
+
+    cluster: str
+    group: dict[str, Any]
+    """Its definition."""
+    before: dict[str, Any]
+    """The definition that it replaces."""
+    blocks: list[int]
+    """The backfills that it includes."""
+    incomplete_us: int | None
+    """The end of the gap that its switch adds."""
 
 
 @dataclass(frozen=True)
@@ -167,6 +183,7 @@ class State:
     inherited: tuple[Inherited, ...] = ()
     refills_us: tuple[int, ...] = ()
     """When refills made the feature group serve reads after it had been offline-only."""
+    rebuilds: tuple[Rebuilt, ...] = ()
 
     @property
     def spec(self) -> GroupSpec:
@@ -190,7 +207,13 @@ class State:
         """Whether readers of format 3 would miscount its events."""
         spec = self.spec
         has_variants = any(one.among or one.aligned or one.function == "stddev" for one in spec.aggregates.values())
-        return bool(spec.event_id) or spec.has_lifetime or has_variants
+        is_rebuilt = self.rebuilds or any(one.cause == "rebuild" for one in self.switches)
+        return bool(spec.event_id or is_rebuilt) or spec.has_lifetime or has_variants
+
+    def rebuilt(self, cluster: str, generation: int) -> Rebuilt | None:
+        return next(
+            (one for one in self.rebuilds[::-1] if (one.cluster, one.group["id"]) == (cluster, generation)), None
+        )
 
     def is_staged(self, file: DataFile) -> bool:
         """Whether a file belongs to a `Fill`, which may have been abandoned. It then has no other rows."""
@@ -208,6 +231,8 @@ class State:
 
     def to_json(self) -> bytes:
         fields = {"format": 4 if self.needs_format_4 else 3, **vars(self), "group": portable(self.group)}
+        if not self.rebuilds:
+            del fields["rebuilds"]
         has_loads = any(one.cause in LOAD_CAUSES for one in self.switches) or any(one.at_us for one in self.backfills)
         if self.needs_format_4 or has_loads or any(fields[name] for name in _FORMAT_3_FIELDS):
             return json.dumps(fields, default=vars).encode()
@@ -230,6 +255,7 @@ class State:
         fields["inherited"] = tuple(Inherited(**one) for one in fields.get("inherited", ()))
         fields["refills_us"] = tuple(fields.get("refills_us", ()))
         fields["fill"] = fields.get("fill") and Fill(**fields["fill"])
+        fields["rebuilds"] = tuple(Rebuilt(**one) for one in fields.get("rebuilds", ()))
         fields["commits"] = tuple(fields["commits"])
         return State(**fields)
 

@@ -45,9 +45,16 @@ def follow_switch(connection: _native.Connection, table: Table, generations: Gen
 
 def after_load(state: State, found: Mapping[str, Any], spec: GroupSpec) -> State:
     """The new segment is the whole change stream of its generation, of which `State.fill` has the first part."""
+    rebuilt = state.rebuilt(state.cluster, spec.id)
     if (fill := state.fill) and fill.position:
         state = replace(state, order=fill.base, position=fill.position)
+        if rebuilt and rebuilt.incomplete_us is not None:
+            # A gap that is being repaired stays last.
+            gaps = (*state.gaps, HistoryGap("rebuild", None, rebuilt.incomplete_us, repaired=True))
+            state = replace(state, gaps=tuple(sorted(gaps, key=lambda gap: not gap.repaired)))
     else:
+        # Without its fill, a rebuild cannot supersede the earlier events.
+        state = replace(state, rebuilds=tuple(one for one in state.rebuilds if one is not rebuilt))
         state = replace(state, gaps=with_gap(state.gaps, HistoryGap("overflow", found["started_us"], found["at_us"])))
     switch = _new_switch(state, found["cause"], found["at_us"])
     if found["cause"] == "history":
@@ -178,8 +185,9 @@ def _is_exact(state: State, switch: Switch) -> bool:
         return False
     end_us = [*state.switches, switch][switch.parent].at_us
     first_us, last_us = switch.as_of_us or end_us, switch.finished_us or end_us
-    hides_parent = any(gap.overlaps(first_us, last_us) for gap in state.gaps)
-    lost = [gap for gap in state.gaps if gap.cause != "unrecorded"]
+    gaps = [gap for gap in state.gaps if gap.cause != "rebuild"]
+    hides_parent = any(gap.overlaps(first_us, last_us) for gap in gaps)
+    lost = [gap for gap in gaps if gap.cause != "unrecorded"]
     hides_copies = any(gap.overlaps(switch.started_us, switch.at_us) for gap in lost if switch.started_us)
     return not (hides_parent or hides_copies) and (state.retained_from_us or first_us) <= first_us
 

@@ -1,0 +1,173 @@
+"""`stoa rebuild` with sources. STOA_PYTHON names a Python with the package."""
+
+import json
+import os
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from harness.pipeline import Record
+from harness.store import Store
+
+pytestmark = pytest.mark.skipif("STOA_PYTHON" not in os.environ, reason="slow, and needs the Python package")
+
+COUNT = {"name": "events", "function": "count", "window": "1d"}
+SPEND = {"name": "spend", "function": "sum", "of": "amount", "window": "1d"}
+SHOES = COUNT | {"name": "shoes", "filter": "category = 'shoes'"}
+FIELDS = {"amount": "Int64"}
+
+
+def order(product=1, **fields):
+    return {"product_id": product, "amount": 1, "price": {"gross": 10}, "item": {"category": "shoes"}, **fields}
+
+
+def values(pipeline, name="events"):
+    return {product: row[name] for product, row in pipeline.rows().items()}
+
+
+def arguments(pipeline, *options):
+    return ["rebuild", pipeline.group, "--brokers", pipeline.broker.address, *options]
+
+
+def refusal(pipeline, *options):
+    done = pipeline.store.run(*arguments(pipeline, *options))
+    assert done.returncode == 1, done.stdout
+    return done.stderr
+
+
+def redefine(pipeline, *definition, **source):
+    """Follows the advice of `stoa apply`, and returns the options for the rebuild."""
+    with pytest.raises(AssertionError, match=f"stoa rebuild {pipeline.group} -f FILE"):
+        pipeline.define(*definition, **source)
+    return "-f", pipeline.store.dir / "definitions.yaml"
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    """An erasure would affect the feature groups of other tests."""
+    with Store(tmp_path_factory.mktemp("cluster")) as store:
+        yield store
+
+
+@pytest.fixture
+def spawn(pipeline):
+    processes = []
+
+    def start(*words):
+        environment = pipeline.store.env() | {"TMPDIR": str(pipeline.dir)}
+        processes.append(subprocess.Popen([os.environ["STOA_PROGRAM"], *words], env=environment))
+        return processes[-1]
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.wait()
+
+
+def compare(pipeline, *features):
+    view = {"kind": "feature_view", "project": pipeline.project, "name": "all", "version": 1, "entities": ["product"]}
+    pipeline.store.apply(
+        json.dumps(view | {"features": [{"group": pipeline.group, "feature": one} for one in features]})
+    )
+    assert "all agree with history" in pipeline.store.stoa("compare", f"{pipeline.project}/all@1")
+    pipeline.store.stoa("drop", "view", f"{pipeline.project}/all@1")
+
+
+def test_a_corrected_path_applies_to_old_records_and_dead_letters_but_not_to_erased_keys(pipeline):
+    group, erased = {"aggregates": [SPEND]}, 987_654_321
+    pipeline.create(features=FIELDS, group=group, fields={"amount": "price.net"})
+    pipeline.send(order(), order(price={"net": "x", "gross": 100}), order(), order(erased), b"{")
+    pipeline.start()
+    assert pipeline.drain()["dead_letters"] == 2
+    pipeline.store.stoa(
+        "forget", "product", f"product_id={erased}", "--yes", "--receipt", pipeline.dir / "receipt.json"
+    )
+    pipeline.define(FIELDS, group, fields={"amount": "price"})
+    assert "cannot use 3 records" in refusal(pipeline, "--kafka-only")
+    pipeline.define(FIELDS, group, fields={"amount": "price.gross"})
+    assert "pass --kafka-only" in refusal(pipeline)
+    assert values(pipeline, "spend") == {1: 0}
+    assert "1 records remain dead letters" in pipeline.store.stoa(*arguments(pipeline, "--kafka-only"))
+    assert values(pipeline, "spend") == {1: 120}
+    pipeline.send(order())
+    pipeline.drain()
+    assert "1 still unusable" in pipeline.command("replay").stdout
+    assert values(pipeline, "spend") == {1: 130}
+
+    pipeline.broker.delete_records(pipeline.topic, 1)
+    (pipeline.dir / "old.csv").write_text("product_id,amount\n1,5\n")
+    pipeline.store.stoa("load", pipeline.group, pipeline.dir / "old.csv", "--force")
+    refused = refusal(pipeline, "--kafka-only")
+    assert "has deleted its records" in refused and "old.csv are not in Kafka" in refused
+
+
+def test_a_field_is_added_under_load_after_a_killed_attempt_and_rolled_back(pipeline, spawn):
+    pipeline.create(2, features=FIELDS, group={"aggregates": [COUNT], "history": True})
+    spawn("archive", "--to", pipeline.dir / "history", "--group", pipeline.group)
+    pipeline.start()
+    done, producer = threading.Event(), pipeline.broker.producer()
+    group = {"aggregates": [SHOES, COUNT]}
+    options = redefine(pipeline, {"category": "String"} | FIELDS, group, fields={"category": "item.category"})
+
+    def produce():
+        sent = 0
+        while not done.wait(0.05):
+            pipeline.send(Record(order(), partition=sent % 2), producer=producer)
+            sent += 1
+            # A dump fails if the switch interrupts it.
+            with suppress(AssertionError):
+                seen.append(values(pipeline).get(1, 0))
+        return sent
+
+    seen = []
+    with ThreadPoolExecutor(1) as pool:
+        sent = pool.submit(produce)
+        try:
+            killed = spawn(*arguments(pipeline, *options))
+            staging = f"{pipeline.group}: a rebuild has been staging"
+            pipeline.wait(
+                "the staging", lambda: staging in pipeline.store.run("status").stdout or killed.poll() == 0 or None
+            )
+            killed.kill()
+            killed.wait()
+            pipeline.store.stoa(*arguments(pipeline, *options))
+            switched = len(seen)
+            pipeline.wait("further reads", lambda: len(seen) > switched + 2 or None)
+        finally:
+            done.set()
+    pipeline.drain()
+    assert values(pipeline) == values(pipeline, "shoes") == {1: sent.result()}
+    assert seen == sorted(seen)
+    compare(pipeline, "events", "shoes", "category")
+
+    pipeline.store.stoa("rollback", pipeline.group, "--yes")
+    pipeline.drain()
+    assert values(pipeline) == {1: sent.result()}
+    compare(pipeline, "events")
+
+
+def test_events_from_kafka_and_history_count_once_beyond_the_limit_of_their_ids(pipeline, spawn):
+    group = {"aggregates": [COUNT], "history": True, "event_time": "at"}
+    at, shape = datetime.now(UTC) - timedelta(hours=1), {"explode": "items", "fields": {"amount": "items.amount"}}
+    times = [(at + timedelta(seconds=number)).isoformat() for number in range(30)]
+    pipeline.create(features=FIELDS, group=group, **shape)
+    spawn("archive", "--to", pipeline.dir / "history", "--group", pipeline.group)
+    numbers = [*range(10, 30), 12, 25]
+    pipeline.send(*({"product_id": 1, "at": times[n], "items": [{"amount": n}, {"amount": 100 + n}]} for n in numbers))
+    pipeline.start()
+    pipeline.drain()
+    compare(pipeline, "events")
+    (pipeline.dir / "old.csv").write_text("product_id,at,amount\n" + "".join(f"1,{times[n]},{n}\n" for n in range(20)))
+    pipeline.store.stoa("history", "backfill", pipeline.group, pipeline.dir / "old.csv", "--force")
+    pipeline.broker.delete_records(pipeline.topic, 5)
+    options = redefine(pipeline, FIELDS, group | {"event_id": {"columns": ["amount"], "limit": 2}}, **shape)
+    pipeline.store.stoa(*arguments(pipeline, *options))
+    assert values(pipeline) == {1: 50}
+    assert "pass --keep-archived" in refusal(pipeline)
+    pipeline.store.stoa(*arguments(pipeline, "--keep-archived"))
+    assert values(pipeline) == {1: 50}
+    compare(pipeline, "events")

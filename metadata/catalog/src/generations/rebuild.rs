@@ -1,0 +1,101 @@
+//! Which definitions a [rebuild](stoa_protocol::rebuild) may change.
+
+use std::sync::Arc;
+
+use stoa_protocol::about::Subject;
+use stoa_protocol::aggregate::writable_count;
+use stoa_protocol::backup::CatalogEntry;
+use stoa_protocol::catalog::{Definition, GroupDefinition};
+use stoa_protocol::key::partition_hash;
+use stoa_protocol::rebuild::Redefinition;
+use stoa_protocol::widen::widens;
+use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroupId, Wire};
+
+use crate::lineage::subject_of;
+use crate::{Catalog, KnownGroup, KnownSource, bad, refuse};
+
+/// Why no rebuild leads from one definition to the other, if that is so.
+pub(crate) fn rebuild_obstacle(old: &GroupDefinition, new: &GroupDefinition) -> Option<String> {
+    if ![old, new].iter().all(|of| of.features.last().is_some_and(Feature::is_aggregate_state)) {
+        return Some("a feature group cannot gain its first aggregate or lose its last".into());
+    }
+    if (&old.entity, &old.event_time, old.late_horizon_us) != (&new.entity, &new.event_time, new.late_horizon_us) {
+        return Some("the entity, event time and late_horizon cannot be changed".into());
+    }
+    // Writers keep using the old definition until the switch.
+    old.features[..writable_count(&old.features)].iter().find_map(|field| {
+        let at = new.features.iter().position(|other| other.name == field.name)?;
+        let ty = new.features[at].ty;
+        let fits = at < writable_count(&new.features) && (field.ty == ty || widens(field.ty, ty));
+        (!fits).then(|| format!("{} must remain a feature of type {} or a wider one", field.name, field.ty))
+    })
+}
+
+impl Catalog {
+    /// What a rebuild of a current generation stages.
+    ///
+    /// # Errors
+    /// If a rebuild cannot make this change.
+    pub fn rebuild_entry(&self, current: &KnownGroup, change: &Redefinition) -> Result<CatalogEntry, ErrorBody> {
+        let (subject, name, mut about) = (subject_of(&current.group), current.group.full_name(), None);
+        let conflict = |why: String| refuse(ErrorCode::Conflict, format!("cannot rebuild {name}: {why}"));
+        if !change.definitions.is_empty() && self.federation().is_some_and(|federation| !federation.is_home()) {
+            return conflict("only the home cluster can change definitions; define a new version there".into());
+        }
+        for definition in &change.definitions {
+            match definition {
+                Definition::Group(_) if definition.subject().as_ref() == Some(&subject) => {}
+                Definition::About(said) if said.subject == subject => about = Some(said.clone()),
+                Definition::Source(new) => {
+                    let old = self.source(&new.full_name()).filter(|old| old.group == current.group.id);
+                    if old.is_none_or(|old| (&old.definition.topic, &old.definition.group) != (&new.topic, &new.group))
+                    {
+                        return conflict(format!("source {} must keep its topic and feature group", new.full_name()));
+                    }
+                }
+                other => return bad(format!("a rebuild of {name} cannot change {}", other.id())),
+            }
+        }
+        let group = change.group().unwrap_or(&current.definition).clone();
+        if let Some(why) = rebuild_obstacle(&current.definition, &group) {
+            return conflict(format!("{why}; define a new version"));
+        }
+        Ok(CatalogEntry { definition: Definition::Group(group), group: None, about, grants: vec![], keys: vec![] })
+    }
+
+    /// A hash of the definitions that a rebuild of a current generation depends on.
+    pub fn rebuild_basis(&self, id: FeatureGroupId) -> u64 {
+        let mut bytes = self.history(id).is_some().to_bytes();
+        if let Some(known) = self.group(id) {
+            known.definition.put(&mut bytes);
+            self.about(&subject_of(&known.group)).cloned().put(&mut bytes);
+        }
+        for KnownSource { definition, .. } in self.sources_of(id) {
+            definition.put(&mut bytes);
+            self.extensions(&Subject::Source(definition.full_name())).cloned().put(&mut bytes);
+        }
+        partition_hash(&bytes)
+    }
+
+    /// Replaces the definitions of sources just before a switch, which checks them. Returns the reverse change.
+    ///
+    /// # Errors
+    /// If an extension does not fit its source.
+    pub fn exchange_sources(&mut self, change: &Redefinition) -> Result<Redefinition, ErrorBody> {
+        let mut reverse = Redefinition::default();
+        for new in change.sources() {
+            let is_same =
+                |old: &KnownSource| (&old.definition.topic, &old.definition.group) == (&new.topic, &new.group);
+            let Some(old) = self.source(&new.full_name()).cloned().filter(is_same) else { continue };
+            let subject = Subject::Source(new.full_name());
+            let had = self.extensions(&subject).cloned().unwrap_or_default();
+            let wanted = change.extensions.get(&subject).unwrap_or(&had).clone();
+            wanted.check(&Definition::Source(new.clone())).or_else(|error| bad(format!("{subject}: {error}")))?;
+            reverse.definitions.push(Definition::Source(old.definition.clone()));
+            reverse.extensions.insert(subject.clone(), had);
+            self.put_extensions(Arc::new((subject, wanted)));
+            self.put_source(KnownSource { definition: new.clone(), ..old });
+        }
+        Ok(reverse)
+    }
+}

@@ -1,0 +1,150 @@
+//! Applies the steps of [rebuilds](stoa_protocol::rebuild).
+
+use stoa_protocol::backup::RestoreSource;
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::generation::{Activation, Cause, Fill};
+use stoa_protocol::rebuild::{Handover, PAUSE_MARGIN_US, PAUSE_US_MAX, RebuildCommand, RebuildStep, Redefinition};
+use stoa_protocol::tagged::Tag;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
+
+use crate::{RootState, refuse};
+
+pub(crate) const REBUILDS: Tag<Rebuilds> = Tag::new(80);
+
+#[derive(Default)]
+pub(crate) struct Rebuilds {
+    all: Vec<Rebuild>,
+}
+stoa_protocol::wire_struct!(Rebuilds { all: list });
+
+/// A hidden generation that a rebuild has staged or retired.
+struct Rebuild {
+    id: FeatureGroupId,
+    /// The sources as they will be when it becomes current.
+    sources: Redefinition,
+    /// While it is staged: see `Catalog::rebuild_basis`.
+    basis: u64,
+    paused_until_us: i64,
+}
+stoa_protocol::wire_struct!(Rebuild { id, sources, basis, paused_until_us });
+
+impl RootState {
+    /// Whether events with origins have to wait for the switch to this staged generation.
+    pub fn is_paused_for(&self, staged: FeatureGroupId, now_us: i64) -> bool {
+        self.rebuild(staged).is_some_and(|rebuild| now_us < rebuild.paused_until_us)
+    }
+
+    pub(crate) fn apply_rebuild(&mut self, (id, command): &RebuildStep, now_us: i64) -> Result<(), ErrorBody> {
+        if let RebuildCommand::Stage((input, change)) = command {
+            return self.stage_rebuild(*id, Fill::new(Cause::Rebuild, *input, now_us), change);
+        }
+        let found = self.rebuild(*id).zip(self.catalog.generations(*id)).filter(|_| !self.catalog.is_retired(*id));
+        let Some((rebuild, generations)) = found else {
+            return refuse(ErrorCode::NotFound, "the generation of this rebuild was discarded; run it again");
+        };
+        let (name, current) = (generations.name.clone(), generations.current.id);
+        self.check_served(current)?;
+        let changed = || {
+            refuse(
+                ErrorCode::Conflict,
+                format!("{name} or one of its sources changed during the rebuild; run it again"),
+            )
+        };
+        if rebuild.basis != self.catalog.rebuild_basis(current) {
+            return changed();
+        }
+        match command {
+            RebuildCommand::Pause(us) => {
+                self.catalog.fence_generation(current);
+                self.put_rebuild(Rebuild { paused_until_us: now_us + (*us).clamp(0, PAUSE_US_MAX), ..rebuild });
+            }
+            RebuildCommand::Switch(Handover { start, sources, .. }) => {
+                if now_us + PAUSE_MARGIN_US > rebuild.paused_until_us {
+                    return refuse(
+                        ErrorCode::Conflict,
+                        format!("the rebuild of {name} switched too late; run it again"),
+                    );
+                }
+                self.switch_to_rebuilt(*id, Some(start.clone()), now_us)?;
+                for source in self.catalog.clone().sources_of(*id) {
+                    let read = sources.iter().find(|read| read.name == source.definition.full_name());
+                    let Some(read) = read else { return changed() };
+                    self.restore_source(&RestoreSource { paused: source.paused, taken_us: now_us, ..read.clone() })?;
+                }
+            }
+            _ => unreachable!("the protocol crate is from the same release"),
+        }
+        Ok(())
+    }
+
+    /// Call it before a hidden generation becomes current. Keeps the replaced definitions for a rollback.
+    pub(crate) fn exchange_sources(&mut self, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        if let Some(rebuild) = self.rebuild(id) {
+            let sources = self.catalog.exchange_sources(&rebuild.sources)?;
+            self.put_rebuild(Rebuild {
+                id: self.catalog.current_generation(id),
+                sources,
+                basis: 0,
+                paused_until_us: 0,
+            });
+        }
+        Ok(())
+    }
+
+    /// Forgets the generations that are no longer hidden.
+    pub(crate) fn prune_rebuilds(&mut self) {
+        let mut all = self.rebuilds();
+        all.retain(|rebuild| self.catalog.hidden(rebuild.id).is_some());
+        self.fields.set(REBUILDS, (!all.is_empty()).then_some(&Rebuilds { all }));
+    }
+
+    fn stage_rebuild(&mut self, id: FeatureGroupId, mut fill: Fill, change: &Redefinition) -> Result<(), ErrorBody> {
+        let Some(current) = self.catalog.group(id) else {
+            return refuse(ErrorCode::NotFound, "the feature group was replaced or dropped; run the rebuild again");
+        };
+        self.check_not_restoring(id)?;
+        self.check_served(id)?;
+        let (entry, mut sources) = (self.catalog.rebuild_entry(current, change)?, change.clone());
+        sources.definitions.retain(|one| matches!(one, stoa_protocol::catalog::Definition::Source(_)));
+        fill.started_us = fill.data_as_of_us;
+        let (catalog, mut around) = self.catalog_and_around();
+        catalog.stage(&entry, fill, &mut around)?;
+        let (staged, basis) = (catalog.successor(id).expect("it was staged").id, catalog.rebuild_basis(id));
+        self.put_rebuild(Rebuild { id: staged, sources, basis, paused_until_us: 0 });
+        // A view or source that does not fit is reported before the fill.
+        self.clone().switch_to_rebuilt(staged, None, fill.started_us)
+    }
+
+    fn switch_to_rebuilt(
+        &mut self,
+        id: FeatureGroupId,
+        start: Option<ChangePosition>,
+        now_us: i64,
+    ) -> Result<(), ErrorBody> {
+        let (before, mut activation) = (self.clone(), Activation::default());
+        let sources = |group| before.catalog.sources_of(group).map(|of| before.saved_source(of, now_us)).collect();
+        activation.generations.push((id, start));
+        self.exchange_sources(id)?;
+        let (catalog, mut around) = self.catalog_and_around();
+        let reworded =
+            |error: ErrorBody| refuse(error.code, error.message.replace("restored schema", "new definition"));
+        catalog.switch(&activation, (now_us, &sources), &mut around).or_else(reworded)?;
+        self.hand_over(&before, id);
+        Ok(())
+    }
+
+    fn rebuilds(&self) -> Vec<Rebuild> {
+        self.fields.value(REBUILDS).ok().flatten().unwrap_or_default().all
+    }
+
+    fn rebuild(&self, id: FeatureGroupId) -> Option<Rebuild> {
+        self.rebuilds().into_iter().find(|rebuild| rebuild.id == id)
+    }
+
+    fn put_rebuild(&mut self, rebuild: Rebuild) {
+        let mut all = self.rebuilds();
+        all.retain(|other| other.id != rebuild.id);
+        all.push(rebuild);
+        self.fields.set(REBUILDS, Some(&Rebuilds { all }));
+    }
+}

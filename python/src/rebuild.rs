@@ -1,0 +1,83 @@
+//! The steps of a rebuild, for `stoa/offline/_rebuild.py`.
+
+use pyo3::prelude::*;
+use stoa_env::RealTransport;
+use stoa_protocol::rebuild::Redefinition;
+use stoa_protocol::{FeatureGroup, Wire};
+use tokio::sync::oneshot;
+
+use crate::connection::decode;
+use crate::engine::OfProcess;
+use crate::error::{invalid, of_load};
+use crate::group::Group;
+
+type Staged = stoa_load::Rebuild<RealTransport>;
+
+#[pyclass]
+pub struct Rebuild {
+    group: Py<Group>,
+    change: Redefinition,
+    /// The sender keeps the connection driven, which renews the lease.
+    staged: OfProcess<Option<(Staged, oneshot::Sender<()>)>>,
+}
+
+#[pymethods]
+impl Rebuild {
+    /// Changes nothing yet.
+    #[new]
+    fn new(group: Py<Group>, change: &[u8]) -> PyResult<Self> {
+        Ok(Self { group, change: decode("change", change)?, staged: None.into() })
+    }
+
+    /// The feature group with its new features, also encoded. It is only for decoding, not for writes.
+    fn preview(&self) -> PyResult<(Group, Vec<u8>)> {
+        let mut group = self.group.get().group.definition().clone();
+        if let Some(new) = self.change.group() {
+            (group.features, group.ttl, group.event_time_unit) = (new.features.clone(), new.ttl, new.event_time_unit);
+        }
+        group.check().map_err(invalid)?;
+        Ok((self.open(&group), group.to_bytes()))
+    }
+
+    fn check_room(&self, py: Python<'_>, keys: u64) -> PyResult<Option<String>> {
+        let Group { group, engine, .. } = self.group.get();
+        engine.wait(py, Staged::check_room(group, keys))?.map_err(of_load)
+    }
+
+    /// Returns the generation to fill.
+    fn stage(&mut self, py: Python<'_>) -> PyResult<Group> {
+        let (Group { group, engine, .. }, (running, ended)) = (self.group.get(), oneshot::channel());
+        engine.spawn(async { _ = ended.await });
+        let staged = engine.wait(py, Staged::begin(group, self.change.clone()))?.map_err(of_load)?;
+        let target = self.open(staged.staged().definition());
+        *self.staged = Some((staged, running));
+        Ok(target)
+    }
+
+    fn pause(&self, py: Python<'_>, duration_us: i64) -> PyResult<()> {
+        self.group.get().engine.wait(py, self.running()?.pause(duration_us))?.map_err(of_load)
+    }
+
+    /// Takes the encoded checkpoints of each source, and returns notes.
+    fn switch(&self, py: Python<'_>, sources: Vec<Vec<u8>>) -> PyResult<Vec<String>> {
+        let sources = sources.iter().map(|source| decode("checkpoints", source)).collect::<PyResult<_>>()?;
+        self.group.get().engine.wait(py, self.running()?.switch(sources))?.map_err(of_load)
+    }
+
+    /// Discards the generation unless it has become current.
+    fn close(&mut self, py: Python<'_>) -> PyResult<()> {
+        self.staged.take().map_or(Ok(()), |(staged, _running)| self.group.get().engine.wait(py, staged.end()))
+    }
+}
+
+impl Rebuild {
+    fn running(&self) -> PyResult<&Staged> {
+        self.staged.as_ref().map(|(staged, _)| staged).ok_or_else(|| invalid("the rebuild is not staged"))
+    }
+
+    fn open(&self, definition: &FeatureGroup) -> Group {
+        let Group { group, engine, opened_at } = self.group.get();
+        let group = group.client().group_of(definition.clone());
+        Group { group: group.into(), engine: (**engine).clone().into(), opened_at: *opened_at }
+    }
+}

@@ -1,0 +1,144 @@
+"""`stoa rebuild` from history. connectors/kafka/tests/test_rebuild.py has the tests with sources."""
+
+import json
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+
+import pytest
+
+import stoa
+from stoa._program import PROGRAM
+from stoa.errors import Conflict, StoaError
+from stoa.offline import _rebuild
+from support import variables
+from test_aggregates import COUNT, FIELDS, NOW, SUM, definition_of, events, read
+
+
+def command(client, *arguments, status=0):
+    done = subprocess.run([PROGRAM, *arguments], env=variables(client), text=True, capture_output=True, check=False)
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def rebuild(client, group, *options, status=0, **changes):
+    Path("new.yaml").write_text(stoa.definitions.to_yaml(definition_of(group, **changes)))
+    return command(client, "rebuild", group.name, "-f", "new.yaml", *options, status=status)
+
+
+def train(view, *times, column="events", **options):
+    labels = {"id": [1] * len(times), "t": list(times)}
+    return view.training_set(labels, time="t", **options).to_arrow()[column].to_pylist()
+
+
+def now():
+    return datetime.now(timezone.utc)
+
+
+def view_of(client, group, *features):
+    name, columns = f"{group.entity}_new", [{"group": group.name, "feature": one} for one in features]
+    view = {"kind": "feature_view", "project": "p", "name": name, "version": 1, "entities": [group.entity]}
+    Path("view.yaml").write_text(json.dumps(view | {"features": columns}))
+    client.apply(Path("view.yaml"))
+    return client.view(f"p/{name}@1")
+
+
+def test_an_aggregate_and_an_event_id_are_added_and_rolled_back(client, define):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
+    group.write(events(1, 1, 2, 20), name="events")
+    group.history.flush()
+    group.history.backfill(events(25, 40))
+    before, name = now(), f"{group.entity}_before"
+    assert train(view, before, name=name) == [3]
+    changes = {"aggregates": [SUM, COUNT], "event_id": stoa.EventId(["item"], limit=1)}
+    with pytest.raises(Conflict, match=f"stoa rebuild {group.name} -f FILE"):
+        client.plan(definition_of(group, **changes))
+    assert "from 5 distinct events" in rebuild(client, group, **changes)
+    assert not client.plan(definition_of(group, **changes))
+    new = view_of(client, group, "spend")
+    assert (read(view), read(new, "spend")) == (2, pytest.approx(4.8))
+    assert train(view, NOW - timedelta(39), before, now()) == [1, 2, 2]
+    assert view.training_set({"id": [1], "t": [before]}, time="t").report.late == dict.fromkeys([*FIELDS, "events"], 0)
+    assert train(view, before, now(), as_served=True) == [3, 2]
+    assert train(new, before, now(), column="spend", as_served=True) == [None, pytest.approx(4.8)]
+    assert client.training_set(name).to_arrow()["events"].to_pylist() == [3]
+    client.drop_training_set(name)
+
+    command(client, "drop", "view", new.name)
+    command(client, "rollback", group.name, "--yes")
+    assert (read(view), train(view, NOW - timedelta(39), now())) == (3, [1, 3])
+
+
+@pytest.mark.full
+def test_writes_count_once_whenever_they_arrive(client, define, monkeypatch):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
+    other, _ = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
+    other.write(events(3, 4), name="events")
+    other.history.flush()
+    written = []
+
+    def before(step, action):
+        original = getattr(_rebuild._Rebuild, step)
+        monkeypatch.setattr(_rebuild._Rebuild, step, lambda self: (action(), original(self))[1])
+
+    # Identical events: in history, just before the staging, and copied.
+    group.write(events(1), name="events")
+    for step in ("run", "_flush"):
+        before(step, lambda: written.append(group.write(events(1), name=f"event{len(written)}")))
+    # These have origins, so they are not copied.
+    before("_switch", lambda: group.history.refill(other.history.location))
+    flags = dict.fromkeys(["json", "dry_run", "kafka_only", "keep_archived", "allow_incomplete", "changes_sources"])
+    _rebuild.run_command(client, {"group": group.name, "change": "00" * 8, **flags})
+    assert [read(view), *train(view, now()), *train(view, now(), as_served=True)] == [3 + len(written)] * 3
+
+
+@pytest.mark.full
+def test_open_clients_lose_no_write_and_see_no_dip(client, define):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
+    done = threading.Event()
+
+    def write():
+        count = 0
+        while not done.wait(0.02):
+            group.write(events(1))
+            count += 1
+            assert read(view) == count
+        return count
+
+    with ThreadPoolExecutor(1) as pool:
+        count = pool.submit(write)
+        try:
+            rebuild(client, group, aggregates=[SUM, COUNT])
+            rebuild(client, group)
+        finally:
+            done.set()
+    assert [count.result()] == [read(view)] == train(view, now())
+
+
+@pytest.mark.full
+def test_what_cannot_be_rebuilt_is_refused(client, define):
+    plain, _ = define(FIELDS)
+    assert "stoa source rewind" in command(client, "rebuild", plain.name, status=1)
+    unarchived, _ = define(FIELDS, aggregates=[COUNT], event_time="at")
+    assert "neither history nor a Kafka source" in rebuild(client, unarchived, status=1)
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
+    group.write(events(1), name="events")
+    group.history.flush()
+    before, features = now(), [stoa.Feature(*one) for one in ({"brand": "String"} | FIELDS).items()]
+    assert "history lacks brand" in rebuild(client, group, features=features, status=1)
+    assert "does not fit the new definition" in rebuild(client, group, aggregates=[SUM], status=1)
+    assert "define a new version" in rebuild(client, group, late_horizon="3d", status=1)
+    assert "Nothing was changed" in rebuild(client, group, "--dry-run", aggregates=[replace(COUNT, window="1h")])
+    assert not client.plan(definition_of(group))
+
+    assert "stoa history gaps" in rebuild(client, group, "--allow-incomplete", features=features)
+    with pytest.raises(StoaError, match="a rebuild could not decode"):
+        train(view, now())
+    group.history.accept_gaps()
+    group.write([events(2)[0] | {"brand": "b"}], name="brand")
+    assert [read(view)] == train(view, now()) == [2]
+    command(client, "rollback", group.name, "--discard", "previous", "--yes")
+    assert "history cannot reverse" in command(client, "rollback", group.name, "--to", before.isoformat(), status=1)
