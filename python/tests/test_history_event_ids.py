@@ -12,6 +12,7 @@ from stoa import Aggregate
 from stoa.errors import BadRows, Conflict, InvalidInput
 from stoa.offline._maintenance import compact
 from stoa.offline._retention import apply_retention
+from support import command
 from test_aggregates import NOW, read
 from test_backfill import table_of
 from test_history_switches import fixture_table
@@ -68,7 +69,8 @@ def test_another_version_gets_each_event_once(orders, way, without):
 
 
 @pytest.mark.full
-def test_duplicates_that_the_store_counted_are_reported_and_not_replayed(orders):
+@pytest.mark.parametrize("repair", ["rebuild", "rollback"])
+def test_duplicates_that_the_store_counted_are_reported_and_not_replayed(client, orders, repair):
     group, view = orders()
     for name in ("first", "again"):
         group.write(events(0, 1, 2, 3), name=name)
@@ -76,8 +78,11 @@ def test_duplicates_that_the_store_counted_are_reported_and_not_replayed(orders)
     assert {one.cause for one in view.compare().differences} == {"unchecked_events"}
     with pytest.warns(UserWarning, match="duplicates arrived beyond"):
         assert train(view, -1, as_served=True) == 1111
-    group.write(events(4), name="undone")
-    group.rollback()
+    if repair == "rebuild":
+        command(client, "rebuild", group.name)
+    else:
+        group.write(events(4), name="undone")
+        group.rollback()
     assert read(view, "total") == train(view) == 1111
     group.write(events(4, days=0), name="corrected")
     assert (train(view), train(view, 3)) == (11111, 1000)

@@ -5,10 +5,12 @@ from datetime import timedelta
 
 import pytest
 
+from stoa.definitions import to_yaml
 from stoa.errors import Conflict, InvalidInput, NotFound
 from support import command
 from test_aggregates import COUNT, FIELDS, NOW, SUM, definition_of, events, read
 from test_backfill import stray_files
+from test_delta import run
 
 
 @pytest.fixture
@@ -97,6 +99,22 @@ def test_a_backfill_of_events_that_history_missed_is_not_refilled(client, define
     client.apply(definition_of(group, history=True))
     group.history.backfill(events(3, 2, 1))
     group.history.accept_gaps()
-    with pytest.raises(Conflict, match="in its gap"):
+    with pytest.raises(Conflict, match="in its gap") as refusal:
         group.history.refill()
     assert counts(view) == (2, 3)
+    command(client, *re.search(r"`stoa (.*?)`", str(refusal.value))[1].split())
+    assert counts(view) == (3, 3)
+
+
+@pytest.mark.full
+def test_a_rebuild_counts_an_overlap_twice_only_if_forced_and_an_event_id_repairs_it(client, counter, here):
+    group, view = counter()
+    group.history.backfill(events(3, 2))
+    group.write(events(2, 1), name="live")
+    refusal = run(client, "rebuild", group.name).stderr
+    command(client, *re.search(r"first run `stoa (.*?)`", refusal)[1].split())
+    command(client, "rebuild", group.name)
+    assert counts(view) == (4, 4)
+    (here / "ids.yaml").write_text(to_yaml(definition_of(group, history=True, event_id="item")))
+    command(client, "rebuild", group.name, "-f", "ids.yaml")
+    assert counts(view) == (3, 3)

@@ -7,9 +7,12 @@ from datetime import datetime, timedelta
 from .._keys import microseconds
 from ..errors import Conflict, InvalidInput
 from ._duckdb import DuckDB
-from ._events import IS_EVENT, STREAM, Wanted
+from ._events import IS_EVENT, STREAM, Wanted, event_rows
 from ._segments import Segments
-from ._state import State
+from ._state import BLOCK_ROWS, State, first_order_of
+from ._table import Table
+
+_FORCE = "use force=True (--force)"
 
 
 @dataclass(frozen=True)
@@ -22,11 +25,10 @@ class Overlap:
     order: int
     """The `_order` of one of them."""
 
-    def refusal(self, group: str, remedy: str) -> Conflict:
+    def refusal(self, group: str, remedy: str, force: str = _FORCE) -> Conflict:
         return Conflict(
             f"{group} already has events from {self.first} to {self.last}, and {self.events:,} more from that period "
-            f"could count twice, so nothing was changed. {remedy}. If they are different events, use force=True "
-            "(--force)"
+            f"could count twice, so nothing was changed. {remedy}. If they are different events, {force}"
         )
 
     @property
@@ -54,6 +56,20 @@ def find_overlap(engine: DuckDB, keys: Iterable[str], new: str, existing: str) -
         FROM added, (SELECT min(_event_time) AS _first, max(_event_time) AS _last FROM others)
         WHERE _event_time BETWEEN _first AND _last""")
     return Overlap(_exact_time(first_us), _exact_time(last_us), events, order) if events else None
+
+
+def check_backfills(engine: DuckDB, table: Table, wanted: Wanted, written: str, force: str = _FORCE) -> None:
+    """Raises if events were `written` for the period of a wanted backfill, which can happen after its own check."""
+    if not (blocks := [one.block for one in table.state.backfills if not one.at_us]):
+        return
+    name, block = table.spec.name, f"(_order - {first_order_of(0)}) // {BLOCK_ROWS}"
+    new = f"(FROM {event_rows(engine, table, wanted)} WHERE {block} IN {blocks})"
+    if found := find_overlap(engine, table.spec.keys, new, written):
+        number = (found.order - first_order_of(0)) // BLOCK_ROWS
+        remedy = f"Run `stoa history undo-backfill {name} {number}`, and repeat that backfill without the period"
+        if any(one.block == number for one in table.state.inherited):
+            remedy = f"If it has all events since then, inherit again with {found.before}"
+        raise found.refusal(name, remedy, force)
 
 
 def trained_events(state: State) -> Wanted:

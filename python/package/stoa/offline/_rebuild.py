@@ -18,6 +18,7 @@ from .._progress import Meter
 from ..errors import Conflict, Forbidden, InvalidInput, Unavailable
 from ._duckdb import DuckDB, background_memory
 from ._locate import statuses_of
+from ._overlap import check_backfills
 from ._rebuild_events import Events
 from ._rebuild_kafka import KafkaReader, KafkaSummary
 from ._rollback import SKEW_US_MAX, flushed_table
@@ -81,6 +82,11 @@ class _Rebuild:
             self._reader = stack.enter_context(closing(KafkaReader(job, preview, request)))
         self._decoded = self._read_kafka()
         self._others = events.not_reread(self._archived, self._kafka.streams)
+        if table and not self._target.event_id:
+            # These are the events that a forced refill sends.
+            wanted = {"_source = 'backfill'": self._spans, "_source = 'inherited'": [] if sources else self._spans}
+            force = f"first run `stoa history refill {group.name} --force`"
+            check_backfills(engine, table, wanted, events.written(self._decoded, self._archived), force)
 
     def check(self) -> dict[str, Any]:
         """Refuses if events are missing, and returns the report so far."""

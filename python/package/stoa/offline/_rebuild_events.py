@@ -70,6 +70,11 @@ class Events:
             FROM {self.none} UNION ALL BY NAME SELECT {columns}, unhex({origin_of(table)}) AS _origin, {rank} AS _rank
             FROM {scan} WHERE {IS_EVENT} AND {condition(engine, spans)} AND {where})"""
 
+    def written(self, decoded: str, archived: str) -> str:
+        """The events that were not backfilled, in the form that `find_overlap` takes."""
+        events = f"FROM {decoded} UNION ALL FROM {archived} WHERE _rank < {_UNARCHIVED_RANK}"
+        return f"(SELECT {self._keys}, _event_time, hex(_origin) AS _origin FROM ({events}))"
+
     def offsets(self, archived: str) -> dict[str, tuple[int, int]]:
         """By stream: the first Kafka offset, and the number of records."""
         query = f"""

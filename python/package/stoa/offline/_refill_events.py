@@ -19,10 +19,10 @@ from ..errors import Conflict, InvalidInput, Unavailable, _from_message
 from ._duckdb import DuckDB, background_memory
 from ._events import IS_EVENT, Wanted, check_inputs, distinct_events, event_rows, id_columns
 from ._locate import current_tables, statuses_of
-from ._overlap import before_sql, find_overlap, trained_events
+from ._overlap import before_sql, check_backfills, find_overlap, trained_events
 from ._schema import ORIGIN, GroupSpec
 from ._segments import END_US, START_US, Segments
-from ._state import BLOCK_ROWS, first_order_of, format_time
+from ._state import format_time
 from ._table import Table
 
 _BATCH_ROWS = 65_536
@@ -130,19 +130,9 @@ class EventRefill:
         return f"(FROM {events} e ANTI JOIN {counted} c ON {same})"
 
     def _check_backfills(self, wanted: Wanted) -> None:
-        """Events can have been written after a backfill, for the same period."""
-        engine, table, name = self._engine, self._table, self._table.spec.name
-        blocks = [one.block for one in table.state.backfills if not one.at_us]
-        if not (self._checks_overlap and blocks) or table.spec.event_id:
-            return
-        block = f"(_order - {first_order_of(0)}) // {BLOCK_ROWS}"
-        new = f"(FROM {event_rows(engine, table, wanted)} WHERE {block} IN {blocks})"
-        if found := find_overlap(engine, table.spec.keys, new, event_rows(engine, table, _counted(table))):
-            number = (found.order - first_order_of(0)) // BLOCK_ROWS
-            if any(one.block == number for one in table.state.inherited):
-                raise found.refusal(name, f"If it has all events since then, inherit again with {found.before}")
-            undo = f"stoa history undo-backfill {name} {number}"
-            raise found.refusal(name, f"Run `{undo}`, and repeat that backfill without the period")
+        if self._checks_overlap and not self._table.spec.event_id:
+            counted = event_rows(self._engine, self._table, _counted(self._table))
+            check_backfills(self._engine, self._table, wanted, counted)
 
     def _check_gaps(self, events: str) -> None:
         """The store has counted the events that history lost, so a backfill that fills a gap must not be sent."""
