@@ -30,6 +30,12 @@ class Kafka:
     def stop(self) -> None:
         subprocess.run([SCRIPT, "stop"], env=self._env, check=True)
 
+    def create(self, topic: str, partitions: int) -> None:
+        from confluent_kafka.admin import AdminClient, NewTopic
+
+        admin = AdminClient({"bootstrap.servers": self.address})
+        admin.create_topics([NewTopic(topic, partitions)])[topic].result()
+
     def produce(self, topic: str, rows: Iterable[Document]) -> None:
         from confluent_kafka import Producer
 

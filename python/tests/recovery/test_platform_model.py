@@ -3,7 +3,7 @@
 import pytest
 
 from .platform_model import usage
-from .platform_model.model import KEYS, encode, now
+from .platform_model.model import KEYS, PURCHASES, encode, now
 from .platform_model.registry import ACTIONS, Action, parse
 from .platform_model.runner import Run, Runner, coverage, themes_of
 from .platform_model.violation import Invariant, Violation
@@ -50,6 +50,10 @@ def acknowledge_and_lose_a_write(world):
     world.model.add(GROUP, world.model.new_events(GROUP, KEYS, ["n"], now()))
 
 
+def count_an_order_twice(world):
+    world.home.write(PURCHASES, {0: {"n": 1, "order_id": "another"}}, key=world.owner_keys["crm"])
+
+
 def add_a_row_to_history(world):
     usage.train(world, GROUP)
     row = {"customer_id": 5, "at": now(), "n": encode(999, GROUP, "n", 5)}
@@ -80,6 +84,7 @@ def stay_unhealthy(world):
     ("bug", "themes", "invariant"),
     [
         (acknowledge_and_lose_a_write, [], Invariant.SERVED),
+        (count_an_order_twice, ["events", "history"], Invariant.SERVED),
         (add_a_row_to_history, ["history"], Invariant.COPIES),
         (skip_an_erasure, [], Invariant.FORWARD),
         (skip_a_revocation, [], Invariant.FORWARD),

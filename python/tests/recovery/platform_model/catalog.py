@@ -7,10 +7,11 @@ import yaml
 
 from .. import documents
 from ..documents import Document
-from .model import HOME, MEMBER, PERSONAL, PROJECTS, STREAMED, Group, Model, other, project_of
+from .model import HOME, MEMBER, PERSONAL, PROJECTS, PURCHASES, STREAMED, Group, Model, other, project_of
 
 ACCESS = {"owners": ["admin"]}
 TOPIC = "orders"
+PURCHASES_TOPIC = "purchases"
 
 
 def view_of(group: str, feature: str) -> str:
@@ -27,6 +28,7 @@ def definitions(model: Model) -> Iterator[Document]:
     for project, owner in model.owner.items():
         mirrors = [other(owner)] if project in model.mirrored else []
         yield documents.project(project, access=ACCESS, cluster=owner, mirrors=mirrors)
+    yield from purchase_definitions(model)
     for name, group in model.groups.items():
         yield from group_definitions(model, name, group)
         if name in model.granted:
@@ -54,8 +56,22 @@ def group_definitions(model: Model, name: str, group: Group) -> Iterator[Documen
     for feature in group.live:
         yield documents.view(view_of(name, feature), f"{name}.{feature}")
     if name == STREAMED and "kafka" in model.themes:
-        source = {"name": TOPIC, "topic": TOPIC, "format": "json", "group": f"{name}@1"}
-        yield {"kind": "source", "project": project_of(name)} | source
+        yield _source(name, TOPIC)
+
+
+def purchase_definitions(model: Model) -> Iterator[Document]:
+    if "events" in model.themes:
+        fields = [documents.N, {"name": "order_id", "type": "String"}]
+        yield from documents.table(
+            PURCHASES, features=fields, aggregates=documents.SUMS, event_id="order_id", history=True
+        )
+        if "kafka" in model.themes:
+            yield _source(PURCHASES, PURCHASES_TOPIC)
+
+
+def _source(group: str, topic: str) -> Document:
+    source = {"name": topic, "topic": topic, "format": "json", "group": f"{group}@1"}
+    return {"kind": "source", "project": project_of(group)} | source
 
 
 class Exported(NamedTuple):
@@ -72,6 +88,8 @@ def parse(export: str) -> Exported:
             case {"kind": "project", "name": name} if name in PROJECTS:
                 found.owner[name] = document.get("cluster", HOME)
                 found.mirrored.update([name] if document.get("mirrors") else [])
+            case {"aggregates": _}:
+                pass
             case {"kind": "feature_group", "project": project, "name": name, "features": features, "ttl": ttl}:
                 dropped = frozenset(feature["name"] for feature in features if feature.get("dropped"))
                 found.groups[f"{project}/{name}"] = Group(tuple(feature["name"] for feature in features), dropped, ttl)

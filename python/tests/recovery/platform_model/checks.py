@@ -15,7 +15,7 @@ from ..cluster import stop
 from ..waiting import poll
 from . import remedies
 from .catalog import Exported, granted_view, view_of
-from .model import EPOCH, KEYS, PERSONAL, STREAMED, Column, Group, now, origin, other, project_of
+from .model import EPOCH, KEYS, PERSONAL, PURCHASES, STREAMED, Column, Group, now, origin, other, project_of
 from .violation import Invariant, Violation
 from .world import World
 
@@ -34,6 +34,8 @@ def check(world: World) -> None:
     remedies.heal(world)
     check_reads(world)
     check_access(world)
+    if "events" in world.model.themes:
+        _converge(world, lambda: list(_aggregate_problems(world)))
 
 
 def readers(world: World) -> Iterator[Reader]:
@@ -81,9 +83,7 @@ def check_history(world: World, name: str, version: str | None = None) -> None:
     view = f"{name}_training"
     world.home.apply(documents.view(view, *(f"{version or name}.{feature}" for feature in group.live)))
     times = [now(), *sorted({event.at for event in group.events} - {EPOCH})]
-    table = poll(lambda: _train(world, name, view, times), lambda result: isinstance(result, dict), world.patience)
-    if isinstance(table, str):
-        raise Violation(Invariant.HEALTH, f"no training set for {name}: {table}")
+    table = training_set(world, name, view, times)
     world.client.drop("view", f"{view}@1")
     for index, at in enumerate(times[:1] if name in model.gaps else times):
         for feature in group.live:
@@ -91,6 +91,14 @@ def check_history(world: World, name: str, version: str | None = None) -> None:
             if got != (expected := model.column(name, feature, at=at)):
                 detail = f"a training set has {name}.{feature} = {got} at {at if index else 'present'}"
                 raise _mismatch(world, Invariant.COPIES, detail, got, expected)
+
+
+def training_set(world: World, name: str, view: str, times: list[datetime]) -> dict[str, Column]:
+    """Every key at every time. The first time is replaced by the present."""
+    table = poll(lambda: _train(world, name, view, times), lambda result: isinstance(result, dict), world.patience)
+    if isinstance(table, str):
+        raise Violation(Invariant.HEALTH, f"no training set for {name}: {table}")
+    return table
 
 
 def adopt_definition(exported: Exported, name: str, *candidates: Group | None) -> Group:
@@ -150,6 +158,29 @@ def _compare(world: World, reader: Reader) -> Violation | None:
     if reader.may_lag and all(got[key] in (before[key], expected[key]) for key in KEYS):
         return problem
     raise problem
+
+
+def _aggregate_problems(world: World) -> Iterator[Violation]:
+    """An order that counts twice fails at once, as does any difference that cannot be lag."""
+    model, project = world.model, project_of(PURCHASES)
+    clusters = world.clusters.values() if project in model.mirrored else [world.owner(project)]
+    seen = {cluster.name: cluster.read(PURCHASES, KEYS, key=world.owner_keys[project]) for cluster in clusters}
+    try:
+        columns = world.view(f"{PURCHASES}@1").get(list(KEYS), timeout=1).to_dict().values()
+        seen["the open client"] = [list(row) for row in zip(*columns, strict=True)]
+    except stoa.StoaError as error:
+        seen["the open client"] = repr(error)
+    for reader, rows in seen.items():
+        if isinstance(rows, str) or any(row[0] in ("unavailable", "stale") for row in rows):
+            yield Violation(Invariant.HEALTH, f"{reader} returned {PURCHASES} = {rows}")
+            continue
+        got, expected = [row if isinstance(row[0], int) else None for row in rows], model.totals(model.counted)
+        if got != expected:
+            problem = Violation(Invariant.SERVED, f"{reader} returned {PURCHASES} = {got}, expected {expected}")
+            may_lag = world.kafka or reader != model.owner[project]
+            if not may_lag or any(count != total.bit_count() for count, total in filter(None, got)):
+                raise problem
+            yield problem
 
 
 def _mismatch(world: World, invariant: Invariant, detail: str, got: Column, expected: object) -> Violation:

@@ -9,7 +9,7 @@ from functools import partial
 from .. import documents
 from ..cluster import Cluster, stop
 from ..waiting import poll
-from . import catalog, checks, remedies, usage
+from . import aggregates, catalog, checks, remedies, usage
 from .model import (
     CLUSTERS,
     GROUPS,
@@ -200,3 +200,6 @@ def _recover(world: World, cluster: str, saved: Snapshot, intact: Collection[str
         world.issue_keys()
     for name in model.groups:
         checks.adopt_rows(world, name, outcomes[name], Invariant.SERVED)
+    if "events" in model.themes:
+        # With event IDs, an application recovers by sending everything again.
+        aggregates.duplicate(world, "http")

@@ -5,6 +5,7 @@ import subprocess
 from contextlib import suppress
 
 from ..cluster import stop
+from ..documents import Document
 from . import checks
 from .model import GROUPS, KEYS, LATE, STREAMED, Event, Group, Model, now
 from .registry import action
@@ -91,8 +92,12 @@ def rollback_to(world: World, group: str) -> None:
 
 
 def _load(world: World, group: str, events: list[Event]) -> tuple[object, ...]:
+    return _load_rows(world, group, world.rows(events))
+
+
+def _load_rows(world: World, group: str, rows: list[Document]) -> tuple[object, ...]:
     """Writes the input, always under the same name, and returns the command."""
-    rows, path = world.rows(events), world.testbed.dir / "nightly.csv"
+    path = world.testbed.dir / "nightly.csv"
     with path.open("w", newline="") as file:
         writer = csv.DictWriter(file, list(rows[0]))
         writer.writeheader()
@@ -101,10 +106,14 @@ def _load(world: World, group: str, events: list[Event]) -> tuple[object, ...]:
 
 
 def _merge(world: World, group: str, events: list[Event]) -> None:
-    # Status 4 says that no row is readable, because all keys were deleted or erased later.
-    if world.run(world.owner(group), *_load(world, group, events)).code not in (0, 4):
-        raise Violation(Invariant.HEALTH, f"a valid load failed: {world.transcript[-1]}")
+    merge_rows(world, group, world.rows(events))
     world.model.add(group, events)
+
+
+def merge_rows(world: World, group: str, rows: list[Document]) -> None:
+    # Status 4 says that no row is readable, because all keys were deleted or erased later.
+    if world.run(world.owner(group), *_load_rows(world, group, rows)).code not in (0, 4):
+        raise Violation(Invariant.HEALTH, f"a valid load failed: {world.transcript[-1]}")
 
 
 def _roll_back(world: World, group: str, to: Group, *options: str) -> None:

@@ -13,6 +13,7 @@ FEATURES = "n", "visits", "salary"
 PERSONAL = "salary"
 KEYS = range(6)
 STREAMED = "shop/orders"
+PURCHASES = "crm/purchases"
 TTLS = {"30d": timedelta(days=30), "2h": timedelta(hours=2)}
 LONG_TTL, SHORT_TTL = TTLS
 # Within the long TTL, and beyond the short one plus the late horizon, when rows are removed.
@@ -106,6 +107,7 @@ class Snapshot:
 
     groups: dict[str, Group]
     owner: dict[str, str]
+    counted: frozenset[Event]
     at: datetime = field(default_factory=now)
 
     def groups_in(self, cluster: str) -> list[tuple[str, Group]]:
@@ -129,6 +131,12 @@ class Model:
         # Projects that were promoted by force. Their history continues only if the operator adopts it.
         self.forced: set[str] = set()
         self.serial = 0
+        self.orders = 0
+        # All purchases, those in Kafka, those that were backfilled, and those that the aggregates hold.
+        self.purchased: set[Event] = set()
+        self.produced: set[Event] = set()
+        self.backfilled: set[Event] = set()
+        self.counted: frozenset[Event] = frozenset()
 
     def owner_of(self, group: str) -> str:
         return self.owner[project_of(group)]
@@ -139,7 +147,7 @@ class Model:
     def snapshot(self) -> Snapshot:
         if STREAMED in self.groups:
             self.add(STREAMED, self.topic)
-        return Snapshot(dict(self.groups), dict(self.owner))
+        return Snapshot(dict(self.groups), dict(self.owner), self.counted)
 
     def move(self, project: str, cluster: str) -> None:
         self.owner[project] = cluster
@@ -176,6 +184,12 @@ class Model:
             if event.feature in (feature, None) and at - TTLS[group.ttl] < event.at <= at and not self.is_erased(event):
                 values[event.key] = event.value
         return values
+
+    def totals(self, purchases: Iterable[Event], at: datetime = NEVER) -> list[list[int] | None]:
+        """Each key's count and sum of these purchases and those in Kafka."""
+        events = [event for event in {*purchases, *self.produced} if event.at <= at and not self.is_erased(event)]
+        amounts = [[event.value for event in events if event.key == key] for key in KEYS]
+        return [[len(values), sum(values)] if values else None for values in amounts]
 
     def has_newer_rows(self, name: str, than: Group) -> bool:
         group = self.groups[name]

@@ -9,7 +9,7 @@ from ..cluster import stop
 from ..waiting import poll
 from . import checks
 from .catalog import view_of
-from .model import CLUSTERS, GROUPS, PROJECTS, Group, Model, other, project_of
+from .model import CLUSTERS, GROUPS, PROJECTS, PURCHASES, Group, Model, other, project_of
 from .registry import action
 from .usage import exists
 from .violation import Invariant, Violation
@@ -47,6 +47,8 @@ def _groups(project: str) -> list[str]:
 def restore_project(world: World, project: str) -> None:
     saved = {group: world.model.backed_up(group, 0) for group in _groups(project)}
     _replace(world, saved, "restore", world.backups(world.owner(project)), "--project", project, "--overwrite")
+    if project == project_of(PURCHASES):
+        world.model.counted = world.model.backups[world.model.owner[project]][-1].counted
 
 
 @action(GROUPS, weight=2, when=lambda model, group: group in model.previous)

@@ -12,13 +12,15 @@ from tempfile import TemporaryDirectory
 
 from ..testbed import CAN_MOCK_CLOCKS, Testbed
 from ..waiting import WAIT_SECONDS_MAX
-from . import batches, checks, faults, loads, operations, usage  # noqa: F401 (registers actions)
+from . import aggregates, batches, checks, faults, loads, operations, usage  # noqa: F401 (registers actions)
 from .model import CLUSTERS, GROUPS, Model, project_of
 from .registry import ACTIONS, Step, draw
 from .violation import Invariant, Violation
 from .world import Refused, World
 
-THEMES = sorted({action.theme for action in ACTIONS.values() if action.theme} - {"kafka"})
+THEMES = sorted({action.theme for action in ACTIONS.values() if action.theme} - {"kafka", "events"})
+# Drawn last, so that a seed keeps its other themes.
+THEMES.append("events")
 
 
 @dataclass
@@ -41,6 +43,7 @@ def themes_of(seed: int) -> list[str]:
     random = Random(f"themes {seed}")
     themes = {theme for theme in THEMES if random.random() < 0.5}
     themes |= {"mirrors"} if "moves" in themes else set()
+    themes |= {"history"} if "events" in themes else set()
     return sorted(themes if CAN_MOCK_CLOCKS else themes - {"clocks"})
 
 
@@ -105,6 +108,9 @@ def _prepare(world: World) -> None:
         usage.write_native(world, group, "low")
     if world.kafka:
         usage.produce(world, "last")
+    if "events" in world.model.themes:
+        aggregates.purchase(world, "http", "all")
+        aggregates.purchase(world, "kafka" if world.kafka else "python", "low")
     checks.check(world)
     for cluster in CLUSTERS:
         operations.backup(world, cluster)
@@ -137,6 +143,8 @@ def _finish(world: World) -> None:
             checks.check(world)
         if world.model.has_history(group):
             checks.check_history(world, group)
+    if "events" in world.model.themes:
+        aggregates.train_aggregates(world)
 
 
 def coverage(runs: Iterable[Run]) -> str:
