@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import stoa
+from stoa._load_job import LoadJob
 from stoa._program import PROGRAM
 from stoa.errors import Conflict, StoaError
 from stoa.offline import _rebuild
@@ -131,6 +132,9 @@ def test_what_cannot_be_rebuilt_is_refused(client, define):
     assert "history lacks brand" in rebuild(client, group, features=features, status=1)
     assert "does not fit the new definition" in rebuild(client, group, aggregates=[SUM], status=1)
     assert "define a new version" in rebuild(client, group, late_horizon="3d", status=1)
+    with LoadJob(group, {}, input="a job") as job:
+        assert "a job has not finished" in rebuild(client, group, event_id="item", status=1)
+        job.finish([])
     assert "Nothing was changed" in rebuild(client, group, "--dry-run", aggregates=[replace(COUNT, window="1h")])
     assert not client.plan(definition_of(group))
 

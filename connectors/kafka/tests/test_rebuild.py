@@ -171,3 +171,28 @@ def test_events_from_kafka_and_history_count_once_beyond_the_limit_of_their_ids(
     pipeline.store.stoa(*arguments(pipeline, "--keep-archived"))
     assert values(pipeline) == {1: 50}
     compare(pipeline, "events")
+
+
+def test_a_rebuild_respects_the_start_of_a_source_replacements_and_finished_loads(pipeline, spawn):
+    group, stoa, file = {"aggregates": [SPEND], "history": True}, pipeline.store.stoa, pipeline.dir / "old.csv"
+    pipeline.create(features=FIELDS, group=group, start="latest")
+    spawn("archive", "--to", pipeline.dir / "history", "--group", pipeline.group)
+    pipeline.send(order())
+    pipeline.start()
+    pipeline.drain()
+    pipeline.send(order(amount=2))
+    file.write_text("product_id,amount\n1,4\n")
+    stoa("load", pipeline.group, file, "--force")
+    stoa(*arguments(pipeline, *redefine(pipeline, FIELDS, {"aggregates": [COUNT, SPEND]}, start="latest")))
+    stoa("load", pipeline.group, file, "--force")
+    assert values(pipeline, "spend") == {1: 6}
+
+    stoa("load", pipeline.group, file, "--replace")
+    pipeline.send(order(amount=8))
+    stoa(*arguments(pipeline))
+    assert values(pipeline, "spend") == {1: 12}
+    file.write_text("product_id,amount\n1,16\n")
+    stoa("load", pipeline.group, file, "--force")
+    stoa("rollback", pipeline.group, "--yes")
+    assert values(pipeline, "spend") == {1: 12}
+    compare(pipeline, "spend")

@@ -128,6 +128,6 @@ def test_a_mirror_follows_an_owners_rebuild_and_its_rollback(federation: tuple[C
     with steady_reads(member, "shop/orders", {12, 7}):
         home.must(*rebuild, home.key("owner", "shop", "owner"))
         member.reads("shop/orders", each(7))
-    assert "pause for rebuild" in home.must("audit")
+    assert "pause for rebuild" in home.must("audit", "export")
     home.must("rollback", "shop/orders@1", "--yes")
     member.reads("shop/orders", each(12))

@@ -90,7 +90,8 @@ class _Rebuild:
 
     def check(self) -> dict[str, Any]:
         """Refuses if events are missing, and returns the report so far."""
-        self._accept([*self._kafka.missing, *(self._missing_in(self._table) if self._table else self._unarchived())])
+        missing = self._missing_in(self._table) if self._table else self._unarchived()
+        self._accept([*self._kafka.missing, *missing, *self._unfinished_loads()])
         self.warnings += filter(None, [self._steps.check_room(self._events.count_keys([self._decoded, self._others]))])
         if count := self._kafka.dead_letters:
             self.warnings.append(f"{count:,} records remain dead letters; see `stoa source dead-letters`")
@@ -204,6 +205,17 @@ class _Rebuild:
                 missing.append("some events were written directly, and are not in Kafka")
         return self._kafka.deleted + missing
 
+    def _unfinished_loads(self) -> list[str]:
+        """A load resumes by batch numbers, which stand for other rows once other rows are valid or have other sizes."""
+        if _row_rules(self._current) == _row_rules(self._target):
+            return []
+        loads = [one for one in self._group.loads() if one.mode == "merge" and one.started_us >= self._oldest_us]
+        return [
+            f"the load of {one.input} has not finished, and must not be resumed with other fields; finish it first"
+            for one in {one.identity: one for one in reversed(loads)}.values()
+            if one.outcome in ("running", "interrupted") or (one.outcome == "failed" and one.counts["written"])
+        ]
+
     def _accept(self, missing: list[str]) -> None:
         if missing and not self._job["allow_incomplete"]:
             raise Conflict(
@@ -229,7 +241,7 @@ class _Rebuild:
         """Sends the events with origins that the current generation has received since the last round."""
         events, table = self._events, self._table and self._flush()
         parts = [self._read_kafka()]
-        self._accept(self._kafka.missing)
+        self._accept(self._kafka.missing + self._unfinished_loads())
         if table:
             archived = events.archived(table, [Span(self._order + 1, table.state.order)], f"{ORIGIN} IS NOT NULL")
             parts.append(events.not_reread(archived, self._kafka.streams))
@@ -254,3 +266,11 @@ class _Rebuild:
                 break
         self.warnings += self._steps.switch(list(map(bytes.fromhex, self._kafka.checkpoints)))
         return sent
+
+
+def _row_rules(spec: GroupSpec) -> object:
+    """What decides how a file is read: the fields, the ID, and the strings whose length is limited."""
+    listed = {
+        spec.features[one.of or 0] for one in spec.aggregates.values() if one.function in ("last", "most_frequent")
+    }
+    return spec.features[: min(spec.aggregates)], spec.event_id, {one for one in listed if one.type == "String"}
