@@ -86,7 +86,9 @@ class Answer:
 
     def to_dict(self, *, details: bool = False) -> dict[str, list[Any]]:
         """Returns one list per feature, with None for missing values."""
-        return dict(self.to_arrow(details=details).to_pydict())
+        from ._dates import clamped
+
+        return dict(clamped(self.to_arrow(details=details)).to_pydict())
 
     def to_numpy(
         self, columns: Sequence[str] | None = None, *, dtype: DTypeLike | None = None, missing: float = math.nan
@@ -144,10 +146,12 @@ class Answer:
     def _shown(self) -> pd.DataFrame:
         import pandas as pd
 
+        from ._dates import clamped
+
         def cell(value: object, status: Status) -> str:
             return str(value) if status is Status.PRESENT else f"({status})" if value is None else f"{value} ({status})"
 
-        first = self.to_arrow().slice(0, _ROWS_SHOWN).to_pydict()
+        first = clamped(self.to_arrow().slice(0, _ROWS_SHOWN)).to_pydict()
         return pd.DataFrame({name: list(map(cell, values, self.status(name))) for name, values in first.items()})
 
     def _group(self, column: str) -> int:
@@ -165,6 +169,8 @@ def pandas_of(table: pa.Table) -> pd.DataFrame:
     """With nullable integers and booleans, so that a column's type does not depend on its values."""
     import pandas as pd
 
+    from ._dates import clamped
+
     types = {"bool": pd.BooleanDtype(), "int8": pd.Int8Dtype(), "int16": pd.Int16Dtype()}
     types |= {"int32": pd.Int32Dtype(), "int64": pd.Int64Dtype()}
-    return table.to_pandas(types_mapper=lambda kind: types.get(str(kind)))
+    return clamped(table).to_pandas(types_mapper=lambda kind: types.get(str(kind)))
