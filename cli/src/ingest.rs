@@ -60,13 +60,17 @@ pub struct ReplayCommand {
     /// The source.
     #[arg(value_name = "PROJECT/NAME")]
     source: String,
+    /// Also apply Debezium's truncate events, which delete all earlier rows of the feature group.
+    #[arg(long)]
+    truncates: bool,
     #[command(flatten)]
     options: KafkaOptions,
 }
 
 impl ReplayCommand {
     pub fn run(self) -> anyhow::Result<u8> {
-        self.options.execute(json!({"kind": "replay", "source": self.source}))
+        let kind = if self.truncates { "replay_with_truncates" } else { "replay" };
+        self.options.execute(json!({"kind": kind, "source": self.source}))
     }
 }
 

@@ -9,7 +9,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::change_position::{ChangePosition, RangePosition};
 use stoa_protocol::message::Kind;
-use stoa_protocol::scan::{HashRange, KeyList, SCAN_KEYS, ScanCursor, ScanPage, ScanRequest, key_hasher};
+use stoa_protocol::scan::{
+    HashRange, KeyList, SCAN_KEYS, SCAN_TIMES_ONLY, ScanCursor, ScanPage, ScanRequest, key_hasher,
+};
 use stoa_protocol::tagged::{Tagged, TaggedFields};
 use stoa_protocol::timeline::Verdict;
 use stoa_protocol::{
@@ -130,6 +132,14 @@ impl<T: Transport> Client<T> {
         let mut scan = Scan::new(self, group.clone(), position.clone(), HashRange::ALL);
         scan.cursor.remaining = hashes.clone().min().zip(hashes.max()).map(|(first, last)| HashRange { first, last });
         scan.fields.set(SCAN_KEYS, Some(&list));
+        scan
+    }
+
+    /// Like [`Client::scan_keys`], for a writer that needs only event times and sequences. From cluster version 17, the
+    /// rows have no values, and permission to write the feature group is enough.
+    pub fn scan_times(&self, group: &FeatureGroup, position: &ChangePosition, keys: &[&[u8]]) -> Scan<T> {
+        let mut scan = self.scan_keys(group, position, keys);
+        scan.fields.set(SCAN_TIMES_ONLY, Some(&true));
         scan
     }
 

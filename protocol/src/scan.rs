@@ -18,6 +18,9 @@ pub const BOOKMARKS_MAX: usize = 64;
 pub const SCAN_KEYS_MAX: usize = 256;
 /// Limits a [`ScanRequest`] to some keys. Nodes before cluster version 15 reject it.
 pub const SCAN_KEYS: Tag<KeyList> = Tag::new(36);
+/// With [`SCAN_KEYS`], asks for event times and sequences without values, which every writer may read. Nodes before
+/// cluster version 17 ignore it.
+pub const SCAN_TIMES_ONLY: Tag<bool> = Tag::new(78);
 
 const CURSOR_VERSION: u8 = 1;
 

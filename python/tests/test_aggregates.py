@@ -71,7 +71,7 @@ def test_invalid_definitions_are_refused(client, define):
     with pytest.raises(StoaError, match="longest window plus its hop"):
         client.apply(definition_of(group, ttl="7d"))
     source = stoa.Source("first", topic="t", format="json", group=group.name)
-    with pytest.raises(StoaError, match="without updates or deletes"):
+    with pytest.raises(StoaError, match="needs an `event_id`"):
         client.apply(replace(source, format="debezium"))
     with pytest.raises(StoaError, match="only one of its sources"):
         client.apply(source, replace(source, name="second"))

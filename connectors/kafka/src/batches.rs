@@ -82,7 +82,7 @@ pub fn sequence_of(partition: i32, offset: i64) -> u64 {
 }
 
 /// An upper bound on what a value adds to a row beyond its fixed width.
-fn variable_bytes(value: &Value) -> usize {
+pub fn variable_bytes(value: &Value) -> usize {
     match value {
         Value::String(text) => text.len(),
         Value::Binary(bytes) => bytes.len(),

@@ -65,6 +65,10 @@ impl Cluster {
         self.client.is_outdated()
     }
 
+    pub fn client(&self) -> &Client<QuicTransport> {
+        &self.client
+    }
+
     pub fn id(&self) -> ClusterId {
         self.client.map().cluster
     }

@@ -29,6 +29,7 @@ pub enum Command {
     DeadLetters { source: String, json: bool },
     Replay { source: String },
     Rebuild { group: String },
+    ReplayWithTruncates { source: String },
 }
 
 #[derive(Deserialize, Default)]

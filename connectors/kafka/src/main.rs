@@ -4,6 +4,7 @@
 //! partitions. Start reading at `worker.rs` and `reader.rs`; `docs/internals/ingestion.md` explains the design.
 
 mod batches;
+mod capture;
 mod checkpoints;
 mod cluster;
 mod dead_letters;
@@ -67,7 +68,12 @@ fn run(job: Job) -> anyhow::Result<u8> {
         Command::DryRun { sources } => dry_run::run(&connect()?, &kafka, sources),
         Command::DeadLetters { source, json } => replay::list(&connect()?.for_source(source)?, &kafka, source, *json),
         Command::Rebuild { group } => export::run(&connect()?.for_source(group)?, &kafka),
-        Command::Replay { source } => replay::replay(&connect()?.for_source(source)?, &kafka, source),
+        Command::Replay { source } => {
+            replay::replay(&connect()?.for_source(source)?, &kafka, source, replay::Truncates::Report)
+        }
+        Command::ReplayWithTruncates { source } => {
+            replay::replay(&connect()?.for_source(source)?, &kafka, source, replay::Truncates::Apply)
+        }
     }
 }
 

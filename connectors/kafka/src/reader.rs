@@ -152,6 +152,15 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         self.checkpoints.store_start()?;
+        if self.round.copies_table() {
+            // A key can have changes in several partitions, and two workers could not order those between them.
+            let last = if self.unloaded.contains(&0) {
+                self.topic.partitions()?.iter().chain(&self.unloaded).max().copied()
+            } else {
+                None
+            };
+            self.unloaded = last.map_or(Vec::new(), |last| (0..=last).collect());
+        }
         if !self.unloaded.is_empty() {
             let Some(loaded) = self.checkpoints.load(&self.unloaded, is_active)? else {
                 self.retry_at = Instant::now() + RETRY_MAX;

@@ -10,6 +10,7 @@ use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::text;
 use stoa_records::{Action, Failure, Rows};
 
+use crate::capture::{Capture, Input};
 use crate::cluster::{self, Cluster};
 use crate::dead_letters::DeadLetter;
 use crate::kafka::Kafka;
@@ -73,11 +74,21 @@ impl Outcome {
     }
 }
 
+/// What a replay does with Debezium's truncate events.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Truncates {
+    Report,
+    Apply,
+}
+
 /// Exits with status 1 if some records are still unusable or were left out.
-pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str) -> anyhow::Result<u8> {
+pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str, truncates: Truncates) -> anyhow::Result<u8> {
     let source = cluster.open_source(name)?;
-    let replay = if source.group.definition().has_aggregates() { events::replay } else { replay_rows };
-    let Outcome { written, skipped, unusable, reasons, repeated, uncertain, early } = replay(cluster, kafka, &source)?;
+    let outcome = match source.group.definition().has_aggregates() {
+        true => events::replay(cluster, kafka, &source)?,
+        false => replay_rows(cluster, kafka, &source, truncates)?,
+    };
+    let Outcome { written, skipped, unusable, reasons, repeated, uncertain, early } = outcome;
     reasons.iter().try_for_each(|reason| print(reason))?;
     print(&format!("{written} written, {skipped} skipped, {unusable} still unusable"))?;
     if repeated > 0 {
@@ -97,9 +108,10 @@ pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str) -> anyhow::Result<u8
 }
 
 /// Rows keep their original event time and sequence, so a replay can be repeated and never overwrites newer values.
-fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source) -> anyhow::Result<Outcome> {
+fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source, truncates: Truncates) -> anyhow::Result<Outcome> {
     let horizon_us = cluster.now_us().saturating_sub(source.group.definition().late_horizon_us);
     let (mut decoder, mut sink) = (cluster::decoder(cluster, kafka, source)?, Sink::new(cluster, source));
+    let mut capture = Capture::new(cluster, kafka, source, Input::DeadLetters);
     let (mut rows, mut outcome, mut old) = (Rows::default(), Outcome::default(), 0);
     for_each_letter(cluster, kafka, source.definition(), |letter| {
         let decoded = match letter.omitted {
@@ -109,18 +121,29 @@ fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source) -> anyhow::Res
         match decoded {
             Ok(()) => {
                 let kept = || rows.iter().filter(|(action, _)| !matches!(action, Action::Skip(_)));
-                kept().try_for_each(|(action, row)| sink.add(action, row, (letter.partition, letter.offset)))?;
+                kept().try_for_each(|(action, row)| {
+                    letter.with_record(|record| capture.add(&mut sink, action, row, record, letter.offset))
+                })?;
                 old += u64::from(kept().any(|(_, row)| row.event_time < horizon_us));
                 outcome.count(letter, Ok(kept().next().is_some()));
             }
             Err(Failure::Unavailable(reason) | Failure::SchemaChanged(reason)) => bail!(reason),
+            Err(_)
+                if truncates == Truncates::Apply
+                    && let Some(us) = letter.with_record(|record| decoder.truncate_time(record, cluster.now_us())) =>
+            {
+                letter.with_record(|record| capture.truncate(&mut sink, record, letter.offset, us))?;
+                outcome.count(letter, Ok(true));
+            }
             Err(Failure::Unusable(reason)) => outcome.count(letter, Err(reason)),
         }
-        if sink.bytes() >= WRITE_BYTES {
+        if capture.bytes() + sink.bytes() >= WRITE_BYTES {
+            capture.drain(&mut sink)?;
             sink.flush()?;
         }
         Ok(())
     })?;
+    capture.drain(&mut sink)?;
     sink.flush()?;
     if old > 0 {
         tracing::warn!(

@@ -8,6 +8,7 @@ use rdkafka::message::BorrowedMessage;
 use stoa_protocol::source_status::Checkpoint;
 use stoa_records::{Decoder, Failure, Record, Rows, SchemaId};
 
+use crate::capture::{Capture, Input};
 use crate::cluster::{self, Cluster};
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
 use crate::guard::Guard;
@@ -24,6 +25,7 @@ pub struct Round<'a> {
     cluster: &'a Cluster,
     source: &'a Source,
     pub decoder: Decoder,
+    capture: Capture<'a>,
     pub sink: Sink,
     /// Only for aggregates.
     guard: Option<Guard<'a>>,
@@ -44,6 +46,7 @@ impl<'a> Round<'a> {
             cluster,
             source,
             decoder: cluster::decoder(cluster, kafka, source)?,
+            capture: Capture::new(cluster, kafka, source, Input::Topic),
             sink: Sink::new(cluster, source),
             guard: source.group.definition().has_aggregates().then(|| Guard::new(cluster, kafka, source)),
             dead_letter_topic: DeadLetterTopic::new(kafka, source.definition()),
@@ -74,6 +77,10 @@ impl<'a> Round<'a> {
         self.guard.iter_mut().for_each(|guard| guard.note_ends(ends));
     }
 
+    pub fn copies_table(&self) -> bool {
+        self.decoder.copies_table()
+    }
+
     pub fn schema_id(&self) -> Option<SchemaId> {
         self.decoder.established_schema_id()
     }
@@ -83,7 +90,7 @@ impl<'a> Round<'a> {
     }
 
     pub fn is_full(&self) -> bool {
-        self.records >= RECORDS_MAX || self.sink.bytes() + self.dead_letter_bytes >= BYTES_MAX
+        self.records >= RECORDS_MAX || self.capture.bytes() + self.sink.bytes() + self.dead_letter_bytes >= BYTES_MAX
     }
 
     pub fn has_dead_letters(&self) -> bool {
@@ -137,7 +144,7 @@ impl<'a> Round<'a> {
             Ok(()) => {}
         }
         for (action, row) in self.rows.iter() {
-            self.sink.add(action, row, (record.partition, offset))?;
+            self.capture.add(&mut self.sink, action, row, record, offset)?;
         }
         Ok(None)
     }
@@ -158,6 +165,7 @@ impl<'a> Round<'a> {
     /// Dead letters go first, so that a record below an offset mark without a letter is known to have been usable.
     fn send(&mut self) -> anyhow::Result<u64> {
         let letters = std::mem::take(&mut self.dead_letters);
+        self.capture.drain(&mut self.sink)?;
         // With aggregates a dead letter is final, so it must not come from an outdated definition.
         if self.guard.is_some() && !letters.is_empty() {
             self.cluster.check_current(self.source)?;

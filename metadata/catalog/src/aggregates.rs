@@ -19,7 +19,10 @@ impl Catalog {
         }
         let refusal =
             |why: &str| bad(format!("source {}: {} has aggregates, so {why}", source.full_name(), source.group));
-        if source.format == RecordFormat::Debezium || matches!(source.deletes, Deletes::When(_)) {
+        if source.format == RecordFormat::Debezium && !group.has_event_id() {
+            return refusal("it needs an `event_id`, such as the table's primary key, because Debezium repeats events");
+        }
+        if matches!(source.deletes, Deletes::When(_)) {
             return refusal("it needs a topic of events, without updates or deletes");
         }
         if cluster_version < STREAMS_VERSION

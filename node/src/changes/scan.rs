@@ -7,7 +7,9 @@ use stoa_catalog::Who;
 use stoa_env::{Disk, PeerIdentity, Transport};
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::message::decode_request;
-use stoa_protocol::scan::{BOOKMARKS_MAX, KeyList, SCAN_KEYS, SCAN_KEYS_MAX, ScanPage, ScanRequest, key_hasher};
+use stoa_protocol::scan::{
+    BOOKMARKS_MAX, KeyList, SCAN_KEYS, SCAN_KEYS_MAX, SCAN_TIMES_ONLY, ScanPage, ScanRequest, key_hasher,
+};
 use stoa_protocol::stored_rows::{RowLayout, StoredRows};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, PartitionId, Wire};
@@ -34,7 +36,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (_place, state) = (self.followers.take_place()?, self.state());
         let who = self.gate.who(from, &caller, &state.catalog)?;
         let mut group = Cow::Borrowed(known_group(&state, request.group)?);
-        if request.for_backup {
+        let keys = fields.value(SCAN_KEYS)?;
+        let is_times_only = keys.is_some() && fields.value(SCAN_TIMES_ONLY)? == Some(true);
+        if is_times_only {
+            state.catalog.may_write(&who, group.id)?;
+            check_scan(&state, &caller, &group)?;
+            self.gate.charge(&state.catalog, &who, caller.behalf().0, 0, body.len())?;
+        } else if request.for_backup {
             state.catalog.may_back_up(&who, Some(&group.project))?;
             self.audit_bulk(&who, "backup", &group.project).await?;
             group = backed_up(&state.catalog, known_group(&state, request.group)?)?;
@@ -48,8 +56,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let group = &*group;
         check_complete(&state, group.id)?;
         let is_exempt = request.for_backup && state.catalog.may_operate(&who).is_ok();
-        let page = self.scan(&state, group, request, fields.value(SCAN_KEYS)?).await?;
-        if !is_exempt {
+        let mut page = self.scan(&state, group, request, keys).await?;
+        if is_times_only {
+            page.rows = page.rows.without_values()?;
+        } else if !is_exempt {
             return self.hand_out((from, &caller, &who), &state, group, (&page, page.rows.count().max(1)), body.len());
         }
         let mut answer = FramedBody::with_capacity(page.rows.bytes().len() + (32 << 10));

@@ -263,6 +263,17 @@ impl StoredRows {
         Self::new(layout, out.into())
     }
 
+    /// The same rows with every value unset.
+    pub fn without_values(self) -> Result<Self, DecodeError> {
+        let mut out = Vec::new();
+        for row in self.iter() {
+            let mut row = StoredRow::decode(row, &self.layout)?;
+            row.values.iter_mut().for_each(|value| value.cell = Cell::Unset);
+            row.encode(&self.layout, &mut out);
+        }
+        Self::new(self.layout, out.into())
+    }
+
     /// Checks the encoding of every row and value. Keys are left to the caller.
     pub fn check(&self, is_json: impl Fn(&[u8]) -> bool) -> Result<(), DecodeError> {
         let columns = &self.layout.columns;

@@ -17,5 +17,9 @@ pub enum Change {
     },
     /// Deletes the row with the record's key.
     Tombstone,
+    /// Deletes all rows.
+    Truncate {
+        time_us: Option<i64>,
+    },
     Skip(&'static str),
 }

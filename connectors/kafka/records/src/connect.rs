@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use stoa_protocol::Unit;
 
+use crate::extreme_time;
 use crate::tape::{Datum, NodeId, Tape};
 
 /// Schema nodes visited for one record. An array's schema is applied to each item, which is quadratic.
@@ -51,8 +52,12 @@ impl Logical {
                     _ => return,
                 }
             }
-            (Self::Date, Datum::Int(days)) => days.try_into().map_or(FAR, Datum::Date),
-            (Self::Timestamp(unit), Datum::Int(number)) => unit.to_us(number).map_or(FAR, Datum::Timestamp),
+            (Self::Date, Datum::Int(days)) => {
+                extreme_time::of_days(days).unwrap_or(days).try_into().map_or(FAR, Datum::Date)
+            }
+            (Self::Timestamp(unit), Datum::Int(number)) => {
+                extreme_time::of_number(number).or(unit.to_us(number)).map_or(FAR, Datum::Timestamp)
+            }
             (Self::Uuid, Datum::Bytes(bytes)) if tape.bytes(bytes).len() == 16 => Datum::Uuid(bytes),
             (Self::Json, Datum::Text(text)) => Datum::Json(text),
             _ => return,

@@ -8,6 +8,7 @@ use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::{FeatureType, Unit, Value};
 
+use crate::extreme_time::{self, FIRST_US, LAST_US};
 use crate::render::{self, shown};
 use crate::tape::{Datum, NodeId, Tape};
 
@@ -67,8 +68,8 @@ impl Target {
             (T::Json, _) => json(tape, id)?,
             (T::String, _) => self.string(tape, id)?,
             (T::Binary, _) => self.binary(tape, id)?,
-            (_, Datum::Text(text) | Datum::Json(text)) => self.parse(tape.text(text))?,
             (T::Date | T::Timestamp, _) => self.time(tape, id)?,
+            (_, Datum::Text(text) | Datum::Json(text)) => self.parse(tape.text(text))?,
             (T::Array(_) | T::FixedArray { .. }, _) => self.array(tape, id)?,
             _ => self.number(tape, id).ok_or_else(|| self.mismatch(tape, id))?,
         };
@@ -126,12 +127,21 @@ impl Target {
 
     fn time(&self, tape: &Tape, id: NodeId) -> Result<Value, String> {
         let is_date = self.ty == FeatureType::Date;
+        let is_debezium = self.dialect == Dialect::Debezium;
         let us = match tape.datum(id) {
-            Datum::Timestamp(us) => us,
-            Datum::Date(days) => i64::from(days).checked_mul(DAY_US).ok_or("the date is out of range")?,
-            Datum::Int(days) if is_date && self.dialect == Dialect::Debezium && days.unsigned_abs() <= DAYS_MAX => {
-                days * DAY_US
+            Datum::Text(text) if let Some(us) = extreme_time::of_text(tape.text(text)) => us,
+            Datum::Text(text) | Datum::Json(text) => {
+                // With time.precision.mode=isostring, dates have a zone.
+                let text = tape.text(text);
+                return self
+                    .parse(text.strip_suffix('Z').filter(|date| is_debezium && date.len() == 10).unwrap_or(text));
             }
+            Datum::Timestamp(us) => us,
+            Datum::Date(days) if is_debezium => i64::from(days).saturating_mul(DAY_US),
+            Datum::Date(days) => i64::from(days).checked_mul(DAY_US).ok_or("the date is out of range")?,
+            Datum::Int(days) if is_date && is_debezium && days.unsigned_abs() <= DAYS_MAX => days * DAY_US,
+            Datum::Int(days) if is_debezium && let Some(days) = extreme_time::of_days(days) => days * DAY_US,
+            Datum::Int(number) if let Some(us) = extreme_time::of_number(number) => us,
             Datum::Int(number) => {
                 single_time(self.times, self.unit, number).map_err(|error| self.explain(error, &number.to_string()))?
             }
@@ -140,9 +150,11 @@ impl Target {
             }
             _ => return Err(self.mismatch(tape, id)),
         };
+        // Rejecting the value would lose the changes to the row's other columns.
+        let us = if is_debezium { us.clamp(FIRST_US, LAST_US) } else { us };
         match is_date {
             false => Ok(Value::Timestamp(us)),
-            true if us % DAY_US == 0 => Ok(Value::Date((us / DAY_US) as i32)),
+            true if us % DAY_US == 0 || us == LAST_US => Ok(Value::Date((us / DAY_US) as i32)),
             true => Err(format!("{} has a time of day, which a Date cannot store", stoa_protocol::text::timestamp(us))),
         }
     }

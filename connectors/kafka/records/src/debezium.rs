@@ -34,7 +34,7 @@ pub fn change(tape: &Tape, event: NodeId) -> Result<Change, String> {
         }
         ("d", _) => Ok(Change::Delete { row: object("before"), time_us }),
         ("m", _) => Ok(Change::Skip("a logical decoding message")),
-        ("t", _) => Err("the table was truncated, but a source cannot delete all rows of a feature group".into()),
+        ("t", _) => Ok(Change::Truncate { time_us }),
         (op, _) => Err(format!("unknown Debezium operation {}; expected c, u, r or d", shown(op))),
     }
 }

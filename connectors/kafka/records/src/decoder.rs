@@ -12,6 +12,7 @@ use stoa_protocol::source_counts::SourceCounts;
 use stoa_protocol::source_shape::Shape;
 
 use crate::change::Change;
+use crate::change_event::{self, ChangeEvent, Upsert, commit_time};
 use crate::filter::FILTERED;
 use crate::key::KeyReader;
 use crate::parts::{Knowledge, Parts};
@@ -66,6 +67,18 @@ impl Decoder {
             tape: if reads_types { Tape::with_types() } else { Tape::default() },
             deleted_keys: HashMap::new(),
         })
+    }
+
+    /// Whether the source keeps a copy of a table, so that its rows have a [`ChangeEvent`].
+    pub fn copies_table(&self) -> bool {
+        self.shaper.mapping.copies_table
+    }
+
+    /// The commit time of a record that truncates the table. [`Decoder::decode`] finds such a record unusable.
+    pub fn truncate_time(&mut self, record: &Record<'_>, now_us: i64) -> Option<i64> {
+        self.tape.clear();
+        let Ok((Change::Truncate { time_us }, _)) = self.change(record) else { return None };
+        commit_time(record, time_us, now_us)
     }
 
     /// Lets the decoder notice a schema ID that changed before it started.
@@ -134,6 +147,8 @@ impl Decoder {
             Some(event) => debezium::operation(&self.tape, event, change),
             None => (Some("d"), None),
         };
+        let copies_table = self.copies_table();
+        let checked = |time_us| if copies_table { commit_time(record, time_us, now_us) } else { time_us };
         let Self { tape, keys, tally, shaper, .. } = self;
         let knowledge = Knowledge::Row;
         let mut parts = Parts {
@@ -152,15 +167,21 @@ impl Decoder {
             Change::Skip(reason) => return rows.skip(reason),
             Change::Upsert { row: node, time_us } => {
                 parts.row = Some(node);
-                return match &self.array {
-                    Some(array) => shaper.explode(array, &mut parts, time_us, now_us, rows),
-                    None => rows.push(None, |row| shaper.upsert(&mut parts, time_us, now_us, row)),
+                let mut upsert = Upsert { shaper, array: self.array.as_ref(), time_us: checked(time_us), now_us };
+                return match (is_debezium, copies_table) {
+                    (false, _) => upsert.plain(&mut parts, rows),
+                    (true, true) => upsert.copied(&mut parts, rows),
+                    (true, false) => upsert.counted(&mut parts, rows),
                 };
             }
+            Change::Truncate { .. } if !self.ignores_deletes => {
+                return change_event::truncate(shaper, &mut parts, rows);
+            }
+            Change::Truncate { .. } => return rows.skip("deletes are ignored"),
             Change::Delete { .. } | Change::Tombstone if self.ignores_deletes => {
                 return rows.skip("deletes are ignored");
             }
-            Change::Delete { row, time_us } => (row, time_us),
+            Change::Delete { row, time_us } => (row, checked(time_us)),
             // Its timestamp is when the connector wrote it, so it could erase a row that was inserted again before then.
             Change::Tombstone if deleted_key.is_some() && deleted_key.as_deref() == record.key => {
                 return rows.skip("the tombstone of a delete event");
@@ -177,6 +198,11 @@ impl Decoder {
         })?;
         if let (true, Change::Delete { .. }, Some(key)) = (is_debezium, change, record.key) {
             self.deleted_keys.insert(record.partition, key.to_vec());
+        }
+        if copies_table {
+            change_event::mark(&parts, time_us, ChangeEvent::default(), rows);
+        } else if is_debezium {
+            change_event::refuse_delete(rows)?;
         }
         Ok(())
     }

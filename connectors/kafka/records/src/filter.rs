@@ -102,7 +102,7 @@ impl Filter {
 }
 
 /// Whether the database has logged more of a previous row than its primary key.
-fn is_whole(tape: &Tape, row: NodeId, key: Option<NodeId>) -> bool {
+pub fn is_whole(tape: &Tape, row: NodeId, key: Option<NodeId>) -> bool {
     let is_logged = |field: NodeId| {
         let name = tape.name(field);
         !name.starts_with("__") && key.and_then(|key| tape.field(key, name)).is_none() && !is_filler(tape, field)

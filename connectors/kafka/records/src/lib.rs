@@ -10,12 +10,14 @@
 
 mod avro;
 mod change;
+mod change_event;
 mod columns;
 mod connect;
 mod convert;
 mod cursor;
 mod debezium;
 mod decoder;
+mod extreme_time;
 mod filter;
 mod formula;
 mod frame;
@@ -38,6 +40,7 @@ mod tape;
 
 use stoa_protocol::Value;
 
+pub use change_event::ChangeEvent;
 pub use decoder::Decoder;
 pub use frame::SchemaId;
 pub use own_ids::SchemaHistory;
@@ -79,6 +82,8 @@ pub struct Row {
     pub values: Vec<Value>,
     /// Its index in the exploded array, whatever the filter does with other elements.
     pub element: Option<u16>,
+    /// Set if the source keeps a copy of a table.
+    pub change: Option<ChangeEvent>,
 }
 
 /// What to do with a record.

@@ -4,7 +4,7 @@ use stoa_files::ROW_BYTES_MAX;
 use stoa_protocol::field_path::PathRoot;
 use stoa_protocol::key::encode_key;
 use stoa_protocol::limits::{EVENT_FUTURE_US_MAX, VALUE_BYTES_MAX};
-use stoa_protocol::source::SourceDefinition;
+use stoa_protocol::source::{RecordFormat, SourceDefinition};
 use stoa_protocol::source_shape::Shape;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType, KeyValue, Value};
@@ -31,6 +31,7 @@ pub struct Mapping {
     key_types: Vec<KeyType>,
     absent_is_null: bool,
     has_aggregates: bool,
+    pub copies_table: bool,
     /// Whether the last upsert left out a feature because of a Debezium placeholder.
     pub had_placeholder: bool,
     /// Buffers that are reused from record to record.
@@ -54,6 +55,7 @@ impl Mapping {
             key_types,
             absent_is_null: shape.absent_is_null,
             has_aggregates: group.has_aggregates(),
+            copies_table: source.format == RecordFormat::Debezium && !group.has_aggregates(),
             had_placeholder: false,
             key_values,
             encoded: Vec::new(),
@@ -67,9 +69,18 @@ impl Mapping {
         columns.any(|column| matches!(&column.origin, Origin::Path { path, .. } if path.root == root))
     }
 
+    pub fn has_time_column(&self) -> bool {
+        self.columns.event_time.is_some()
+    }
+
     /// Whether each field of the record's key is a key column, so that no other record key has the same entity.
     pub fn covers(&self, parts: &Parts<'_>, key: NodeId) -> bool {
-        parts.tape.fields(key).all(|field| self.columns.keys.iter().any(|of| parts.key_field(key, of) == Ok(field)))
+        // Debezium adds such a field when it routes the partitions of a table to one topic.
+        parts
+            .tape
+            .fields(key)
+            .filter(|field| !parts.tape.name(*field).starts_with("__dbz__"))
+            .all(|field| self.columns.keys.iter().any(|of| parts.key_field(key, of) == Ok(field)))
     }
 
     /// `time_us` is the event time if the source has no column for it, before the record's timestamp.
@@ -88,7 +99,7 @@ impl Mapping {
         }
         self.encode_key(row)?;
         let time_us = match &self.columns.event_time {
-            Some(column) => self.event_time(parts, column)?,
+            Some(column) => self.row_time(parts, column, time_us, now_us)?,
             None => time_us.or(parts.timestamp_us()).ok_or(NO_TIMESTAMP)?,
         };
         row.event_time = check_time(time_us, now_us)?;
@@ -151,7 +162,7 @@ impl Mapping {
     ) -> Result<Action, Failure> {
         let time_us = match &self.columns.event_time {
             Some(column) if self.locate(parts, column)?.is_some_and(|node| parts.tape.datum(node) != Datum::Null) => {
-                self.event_time(parts, column)?
+                self.row_time(parts, column, time_us, now_us)?
             }
             _ => time_us.or(parts.timestamp_us()).ok_or(NO_TIMESTAMP)?,
         };
@@ -225,6 +236,25 @@ impl Mapping {
         encode_key(&self.key_types, &self.key_values, &mut row.key).map_err(|error| {
             format!("{error} (the key columns are {})", list(self.columns.keys.iter().map(|key| key.name.as_str())))
         })
+    }
+
+    /// A change to a table is not rejected for a null, infinite or future time. It gets its commit time instead.
+    fn row_time(
+        &self,
+        parts: &mut Parts<'_>,
+        column: &Column,
+        commit_us: Option<i64>,
+        now_us: i64,
+    ) -> Result<i64, Failure> {
+        let Some(commit_us) = commit_us.filter(|_| self.copies_table) else { return self.event_time(parts, column) };
+        if self.locate(parts, column)?.is_some_and(|node| matches!(parts.tape.datum(node), Datum::Null | Datum::Absent))
+        {
+            return Ok(commit_us);
+        }
+        // Judging by the record's own time gives the same result whenever it is read.
+        let produced_us = parts.timestamp_us().unwrap_or(commit_us).max(commit_us).min(now_us);
+        let us = self.event_time(parts, column)?;
+        Ok(if us > EVENT_TIME_US_MIN && check_time(us, produced_us).is_ok() { us } else { commit_us })
     }
 
     fn event_time(&self, parts: &mut Parts<'_>, column: &Column) -> Result<i64, Failure> {
@@ -347,7 +377,7 @@ fn check_value(column: &Column, value: &Value, encoded: &mut Vec<u8>) -> Result<
     Ok(bytes)
 }
 
-fn check_time(us: i64, now_us: i64) -> Result<i64, String> {
+pub fn check_time(us: i64, now_us: i64) -> Result<i64, String> {
     if us > now_us.saturating_add(FUTURE_US_MAX) {
         return Err(format!(
             "the event time {} is about 5 minutes or more in the future; the cluster's time is {}. Times without an \

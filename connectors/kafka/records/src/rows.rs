@@ -21,6 +21,10 @@ impl Rows {
         self.actions.iter().copied().zip(&self.rows)
     }
 
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&mut Action, &mut Row)> {
+        self.actions.iter_mut().zip(&mut self.rows)
+    }
+
     pub(crate) fn clear(&mut self) {
         self.actions.clear();
         if self.rows.len() > KEPT_ROWS_MAX {

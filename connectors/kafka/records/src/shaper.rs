@@ -33,13 +33,13 @@ impl Array {
 /// Builds the rows of one source.
 #[derive(Debug)]
 pub struct Shaper {
-    mapping: Mapping,
+    pub mapping: Mapping,
     filter: Option<Filter>,
     /// The field that marks a delete, and its value in a delete.
     marker: Option<(FieldPath, String)>,
     /// Whether a row that leaves the filter is deleted.
-    follows_table: bool,
-    has_aggregates: bool,
+    pub follows_table: bool,
+    pub has_aggregates: bool,
 }
 
 impl Shaper {
@@ -163,7 +163,7 @@ impl Shaper {
         self.mapping.delete(parts, time_us, now_us, row)
     }
 
-    fn rules_out(&self, parts: &mut Parts<'_>) -> Result<bool, Failure> {
+    pub fn rules_out(&self, parts: &mut Parts<'_>) -> Result<bool, Failure> {
         self.filter.as_ref().map_or(Ok(false), |filter| filter.rules_out(parts))
     }
 

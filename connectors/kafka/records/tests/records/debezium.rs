@@ -104,3 +104,19 @@ fn avro_and_protobuf_events_are_read() {
     assert_eq!(reader.value(fixture("debezium_avro")), expected);
     assert_eq!(reader.value(fixture("debezium_proto")), format!("4 price=0.00 day=null seen=null doc=null {COMMIT}"));
 }
+
+#[test]
+fn infinite_dates_become_the_first_and_last_day() {
+    for (ty, stored, values) in [
+        ("Timestamp", "9999-12-31T23:59:59.999999Z", r#""infinity" 9223372036825200000 9223372036825200 -29575808000"#),
+        ("Timestamp", "0001-01-01T00:00:00Z", r#""-infinity" -9223372036832400000 "+292269055-12-02T23:00:00Z""#),
+        ("Timestamp", "9999-12-31T23:59:59Z", "253402300799000000 -4852116232933722624"),
+        ("Date", "9999-12-31", r#"-2147472692 -622191234 "-5877611-06-21Z" "+292278994-08-16Z" "9999-12-31Z""#),
+        ("Date", "0001-01-01", r#"-2147472691 -625821272 "-5877611-06-22Z" -735160"#),
+    ] {
+        for value in values.split(' ') {
+            let event = event("u", "null", &format!(r#"{{"id":1,"a":{value}}}"#));
+            assert_eq!(reader(&format!("a:{ty}")).value(event), format!("1 a={stored} {COMMIT}"), "{value}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Reads which records wrote the stored values of some keys.
+
+use std::collections::HashMap;
+
+use anyhow::Context;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_protocol::scan::{SCAN_KEYS_MAX, key_hasher};
+use stoa_protocol::stored_rows::StoredRow;
+use stoa_protocol::{ErrorCode, FeatureGroup};
+
+use super::{Pending, Version};
+use crate::batches::sequence_of;
+use crate::cluster::{Cluster, DEADLINE};
+
+/// Requests in flight. Nodes limit concurrent scans.
+const CONCURRENCY: usize = 8;
+
+/// For each change, the stored versions of the features that it writes. Includes every acknowledged write.
+pub fn versions(cluster: &Cluster, group: &FeatureGroup, changes: &[Pending]) -> anyhow::Result<Vec<Vec<Version>>> {
+    let mut by_key = HashMap::<&[u8], Vec<usize>>::new();
+    changes.iter().enumerate().for_each(|(at, change)| by_key.entry(&change.row.key).or_default().push(at));
+    let (client, hash_of) = (cluster.client(), key_hasher(&group.entity));
+    let mut keys = Vec::from_iter(by_key.keys().copied());
+    keys.sort_by_cached_key(|key| hash_of(key));
+    let read = async {
+        let position = in_time(client.committed_position(group)).await?;
+        let partition = |key| position.ranges.partition_point(|range| range.first_hash <= hash_of(key));
+        let requests = keys.chunk_by(|a, b| partition(a) == partition(b)).flat_map(|keys| keys.chunks(SCAN_KEYS_MAX));
+        let look_up = async |keys| {
+            let (mut scan, mut found) = (client.scan_times(group, &position, keys), Vec::new());
+            while let Some(page) = in_time(scan.next()).await? {
+                for row in page.rows.decode(scan.definition())? {
+                    let row = row?;
+                    let of_key = by_key.get(row.key).into_iter().flatten();
+                    found.extend(of_key.map(|at| (*at, of_row(&row, &changes[*at].row.features))));
+                }
+            }
+            anyhow::Ok(found)
+        };
+        stream::iter(requests).map(look_up).buffer_unordered(CONCURRENCY).try_concat().await
+    };
+    let found = cluster
+        .runtime
+        .block_on(read)
+        .with_context(|| format!("cannot read the event times of {}", group.full_name()))?;
+    let mut versions = vec![Vec::new(); changes.len()];
+    found.into_iter().for_each(|(at, found)| versions[at] = found);
+    Ok(versions)
+}
+
+/// A delete lists no features, and writes all.
+fn of_row(row: &StoredRow<'_>, features: &[u16]) -> Vec<Version> {
+    let written = (0..).zip(&row.values).filter(|(at, _)| features.is_empty() || features.binary_search(at).is_ok());
+    let mut versions = Vec::new();
+    for event in written.filter_map(|(_, value)| value.event) {
+        let version = Version { event, is_delete: row.deleted_us.is_some() };
+        // Loads and other writers have the sequence 0, and erasures the highest. They compete by event time.
+        if (sequence_of(0, 0)..1 << 63).contains(&event.1) && !versions.contains(&version) {
+            versions.push(version);
+        }
+    }
+    versions
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, stoa_client::ScanError>>) -> anyhow::Result<T> {
+    match tokio::time::timeout(DEADLINE, call).await.context("a partition is unavailable")? {
+        Err(error) if matches!(error.code(), Some(ErrorCode::Forbidden | ErrorCode::BadRequest)) => {
+            anyhow::bail!("{error}. If the nodes are older than this worker, upgrade them")
+        }
+        result => Ok(result?),
+    }
+}

@@ -1,0 +1,43 @@
+//! The event time that puts a change between the other changes of its key.
+
+use stoa_records::Action;
+
+use super::{Pending, Version};
+
+/// An event time that is further before its commit does not tell when the row changed.
+const COMMIT_DELAY_US_MAX: i64 = 5_000_000;
+
+/// The versions of a key around a change, in the order of the topic.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Neighbors {
+    pub before: Option<Version>,
+    /// The change's own stored time, if it is being read again.
+    pub same_us: Option<i64>,
+    pub after: Option<Version>,
+}
+
+/// Returns the time that later changes must follow, and the time to write.
+///
+/// A new change's time depends only on the change and its predecessor, so overlapping workers agree on it.
+pub fn choose(change: &Pending, neighbors: Neighbors) -> (i64, i64) {
+    let (sequence, commit_us) = (change.sequence(), change.event.commit_us);
+    // Among the table rows that share an entity key, the newest event time wins.
+    let is_ordered =
+        |other: &Version| !change.event.may_share_key || other.is_delete || change.action == Action::Delete;
+    let first_us = neighbors
+        .before
+        .filter(is_ordered)
+        .map_or(i64::MIN, |Version { event: (us, other), .. }| us + i64::from(other > sequence));
+    let mut time = change.row.event_time.max(neighbors.same_us.unwrap_or(i64::MIN));
+    if time < first_us {
+        // Using only the predecessor's time would show the change to training before it happened.
+        time = first_us.max(commit_us);
+    }
+    let Some(after) = neighbors.after.filter(is_ordered) else { return (time, time) };
+    let last_us = after.event.0 - i64::from(after.event.1 < sequence);
+    time = time.min(last_us);
+    // History may have this change with a raised time, which is no longer known. Its successor hides it instead.
+    let is_repeated = after.position().0 == change.position.0 && neighbors.same_us.is_none();
+    let is_backdated = !change.event.is_snapshot && time < commit_us - COMMIT_DELAY_US_MAX;
+    (time, if is_repeated && is_backdated { last_us } else { time })
+}
