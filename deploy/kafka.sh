@@ -17,6 +17,7 @@ Environment:
   STOA_KAFKA_CONTROLLER_PORT  Port of the KRaft controller [default: the next port]
   STOA_KAFKA_DIR              Directory for data and logs. Delete it to start over [default: target/kafka/broker]
   STOA_KAFKA_DOWNLOADS        Directory for downloads [default: target/kafka]
+  STOA_KAFKA_CLUSTER_ID       Cluster ID of a new data directory [default: random]
   STOA_KAFKA_PROPERTIES       More server properties, one NAME=VALUE on each line. They override the defaults
 
 Needs Java 17 or later, and Maven for the first download.
@@ -113,7 +114,7 @@ fail_with_log() {
 }
 
 launch() {
-  local each
+  local each id
   need_java
   for each in "$port" "$controller_port"; do
     ! listening "$each" || fail "port $each is in use. Stop the program that uses it, or set STOA_KAFKA_PORT"
@@ -124,8 +125,9 @@ launch() {
   [ ! -f "$dir/kafka.log" ] || mv "$dir/kafka.log" "$dir/kafka.previous.log"
   if [ ! -f "$dir/data/meta.properties" ]; then
     # A cluster ID is 16 bytes in URL-safe Base64.
+    id=${STOA_KAFKA_CLUSTER_ID:-$(od -An -N11 -tx1 /dev/urandom | tr -d ' \n' | cut -c1-21)A}
     "${java[@]}" kafka.tools.StorageTool format --config "$dir/server.properties" \
-      --cluster-id "$(od -An -N11 -tx1 /dev/urandom | tr -d ' \n' | cut -c1-21)A" >"$dir/kafka.log" 2>&1 ||
+      --cluster-id "$id" >"$dir/kafka.log" 2>&1 ||
       fail_with_log 'Kafka could not format its data directory'
   fi
   : >>"$dir/kafka.log"

@@ -88,9 +88,12 @@ class Broker:
     def script(self, *arguments: str) -> None:
         subprocess.run([REPOSITORY / "deploy/kafka.sh", *arguments], env=self.env, check=True)
 
+    def kill(self) -> None:
+        self._signal(signal.SIGKILL)
+
     @contextmanager
     def killed(self) -> Iterator[None]:
-        self._signal(signal.SIGKILL)
+        self.kill()
         try:
             self.script("stop")
             yield

@@ -1,0 +1,172 @@
+"""Real Debezium on PostgreSQL. Run by `.ci/full streams`."""
+
+import itertools
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import UTC, datetime
+
+import pytest
+
+from harness.debezium import Debezium
+from harness.pipeline import Pipeline
+from harness.postgres import postgres
+from harness.tools import full
+
+pytestmark = full
+_markers = itertools.count(-7_000_001, -1)
+
+
+@pytest.fixture
+def database():
+    with postgres() as database:
+        yield database
+
+
+@pytest.fixture
+def debezium(database, broker, tmp_path):
+    return Debezium(database, broker.address, tmp_path)
+
+
+def catch_up(database, *pipelines):
+    """Inserts a marker row, and waits until it and all earlier changes are ingested."""
+    marker = next(_markers)
+    database.run(f"insert into prices (product_id) values ({marker})")
+    for each in pipelines:
+        each.wait("the marker", lambda each=each: marker in each.rows())
+        each.drain()
+
+
+@contextmanager
+def writing(database, products):
+    """Changes each product only once, so that no later change hides a lost one."""
+    done = threading.Event()
+    statements = [
+        "update prices set price = 0, at = now() where product_id = {0};",
+        "update prices set price = 1, at = at - interval '1 day' where product_id = {0};",
+        "update prices set product_id = product_id + 100000 where product_id = {0};",
+        "delete from prices where product_id = {0};",
+        "begin; delete from prices where product_id = {0}; insert into prices values ({0}, 2); commit;",
+    ]
+
+    def write():
+        while not done.is_set():
+            database.run("".join(f"{each.format(next(products))} select pg_sleep(0.02);" for each in statements * 2))
+
+    with ThreadPoolExecutor(1) as pool:
+        task = pool.submit(write)
+        try:
+            yield
+        finally:
+            done.set()
+        task.result()
+
+
+def test_feature_groups_equal_the_table_after_every_kind_of_snapshot_and_a_crash(pipeline, database, debezium):
+    database.run("""
+        create table prices (product_id bigint primary key, price int, at timestamptz default now());
+        create table signals (id text primary key, type text, data text);
+        insert into prices select n, 5 from generate_series(1, 3000) n
+    """)
+    pipeline.create(format="debezium")
+    timed = Pipeline(pipeline.store, pipeline.broker, pipeline.dir)
+    timed.topic = pipeline.topic
+    timed.define(format="debezium", group={"event_time": "at"})
+    pipeline.start(sources=[pipeline.source, timed.source])
+    products = itertools.count(2)
+    properties = {
+        "signal.data.collection": "public.signals",
+        "skipped.operations": "none",
+        "value.converter": "org.apache.kafka.connect.json.JsonConverter",
+        "value.converter.schemas.enable": "false",
+    }
+
+    def check():
+        catch_up(database, pipeline, timed)
+        assert pipeline.prices() == timed.prices() == database.mapping("select product_id, price from prices")
+
+    def snapshot(kind, finished):
+        data = json.dumps({"type": kind, "data-collections": ["public.prices"]})
+        with writing(database, products):
+            database.run(f"insert into signals values ('{kind}', 'execute-snapshot', '{data}')")
+            pipeline.wait(f"the {kind} snapshot", finished)
+        check()
+
+    with debezium.running({pipeline.topic: properties}):
+        with writing(database, products):
+            debezium.wait_for_streaming()
+        check()
+        update = "update prices set price = price + 1, at = now() where product_id = 1"
+        with database.transaction("insert into prices values (0, 0)", update):
+            database.run(update)
+        check()
+        snapshot(
+            "incremental", lambda: debezium.has_logged("incremental snapshotting of table 'public.prices' finished")
+        )
+        snapshot("blocking", lambda: debezium.has_logged("Streaming resumed"))
+    # No offset was saved, so the connector takes another snapshot.
+    with debezium.running({pipeline.topic: properties}):
+        with writing(database, products):
+            debezium.wait_for_streaming()
+        check()
+        database.run("truncate prices; insert into prices values (1, 9)")
+        catch_up(database, pipeline, timed)
+        for each in (pipeline, timed):
+            assert each.status()["dead_letters"] == 1
+            each.control("replay", "--truncates")
+        check()
+
+
+def test_orders_count_once_although_the_connector_crashes(pipeline, database, debezium):
+    database.run("create table prices (id serial primary key, product_id bigint, at timestamptz default now())")
+    orders = {"name": "orders", "function": "count", "window": "1d"}
+    group = {"event_time": "at", "event_id": "id", "aggregates": [orders]}
+    pipeline.create(format="debezium", features={"id": "Int64"}, group=group)
+    pipeline.start()
+    for count in (2, 18, 0):
+        with debezium.running({pipeline.topic: {}}):
+            debezium.wait_for_streaming()
+            database.run("insert into prices (product_id) values (1);" * count)
+            catch_up(database, pipeline)
+            if count == 2:
+                debezium.stop()
+    events = [json.loads(each.value())["payload"] for each in pipeline.broker.read(pipeline.topic)]
+    assert sum(event["after"]["product_id"] == 1 for event in events) > 20
+    assert pipeline.rows()[1]["orders"] == 20
+
+
+def test_infinite_and_extreme_dates_in_every_encoding(pipeline, database, debezium):
+    types = {"timestamptz": "Timestamp", "timestamp": "Timestamp", "timestamp(3)": "Timestamp", "date": "Date"}
+    types |= {f"{name}[]": f"Array<{kind}>" for name, kind in types.items()}
+    times = {"infinity": datetime.max, "-infinity": datetime.min, "0001-01-01": datetime.min}
+    times |= {text: datetime.fromisoformat(text) for text in ("9999-12-31", "9999-12-31 23:59:59", "2024-02-29")}
+    columns = ", ".join(f"c{n} {name}" for n, name in enumerate(types))
+    database.run(f"create table prices (product_id bigint primary key, {columns})")
+    expected = {}
+
+    def insert():
+        for text, time in times.items():
+            values = [time.replace(tzinfo=UTC)] * 3 + [time.date()]
+            literals = ", ".join([f"'{text}'"] * 4 + [f"'{{{text}}}'"] * 4)
+            database.run(f"insert into prices values ({len(expected)}, {literals})")
+            expected[len(expected)] = {f"c{n}": v for n, v in enumerate([*values, *([value] for value in values)])}
+
+    pipelines, connectors = [], {}
+    for mode, schemas in itertools.product(["adaptive", "connect", "isostring", "nanoseconds"], ["true", "false"]):
+        pipelines.append(each := Pipeline(pipeline.store, pipeline.broker, pipeline.dir))
+        each.create(format="debezium", features={f"c{n}": kind for n, kind in enumerate(types.values())})
+        connectors[each.topic] = {
+            "time.precision.mode": mode,
+            "value.converter": "org.apache.kafka.connect.json.JsonConverter",
+            "value.converter.schemas.enable": schemas,
+        }
+    pipeline.start(sources=[each.source for each in pipelines])
+    insert()
+    with debezium.running(connectors):
+        debezium.wait_for_streaming(len(connectors))
+        insert()
+        catch_up(database, *pipelines)
+    for each in pipelines:
+        assert each.reasons() == {}, connectors[each.topic]
+        assert {product: row for product, row in each.rows().items() if row} == expected, connectors[each.topic]
