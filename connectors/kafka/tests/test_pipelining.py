@@ -4,12 +4,11 @@ import json
 import random
 import re
 
-import pytest
-
 from harness.pipeline import WAIT_S, Pipeline, offsets, price, prices
 from harness.store import Store
+from harness.tools import full
 
-pytestmark = pytest.mark.full
+pytestmark = full
 
 
 def test_a_blocked_partition_delays_only_its_own_keys_and_the_checkpoints(broker, tmp_path):

@@ -9,6 +9,7 @@ import pytest
 
 from harness.broker import Broker
 from harness.pipeline import PAST_MS, Pipeline, Record
+from harness.tools import full
 
 GROUP = {"aggregates": [{"name": "events", "function": "count", "window": "1d"}]}
 
@@ -95,14 +96,6 @@ def test_history_agrees_with_repeated_replays_of_exploded_records(pipeline, tmp_
             archiver.terminate()
 
 
-def test_an_offline_feature_group_needs_a_confirmation_for_another_stream(pipeline):
-    group = GROUP | {"history": True, "online": False}
-    pipeline.define(group=group)
-    with pytest.raises(AssertionError, match="allow_overlap"):
-        pipeline.define(group=group, stream="second")
-    pipeline.define(group=group, stream="second", allow_overlap=True)
-
-
 def test_a_record_that_is_read_again_counts_either_directly_or_by_replay(pipeline):
     pipeline.create(group=GROUP)
     pipeline.send({"product_id": 1}, {"id": 2}, {"product_id": 3, "id": 3})
@@ -135,7 +128,7 @@ def test_a_replacement_that_repeats_a_period_stops(pipeline, remedy):
     assert counts(pipeline) == dict.fromkeys([0, 1], 3 if remedy == "rewind" else 5)
 
 
-@pytest.mark.parametrize("records", [2, 8])
+@pytest.mark.parametrize("records", [pytest.param(2, marks=full), 8])
 def test_a_new_source_does_not_skip_the_records_of_a_recreated_topic(pipeline, records):
     pipeline.create(group=GROUP)
     pipeline.send(*events(range(4)))
@@ -152,7 +145,7 @@ def test_a_new_source_does_not_skip_the_records_of_a_recreated_topic(pipeline, r
     assert counts(pipeline) == dict.fromkeys([0, 1], 2 + records // 2)
 
 
-@pytest.mark.full
+@full
 def test_a_transaction_marker_at_the_checkpoint_reveals_a_recreated_topic(pipeline):
     pipeline.create()
     pipeline.send(*events(range(2)))
@@ -171,7 +164,7 @@ def test_a_transaction_marker_at_the_checkpoint_reveals_a_recreated_topic(pipeli
     pipeline.reach("stopped", "holds no record")
 
 
-@pytest.mark.full
+@full
 def test_the_procedure_for_moving_to_another_kafka_cluster(pipeline, tmp_path):
     plain, counted, with_ids = pipeline, *(Pipeline(pipeline.store, pipeline.broker, tmp_path) for _ in range(2))
     groups = {plain: {}, counted: GROUP, with_ids: GROUP | {"event_id": "stock"}}

@@ -5,7 +5,7 @@ use stoa_protocol::about::Subject;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::Extension;
 use stoa_protocol::extension::Extensions;
-use stoa_protocol::extension::options::{AllowOverlap, Documentation, OfflineOnly, StreamName};
+use stoa_protocol::extension::options::{AllowOverlap, Documentation, StreamName};
 use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SourceAction;
@@ -31,7 +31,6 @@ impl Catalog {
         }
         // In reverse, so that the first of several new sources keeps the default.
         for source in sources(definitions).rev() {
-            self.check_offline_move(before, source)?;
             match before.same_source(source) {
                 Some(old) => self.check_explode(before, old)?,
                 None => self.name_stream(source)?,
@@ -109,24 +108,6 @@ impl Catalog {
         let message = format!(
             "source {name}: adding or removing `explode` while it runs could count records twice. Run `stoa source \
              pause {name}`, wait until its offsets stop changing, apply again, and resume it"
-        );
-        refuse(ErrorCode::Conflict, message)
-    }
-
-    /// Workers find overlaps in the online rows, which an offline-only feature group lacks.
-    fn check_offline_move(&self, before: &Self, source: &SourceDefinition) -> Result<(), ErrorBody> {
-        let old = before.source(&source.full_name()).map(|old| &old.definition).filter(|old| old.group == source.group);
-        let moves = old.is_some_and(|old| old.topic != source.topic || before.stream(old) != self.stream(source));
-        let is_offline =
-            self.extensions(&Subject::Group(source.group.clone())).is_some_and(Extensions::has::<OfflineOnly>);
-        if !(moves && is_offline && self.counts_repeats(source)) || self.options_of(source).has::<AllowOverlap>() {
-            return Ok(());
-        }
-        let message = format!(
-            "source {}: {} has neither an `event_id` nor online rows, so copies of counted events would count twice. Choose \
-             a `start` after the last counted record, and confirm it with `allow_overlap: true`",
-            source.full_name(),
-            source.group
         );
         refuse(ErrorCode::Conflict, message)
     }
