@@ -120,7 +120,7 @@ impl KafkaOptions {
     /// Replaces this process.
     fn execute(self, command: serde_json::Value) -> anyhow::Result<u8> {
         let (job, program) = (self.job(command)?, find_program());
-        let error = Command::new(&program).env("STOA_INGEST_JOB", job.to_string()).exec();
+        let error = Command::new(&program).envs(allocator_settings()).env("STOA_INGEST_JOB", job.to_string()).exec();
         if error.kind() == ErrorKind::NotFound {
             bail!(
                 "this command needs the program {}, which is not installed. To install it, run this in a checkout of \
@@ -137,4 +137,12 @@ impl KafkaOptions {
 pub(crate) fn find_program() -> PathBuf {
     let beside = || Some(std::env::current_exe().ok()?.with_file_name(PROGRAM)).filter(|path| path.is_file());
     std::env::var_os("STOA_INGEST_PROGRAM").map(PathBuf::from).or_else(beside).unwrap_or_else(|| PROGRAM.into())
+}
+
+/// A worker has six or more threads per source. With huge pages and glibc's arenas, each would keep megabytes that it
+/// has freed. The allocators read these variables before `main`.
+fn allocator_settings() -> impl Iterator<Item = (&'static str, &'static str)> {
+    [("MIMALLOC_ALLOW_THP", "0"), ("MALLOC_ARENA_MAX", "2")]
+        .into_iter()
+        .filter(|(name, _)| std::env::var_os(name).is_none())
 }

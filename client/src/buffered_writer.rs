@@ -2,17 +2,18 @@
 
 mod queues;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::Transport;
-use stoa_protocol::RowBatch;
-use tokio::sync::Notify;
+use stoa_protocol::{PartitionId, RowBatch};
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 
-use self::queues::{Queues, Request};
+use self::queues::{PARTITION_REQUESTS_MAX, Queues, Request};
 use crate::{Group, OnLostAnswer, WriteError, WriteOptions};
 
 /// The pause before a request grows by this much with each failure, up to the maximum.
@@ -129,6 +130,8 @@ impl<T: Transport> Shared<T> {
             if request.failures > 0 {
                 stoa_env::sleep(RETRY_MAX.min(RETRY_STEP * request.failures)).await;
             }
+            let permits = client.inner.shared.permits.of(request.partition());
+            let _permit = permits.acquire().await;
             let result = client.write(request.partition(), &request.batch, &options).await;
             (request, result.map(|answer| answer.older.len()))
         };
@@ -148,5 +151,22 @@ impl<T: Transport> Shared<T> {
             in_flight.extend(queues.start().into_iter().map(attempt));
             self.answered.notify_waiters();
         }
+    }
+}
+
+/// Limits the requests of all buffered writers of a client to each partition. Without it, the requests of many writers
+/// time out in the queue of a slow node, and their retries keep it overloaded.
+#[derive(Default)]
+pub(crate) struct Permits(Mutex<BTreeMap<PartitionId, Weak<Semaphore>>>);
+
+impl Permits {
+    fn of(&self, partition: PartitionId) -> Arc<Semaphore> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.get(&partition).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let permits = Arc::new(Semaphore::new(PARTITION_REQUESTS_MAX));
+            all.retain(|_, used| used.strong_count() > 0);
+            all.insert(partition, Arc::downgrade(&permits));
+            permits
+        })
     }
 }

@@ -16,6 +16,7 @@ use stoa_protocol::{ClusterId, ClusterMap, MapVersion, NodeId, PartitionId, Wire
 use tokio::sync::{Notify, watch};
 
 use crate::budget::{HEDGE_BURST, HedgeBudget};
+use crate::buffered_writer::Permits;
 use crate::cluster_clock::ClusterClock;
 use crate::coalesce::Queues;
 use crate::error::CallError;
@@ -59,6 +60,7 @@ impl<T> std::ops::Deref for Shared<T> {
 /// What is the same whoever asks.
 pub(crate) struct Common<T> {
     pub(crate) transport: T,
+    pub(crate) permits: Permits,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) cluster: ClusterId,
@@ -148,6 +150,7 @@ impl<T: Transport> Shared<T> {
             leaders: Mutex::default(),
             patience: Patience::default(),
             cluster_clock: ClusterClock::default(),
+            permits: Permits::default(),
             erasures: Default::default(),
             gauges: Gauges::new(&bounds),
             bounds,

@@ -16,7 +16,7 @@ use crate::WriteError;
 const REQUEST_BYTES_MAX: usize = 256 << 10;
 /// Requests in flight: in total, and for one partition, whose plain rows have a queue per set of features.
 const REQUESTS_MAX: usize = 256;
-const PARTITION_REQUESTS_MAX: usize = 8;
+pub(super) const PARTITION_REQUESTS_MAX: usize = 8;
 /// The approximate memory of a batch beyond its encoding, and that of each column.
 const BATCH_OVERHEAD_BYTES: usize = 256;
 const COLUMN_OVERHEAD_BYTES: usize = 64;

@@ -251,9 +251,7 @@ impl<'a> Reader<'a> {
         let mut starts: Offsets = retained.iter().map(resume).collect::<anyhow::Result<_>>()?;
         let backlog: i64 =
             retained.iter().map(|(partition, range)| range.end - checkpoints[partition].next_offset).sum();
-        if backlog <= BACKLOG_OFFSETS {
-            self.share.end_turn();
-        } else if !self.share.take_turn() {
+        if !self.share.take_turn() && backlog > BACKLOG_OFFSETS {
             return Ok(());
         }
         self.topic.fetch(&starts)?;
