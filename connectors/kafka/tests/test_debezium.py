@@ -38,6 +38,18 @@ def catch_up(database, *pipelines):
         each.drain()
 
 
+def prices_in_topic(pipeline):
+    prices = {}
+    for event in (json.loads(each.value()) for each in pipeline.broker.read(pipeline.topic) if each.value()):
+        if event["op"] == "t":
+            prices.clear()
+        elif event["op"] == "d":
+            prices.pop(event["before"]["product_id"], None)
+        else:
+            prices[event["after"]["product_id"]] = event["after"]["price"]
+    return prices
+
+
 @contextmanager
 def writing(database, products):
     """Changes each product only once, so that no later change hides a lost one."""
@@ -82,9 +94,16 @@ def test_feature_groups_equal_the_table_after_every_kind_of_snapshot_and_a_crash
         "value.converter.schemas.enable": "false",
     }
 
-    def check():
+    def check_topic():
         catch_up(database, pipeline, timed)
+        assert pipeline.prices() == timed.prices() == prices_in_topic(pipeline)
+
+    def check_table():
         assert pipeline.prices() == timed.prices() == database.mapping("select product_id, price from prices")
+
+    def check():
+        check_topic()
+        check_table()
 
     def snapshot(kind, finished):
         data = json.dumps({"type": kind, "data-collections": ["public.prices"]})
@@ -109,7 +128,13 @@ def test_feature_groups_equal_the_table_after_every_kind_of_snapshot_and_a_crash
     with debezium.running({pipeline.topic: properties}):
         with writing(database, products):
             debezium.wait_for_streaming()
-        check()
+        check_topic()
+        # Debezium never sends the deletes from while it was down. This is the guide's remedy.
+        export = pipeline.dir / "export.csv"
+        for each, columns in [(pipeline, "product_id, price"), (timed, "product_id, price, at")]:
+            export.write_text(database.run(f"copy prices ({columns}) to stdout csv header"))
+            pipeline.store.stoa("load", each.group, export, "--replace")
+        check_table()
         database.run("truncate prices; insert into prices values (1, 9)")
         catch_up(database, pipeline, timed)
         for each in (pipeline, timed):
