@@ -6,8 +6,10 @@ use stoa_catalog::{Catalog, Who};
 use stoa_cluster::member_checks::MemberCheck;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::federation::{FederationCommand, MemberReport, SyncPage, SyncRequest};
-use stoa_protocol::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION};
-use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, Wire};
+use stoa_protocol::versions::{
+    EXTENSIONS_VERSION, FEDERATION_VERSION, GENERATIONS_VERSION, LOADS_VERSION, SPOKEN_VERSIONS,
+};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion, Wire};
 use stoa_raft::root::{RootCommand, RootState};
 
 use super::check_authorities;
@@ -101,6 +103,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     Some(name) => catalog.share_for_staging(name),
                     None => catalog.clone(),
                 };
+                let share = |catalog| {
+                    share(catalog)
+                        .without_groups(member.iter().flat_map(|name| withheld(catalog, name, client_version)))
+                };
                 let share = |catalog| match client_version < Some(GENERATIONS_VERSION) {
                     true => share(catalog).without_revocations(),
                     false => share(catalog),
@@ -157,7 +163,19 @@ fn problems_of(state: &RootState, member: &str, version: Option<u32>) -> Vec<Str
         problems
             .push(format!("options that need cluster version {EXTENSIONS_VERSION} are not synchronized; upgrade it"));
     }
+    problems.extend(withheld(&state.catalog, member, version).take(PROBLEMS_MAX / 2).map(|group| {
+        format!(
+            "{} and its views and sources need a newer release and are not synchronized; upgrade it",
+            group.full_name()
+        )
+    }));
     problems
+}
+
+/// The feature groups that a member does not get, because it could not decode them.
+fn withheld<'c>(catalog: &'c Catalog, member: &str, version: Option<u32>) -> impl Iterator<Item = &'c FeatureGroup> {
+    let older = Some(version.unwrap_or(0).max(FEDERATION_VERSION)).filter(|version| *version < SPOKEN_VERSIONS.1);
+    older.into_iter().flat_map(move |version| catalog.unsupported_groups(member, version))
 }
 
 fn fill(page: &mut SyncPage, before: &Catalog, after: &Catalog, skip: u32) {

@@ -63,6 +63,28 @@ def test_an_old_member_tells_a_rollback_of_home_from_a_restart(testbed: Testbed)
 
 
 @pytest.mark.full
+def test_an_old_member_keeps_synchronizing_without_a_group_that_has_event_ids(testbed: Testbed) -> None:
+    member = testbed.cluster("ranking", start=False)
+    with running(member, 15):
+        member.up()
+    home = testbed.cluster()
+    until(lambda: member.join(home), lambda result: result.code == 0)
+    orders = table("shop/orders", aggregates=SUMS[:1], event_id="n")
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *orders, *table(SCORES))
+    for name in (SCORES, "shop/orders"):
+        home.write(name, {1: 1})
+    member.reads(SCORES, {1: 1})
+    until(lambda: "shop/orders@1 and its views" in home.run("federation", "status").output)
+    with running(home, 15):
+        home.must("describe", f"{SCORES}@1")
+        home.apply(*table("shop/other"))
+
+    member.kill()
+    member.up()
+    member.reads("shop/orders", {1: 1})
+
+
+@pytest.mark.full
 def test_an_old_cli_restores_no_revoked_access(cluster: Cluster, backups: str) -> None:
     cluster.apply(shop("former"), project("ads"), CUSTOMER, *table(SCORES))
     cluster.apply(grant(SCORES, "ads"), view("ads/copy", f"{SCORES}.n"))

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use stoa_protocol::MapVersion;
 use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::{ExtensionMap, replacements};
 use stoa_protocol::federation::{Definitions, Deletion, Step};
+use stoa_protocol::{FeatureGroup, MapVersion};
 
 use super::{Federation, name_of};
-use crate::Catalog;
+use crate::{Catalog, version_of};
 
 impl Catalog {
     /// All entities, the projects that a member hosts, and the feature groups granted to them. Of the projects on the
@@ -59,6 +59,22 @@ impl Catalog {
             ..Federation::default()
         }));
         share
+    }
+
+    /// The feature groups of a member's share that a release of this cluster version cannot decode.
+    pub fn unsupported_groups(&self, member: &str, version: u32) -> impl Iterator<Item = &FeatureGroup> {
+        // Every member supports feature groups without aggregates, and the test is cheaper than a copy.
+        let newer = self.groups.values().filter(move |known| {
+            known.group.has_aggregates() && version_of(&Definition::Group(known.definition.clone())) > version
+        });
+        newer.map(|known| &known.group).filter(move |group| !self.features_at(member, group).is_empty())
+    }
+
+    /// This share without some feature groups and their views, sources and grants.
+    #[must_use]
+    pub fn without_groups<'g>(mut self, groups: impl Iterator<Item = &'g FeatureGroup>) -> Self {
+        groups.for_each(|group| self.remove_group_and_dependents(group));
+        self
     }
 
     /// A share from which a member takes only the deletions up to `revision`. It has one more, of no feature group, that
