@@ -73,7 +73,7 @@ pub struct LoadCommand {
     /// Refuse a replacement that reduces the number of rows by more than this fraction, from 0 to 1. Default: 0.5.
     #[arg(long, value_name = "FRACTION", requires = "replace", value_parser = fraction)]
     max_shrink: Option<f64>,
-    /// Load events without IDs even if a source has counted events of the same period.
+    /// Load events even if they overlap a period that aggregates have counted.
     #[arg(long)]
     force: bool,
     /// Write a completed load again even if that changes nothing, as Python does.

@@ -1,15 +1,15 @@
-//! Finds out which streams a feature group with aggregates has counted.
+//! Finds out which streams and events a feature group with aggregates has counted.
 
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
-use stoa_protocol::PartitionId;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMarks};
+use stoa_protocol::{PartitionId, RowBatch};
 
 use crate::error::WriteError;
-use crate::writer::{Again, Group};
+use crate::writer::{Again, Group, asked_in_vain};
 
 /// It covers an election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
@@ -31,6 +31,21 @@ impl<T: Transport> Group<T> {
             marks.into_values().for_each(|mark| mark.add_to(&mut all));
         }
         Ok(all)
+    }
+
+    /// The time of a batch's newest event that could count twice, because its key may have forgotten its ID.
+    ///
+    /// # Errors
+    /// As for a write of the batch, but nothing is written.
+    pub async fn newest_forgotten(
+        &self,
+        partition: PartitionId,
+        batch: &RowBatch,
+        deadline: Duration,
+    ) -> Result<Option<i64>, WriteError> {
+        let (kind, request) =
+            (AnyKind::Added(AddedKind::CheckEvents), ((partition, batch.group()), batch.bytes().to_vec()));
+        self.client().ask_leader(partition, kind, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
     }
 
     async fn marks_of(&self, partition: PartitionId) -> Result<StreamMarks, WriteError> {

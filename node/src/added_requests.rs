@@ -80,6 +80,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::DescribeCopy => self.describe_copy(request!(DescribeCopy), limit).await,
             AddedKind::MovedAfter => self.moved_after(request!(MovedAfter), limit).await,
             AddedKind::CountRows => Ok(self.count_rows(request!(CountRows), limit).await?.to_bytes()),
+            AddedKind::CheckEvents => Ok(self.check_events(request!(CheckEvents), limit).await?.to_bytes()),
             AddedKind::ListStreamMarks => Ok(self.stream_marks(request!(ListStreamMarks), limit).await?.to_bytes()),
             AddedKind::AcceptClocks => self.accept_clocks(request!(AcceptClocks)).await,
             AddedKind::RecordLoad => self.record_load(request!(RecordLoad), attempt).await,

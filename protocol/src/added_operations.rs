@@ -111,6 +111,8 @@ added_operations! {
     CountRows = 150, CountRequest => CountPage, Define, Freely, GENERATIONS_VERSION;
     /// Summarizes the offset marks of a feature group with aggregates.
     ListStreamMarks = 190, MarksRequest => MarksPage, Write, Freely, STREAMS_VERSION;
+    /// Finds the newest event of a row batch that its key may have counted and forgotten. Writes nothing.
+    CheckEvents = 180, ((PartitionId, FeatureGroupId), Vec<u8>) => Option<i64>, Write, Freely, STREAMS_VERSION;
     /// Sets a node's cluster time to the wall clocks, if they match the given time. Returns the new time.
     AcceptClocks = 151, Option<i64> => i64, Operate, Freely, GENERATIONS_VERSION;
     /// Asks a partition's leader about the last writes to a feature group.

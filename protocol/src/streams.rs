@@ -67,24 +67,27 @@ pub struct StreamMark {
     pub offset: u64,
     /// The newest event time.
     pub newest_us: i64,
+    /// With event IDs, the newest time at which a key would not recognize a copy of its events.
+    pub forgotten_us: Option<i64>,
     /// A hash of the key with the highest offset.
     key_hash: u64,
     /// The time and sequence of that key's newest event.
     key_event: (i64, u64),
 }
-crate::wire_struct!(StreamMark { stream, offset, newest_us, key_hash, key_event });
+crate::wire_struct!(StreamMark { stream, offset, newest_us, forgotten_us, key_hash, key_event });
 
 impl StreamMark {
     /// One mark of a key, whose newest event has this time and sequence.
     pub fn new(Origin { stream, offset }: Origin, newest_us: i64, key: &[u8], key_event: (i64, u64)) -> Self {
-        Self { stream, offset, newest_us, key_hash: xxh3_64_with_seed(key, stream), key_event }
+        Self { stream, offset, newest_us, forgotten_us: None, key_hash: xxh3_64_with_seed(key, stream), key_event }
     }
 
     /// Merges it into a summary.
     pub fn add_to(self, marks: &mut StreamMarks) {
         let known = marks.entry(self.stream).or_insert(self);
         let newest_us = known.newest_us.max(self.newest_us);
-        *known = Self { newest_us, ..if self.offset > known.offset { self } else { *known } };
+        let forgotten_us = known.forgotten_us.max(self.forgotten_us);
+        *known = Self { newest_us, forgotten_us, ..if self.offset > known.offset { self } else { *known } };
     }
 
     /// Whether this event can be the one at the highest offset.

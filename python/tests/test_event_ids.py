@@ -5,6 +5,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 import stoa
@@ -45,6 +47,22 @@ def test_a_busy_key_refuses_or_reports_what_it_cannot_check(define: Any) -> None
             group.write(events(days))
     assert "1 events were counted without a duplicate check" in str(group.write(events(1, 4), name="late"))
     assert read(view) == 4
+
+
+def test_a_load_of_a_period_whose_ids_are_forgotten_is_refused(define: Any, here: Path) -> None:
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", event_id=EventId("item", limit=2))
+
+    def load(rows: list[dict[str, Any]], *, force: bool = False) -> Any:
+        pq.write_table(pa.Table.from_pylist(rows), here / "export.parquet")
+        group.write(here / "export.parquet", force=force)
+        return read(view)
+
+    assert [load(events(1, 2, 3, 4)) for _ in range(2)] == [4, 4]
+    for days in (3, 4, 3.5, 3.5):
+        with pytest.raises(StoaError, match=r"nothing was written.*could count twice.*force=True"):
+            load(events(0, days))
+    assert load(events(0, 1, 6) + events(3, key=2)) == 6
+    assert load(events(0, 3.5), force=True) == 7
 
 
 def test_functions(define: Any) -> None:

@@ -61,7 +61,7 @@ impl<'a> Guard<'a> {
         if self.is_denied {
             return Ok(false);
         }
-        if self.is_new(partition, offset) || self.source.group.definition().has_event_id() {
+        if self.is_new(partition, offset) {
             return Ok(true);
         }
         if self.marks.is_none() {

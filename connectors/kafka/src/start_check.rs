@@ -39,7 +39,7 @@ pub fn check(cluster: &Cluster, kafka: &Kafka, source: &Source) -> anyhow::Resul
     let retained = topic.ranges(&topic.partitions_after_events()?)?;
     let mut check = Check { cluster, source, topic, retained, decoder: cluster::decoder(cluster, kafka, source)? };
     let is_known = check.same_topic(&marks)?;
-    if source.group.definition().has_event_id() || source.extensions.has::<AllowOverlap>() {
+    if source.extensions.has::<AllowOverlap>() {
         return Ok(());
     }
     // A source that continues its own stream replaces neither a refill nor a source that is idle for the moment.
@@ -51,7 +51,9 @@ pub fn check(cluster: &Cluster, kafka: &Kafka, source: &Source) -> anyhow::Resul
     let replaced = marks.values().filter(|mark| {
         !(records.contains(&mark.stream) || replays.contains(&(mark.stream & !0xff)) || (is_known && mark.is_derived()))
     });
-    replaced.map(|mark| mark.newest_us).max().map_or(Ok(()), |counted_us| check.starts_after(counted_us, &status))
+    let has_ids = source.group.definition().has_event_id();
+    let counted_us = replaced.filter_map(|mark| if has_ids { mark.forgotten_us } else { Some(mark.newest_us) }).max();
+    counted_us.map_or(Ok(()), |counted_us| check.starts_after(counted_us, &status))
 }
 
 fn other_sources(
@@ -114,10 +116,14 @@ impl Check<'_> {
         // A filter may leave no event in the sample.
         let first_us = event_us.or(record_ms.map(|ms: i64| ms.saturating_mul(1_000)));
         let Some(first_us) = first_us.filter(|first_us| *first_us <= counted_us) else { return Ok(()) };
+        let (cause, after) = match self.source.group.definition().has_event_id() {
+            true => ("has forgotten the IDs of", "those events"),
+            false => ("has no `event_id` and has counted", "the last record that was counted"),
+        };
         bail!(MustStop(format!(
-            "events could count twice: the source starts at {}, but {} has no `event_id` and has counted events up to {} \
-             from another source, topic or `stream`. Run `stoa source rewind {} --to TIME` with a time after the last \
-             record that was counted. If these are different events, set `allow_overlap: true` and resume the source",
+            "events could count twice: the source starts at {}, but {} {cause} events up to {} \
+             from another source, topic or `stream`. Run `stoa source rewind {} --to TIME` with a time after {after}. \
+             If these are different events, set `allow_overlap: true` and resume the source",
             text::timestamp(first_us),
             status.definition.group,
             text::timestamp(counted_us),

@@ -114,6 +114,19 @@ impl<T: Transport> Job<T> {
         Ok(check)
     }
 
+    /// Whether the feature group may have events from an earlier run.
+    pub(super) async fn has_written_events(&self) -> Result<bool, LoadFailure> {
+        let group = self.group.definition();
+        if !group.has_aggregates() {
+            return Ok(false);
+        }
+        let loads = stoa_env::timeout(RECORD_LIMIT, self.group.client().loads(&group.full_name())).await;
+        let mut loads = loads.ok().and_then(Result::ok).unwrap_or_default().loads;
+        // A run that was killed during its checks has no session.
+        loads.retain(|load| load.identity == self.identity && details::get(load, SESSION_PREFIX).is_some());
+        Ok(!loads.is_empty() && self.first_run(&loads).await?.is_some())
+    }
+
     /// The earliest other run whose events the target may have. `loads` are newest first.
     async fn first_run<'a>(&self, loads: &'a [Load]) -> Result<Option<&'a Load>, LoadFailure> {
         let (id, replaces) = (self.record_id(), self.replacement.is_some());

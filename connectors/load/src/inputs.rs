@@ -95,6 +95,9 @@ async fn write_all<T: Transport>(
     (written, current, has_begun): (&mut Vec<(LoadReport, Duration)>, &mut Option<usize>, &mut bool),
 ) -> Result<(), LoadFailure> {
     let quiet: Arc<dyn Progress> = Arc::new(WithoutBadRows(progress.clone()));
+    // The remaining inputs of a resumed load would overlap the events of its first ones.
+    let checks_overlap =
+        job.needs_rows() && options.replace.is_none() && !options.force && !Box::pin(job.has_written_events()).await?;
     let (mut survey, mut checks) = (Survey::default(), Vec::new());
     for (at, input) in inputs.iter_mut().enumerate() {
         let (start, aborts) = (RealClock.boot(), input.request.on_bad == OnBad::Abort);
@@ -108,7 +111,7 @@ async fn write_all<T: Transport>(
             survey.merge(&input.survey(progress).await?);
             input.bad_rows().filter(|_| aborts).map_or(Ok(()), Err)?;
         }
-        if job.needs_rows() && options.replace.is_none() && !options.force {
+        if checks_overlap {
             let note = Box::pin(super::overlap::check(input, quiet.clone())).await?;
             input.report.notes.extend(note);
         }

@@ -31,7 +31,7 @@ pub struct JobOptions {
     pub as_of_us: Option<i64>,
     /// Writes a finished load again even if that changes nothing, unless it applies only once or replaces.
     pub rewrite: bool,
-    /// Loads events without IDs even if a source has counted events of the same period.
+    /// Loads events even if they overlap a period that aggregates have counted.
     pub force: bool,
     /// Describes the input in the load's record. The default is its path.
     pub input: Option<String>,

@@ -1,23 +1,30 @@
-//! Refuses to load events for a period that a Kafka source has counted.
+//! Refuses to load events that would count twice.
 //!
-//! A row shows only the time of its key's newest event. If that is within the input's period, the two overlap. If it is
-//! later for every key, they may still overlap, and the load gets a note.
+//! With event IDs, those are the events of a period whose IDs their key has forgotten.
+//!
+//! Without, they are those of a period that a Kafka source has counted. A row shows only the time of its key's newest
+//! event. If that is within the input's period, the two overlap. If it is later for every key, they may still overlap,
+//! and the load gets a note.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
+use stoa_protocol::ErrorClass;
 use stoa_protocol::fate::KeyFate;
+use stoa_protocol::text::timestamp;
 
 use super::job::{RECORD_LIMIT, refused};
-use super::reading::apart;
-use super::run::check_chunks;
+use super::reading::{Item, apart, read_on_a_thread};
+use super::run::{check_chunks, partitions_of, read_batches};
 use super::steps::BATCH_DEADLINE;
-use super::{LoadError, LoadFailure, OpenLoad, Progress, SourceFile};
+use super::{Batcher, LoadError, LoadFailure, OpenLoad, Progress, ReadyBatch, SourceFile};
 
 /// Enough keys to include some that have been idle since the input's period.
 const KEYS_MAX: usize = 10_000;
+const BATCHES_AT_ONCE: usize = 8;
 
 /// Returns a note if an overlap can be neither shown nor ruled out.
 pub(super) async fn check<T: Transport>(
@@ -26,8 +33,11 @@ pub(super) async fn check<T: Transport>(
 ) -> Result<Option<String>, LoadFailure> {
     let group = input.group();
     // A resumed load would find its own events.
-    if !group.has_aggregates() || group.has_event_id() || input.session().is_known {
+    if !group.has_aggregates() || input.session().is_known {
         return Ok(None);
+    }
+    if group.has_event_id() {
+        return check_ids(input, progress).await.map(|()| None);
     }
     let Ok(found) = input.group.client().sources(None, RECORD_LIMIT).await else {
         return Ok(Some("could not check whether a source has already counted these events".into()));
@@ -49,6 +59,38 @@ pub(super) async fn check<T: Transport>(
     }
     let may_overlap = fates.iter().any(|fate| matches!(fate, KeyFate::Row(time_us) if time_us > period.end()));
     Ok(may_overlap.then(|| format!("without an event_id, any of these events that source {name} has read count twice")))
+}
+
+async fn check_ids<T: Transport>(input: &OpenLoad<T>, progress: Arc<dyn Progress>) -> Result<(), LoadFailure> {
+    let (group, file) = (&input.group, input.source().clone());
+    let batcher = Batcher::new(input.group(), &file.features(), &partitions_of(group)?, input.request.rows_per_batch)?;
+    let items = read_on_a_thread(move |send| read_batches(&file, batcher, &*progress, send))?;
+    let batches = stream::unfold(items, |mut items| async move {
+        loop {
+            match items.next().await {
+                Item::Batch(batch) => return Some((batch, items)),
+                Item::Rows { .. } => {}
+                // The write fails at the same row, and reports it.
+                Item::End | Item::Failed(_) => return None,
+            }
+        }
+    });
+    let checks = batches.map(|ReadyBatch { partition, batch, .. }| async move {
+        match group.newest_forgotten(partition, &batch, BATCH_DEADLINE).await {
+            // The write reports such an error, or else the events that it could not check.
+            Err(error) if error.class() == ErrorClass::Reject || group.client().has_left(partition) => Ok(None),
+            found => found,
+        }
+    });
+    let newest = checks.buffer_unordered(BATCHES_AT_ONCE).try_fold(None, |a, b| std::future::ready(Ok(b.max(a))));
+    let Some(newest_us) = newest.await.map_err(LoadFailure::Group)? else { return Ok(()) };
+    let why = format!(
+        "nothing was written: events of {} up to {} could count twice, because their keys no longer remember the IDs of \
+         that period. Add them with `stoa history backfill`, and run `stoa rebuild`. If these are different events, use --force",
+        input.request.file.display(),
+        timestamp(newest_us)
+    );
+    Err(refused(input.group(), why))
 }
 
 /// Some keys of the input, and the range of all its event times.

@@ -80,12 +80,12 @@ impl Catalog {
             let options = Vec::from_iter(self.options_of(of).fields().filter(|(name, _)| shapes_rows(name)));
             (of.fields.clone(), of.event_time.clone(), of.hopsworks_group_id, options)
         };
-        if self.counts_repeats(source)
-            && !options.has::<AllowOverlap>()
+        // Event IDs do not help: the new source starts far behind the IDs that busy keys remember.
+        if !options.has::<AllowOverlap>()
             && let Some(twin) = self.siblings(source).find(|other| mapping(other) == mapping(source))
         {
             return bad(format!(
-                "source {}: {} has aggregates without an `event_id`, so only one of its sources can read a topic in the \
+                "source {}: {} has aggregates, so only one of its sources can read a topic in the \
                  same way. Drop {} first, or give them different `fields` or filters",
                 source.full_name(),
                 source.group,

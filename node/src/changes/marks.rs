@@ -37,11 +37,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         let Some(Scanned { rows, bookmark }) = hosted.replica.ask_machine(scan).await?? else { return Ok(page) };
         let (mut state, mut marks) = (State::new(&layout), StreamMarks::new());
+        let now_us = hosted.view.time_us(self.now());
         for row in rows.decode(group)? {
             let row = row?;
             state.load(row.last_value().len(), |to| to.copy_from_slice(row.last_value()));
             for (origin, newest_us) in state.marks() {
-                StreamMark::new(origin, newest_us, row.key, row.event).add_to(&mut marks);
+                let mut mark = StreamMark::new(origin, newest_us, row.key, row.event);
+                mark.forgotten_us = state.forgotten_until(newest_us, now_us);
+                mark.add_to(&mut marks);
             }
         }
         (page.marks, page.bookmark) = (marks.into_values().collect(), bookmark);

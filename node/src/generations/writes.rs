@@ -173,19 +173,23 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }));
             return if is_from(batch, &streams) { Ok(None) } else { Err(unfit("its events have offsets".into())) };
         }
-        // A restored row is added to the events that its key already has, so they must not repeat any of its own.
-        let restore = staged.and_then(|staged| staged.fill).filter(|fill| fill.cause == Cause::Restore);
-        if let Some(fill) = restore.filter(|_| to.is_filling() && to.has_event_id())
-            && (0..batch.rows()).any(|row| batch.event_time(row) <= fill.data_as_of_us)
-        {
-            return Err(unfit("the backup may have its events; send them again after the restore".into()));
-        }
         let mut retarget = Retarget::new(batch, from, to);
         if !catalog.is_retired(id) {
             retarget.schema_version = COPY_SCHEMA;
         }
         let copy = retarget.apply(batch).map_err(|error| unfit(error.to_string()))?;
         copy.check(to, i64::MAX).map_err(|error| unfit(error.message))?;
+        // A restored row is added to the events that its key already has, so they must not repeat any of its own.
+        let restore = staged.and_then(|staged| staged.fill).filter(|fill| fill.cause == Cause::Restore);
+        if let Some(fill) = restore.filter(|_| to.is_filling() && to.has_event_id()) {
+            let saved_us = fill.origin.map_or(fill.data_as_of_us, |origin| origin.finished_us);
+            let (batch, copy) = (batch.clone(), copy.clone());
+            if (0..batch.rows()).any(|row| batch.event_time(row) <= saved_us)
+                || hosted.with_loaded_rows(move |rows| rows.repeats_uncopied(&batch, &copy)).await?
+            {
+                return Err(unfit("the backup may have its events; send them again after the restore".into()));
+            }
+        }
         Ok(Some((retarget, copy)))
     }
 }

@@ -175,9 +175,11 @@ async fn every_added_operation_checks_the_callers_permissions() {
             | AddedKind::ListLoads
             | AddedKind::ListUnserved => "carl",
             AddedKind::RecordLoad | AddedKind::SetTablePosition | AddedKind::FinishRefill => "rita",
-            AddedKind::HoldGroups | AddedKind::ListStreamMarks | AddedKind::CountRows | AddedKind::ListRecentWrites => {
-                "rita"
-            }
+            AddedKind::HoldGroups
+            | AddedKind::CheckEvents
+            | AddedKind::ListStreamMarks
+            | AddedKind::CountRows
+            | AddedKind::ListRecentWrites => "rita",
             _ => "bert",
         };
         let request = match kind {
@@ -195,6 +197,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
                 stoa_protocol::row_count::CountRequest::new(stoa_protocol::PartitionId(1), group.id, None).to_bytes()
             }
             AddedKind::ListRecentWrites => ((stoa_protocol::PartitionId(1), group.id), 0_u128).to_bytes(),
+            AddedKind::CheckEvents => ((stoa_protocol::PartitionId(1), group.id), Vec::<u8>::new()).to_bytes(),
             AddedKind::ListStreamMarks => ((stoa_protocol::PartitionId(1), group.id), None::<Vec<u8>>).to_bytes(),
             AddedKind::AcceptClocks => None::<i64>.to_bytes(),
             AddedKind::ListGenerations => Some(name.clone()).to_bytes(),

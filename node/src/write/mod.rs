@@ -1,5 +1,6 @@
 //! The write path: validation, flow control and memory admission.
 
+mod event_ids;
 pub(crate) mod lag;
 pub(crate) mod pace;
 mod recent;

@@ -62,7 +62,7 @@ _OPTIONS = {
     r"--max-shrink ([\d.]+)": r"max_shrink=\1",
     r"(with|without) --replace": r"\1 replace=True",
     r"or --replace": "or replace=True",
-    r"with a new --name": "with a new `name`",
+    r"with a new --name and --force": "with a new `name` and force=True",
     r"events, use --force": "events, use force=True",
     r"--changes": "changes=True",
     r"--table-version": "table_version",

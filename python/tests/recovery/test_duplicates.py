@@ -61,8 +61,9 @@ def test_http_writes_are_retried_and_backups_keep_their_ids(testbed: Testbed) ->
 
     cluster.must("backup", backups)
     with blocked_restore(cluster, backups):
-        assert "again after the restore" in cluster.try_write("shop/buys", {1: 0}, 600).body
-        cluster.write("shop/buys", {1: 9})
+        for age in (600, 0):
+            assert "again after the restore" in cluster.try_write("shop/buys", {1: 0}, age).body
+            cluster.write("shop/buys", {1: 9})
     cluster.must("restore", backups, "--backup=1", "--overwrite")
     for order in (0, 9):
         cluster.write("shop/buys", {1: order}, 600)

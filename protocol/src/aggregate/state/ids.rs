@@ -2,7 +2,7 @@
 //!
 //! The watermark is the newest event time of any ID that was forgotten. A later event is either remembered or new.
 
-use super::{ENTRY_WORDS, EventBatch, State, Word, int};
+use super::{ENTRY_WORDS, EventBatch, Kind, State, Word, int};
 use crate::aggregate::LIFETIME;
 
 /// What a key knows about an event's ID.
@@ -20,15 +20,40 @@ pub enum IdCheck {
 impl State<'_> {
     /// Looks up an event's ID at partition time `now_us`.
     pub fn check_id(&self, events: &EventBatch<'_>, row: usize, now_us: i64) -> IdCheck {
-        let Some((hash, (watermark_us, ids))) = events.id(row).zip(self.ids()) else { return IdCheck::New };
-        let (event_us, windows) = (events.batch.event_time(row), &self.layout.sections[..self.id_section()]);
+        let Some((hash, (_, ids))) = events.id(row).zip(self.ids()) else { return IdCheck::New };
         if ids.iter().rev().any(|id| id[1] == hash.to_le_bytes()) {
             IdCheck::Duplicate
-        } else if event_us <= watermark_us && windows.iter().any(|window| window.expiry_us(event_us) > now_us) {
+        } else if self.has_forgotten(events.batch.event_time(row), now_us) {
             IdCheck::Unchecked
         } else {
             IdCheck::New
         }
+    }
+
+    /// Whether [`Self::check_id`] finds it unchecked. This searches the IDs only for events below the watermark.
+    pub fn is_unchecked(&self, events: &EventBatch<'_>, row: usize, now_us: i64) -> bool {
+        self.has_forgotten(events.batch.event_time(row), now_us)
+            && self.check_id(events, row, now_us) == IdCheck::Unchecked
+    }
+
+    /// The newest time up to `until_us` at which an event would be unchecked, if there is one.
+    pub fn forgotten_until(&self, until_us: i64, now_us: i64) -> Option<i64> {
+        Some(self.ids()?.0.min(until_us)).filter(|time_us| *time_us > i64::MIN && self.has_forgotten(*time_us, now_us))
+    }
+
+    /// Whether all its events are known to be later than a time.
+    pub fn starts_after(&self, time_us: i64) -> bool {
+        let has_hop = self.layout.sections.iter().enumerate().any(|(number, section)| {
+            matches!(section.kind, Kind::Tiles(_))
+                && !section.is_lifetime()
+                && self.words[self.range(number)].first() == Some(&section.expiry_us(time_us).to_le_bytes())
+        });
+        !has_hop && !self.has_event_until(time_us)
+    }
+
+    fn has_forgotten(&self, event_us: i64, now_us: i64) -> bool {
+        self.ids().is_some_and(|(watermark_us, _)| event_us <= watermark_us)
+            && self.layout.sections[..self.id_section()].iter().any(|window| window.expiry_us(event_us) > now_us)
     }
 
     /// Forgets the IDs beyond the horizon and the limit. Call it after adding a batch and before storing the state.

@@ -15,23 +15,32 @@ use crate::row::RowBuffer;
 use crate::space::Space;
 
 impl GroupWriter {
-    /// An event of a batch whose ID cannot be checked at partition time `now_us`, if there is one.
-    pub fn find_unchecked(&self, space: &Space, layout: &Layout, batch: &RowBatch, now_us: i64) -> Option<usize> {
+    /// The rows of a batch that pass a test against the state of their key, ascending. Keys without a state have none.
+    pub fn find_events(
+        &self,
+        space: &Space,
+        layout: &Layout,
+        batch: &RowBatch,
+        test: impl Fn(&State<'_>, &EventBatch<'_>, usize) -> bool,
+    ) -> Vec<usize> {
         let (group, plan, arena) = (&self.group, &self.group.plan, space.arena.shared());
-        let (events, mut state) = (EventBatch::new(layout, batch), State::new(layout));
+        let (events, mut state, mut passed) = (EventBatch::new(layout, batch), State::new(layout), Vec::new());
         let (mut rows, mut version) = (Vec::from_iter(0..batch.rows()), RowBuffer::default());
-        rows.sort_by_key(|row| batch.key(*row));
-        rows.chunk_by(|a, b| batch.key(*a) == batch.key(*b)).find_map(|run| {
+        rows.sort_unstable_by_key(|row| batch.key(*row));
+        for run in rows.chunk_by(|a, b| batch.key(*a) == batch.key(*b)) {
             let key = batch.key(run[0]);
-            let found = self.index.find(index_hash(space.seed, key), |row| group.is_key(row, key, arena))?;
+            let found = self.index.find(index_hash(space.seed, key), |row| group.is_key(row, key, arena));
+            let Some(found) = found else { continue };
             group.load(found.row, &mut version);
-            if version.tombstone(plan).is_some() {
-                return None;
+            if version.tombstone(plan).is_none()
+                && let Some(stored) = version.reference(plan, plan.state())
+            {
+                state.load(stored.len(), |to| arena.copy(stored, to));
+                passed.extend(run.iter().copied().filter(|row| test(&state, &events, *row)));
             }
-            let stored = version.reference(plan, plan.state())?;
-            state.load(stored.len(), |to| arena.copy(stored, to));
-            run.iter().copied().find(|row| state.check_id(&events, *row, now_us) == IdCheck::Unchecked)
-        })
+        }
+        passed.sort_unstable();
+        passed
     }
 
     /// Returns the rows that were counted before or are older than an erasure, and the number of unchecked events.

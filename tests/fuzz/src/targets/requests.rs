@@ -146,6 +146,9 @@ fn added(kind: AddedKind, body: &[u8]) {
             drop((canonical::<String>(body), canonical::<stoa_protocol::failover::ProjectCopy>(body)))
         }
         AddedKind::MovedAfter => drop(canonical::<Option<stoa_protocol::change_position::ChangePosition>>(body)),
+        AddedKind::CheckEvents => {
+            drop(canonical::<((stoa_protocol::PartitionId, stoa_protocol::FeatureGroupId), Vec<u8>)>(body))
+        }
         AddedKind::ListStreamMarks => drop(canonical::<stoa_protocol::streams::MarksRequest>(body)),
         AddedKind::CountRows => drop(canonical::<stoa_protocol::row_count::CountRequest>(body)),
         AddedKind::AcceptClocks => drop(canonical::<Option<i64>>(body)),
