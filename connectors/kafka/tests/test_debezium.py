@@ -161,6 +161,25 @@ def test_orders_count_once_although_the_connector_crashes(pipeline, database, de
     assert pipeline.rows()[1]["orders"] == 20
 
 
+def test_a_key_change_does_not_silently_drop_a_large_column(pipeline, database, debezium):
+    database.run("""
+        create table prices (product_id bigint primary key, price int, notes text);
+        alter table prices alter notes set storage external;
+        insert into prices values (1, 5, repeat('x', 9000))
+    """)
+    pipeline.create(format="debezium", features={"price": "Int32", "notes": "String"})
+    pipeline.start()
+    with debezium.running({pipeline.topic: {}}):
+        debezium.wait_for_streaming()
+        database.run("update prices set product_id = 2")
+        catch_up(database, pipeline)
+        [reason] = pipeline.reasons().values()
+        assert "REPLICA IDENTITY to FULL" in reason
+        database.run("alter table prices replica identity full; update prices set price = price")
+        catch_up(database, pipeline)
+    assert pipeline.rows()[2] == {"price": 5, "notes": "x" * 9000}
+
+
 def test_infinite_and_extreme_dates_in_every_encoding(pipeline, database, debezium):
     types = {"timestamptz": "Timestamp", "timestamp": "Timestamp", "timestamp(3)": "Timestamp", "date": "Date"}
     types |= {f"{name}[]": f"Array<{kind}>" for name, kind in types.items()}

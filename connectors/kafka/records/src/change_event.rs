@@ -38,7 +38,16 @@ impl<'a> Upsert<'a> {
 
     /// The rows for a copy of the table.
     pub fn copied(&mut self, parts: &mut Parts<'a>, rows: &mut Rows) -> Result<(), Failure> {
+        self.shaper.mapping.had_placeholder = false;
         self.plain(parts, rows)?;
+        // A change of the primary key arrives as an insert, and the new key has no stored value to keep.
+        if parts.operation == Some("c") && self.shaper.mapping.had_placeholder {
+            return Err(
+                "the row has a new primary key, but Debezium left out a large column; set the table's REPLICA \
+                        IDENTITY to FULL, and update the row again"
+                    .into(),
+            );
+        }
         let has_time_column = self.shaper.mapping.has_time_column();
         let has_other_key = (has_time_column || parts.before.is_some())
             && match parts.key_fields()? {

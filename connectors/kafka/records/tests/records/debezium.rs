@@ -77,6 +77,8 @@ fn placeholders_leave_their_features_unchanged() {
         let mut update = |a| reader.value(event("u", "null", &format!(r#"{{"id":1,{a}"big":{placeholder}}}"#)));
         assert_eq!(update(r#""a":2,"#), format!("1 a=2 {COMMIT}"));
         assert_has(&update(""), "skip", "no feature changed");
+        let moved = event("c", "null", &format!(r#"{{"id":2,"a":2,"big":{placeholder}}}"#));
+        assert_unusable(&reader.value(moved), "new primary key");
     }
 }
 
