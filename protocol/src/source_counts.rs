@@ -73,7 +73,7 @@ pub struct FieldCounts {
     pub column: String,
     /// The path, or the name of a feature that has none.
     pub path: String,
-    /// Whether never finding it is normal, because the feature may have another writer.
+    /// Whether never finding it is normal, for example because the feature may have another writer.
     pub is_optional: bool,
     /// The rows in which it was looked up, and found.
     pub rate: MatchRate,

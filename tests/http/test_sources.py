@@ -46,6 +46,13 @@ def test_a_source_is_listed_exported_found_and_in_the_lineage(cluster, keys):
     assert get("/v1/sources/crm/none").status_code == 404
 
 
+def test_generated_clients_get_one_type_for_the_status(cluster, keys):
+    schemas = cluster.ask("GET", "/openapi.json").json()["components"]["schemas"]
+    assert schemas["SourceList"]["properties"]["sources"]["items"] == {"$ref": "#/components/schemas/SourceSummary"}
+    assert schemas["SourceSummary"]["properties"].keys() == cluster.ask("GET", PATH, keys["reader"]).json().keys()
+    assert {"SourceWorker", "SourcePartition", "SourceField"} <= schemas.keys()
+
+
 def test_a_writer_pauses_rewinds_and_resumes(cluster, keys):
     def post(action, **more):
         return cluster.ask("POST", f"{PATH}/{action}", keys["writer"], **more)

@@ -57,16 +57,26 @@ def test_a_running_worker_follows_options_and_warns_of_a_renamed_field(pipeline)
     def warns(text):
         return pipeline.status(text, lambda status: text in " ".join(status["warnings"]))
 
+    def exports(metric, value):
+        def scrape():
+            return "".join(pipeline.store.ask("GET", "/metrics", node=node).text for node in pipeline.store.processes)
+
+        sample = f'stoa_source_field_{metric}_total{{column="price",path="price",source="{pipeline.source}"}} {value}\n'
+        pipeline.wait(sample, lambda: sample in scrape())
+
     pipeline.create()
     pipeline.send(*[price(1)] * 100, *[{"product_id": 1, "gross": 2, "stock": 3}] * 100)
     assert pipeline.ingest() == {1: {"price": 1, "stock": 3}}
     assert warns("`price` of price has stopped matching")["fields"][0]["match_rate"] == 0.5
     assert re.search(r"warning: .*50\.0 %", pipeline.control("status"), re.DOTALL)
+    exports("lookups", 200)
+    exports("matches", 100)
 
     pipeline.define(computed={"price": "coalesce(gross, price)"})
     pipeline.control("rewind", "--to", "earliest")
     pipeline.drain()
     assert pipeline.prices() == {1: 2}
+    assert "path" not in " ".join(pipeline.status("the counters", lambda status: status["rows"] >= 200)["warnings"])
 
     pipeline.define(absent="null", fields={"price": "gross"})
     pipeline.status("the new paths", lambda status: len(status["fields"]) == 2)

@@ -1,5 +1,7 @@
 //! The expressions of sources. Their names are paths in a Kafka record, whose types can differ from record to record.
 
+use std::collections::BTreeSet;
+
 use super::ExpressionError;
 use super::compiler::{bind, mismatch};
 use super::functions::{FUNCTIONS, Parameter, VARIADIC};
@@ -61,6 +63,48 @@ impl RecordExpression {
     /// The distinct names in it, each with its meaning.
     pub fn inputs(&self) -> &[(String, RecordInput)] {
         &self.inputs
+    }
+
+    /// For each input, those that `coalesce` prefers to it in every use.
+    pub fn preferred_inputs(&self) -> Vec<BTreeSet<usize>> {
+        let mut read: Vec<BTreeSet<usize>> = Vec::new();
+        for (step, _) in &self.steps {
+            read.push(match step {
+                Step::Constant(_) => BTreeSet::new(),
+                Step::Input(at) => [*at].into(),
+                Step::Call(_, steps) => steps.iter().flat_map(|at| &read[*at]).copied().collect(),
+            });
+        }
+        let (mut of_steps, mut of_inputs) = (vec![None; self.steps.len()], vec![None; self.inputs.len()]);
+        let narrow = |known: &mut Option<BTreeSet<usize>>, to: &BTreeSet<usize>| {
+            *known = Some(known.as_ref().unwrap_or(to) & to);
+        };
+        for (at, (step, _)) in self.steps.iter().enumerate().rev() {
+            let mut preferred = of_steps[at].take().unwrap_or_default();
+            match step {
+                Step::Constant(_) => {}
+                Step::Input(input) => narrow(&mut of_inputs[*input], &preferred),
+                Step::Call(name, steps) => {
+                    for argument in steps {
+                        narrow(&mut of_steps[*argument], &preferred);
+                        preferred.extend(read[*argument].iter().filter(|_| name == "coalesce"));
+                    }
+                }
+            }
+        }
+        of_inputs.into_iter().map(Option::unwrap_or_default).collect()
+    }
+
+    /// Whether an input is tested with `IS NULL`, which says that records may lack it.
+    pub fn expects_null(&self, input: usize) -> bool {
+        let operand = |at: usize, function| match &self.steps.get(at)?.0 {
+            Step::Call(name, steps) if name == function => Some(steps[0]),
+            _ => None,
+        };
+        (0..self.steps.len())
+            .filter(|at| operand(at + 1, "NOT") != Some(*at))
+            .filter_map(|at| operand(at, "IS NULL"))
+            .any(|at| matches!(self.steps[at].0, Step::Input(tested) if tested == input))
     }
 
     /// The type of its result, unless that depends on the record. `Int64` and `Float64` stand for any number.

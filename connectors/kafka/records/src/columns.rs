@@ -120,7 +120,7 @@ impl Columns {
             };
             let counter = match &origins[slot] {
                 Origin::Name(_) if has_whole_rows => Some(tally.add(&feature.name, &feature.name)),
-                Origin::Name(_) => Some(tally.add_optional(&feature.name)),
+                Origin::Name(_) => Some(tally.add_optional(&feature.name, &feature.name)),
                 Origin::Path { text, .. } => Some(tally.add(&feature.name, text)),
                 Origin::Computed(_) => None,
             };

@@ -1,5 +1,7 @@
 //! Evaluates an expression on the parts of a record.
 
+use std::collections::BTreeSet;
+
 use stoa_files::TimesOf;
 use stoa_files::spelling::single_value;
 use stoa_protocol::calendar::DAY_US;
@@ -27,13 +29,19 @@ type Input = Result<Option<NodeId>, String>;
 #[derive(Debug, Clone)]
 pub struct Formula {
     expression: RecordExpression,
-    /// One for each input.
-    counters: Vec<Counter>,
+    /// One for each input, with the inputs that make it unnecessary.
+    counters: Vec<(Counter, BTreeSet<usize>)>,
 }
 
 impl Formula {
     pub fn new(column: &str, expression: &RecordExpression, tally: &mut Tally) -> Self {
-        let counters = expression.inputs().iter().map(|(name, _)| tally.add(column, name)).collect();
+        let counter = |(at, preferred): (usize, BTreeSet<usize>)| {
+            let name = &expression.inputs()[at].0;
+            let path = if preferred.is_empty() { name } else { &format!("coalesce(..., {name})") };
+            let add = if expression.expects_null(at) { Tally::add_optional } else { Tally::add };
+            (add(tally, column, path), preferred)
+        };
+        let counters = expression.preferred_inputs().into_iter().enumerate().map(counter).collect();
         Self { expression: expression.clone(), counters }
     }
 
@@ -55,7 +63,10 @@ impl Formula {
             return Ok(inputs[0].clone()?);
         }
         let datum = match self.evaluate(tape, &inputs) {
-            Scalar::Null if all(&|input| *input == Ok(None)) => return Ok(None),
+            // The column decides what a Protobuf field that is not set means.
+            Scalar::Null if all(&|input| is_missing(tape, input)) => {
+                return Ok(inputs.iter().flatten().find_map(|node| *node));
+            }
             Scalar::Null => Datum::Null,
             Scalar::Bool(value) => Datum::Bool(value),
             Scalar::Exact(number) if let Some(integer) = number.to_i64() => Datum::Int(integer),
@@ -93,21 +104,31 @@ impl Formula {
     }
 
     fn inputs(&self, parts: &mut Parts<'_>) -> Result<Vec<Input>, Failure> {
-        let input = |((name, input), counter): (&(String, RecordInput), &Counter)| {
-            let node = match locate(parts, input) {
-                Err(Failure::Unusable(why)) => return Ok(Err(why)),
-                node => node?,
+        let input = |(name, input): &(String, RecordInput)| {
+            let found = match locate(parts, input) {
+                Err(Failure::Unusable(why)) => Err(why),
+                node => Ok(node?),
             };
-            if parts.knowledge == Knowledge::Row {
-                parts.tally.note(*counter, node.is_some());
-            }
             Ok(match parts.knowledge {
-                Knowledge::Part | Knowledge::Key if node.is_none() => Err(format!("the record has no {name}")),
-                _ => Ok(node),
+                Knowledge::Part | Knowledge::Key if is_missing(parts.tape, &found) => {
+                    Err(format!("the record has no {name}"))
+                }
+                _ => found,
             })
         };
-        self.expression.inputs().iter().zip(&self.counters).map(input).collect()
+        let inputs = self.expression.inputs().iter().map(input).collect::<Result<Vec<_>, Failure>>()?;
+        for (at, (counter, preferred)) in self.counters.iter().enumerate() {
+            if parts.knowledge == Knowledge::Row && inputs[at].is_ok() {
+                let is_found = preferred.iter().chain([&at]).any(|at| !is_missing(parts.tape, &inputs[*at]));
+                parts.tally.note(*counter, is_found);
+            }
+        }
+        Ok(inputs)
     }
+}
+
+fn is_missing(tape: &Tape, input: &Input) -> bool {
+    input.as_ref().is_ok_and(|node| node.is_none_or(|node| tape.datum(node) == Datum::Absent))
 }
 
 fn locate(parts: &mut Parts<'_>, input: &RecordInput) -> Result<Option<NodeId>, Failure> {
@@ -119,7 +140,7 @@ fn locate(parts: &mut Parts<'_>, input: &RecordInput) -> Result<Option<NodeId>, 
             return Err(NO_ELEMENT.into());
         }
         RecordInput::Field(path) => {
-            let node = parts.follow(path, FeatureType::String)?.filter(|node| parts.tape.datum(*node) != Datum::Absent);
+            let node = parts.follow(path, FeatureType::String)?;
             return match (parts.knowledge, in_value) {
                 (Knowledge::Key, Some(steps)) if node.is_none_or(|node| is_filler(parts.tape, node)) => {
                     Ok(parts.key_fields()?.and_then(|key| parts.tape.follow(key, steps)))

@@ -5,6 +5,7 @@ use stoa_protocol::FeatureType;
 use stoa_protocol::field_path::{FieldPath, PathRoot, PathStep};
 
 use crate::columns::{Column, Origin};
+use crate::debezium::is_placeholder;
 use crate::key::KeyReader;
 use crate::render::contents;
 use crate::tally::Tally;
@@ -62,7 +63,7 @@ impl Parts<'_> {
                 let in_element = self.element.and_then(|of| Some((of.at?.1, steps.strip_prefix(of.array)?)));
                 return Ok(in_element
                     .or(self.row.zip(Some(steps)))
-                    .and_then(|(from, steps)| self.tape.follow(from, steps)));
+                    .and_then(|(from, steps)| follow_in_row(self.tape, from, steps)));
             }
             (PathRoot::Key, steps) => {
                 let key = self.key(steps.is_empty().then_some(ty))?;
@@ -135,4 +136,14 @@ impl Parts<'_> {
         self.key_object = key.filter(|key| self.tape.datum(*key) == Datum::Object);
         Ok(key)
     }
+}
+
+/// Everything inside a column that Debezium has left out is unchanged too, so the path ends at its placeholder.
+fn follow_in_row(tape: &Tape, row: NodeId, steps: &[PathStep]) -> Option<NodeId> {
+    let [_, second, ..] = steps else { return tape.follow(row, steps) };
+    let column = tape.follow(row, &steps[..1])?;
+    let found = tape.follow(column, &steps[1..]);
+    // The placeholder of an array has elements.
+    let is_doubtful = found.is_none() || matches!(second, PathStep::Index(_));
+    if is_doubtful && is_placeholder(tape, column) { Some(column) } else { found }
 }

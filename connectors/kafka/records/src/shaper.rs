@@ -5,7 +5,9 @@ use stoa_protocol::source::{Deletes, RecordFormat, SourceDefinition};
 use stoa_protocol::source_shape::{ELEMENTS_MAX, Shape};
 use stoa_protocol::{FeatureGroup, FeatureType, Value};
 
+use crate::debezium::is_placeholder;
 use crate::filter::{FILTERED, Filter};
+use crate::formula::PLACEHOLDER;
 use crate::mapping::Mapping;
 use crate::parts::{Element, Knowledge, Parts};
 use crate::tally::{Counter, Tally};
@@ -86,7 +88,8 @@ impl Shaper {
         let datum = node.map_or(Datum::Absent, |node| parts.tape.datum(node));
         let elements = node.filter(|_| datum == Datum::Array).into_iter().flat_map(|node| parts.tape.children(node));
         let elements = Vec::from_iter(elements.take(ELEMENTS_MAX + 1));
-        if !(1..=ELEMENTS_MAX).contains(&elements.len()) {
+        let is_omitted = node.is_some_and(|node| is_placeholder(parts.tape, node));
+        if is_omitted || !(1..=ELEMENTS_MAX).contains(&elements.len()) {
             parts.element = Some(Element { array: &path.steps, at: None });
             if self.rules_out(parts)? {
                 return rows.push(None, |_| Ok(FILTERED));
@@ -94,6 +97,7 @@ impl Shaper {
         }
         parts.tally.note(*counter, datum != Datum::Absent);
         match (datum, elements.len()) {
+            _ if is_omitted => return Err(format!("explode: {PLACEHOLDER}").into()),
             (Datum::Absent | Datum::Null | Datum::Array, 0) => return rows.skip("the array is empty, null or missing"),
             (_, 0) => return Err(format!("explode: {text} is not an array").into()),
             (_, 1..=ELEMENTS_MAX) => {}

@@ -26,9 +26,9 @@ impl Tally {
         Counter(self.counts.fields.len() - 1)
     }
 
-    /// Adds a feature that may be left to another writer.
-    pub fn add_optional(&mut self, name: &str) -> Counter {
-        let counter = self.add(name, name);
+    /// Adds a path that all records may lack.
+    pub fn add_optional(&mut self, column: &str, path: &str) -> Counter {
+        let counter = self.add(column, path);
         self.counts.fields[counter.0].is_optional = true;
         counter
     }

@@ -58,6 +58,7 @@ fn describe(api: &OpenApi) -> Value {
         json!({"type": "http", "scheme": "bearer", "description": "A project API key or an OpenID Connect token."});
     all["components"]["securitySchemes"]["bearer"] = bearer;
     all["components"]["schemas"]["Problem"] = json!(Told::schema());
+    flatten(&mut all["components"]["schemas"]["SourceSummary"]);
     let deadline = json!({
         "name": "Stoa-Deadline-Ms", "in": "header", "schema": {"type": "integer", "minimum": 1, "maximum": DEADLINE_US_MAX / 1_000},
         "description": "Request timeout. Default: 1 s for reads, 10 s for writes, 30 s otherwise.",
@@ -71,6 +72,17 @@ fn describe(api: &OpenApi) -> Value {
         }
     }
     all
+}
+
+/// Merges the parts of an `allOf`, which some client generators would turn into several types.
+fn flatten(schema: &mut Value) {
+    let Some(all) = schema.get_mut("allOf").and_then(Value::as_array_mut) else { return };
+    all.iter_mut().for_each(flatten);
+    let parts = || all.iter();
+    let required = Value::from_iter(parts().filter_map(|part| part["required"].as_array().cloned()).flatten());
+    let properties = Value::from_iter(parts().filter_map(|part| part["properties"].as_object().cloned()).flatten());
+    *schema =
+        json!({"type": "object", "description": schema["description"], "required": required, "properties": properties});
 }
 
 fn members(object: &mut Value) -> impl Iterator<Item = &mut Value> {

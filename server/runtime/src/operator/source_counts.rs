@@ -31,10 +31,12 @@ impl CountedSources {
 
 /// The state and progress of a source, and what became of its records since it was created, rewound or restored.
 #[derive(Debug, Serialize, ToSchema)]
+#[schema(as = SourceSummary)]
 #[non_exhaustive]
 pub struct CountedSource {
     /// Its state and progress.
     #[serde(flatten)]
+    #[schema(inline)]
     pub summary: SourceSummary,
     /// Records that the filter rejected entirely.
     pub filtered: u64,

@@ -148,3 +148,40 @@ fn a_path_that_never_matches_or_stops_matching_is_reported() {
     reader.decoder.prime(&record(None, Some(br#"{"id":1,"b":1}"#)), NOW_US).unwrap();
     assert!(reader.decoder.take_counts().is_empty());
 }
+
+#[test]
+fn a_path_that_an_expression_can_do_without_is_not_reported() {
+    for (options, expected) in [
+        ("v: coalesce(new / 1, old, older * 2)", vec![]),
+        ("filter: gone IS NULL OR gone > 1; v: new", vec![]),
+        ("v: typo IS NOT NULL", vec!["typo"]),
+        ("v: coalesce(typo, new)", vec!["typo"]),
+        ("v: coalesce(new, old) + old", vec!["old"]),
+        ("v: coalesce(a, b, 0)", vec!["a", "coalesce(..., b)"]),
+    ] {
+        let mut reader = shaped(Json, "v:String", options);
+        assert_has(&reader.value(r#"{"id":1,"new":2}"#), "1 v=", "");
+        let warnings = reader.decoder.take_counts().mismatches();
+        assert_eq!(Vec::from_iter(warnings.iter().filter_map(|text| text.split('`').nth(1))), expected, "{options}");
+    }
+}
+
+#[test]
+fn nothing_is_read_from_inside_a_placeholder() {
+    let text = "__debezium_unavailable_value";
+    let row = format!(r#"{{"id":1,"a":2,"map":{{"{text}":"{text}"}},"list":{:?}}}"#, text.as_bytes());
+    let (features, update) = ("a:Int64 b:Int64 c:Int64", event("u", "null", &row));
+    let read = |options| shaped(Debezium, features, options).keyed(r#"{"id":1}"#, &update);
+    assert_eq!(read("b: list[0]; c: map.size; absent: null"), "1 a=2");
+    assert_unusable(&read("filter: map.size > 1"), "REPLICA IDENTITY");
+    assert_unusable(&shaped(Json, features, "explode: list; id: list").value(&row), "REPLICA IDENTITY");
+}
+
+#[test]
+fn an_unset_protobuf_field_clears_a_computed_feature_only_in_a_change_event() {
+    let schema = r#"syntax = "proto3"; message Row { int64 id = 1; int64 a = 2; optional int64 b = 3; }"#;
+    for (format, expected) in [(Protobuf, "1 a=2"), (Debezium, "1 a=2 v=null")] {
+        let reader = Reader::shaped(&with_schema(format, schema), group("id:Int64", "a:Int64 v:Int64"), "v: b * 2");
+        assert_eq!(reader.unwrap().value([0, 0, 0, 0, 1, 0, 8, 1, 16, 2]), expected);
+    }
+}
