@@ -148,6 +148,27 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`ScanError::Unavailable`] if a partition has no quorum.
     pub async fn committed_position(&self, group: &FeatureGroup) -> Result<ChangePosition, ScanError> {
+        self.position_after_writes(group, None).await
+    }
+
+    /// The same for a scan of some canonical keys. Other partitions are not asked, and are at their start.
+    ///
+    /// # Errors
+    /// [`ScanError::Unavailable`] if the partition of a key has no quorum.
+    pub async fn committed_position_of(
+        &self,
+        group: &FeatureGroup,
+        keys: &[&[u8]],
+    ) -> Result<ChangePosition, ScanError> {
+        let hashes = Vec::from_iter(keys.iter().copied().map(key_hasher(&group.entity)));
+        self.position_after_writes(group, Some(&hashes)).await
+    }
+
+    async fn position_after_writes(
+        &self,
+        group: &FeatureGroup,
+        hashes: Option<&[u64]>,
+    ) -> Result<ChangePosition, ScanError> {
         let shared = &self.inner.shared;
         let end = shared.now().plus(PATIENCE);
         self.wait_for_sets(std::slice::from_ref(group)).await;
@@ -156,7 +177,11 @@ impl<T: Transport> Client<T> {
             let (timeline, map) = (shared.timelines.current(), self.map());
             let set = map.set(group.set).ok_or_else(|| ScanError::Unavailable(PartitionId(0), outdated_map()))?;
             let start = ChangePosition::start(map.cluster, group.id, set);
-            let ranges = stream::iter(start.ranges).map(|range| self.commit_index(range));
+            let mut wanted = vec![hashes.is_none(); start.ranges.len()];
+            hashes.into_iter().flatten().filter_map(|hash| set.place_of(*hash)).for_each(|at| wanted[at] = true);
+            let ranges = stream::iter(start.ranges.into_iter().zip(wanted)).map(|(range, is_wanted)| async move {
+                if is_wanted { self.commit_index(range).await } else { Ok(range) }
+            });
             match ranges.buffered(LEADERS_AT_ONCE).try_collect().await {
                 Ok(_) if timeline != shared.timelines.current() => {}
                 Ok(ranges) => {

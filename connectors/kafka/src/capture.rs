@@ -15,6 +15,7 @@ use stoa_protocol::stored_rows::Event;
 use stoa_records::{Action, ChangeEvent, Record, Row};
 
 use self::order::TopicOrder;
+use self::stored::Stored;
 use self::time::Neighbors;
 use crate::batches::{sequence_of, variable_bytes};
 use crate::cluster::Cluster;
@@ -111,12 +112,11 @@ impl<'a> Capture<'a> {
         let stored = stored::versions(self.cluster, self.source.group.definition(), &changes)?;
         let neighbors = self.order.neighbors(&changes, &stored)?;
         let mut previous = HashMap::<Vec<u8>, Version>::new();
-        for (mut change, stored) in changes.into_iter().zip(neighbors) {
+        for ((mut change, stored), Stored { events, .. }) in changes.into_iter().zip(neighbors).zip(stored) {
             let before = stored.before.max(previous.get(&change.row.key).copied());
             // Another source, or an earlier release, can have written a successor that is older than the predecessor.
             let after = stored.after.filter(|after| Some(*after) > stored.before);
-            let (time, written) = time::choose(&change, Neighbors { before, after, ..stored });
-            change.row.event_time = written;
+            let time = time::place(&mut change, Neighbors { before, after, ..stored }, &events);
             sink.add(change.action, &change.row, change.position)?;
             let version = Version { event: (time, change.sequence()), is_delete: change.action == Action::Delete };
             previous.insert(change.row.key, before.map_or(version, |before| before.max(version)));

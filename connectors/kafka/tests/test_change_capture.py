@@ -3,6 +3,7 @@
 import itertools
 import json
 import random
+import time
 
 import pytest
 
@@ -115,6 +116,20 @@ def test_a_rewind_repairs_rows_that_were_ordered_by_time(pipeline):
     assert deliver(pipeline, change("u", 3, 7, 7)) == {1: 10, 2: 10, 3: 7}
     rewind(pipeline)
     assert pipeline.prices() == {1: 0, 3: 7}
+
+
+def test_a_rewind_fills_a_new_feature_and_brings_back_no_erased_value(pipeline):
+    erased, options = 987_654_322, {"format": "debezium", "group": TIMED}
+    pipeline.create(**options, features={"price": "Int64"})
+    pipeline.start()
+    backdated = [change("c", n, 1, 20, at=ms(0), text="old") for n in (1, 2, erased)]
+    deliver(pipeline, *backdated, change("u", 2, 2, 30, text="new"))
+    pipeline.store.stoa("forget", "product", f"product_id={erased}", "--yes", "--receipt", pipeline.dir / "receipt")
+    later = int(time.time()) + 10 - PAST_MS // 1000
+    deliver(pipeline, *(change("u", n, 3, later, text=UNCHANGED) for n in (1, 2, erased)))
+    pipeline.define(**options, features={"price": "Int64", "text": "String"})
+    rewind(pipeline)
+    assert pipeline.rows() == {1: {"price": 3, "text": "old"}, 2: {"price": 3, "text": "new"}, erased: {"price": 3}}
 
 
 def test_dead_letters_and_truncates_are_replayed_in_their_place(pipeline):

@@ -86,9 +86,13 @@ class Answer:
 
     def to_dict(self, *, details: bool = False) -> dict[str, list[Any]]:
         """Returns one list per feature, with None for missing values."""
-        from ._dates import clamped
+        table = self.to_arrow(details=details)
+        try:
+            return dict(table.to_pydict())
+        except OverflowError:
+            from ._dates import clamped
 
-        return dict(clamped(self.to_arrow(details=details)).to_pydict())
+            return dict(clamped(table).to_pydict())
 
     def to_numpy(
         self, columns: Sequence[str] | None = None, *, dtype: DTypeLike | None = None, missing: float = math.nan

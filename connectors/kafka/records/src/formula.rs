@@ -15,7 +15,7 @@ use crate::mapping::is_zero;
 use crate::parts::{Knowledge, Parts};
 use crate::tally::{Counter, Tally};
 use crate::tape::{Datum, NodeId, Tape};
-use crate::{Failure, render};
+use crate::{Failure, extreme_time, render};
 
 pub const PLACEHOLDER: &str =
     "Debezium sent a placeholder for a column that is needed; set the table's REPLICA IDENTITY to FULL";
@@ -197,5 +197,8 @@ fn parse_time(text: &str) -> Option<i64> {
         Value::Date(days) => i64::from(days).checked_mul(DAY_US),
         _ => None,
     };
-    [FeatureType::Timestamp, FeatureType::Date].into_iter().filter(|_| text.len() <= BYTES_MAX).find_map(parse)
+    let mut types = [FeatureType::Timestamp, FeatureType::Date].into_iter().filter(|_| text.len() <= BYTES_MAX);
+    extreme_time::of_text(text)
+        .or_else(|| extreme_time::of_number(text.parse().ok()?))
+        .or_else(|| types.find_map(parse))
 }

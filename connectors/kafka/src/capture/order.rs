@@ -11,6 +11,7 @@ use std::ops::{ControlFlow, Range};
 use stoa_protocol::source::StartPosition;
 use stoa_records::{Action, Failure, Rows};
 
+use super::stored::Stored;
 use super::time::Neighbors;
 use super::{Input, Pending, Version};
 use crate::cluster::{self, Cluster};
@@ -44,11 +45,11 @@ pub struct TopicOrder<'a> {
 
 impl TopicOrder<'_> {
     /// Places each change among its stored versions. Kafka is not asked if they precede it in its own partition.
-    pub fn neighbors(&self, changes: &[Pending], stored: &[Vec<Version>]) -> anyhow::Result<Vec<Neighbors>> {
+    pub fn neighbors(&self, changes: &[Pending], stored: &[Stored]) -> anyhow::Result<Vec<Neighbors>> {
         let mut index =
             Index::new(Topic { consumer: &self.kafka.observer, name: &self.source.definition().topic }, changes);
         let (mut neighbors, mut doubtful) = (vec![Neighbors::default(); changes.len()], Vec::new());
-        for (at, (change, versions)) in changes.iter().zip(stored).enumerate() {
+        for (at, (change, Stored { versions, .. })) in changes.iter().zip(stored).enumerate() {
             for &version in versions {
                 match index.compare(version, change)? {
                     Greater if by_time(version, change) == Less => doubtful.push((at, version)),

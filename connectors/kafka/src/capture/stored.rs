@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use anyhow::Context;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_protocol::scan::{SCAN_KEYS_MAX, key_hasher};
-use stoa_protocol::stored_rows::StoredRow;
+use stoa_protocol::stored_rows::{Event, StoredRow};
 use stoa_protocol::{ErrorCode, FeatureGroup};
 
 use super::{Pending, Version};
@@ -15,15 +15,24 @@ use crate::cluster::{Cluster, DEADLINE};
 /// Requests in flight. Nodes limit concurrent scans.
 const CONCURRENCY: usize = 8;
 
-/// For each change, the stored versions of the features that it writes. Includes every acknowledged write.
-pub fn versions(cluster: &Cluster, group: &FeatureGroup, changes: &[Pending]) -> anyhow::Result<Vec<Vec<Version>>> {
+/// What the store has of the features that a change writes.
+#[derive(Clone, Default)]
+pub struct Stored {
+    /// The distinct writes of Kafka records.
+    pub versions: Vec<Version>,
+    /// The last write of each feature, by any writer.
+    pub events: Vec<Option<Event>>,
+}
+
+/// One result for each change. Includes every acknowledged write.
+pub fn versions(cluster: &Cluster, group: &FeatureGroup, changes: &[Pending]) -> anyhow::Result<Vec<Stored>> {
     let mut by_key = HashMap::<&[u8], Vec<usize>>::new();
     changes.iter().enumerate().for_each(|(at, change)| by_key.entry(&change.row.key).or_default().push(at));
     let (client, hash_of) = (cluster.client(), key_hasher(&group.entity));
     let mut keys = Vec::from_iter(by_key.keys().copied());
     keys.sort_by_cached_key(|key| hash_of(key));
     let read = async {
-        let position = in_time(client.committed_position(group)).await?;
+        let position = in_time(client.committed_position_of(group, &keys)).await?;
         let partition = |key| position.ranges.partition_point(|range| range.first_hash <= hash_of(key));
         let requests = keys.chunk_by(|a, b| partition(a) == partition(b)).flat_map(|keys| keys.chunks(SCAN_KEYS_MAX));
         let look_up = async |keys| {
@@ -43,23 +52,23 @@ pub fn versions(cluster: &Cluster, group: &FeatureGroup, changes: &[Pending]) ->
         .runtime
         .block_on(read)
         .with_context(|| format!("cannot read the event times of {}", group.full_name()))?;
-    let mut versions = vec![Vec::new(); changes.len()];
+    let mut versions = vec![Stored::default(); changes.len()];
     found.into_iter().for_each(|(at, found)| versions[at] = found);
     Ok(versions)
 }
 
 /// A delete lists no features, and writes all.
-fn of_row(row: &StoredRow<'_>, features: &[u16]) -> Vec<Version> {
+fn of_row(row: &StoredRow<'_>, features: &[u16]) -> Stored {
     let written = (0..).zip(&row.values).filter(|(at, _)| features.is_empty() || features.binary_search(at).is_ok());
-    let mut versions = Vec::new();
-    for event in written.filter_map(|(_, value)| value.event) {
+    let (mut versions, events) = (Vec::new(), Vec::from_iter(written.map(|(_, value)| value.event)));
+    for &event in events.iter().flatten() {
         let version = Version { event, is_delete: row.deleted_us.is_some() };
         // Loads and other writers have the sequence 0, and erasures the highest. They compete by event time.
         if (sequence_of(0, 0)..1 << 63).contains(&event.1) && !versions.contains(&version) {
             versions.push(version);
         }
     }
-    versions
+    Stored { versions, events }
 }
 
 async fn in_time<T>(call: impl Future<Output = Result<T, stoa_client::ScanError>>) -> anyhow::Result<T> {

@@ -1,5 +1,6 @@
 //! The event time that puts a change between the other changes of its key.
 
+use stoa_protocol::stored_rows::Event;
 use stoa_records::Action;
 
 use super::{Pending, Version};
@@ -16,10 +17,10 @@ pub struct Neighbors {
     pub after: Option<Version>,
 }
 
-/// Returns the time that later changes must follow, and the time to write.
+/// Sets what to write, given the stored events of its features. Returns the time that later changes must follow.
 ///
 /// A new change's time depends only on the change and its predecessor, so overlapping workers agree on it.
-pub fn choose(change: &Pending, neighbors: Neighbors) -> (i64, i64) {
+pub fn place(change: &mut Pending, neighbors: Neighbors, stored: &[Option<Event>]) -> i64 {
     let (sequence, commit_us) = (change.sequence(), change.event.commit_us);
     // Among the table rows that share an entity key, the newest event time wins.
     let is_ordered =
@@ -33,11 +34,37 @@ pub fn choose(change: &Pending, neighbors: Neighbors) -> (i64, i64) {
         // Using only the predecessor's time would show the change to training before it happened.
         time = first_us.max(commit_us);
     }
-    let Some(after) = neighbors.after.filter(is_ordered) else { return (time, time) };
+    let Some(after) = neighbors.after.filter(is_ordered) else {
+        change.row.event_time = time;
+        return time;
+    };
     let last_us = after.event.0 - i64::from(after.event.1 < sequence);
     time = time.min(last_us);
-    // History may have this change with a raised time, which is no longer known. Its successor hides it instead.
+    // History may have this change with a raised time, which is no longer known.
     let is_repeated = after.position().0 == change.position.0 && neighbors.same_us.is_none();
     let is_backdated = !change.event.is_snapshot && time < commit_us - COMMIT_DELAY_US_MAX;
-    (time, if is_repeated && is_backdated { last_us } else { time })
+    change.row.event_time = match (is_repeated && is_backdated, change.action) {
+        (false, _) => time,
+        // Its successor hides it.
+        (true, Action::Delete) => last_us,
+        // Values must not get the successor's time, which may be after an erasure.
+        (true, _) => {
+            drop_superseded(change, stored, after.event);
+            if change.action == Action::Upsert {
+                time = commit_us.min(last_us);
+            }
+            time
+        }
+    };
+    time
+}
+
+fn drop_superseded(change: &mut Pending, stored: &[Option<Event>], successor: Event) {
+    let row = &mut change.row;
+    let cells = row.features.drain(..).zip(row.values.drain(..)).enumerate();
+    (row.features, row.values) =
+        cells.filter(|(at, _)| stored.get(*at).copied().flatten() < Some(successor)).map(|(_, cell)| cell).unzip();
+    if row.features.is_empty() {
+        change.action = Action::Skip("later changes have written all its features");
+    }
 }

@@ -185,3 +185,13 @@ fn an_unset_protobuf_field_clears_a_computed_feature_only_in_a_change_event() {
         assert_eq!(reader.unwrap().value([0, 0, 0, 0, 1, 0, 8, 1, 16, 2]), expected);
     }
 }
+
+#[test]
+fn a_filter_compares_infinite_times() {
+    let mut reader = shaped(Debezium, "v:Int64", "filter: until > '2026-01-01' AND until > $timestamp");
+    let mut read = |until| reader.value(event("c", "null", &format!(r#"{{"id":1,"v":2,"until":{until}}}"#)));
+    for until in [r#""infinity""#, r#""+292278994-08-16T23:00:00Z""#, "9223372036825200000"] {
+        assert_eq!(read(until), "1 v=2", "{until}");
+    }
+    assert_eq!([read(r#""-infinity""#), read("-9223372036832400000")], [FILTERED; 2]);
+}
