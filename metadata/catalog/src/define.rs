@@ -189,9 +189,10 @@ impl Catalog {
             Ok(features) => features,
             Err(_) if planted!(ExchangeFeatures) => definition.features.clone(),
             Err(_) if cluster_version >= STREAMS_VERSION && rebuild_obstacle(known, definition).is_none() => {
+                let remedy = self.rebuild_remedy(group);
                 let message = format!(
                     "feature group {name} already exists, and this change needs its aggregates to be computed again. \
-                     Run `stoa rebuild {name} -f FILE` with these definitions and then apply them, or define a new version"
+                     {remedy}"
                 );
                 return refuse(ErrorCode::Conflict, message);
             }

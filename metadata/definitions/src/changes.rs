@@ -9,9 +9,8 @@ use stoa_env::Transport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, Seen};
-use stoa_protocol::extension::options::OfflineOnly;
-use stoa_protocol::extension::options::StreamName;
-use stoa_protocol::extension::{Extended, Extensions, replacements};
+use stoa_protocol::extension::options::{AllowOverlap, Documentation, OfflineOnly, StreamName};
+use stoa_protocol::extension::{Extended, Extension, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 use stoa_protocol::source::SourceDefinition;
 
@@ -146,6 +145,10 @@ impl Changes {
                 && !before.extensions.has::<OfflineOnly>()
             {
                 *loss = Some(Box::pin(Loss::of_going_offline(client, &name.to_string())).await);
+            } else if let Some(source) = &before.definition
+                && StreamName::of(&before.extensions) != StreamName::of(&after.extensions)
+            {
+                *loss = Box::pin(Loss::of_change(client, source, None)).await;
             } else if let Some(before) = &before.definition
                 && after.definition.as_ref() != Some(before)
             {
@@ -284,12 +287,18 @@ impl Changes {
         .collect()
     }
 
-    /// The sources that change and keep their checkpoints.
+    /// The sources that read their records differently, and keep their checkpoints.
     pub(crate) fn corrected_sources(&self) -> Vec<&SourceDefinition> {
         let kept = self.pairs.values().filter(|pair| pair.differs() && pair.loss.is_none());
-        kept.filter_map(|Pair { before, after, .. }| match &after.definition {
-            Some(Definition::Source(source))
-                if before.definition != after.definition || before.extensions != after.extensions =>
+        let mapping = |source: &SourceDefinition, options: &Extensions| {
+            let mut source = source.clone();
+            (source.description, source.dead_letter_topic) = Default::default();
+            let shapes_rows = |name: &str| ![AllowOverlap::NAME, Documentation::NAME, StreamName::NAME].contains(&name);
+            (source, Vec::from_iter(options.fields().filter(|(name, _)| shapes_rows(name))))
+        };
+        kept.filter_map(|Pair { before, after, .. }| match (&before.definition, &after.definition) {
+            (Some(Definition::Source(old)), Some(Definition::Source(source)))
+                if mapping(old, &before.extensions) != mapping(source, &after.extensions) =>
             {
                 Some(source)
             }

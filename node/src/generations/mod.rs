@@ -92,6 +92,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             GenerationCommand::Rebuild(step) => match &step.1 {
                 RebuildCommand::Stage((_, change)) => {
+                    check_json_defaults(&change.definitions)?;
                     let changes = differences(&state.catalog, &change.definitions, &change.extensions, &[]);
                     let group = known_group(&state, step.0)?.full_name();
                     ("stage generation", json!({"group": group, "cause": "rebuild", "changes": changes}))

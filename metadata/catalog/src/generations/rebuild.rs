@@ -9,7 +9,7 @@ use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::key::partition_hash;
 use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::widen::widens;
-use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroupId, Wire};
+use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, Wire};
 
 use crate::lineage::subject_of;
 use crate::{Catalog, KnownGroup, KnownSource, bad, refuse};
@@ -32,6 +32,19 @@ pub(crate) fn rebuild_obstacle(old: &GroupDefinition, new: &GroupDefinition) -> 
 }
 
 impl Catalog {
+    /// How to change the aggregates of a feature group. Its rows and its definition must switch in the same cluster.
+    pub(crate) fn rebuild_remedy(&self, group: &FeatureGroup) -> String {
+        let (project, name) = (&group.project, group.full_name());
+        let rebuild = format!("`stoa rebuild {name} -f FILE` with these definitions");
+        match self.federation().map(|federation| &federation.home).filter(|home| *home != self.primary(project)) {
+            Some(home) => format!(
+                "Define a new version, or add {home} to the project's `mirrors`, run `stoa federation promote {project} \
+                 --to {home}` and {rebuild}, and move the project back"
+            ),
+            None => format!("Run {rebuild} and then apply them, or define a new version"),
+        }
+    }
+
     /// What a rebuild of a current generation stages.
     ///
     /// # Errors
@@ -40,7 +53,11 @@ impl Catalog {
         let (subject, name, mut about) = (subject_of(&current.group), current.group.full_name(), None);
         let conflict = |why: String| refuse(ErrorCode::Conflict, format!("cannot rebuild {name}: {why}"));
         if !change.definitions.is_empty() && self.federation().is_some_and(|federation| !federation.is_home()) {
-            return conflict("only the home cluster can change definitions; define a new version there".into());
+            let remedy = match change.group().filter(|new| new.features != current.definition.features) {
+                Some(_) => self.rebuild_remedy(&current.group),
+                None => "Apply them there, and rebuild without -f".to_owned(),
+            };
+            return conflict(format!("only the home cluster can change definitions. {remedy}"));
         }
         for definition in &change.definitions {
             match definition {
