@@ -141,6 +141,11 @@ def test_what_cannot_be_rebuilt_is_refused(client, define):
     assert "stoa history gaps" in rebuild(client, group, "--allow-incomplete", features=features)
     with pytest.raises(StoaError, match="a rebuild could not decode"):
         train(view, now())
+    command(client, "rollback", group.name, "--yes")
+    assert train(view, now()) == [1]
+    command(client, "rollback", group.name, "--to", "previous", "--yes")
+    with pytest.raises(StoaError, match="a rebuild could not decode"):
+        train(view, now())
     group.history.accept_gaps()
     group.write([events(2)[0] | {"brand": "b"}], name="brand")
     assert [read(view)] == train(view, now()) == [2]

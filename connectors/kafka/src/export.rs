@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::{FeatureGroup, Wire};
 
+use self::partition::prefix_of;
 use self::topic::Export;
 use crate::cluster::Cluster;
 use crate::kafka::Kafka;
@@ -26,6 +27,7 @@ struct Request {
     change: String,
     sources: Vec<String>,
     dry_run: bool,
+    kafka_only: bool,
     /// The start of the longest window.
     oldest_us: i64,
     /// The time of the last replacing load.
@@ -46,6 +48,8 @@ struct Summary {
     deleted: Vec<String>,
     /// Messages about records that the rebuild would lose.
     missing: Vec<String>,
+    /// With `kafka_only`, the time of the newest counted event whose stream belongs to no current source.
+    other_stream_us: Option<i64>,
     /// Those of each source, in hexadecimal.
     checkpoints: Vec<String>,
 }
@@ -57,12 +61,18 @@ pub fn run(cluster: &Cluster, kafka: &Kafka) -> anyhow::Result<u8> {
     let (group, change): (FeatureGroup, Redefinition) = (from_hex(&request.group)?, from_hex(&request.change)?);
     let open = |name: &String| Export::open(cluster, kafka, name, (&group, &change), &request);
     let mut exports = request.sources.iter().map(open).collect::<anyhow::Result<Vec<_>>>()?;
+    let marks = match request.sources.first().filter(|_| request.kafka_only) {
+        Some(name) => cluster.stream_marks(&cluster.open_source(name)?)?.unwrap_or_default(),
+        None => BTreeMap::new(),
+    };
     loop {
         let mut summary = Summary::default();
         for export in &mut exports {
             export.read()?;
             export.summarize(&mut summary);
         }
+        let others = marks.values().filter(|mark| !summary.streams.contains_key(&prefix_of(mark.stream)));
+        summary.other_stream_us = others.map(|mark| mark.newest_us).max();
         print(&serde_json::to_string(&summary)?)?;
         if lines.next().transpose()?.is_none() {
             return Ok(0);

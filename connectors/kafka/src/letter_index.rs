@@ -1,6 +1,6 @@
 //! Reads a source's dead-letter topic, and finds the records that only a replay may count.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use stoa_protocol::source::SourceDefinition;
@@ -13,9 +13,9 @@ use crate::offsets::{MissingTopic, Topic};
 use crate::scan::scan;
 use crate::source::Source;
 
-/// The partition, offset and timestamp of each record.
+/// The partition, offset and timestamp of each record, and whether its letter can be replayed.
 #[derive(Default)]
-pub struct LetterIndex(BTreeSet<(i32, i64, Option<i64>)>);
+pub struct LetterIndex(BTreeMap<(i32, i64, Option<i64>), bool>);
 
 impl LetterIndex {
     /// Keeps the letters whose partition and offset are wanted.
@@ -25,10 +25,13 @@ impl LetterIndex {
         source: &Source,
         is_wanted: impl Fn(i32, i64) -> bool,
     ) -> anyhow::Result<Self> {
-        let (stream, mut found) = (Some(source.letter_stream()), BTreeSet::new());
+        let (name, stream, mut found) =
+            (source.definition().full_name(), Some(source.letter_stream()), BTreeMap::new());
         scan_letters(cluster, kafka, source.definition(), |letter| {
-            if letter.stream == stream && is_wanted(letter.partition, letter.offset) {
-                found.insert((letter.partition, letter.offset, letter.timestamp_ms));
+            let is_own = letter.stream == stream || (letter.stream.is_none() && letter.source == name);
+            if is_own && is_wanted(letter.partition, letter.offset) {
+                *found.entry((letter.partition, letter.offset, letter.timestamp_ms)).or_insert(false) |=
+                    letter.stream.is_some();
             }
             Ok(())
         })?;
@@ -36,7 +39,12 @@ impl LetterIndex {
     }
 
     pub fn contains(&self, offset: i64, record: &Record<'_>) -> bool {
-        self.0.contains(&(record.partition, offset, record.timestamp_ms))
+        self.0.get(&(record.partition, offset, record.timestamp_ms)) == Some(&true)
+    }
+
+    /// Also true for a letter that a replay leaves out, such as one from an earlier release.
+    pub fn was_unusable(&self, offset: i64, record: &Record<'_>) -> bool {
+        self.0.contains_key(&(record.partition, offset, record.timestamp_ms))
     }
 }
 

@@ -52,7 +52,9 @@ pub struct Outcome {
     pub reasons: Vec<String>,
     /// Events that the store had counted before.
     repeated: usize,
-    /// Letters that are not marked for the source's stream.
+    /// Letters of the source's earlier streams and feature groups.
+    former: usize,
+    /// Letters that are not marked for any stream.
     uncertain: usize,
     /// Letters beyond the checkpoints.
     early: usize,
@@ -88,11 +90,14 @@ pub fn replay(cluster: &Cluster, kafka: &Kafka, name: &str, truncates: Truncates
         true => events::replay(cluster, kafka, &source)?,
         false => replay_rows(cluster, kafka, &source, truncates)?,
     };
-    let Outcome { written, skipped, unusable, reasons, repeated, uncertain, early } = outcome;
+    let Outcome { written, skipped, unusable, reasons, repeated, former, uncertain, early } = outcome;
     reasons.iter().try_for_each(|reason| print(reason))?;
     print(&format!("{written} written, {skipped} skipped, {unusable} still unusable"))?;
     if repeated > 0 {
         print(&format!("{repeated} events had been counted or erased before, and did not count again"))?;
+    }
+    if former > 0 {
+        print(&format!("{former} belong to an earlier `stream` or `group` of the source, and were not replayed"))?;
     }
     if early > 0 {
         print(&format!("{early} left out because the source has not passed them yet; replay again when it has"))?;

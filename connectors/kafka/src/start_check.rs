@@ -99,11 +99,19 @@ impl Check<'_> {
         let evidence = format!(
             "{group} has counted an event that this source does not find at offset {offset} of partition {partition}"
         );
-        bail!(recreated(topic, &evidence))
+        bail!(MustStop(format!(
+            "{}. If the topic is the same and the source only reads it differently, resume it with the earlier \
+             definition; once it has caught up, apply the correction and run `stoa rebuild {group}`",
+            recreated(topic, &evidence)
+        )))
     }
 
     fn starts_after(&mut self, counted_us: i64, status: &SourceStatus) -> anyhow::Result<()> {
-        let (starts, mut ranges) = (crate::checkpoints::next_offsets(status), self.retained.clone());
+        let mut ranges = self.retained.clone();
+        let starts = match status.partitions.is_empty() {
+            true => self.topic.offsets(&Vec::from_iter(ranges.keys().copied()), status.start)?,
+            false => crate::checkpoints::next_offsets(status),
+        };
         for (partition, range) in &mut ranges {
             range.start = range.start.max(starts.get(partition).copied().unwrap_or(0));
             range.end = range.end.min(range.start + SAMPLE_OFFSETS);

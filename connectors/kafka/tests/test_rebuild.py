@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from harness.pipeline import Record
+from harness.pipeline import PAST_MS, Record
 from harness.store import Store
 
 pytestmark = pytest.mark.skipif("STOA_PYTHON" not in os.environ, reason="slow, and needs the Python package")
@@ -196,3 +196,47 @@ def test_a_rebuild_respects_the_start_of_a_source_replacements_and_finished_load
     stoa("rollback", pipeline.group, "--yes")
     assert values(pipeline, "spend") == {1: 12}
     compare(pipeline, "spend")
+
+
+@pytest.mark.parametrize("history", [False, True])
+def test_events_of_an_earlier_stream_are_neither_lost_nor_doubled_nor_taken_for_corrected(pipeline, spawn, history):
+    group, stoa = {"aggregates": [SPEND], "history": history}, pipeline.store.stoa
+    pipeline.create(features=FIELDS, group=group)
+    if history:
+        spawn("archive", "--to", pipeline.dir / "history", "--group", pipeline.group)
+    pipeline.send(Record(order(), timestamp=PAST_MS), Record(b"{", timestamp=PAST_MS))
+    worker = pipeline.start()
+    pipeline.drain()
+    worker.stop()
+    file = pipeline.store.dir / "definitions.yaml"
+    file.write_text(file.read_text().replace('"format"', '"stream": "copy", "format"'))
+    plan = pipeline.store.run("plan", file)
+    assert "deletes 1 Kafka checkpoint" in plan.stdout and "stoa rebuild" not in plan.stdout + plan.stderr
+    pipeline.define(FIELDS, group, stream="copy")
+    assert "could count twice" in refusal(pipeline, "--kafka-only", "--keep-archived")
+
+    start = datetime.fromtimestamp(PAST_MS // 1000 + 1, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    pipeline.define(FIELDS, group, stream="moved", start=start, fields={"amount": "price.gross"})
+    pipeline.send(order())
+    assert "1 belong to an earlier `stream`" in pipeline.command("replay").stdout
+    assert "an earlier source, topic or stream" in refusal(pipeline, "--kafka-only")
+    stoa(*arguments(pipeline, "--kafka-only", "--keep-archived" if history else "--allow-incomplete"))
+    assert values(pipeline, "spend") == {1: 11 if history else 10}
+
+
+def test_a_source_that_was_dropped_for_its_wrong_key_is_corrected_despite_a_letter_without_a_stream(pipeline):
+    group, corrected = {"aggregates": [COUNT]}, {"fields": {"product_id": "id"}}
+    pipeline.create(features=FIELDS, group=group)
+    pipeline.broker.create_topic(pipeline.dead_letter_topic, config={"max.message.bytes": "2000"})
+    pipeline.send(os.urandom(10_000), order(id=2))
+    pipeline.start()
+    pipeline.drain()
+    pipeline.store.stoa("drop", "source", pipeline.source)
+    pipeline.define(FIELDS, group, **corrected)
+    pipeline.reach("stopped", "resume it with the earlier definition")
+    pipeline.define(FIELDS, group)
+    pipeline.control("resume")
+    pipeline.drain()
+    pipeline.define(FIELDS, group, **corrected)
+    assert "1 records remain dead letters" in pipeline.store.stoa(*arguments(pipeline, "--kafka-only"))
+    assert values(pipeline) == {2: 1}

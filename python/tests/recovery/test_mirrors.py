@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from .cluster import Cluster
-from .documents import CUSTOMER, SUMS, WIDE, N, grant, group, project, table, view
+from .documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
 from .testbed import Testbed
 from .waiting import until
 
@@ -131,3 +131,24 @@ def test_a_mirror_follows_an_owners_rebuild_and_its_rollback(federation: tuple[C
     assert "pause for rebuild" in home.must("audit", "export")
     home.must("rollback", "shop/orders@1", "--yes")
     member.reads("shop/orders", each(12))
+
+
+@pytest.mark.full
+def test_a_members_aggregates_are_changed_by_way_of_the_home_cluster(federation: tuple[Cluster, Cluster]) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="ranking"), CUSTOMER, *table("shop/orders", aggregates=SUMS[1:], history=True))
+    home.archiver(), member.archiver()
+    member.write("shop/orders", each(5))
+    member.write("shop/orders", each(7))
+    changed = group("shop/orders", aggregates=[SUMS[0], SUMS[1] | {"filter": "n > 5"}])
+    for refused in home.try_apply(changed), home.run("rebuild", "shop/orders@1", "-f", home.definitions(changed)):
+        assert refused.code == 1 and "stoa federation promote shop --to home" in refused.output
+    home.apply(project("shop", cluster="ranking", mirrors=["home"]))
+    home.until_ok("federation", "promote", "shop", "--to", "home")
+    home.must("rebuild", "shop/orders@1", "-f", home.definitions(changed))
+    home.until_ok("federation", "promote", "shop", "--to", "ranking")
+    # Until all nodes know of the move, a write can fail in part and is repeated. The filter ignores this one.
+    member.write("shop/orders", each(0))
+    assert member.try_write("shop/orders", each(6)).status == 200
+    member.reads("shop/orders", each(13))
+    assert member.train("shop/orders", [(1, ago())], wait=True) == [13]

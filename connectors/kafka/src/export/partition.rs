@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use stoa_client::Origin;
 use stoa_protocol::source::StartPosition;
 use stoa_protocol::source_status::Checkpoint;
 use stoa_protocol::text::timestamp;
@@ -49,7 +48,7 @@ impl Partition {
             let ([plain, exploded], counted) = (source.possible_streams(), checkpoint.records as i64);
             let origins =
                 [plain.record(partition, 0, 0), exploded.record(partition, 0, 0), plain.replayed(partition, 0, 0, 0)];
-            let streams = origins.map(prefix_of);
+            let streams = origins.map(|origin| prefix_of(origin.stream));
             let archived = Vec::from_iter(streams.iter().filter_map(|stream| request.archived.get(stream).copied()));
             let by_count = match start {
                 StartPosition::Latest if source.status.partitions.is_empty() => retained.end,
@@ -112,6 +111,6 @@ impl Partition {
 }
 
 /// A stream without its last byte, in which the passes of replayed dead letters differ.
-fn prefix_of(origin: Origin) -> String {
-    format!("{:014X}", origin.stream >> 8)
+pub fn prefix_of(stream: u64) -> String {
+    format!("{:014X}", stream >> 8)
 }

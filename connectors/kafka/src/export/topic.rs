@@ -24,11 +24,11 @@ use crate::cluster::{self, Cluster, DEADLINE};
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
 use crate::kafka::Kafka;
 use crate::letter_index::LetterIndex;
-use crate::offsets::Topic;
+use crate::offsets::{MustStop, Topic};
 use crate::scan::scan;
 use crate::sink::{check_events, event, upserts};
 use crate::source::Source;
-use crate::{printable, replay};
+use crate::{printable, replay, start_check};
 
 /// Events, and dead letters, are buffered up to this size.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
@@ -59,12 +59,13 @@ impl<'a> Export<'a> {
         request: &'a Request,
     ) -> anyhow::Result<Self> {
         let old = cluster.open_source(name)?;
-        // One that has stopped before its first record may repeat the events of another.
-        let has_read = old.status.partitions.iter().any(|of| of.progress.checkpoint.records > 0);
-        if let Some(reason) = old.status.stopped.as_ref().filter(|reason| !has_read || reason.contains(TOPIC_RECREATED))
-            && (!group.has_event_id() || reason.contains(TOPIC_RECREATED))
-        {
-            bail!("source {name} has stopped; correct or drop it before the rebuild: {reason}");
+        // One that has read nothing may repeat the events of another, and workers do not check it after the switch.
+        let stopped = match start_check::check(cluster, kafka, &old) {
+            Ok(()) => old.status.stopped.clone().filter(|reason| reason.contains(TOPIC_RECREATED)),
+            Err(error) => Some(error.downcast::<MustStop>()?.0),
+        };
+        if let Some(reason) = stopped.filter(|reason| !group.has_event_id() || reason.contains(TOPIC_RECREATED)) {
+            bail!("source {name} stops when a worker runs it; correct or drop it before the rebuild: {reason}");
         }
         let mut new = Source { group: old.group.client().group_of(group.clone()), ..old.clone() };
         if let Some(definition) = change.sources().find(|source| source.full_name() == name) {
@@ -176,7 +177,7 @@ impl<'a> Export<'a> {
                         push(&mut self.new.writer, origin, sequence_of(record.partition, offset), row)?;
                     }
                 }
-                Err(_) if has_letter => self.dead_letters += 1,
+                Err(_) if has_letter || known.was_unusable(offset, record) => self.dead_letters += 1,
                 Err(reason) => {
                     let first =
                         || (0, format!("partition {} offset {offset}: {}", record.partition, printable(&reason)));

@@ -98,10 +98,13 @@ impl Replay<'_> {
         let (name, stream) = (source.definition().full_name(), Some(source.letter_stream()));
         let (mut entries, mut uncertain, mut early) =
             (BTreeMap::<Position, Entry>::new(), BTreeSet::new(), BTreeSet::new());
+        let mut former = BTreeSet::new();
         scan_letters(self.cluster, self.kafka, source.definition(), |letter| {
             let position = (letter.partition, letter.offset);
-            if letter.stream != stream {
+            if letter.stream.is_none() {
                 uncertain.extend((letter.source == name).then_some(position));
+            } else if letter.stream != stream {
+                former.extend((letter.source == name).then_some((position, letter.timestamp_ms)));
             } else if !is_settled(letter.partition, letter.offset) {
                 early.insert(position);
             } else if let Some(entry) = entries.get_mut(&position) {
@@ -117,7 +120,7 @@ impl Replay<'_> {
             Ok(())
         })?;
         let uncertain = uncertain.iter().filter(|at| !entries.contains_key(at) && !early.contains(at)).count();
-        Ok((entries, Outcome { uncertain, early: early.len(), ..outcome }))
+        Ok((entries, Outcome { uncertain, early: early.len(), former: former.len(), ..outcome }))
     }
 
     /// Moves the letters that this replay would overtake to passes in which nothing follows them.

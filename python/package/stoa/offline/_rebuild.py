@@ -78,7 +78,7 @@ class _Rebuild:
             era_us = Segments(table.state).by_event_time()[-1].era_us if table else 0
             request = {"group": encoded.hex(), "change": job["change"], "dry_run": job["dry_run"]}
             request |= {"oldest_us": self._oldest_us, "replaced_us": era_us if era_us > 0 else None}
-            request |= {"sources": sources, "archived": events.offsets(self._archived)}
+            request |= {"sources": sources, "kafka_only": job["kafka_only"], "archived": events.offsets(self._archived)}
             self._reader = stack.enter_context(closing(KafkaReader(job, preview, request)))
         self._decoded = self._read_kafka()
         self._others = events.not_reread(self._archived, self._kafka.streams)
@@ -158,15 +158,17 @@ class _Rebuild:
         missing, deleted = [], self._kafka.deleted
         stale, stale_us = events.count(events.not_reread(self._archived, self._kafka.streams, of_sources=True))
         if stale and stale_us >= oldest_us:
-            deleted = deleted or [f"Kafka has deleted records with event times up to {format_time(stale_us)}"]
+            deleted = deleted or [
+                f"events up to {format_time(stale_us)} are from deleted records, or an earlier source, topic or stream"
+            ]
         is_redefined = self._target.definition["features"] != self._current.definition["features"]
-        if not (job["keep_archived"] or (is_redefined and not job["changes_sources"] and not events.new_fields)):
+        decodes_alike = is_redefined and not job["changes_sources"] and not events.new_fields
+        if self._reader and not (job["keep_archived"] or decodes_alike):
             missing += [f"{one}; if they were decoded correctly, pass --keep-archived" for one in deleted]
             self._incomplete_us = stale_us if stale else None
-        if deleted or not (job["kafka_only"] and self._reader):
-            hint = "; if all events came from the current sources, pass --kafka-only" * bool(
-                self._reader and not deleted
-            )
+        may_suffice = bool(self._reader) and not deleted and not self._other_streams()
+        if not (job["kafka_only"] and may_suffice):
+            hint = "; if all events came from the current sources, pass --kafka-only" * may_suffice
             gaps = (gap for gap in state.gaps if gap.until_us >= oldest_us and gap.cause != "rebuild")
             missing += [f"the history has a gap {gap}{hint}" for gap in gaps]
             if (start_us := state.retained_from_us or 0) > oldest_us:
@@ -192,7 +194,7 @@ class _Rebuild:
         return missing
 
     def _unarchived(self) -> list[str]:
-        """Without history, only load records and the newest event of each key can reveal other writers."""
+        """Without history, only load records, offset marks and each key's newest event can reveal other writers."""
         loads = (load for load in self._group.loads() if load.counts["written"] and load.outcome != "rolled_back")
         missing = [
             f"the events of {load.input} are not in Kafka" for load in loads if load.started_us >= self._oldest_us
@@ -203,7 +205,13 @@ class _Rebuild:
             is_direct = (pc.field("_sequence") == 0) & ~pc.field("_deleted") & is_recent
             if any(len(pa.table(record_batch(buffers)).filter(is_direct)) for _, buffers in chunks):
                 missing.append("some events were written directly, and are not in Kafka")
-        return self._kafka.deleted + missing
+        return self._kafka.deleted + self._other_streams() + missing
+
+    def _other_streams(self) -> list[str]:
+        """What the offset marks say against --kafka-only."""
+        if (newest_us := self._kafka.other_stream_us) is None or newest_us < self._oldest_us:
+            return []
+        return [f"events up to {format_time(newest_us)} are from a refill, or an earlier source, topic or stream"]
 
     def _unfinished_loads(self) -> list[str]:
         """A load resumes by batch numbers, which stand for other rows once other rows are valid or have other sizes."""

@@ -25,6 +25,9 @@ from ._table import Table
 _BATCH_ROWS = 65_536
 # See `prefix_of` in connectors/kafka/src/export/partition.rs, and `sequence_of` in batches.rs there.
 _STREAM, _OFFSET = "substr(hex(_origin), 1, 14)", "(_sequence >> 16) - 1"
+# The origin of a Kafka event has the record's offset, alone or before the index of an element.
+_IS_RECORD = f"""_sequence > 0 AND lpad(hex({_OFFSET}), 12, '0')
+    IN (substr(hex(_origin), 21), substr(hex(_origin), 17, 12))"""
 # Among events with one ID, the first that arrived wins, then one that history lacks, and last a backfilled one.
 _UNARCHIVED_RANK = 1 << 61
 
@@ -83,11 +86,11 @@ class Events:
         return {stream: (first, count) for stream, first, count in self._engine.fetch(query)}
 
     def not_reread(self, archived: str, streams: Mapping[str, int], *, of_sources: bool = False) -> str:
-        """The events that Kafka does not provide again. `of_sources` keeps only those whose records it has deleted."""
+        """The events that Kafka does not provide again. `of_sources` keeps those of current and former sources."""
         firsts = {"_stream": pa.array(list(streams), pa.string()), "_first": pa.array(streams.values(), pa.int64())}
         return f"""(
             SELECT e.* FROM {archived} e LEFT JOIN {self._engine.constant(pa.table(firsts))} ON {_STREAM} = _stream
-            WHERE coalesce({_OFFSET} < _first, {not of_sources}))"""
+            WHERE coalesce({_OFFSET} < _first, {_IS_RECORD if of_sources else "TRUE"}))"""
 
     def in_archived_order(self, decoded: str, archived: str) -> str:
         """Keeps the winners among duplicates as they were."""

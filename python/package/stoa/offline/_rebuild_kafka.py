@@ -25,6 +25,7 @@ class KafkaSummary:
     streams: dict[str, int] = field(default_factory=dict)
     deleted: list[str] = field(default_factory=list)
     missing: list[str] = field(default_factory=list)
+    other_stream_us: int | None = None
     checkpoints: list[str] = field(default_factory=list)
 
 

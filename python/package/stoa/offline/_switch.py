@@ -48,10 +48,6 @@ def after_load(state: State, found: Mapping[str, Any], spec: GroupSpec) -> State
     rebuilt = state.rebuilt(state.cluster, spec.id)
     if (fill := state.fill) and fill.position:
         state = replace(state, order=fill.base, position=fill.position)
-        if rebuilt and rebuilt.incomplete_us is not None:
-            # A gap that is being repaired stays last.
-            gaps = (*state.gaps, HistoryGap("rebuild", None, rebuilt.incomplete_us, repaired=True))
-            state = replace(state, gaps=tuple(sorted(gaps, key=lambda gap: not gap.repaired)))
     else:
         # Without its fill, a rebuild cannot supersede the earlier events.
         state = replace(state, rebuilds=tuple(one for one in state.rebuilds if one is not rebuilt))
@@ -195,9 +191,21 @@ def _is_exact(state: State, switch: Switch) -> bool:
 def _entered(state: State, switch: Switch, cluster: str, spec: GroupSpec) -> State:
     columns = state.spec.with_definition(spec.definition).stored_columns
     order, switches = state.order + BLOCK_ROWS, (*state.switches, switch)
-    return replace(
+    new = replace(
         state, cluster=cluster, group=spec.definition, columns=columns, order=order, switches=switches, fill=None
     )
+    return replace(new, gaps=_gaps_after(state, new)) if state.rebuilds else new
+
+
+def _gaps_after(old: State, new: State) -> tuple[HistoryGap, ...]:
+    """An incomplete rebuild is a gap until it is undone."""
+    before, after = (Segments(state).rebuilds_of(len(state.switches)) for state in (old, new))
+    ends = {one.incomplete_us for one in after}
+    gaps = [gap for gap in old.gaps if gap.cause != "rebuild" or gap.until_us in ends]
+    added = (one.incomplete_us for one in after if one not in before and one.incomplete_us is not None)
+    gaps += [HistoryGap("rebuild", None, until_us, repaired=True) for until_us in added]
+    # A gap that is being repaired stays last.
+    return tuple(sorted(gaps, key=lambda gap: not gap.repaired))
 
 
 def _live_features(spec: GroupSpec) -> set[str]:
