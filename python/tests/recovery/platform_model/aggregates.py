@@ -50,12 +50,21 @@ def backfill_duplicates(world: World) -> None:
 
 @action(theme="events", weight=2)
 def train_aggregates(world: World) -> None:
+    """Once a gap was reported, purchases may be missing, but none may count twice or outlive its erasure."""
     model = world.model
     times = [now(), *sorted({event.at for event in model.purchased})]
     table = checks.training_set(world, PURCHASES, PURCHASES, times)
     got = [[count, total] if count else None for count, total in zip(table["events"], table["total"], strict=True)]
-    if got != (expected := [row for at in times for row in model.totals(model.counted | model.backfilled, at)]):
+    has_gap = PURCHASES in model.gaps
+    purchases = model.purchased if has_gap else model.counted | model.backfilled
+    expected = [row for at in times for row in model.totals(purchases, at)]
+    if not (all(map(_is_subset, got, expected)) if has_gap else got == expected):
         raise Violation(Invariant.COPIES, f"a training set has {PURCHASES} = {got}, expected {expected}")
+
+
+def _is_subset(got: list[int] | None, expected: list[int] | None) -> bool:
+    count, total = got or (0, 0)
+    return count == total.bit_count() and not total & ~(expected[1] if expected else 0)
 
 
 def _is_backed_up(model: Model) -> bool:
