@@ -452,3 +452,20 @@ async fn directories_of_version_16_open_with_loads_and_offline_groups() -> anyho
     };
     tokio::time::timeout(4 * LIMIT, opens("version-16", more)).await?
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_17_open_with_event_ids_rebuilds_and_source_counters() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let client = connect(dir).await?;
+        ensure!(client.generations("flow/orders@1").await?.switches[0].fill.cause.name() == "rebuild");
+        let details = client.source_details(Some("flow/orders"), LIMIT).await?;
+        let source = &details.answer.sources[0];
+        ensure!(!details.extensions(source).is_empty() && details.counts(source).duplicates == 1, "{details:?}");
+        // The standard deviation.
+        says(dir, "get flow/orders@1 player_id=1 --deadline-ms 20000", 0, "1924.3").await?;
+        std::fs::write(dir.join("orders.csv"), "player_id,order_id,amount\n1,3,4444\n1,4,1111\n")?;
+        says(dir, "load flow/orders@1 orders.csv", 0, "flow/orders@1").await?;
+        says(dir, "get flow/orders@1 player_id=1 --deadline-ms 20000", 0, "7777").await
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-17", more)).await?
+}
