@@ -151,3 +151,12 @@ def test_what_cannot_be_rebuilt_is_refused(client, define):
     assert [read(view)] == train(view, now()) == [2]
     command(client, "rollback", group.name, "--discard", "previous", "--yes")
     assert "history cannot reverse" in command(client, "rollback", group.name, "--to", before.isoformat(), status=1)
+
+
+def test_widening_a_field_is_refused_with_a_rebuild_that_works(client, define):
+    group, view = define(FIELDS | {"amount": "Float32"}, aggregates=[COUNT], event_time="at", history=True)
+    group.write(events(1, 2), name="events")
+    with pytest.raises(Conflict, match=f"stoa rebuild {group.name} -f FILE"):
+        client.plan(definition_of(group))
+    rebuild(client, group)
+    assert not client.plan(definition_of(group)) and read(view) == 2

@@ -185,7 +185,13 @@ impl Catalog {
             return contradicts("the entity, event time and late_horizon cannot be changed".into());
         }
         let schema_version = group.schema_version + u32::from(!planted!(GrowUnderOneVersion));
-        let features = match evolve(&group.features, &definition.features, schema_version) {
+        let evolved = evolve(&group.features, &definition.features, schema_version).and_then(|features| {
+            let widens_field = group.has_aggregates() && features.iter().any(|feature| !feature.earlier.is_empty());
+            // Earlier versions refuse this below, with another code.
+            let is_refused = widens_field && cluster_version >= STREAMS_VERSION;
+            if is_refused { Err("the type of an aggregated field cannot be changed".into()) } else { Ok(features) }
+        });
+        let features = match evolved {
             Ok(features) => features,
             Err(_) if planted!(ExchangeFeatures) => definition.features.clone(),
             Err(_) if cluster_version >= STREAMS_VERSION && rebuild_obstacle(known, definition).is_none() => {
