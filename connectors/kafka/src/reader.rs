@@ -19,7 +19,7 @@ use crate::kafka::{Kafka, is_connection_error};
 use crate::memory::Share;
 use crate::offsets::{MustStop, Offsets, Topic, offsets_of, recreated, resume_offset};
 use crate::pending::Pending;
-use crate::round::Round;
+use crate::round::{QUEUE_POLL, Round};
 use crate::run::Run;
 
 /// The time between rounds that are not full. Each costs a log entry in every partition that it has rows for.
@@ -113,14 +113,17 @@ impl<'a> Reader<'a> {
 
     /// Gives the queued rows some time, so that the checkpoints include them.
     pub fn flush(&mut self) {
-        self.round.sink.wait_below(1, FLUSH_WAIT);
+        self.round.wait_below(1, FLUSH_WAIT);
         self.settle();
     }
 
     /// Advances the checkpoints over the rounds that are written. Returns the size of the remaining rows.
     fn settle(&mut self) -> usize {
-        let status = self.round.sink.status();
-        self.pending.settle(&status, self.run.source.group.definition(), &mut self.run.progress());
+        let status = self.round.poll();
+        let mut progress = self.run.progress();
+        self.pending.settle(&status, self.run.source.group.definition(), &mut progress);
+        progress.unwritten = progress.unwritten.take().or_else(|| self.round.queues.error());
+        drop(progress);
         self.share.set_queued(status.bytes);
         status.bytes
     }
@@ -137,6 +140,7 @@ impl<'a> Reader<'a> {
             (progress.partitions, progress.stalled) = Default::default();
             self.failed_at.clear();
             self.pending.clear();
+            self.round.queues.clear();
             self.round.seek(Default::default());
             self.share.end_turn();
             self.joining_since = assignment.is_none().then(Instant::now);
@@ -185,7 +189,7 @@ impl<'a> Reader<'a> {
                 return false;
             }
             let bytes = self.settle();
-            self.round.sink.wait_below(bytes.max(1), IDLE_POLL);
+            self.round.wait_below(bytes.max(1), IDLE_POLL);
             self.settle();
         }
         true
@@ -311,6 +315,7 @@ impl<'a> Reader<'a> {
             // A zero timeout while records are queued keeps the clock out of the inner loop.
             let polled = self.topic.consumer.poll(Duration::ZERO).or_else(|| {
                 let left = deadline.checked_duration_since(Instant::now()).filter(|_| !self.is_interrupted())?;
+                let left = if self.round.queues.is_busy() { left.min(QUEUE_POLL) } else { left };
                 // librdkafka counts whole milliseconds, and would spin for the rest.
                 self.topic.consumer.poll(left.max(Duration::from_millis(1)))
             });
@@ -336,7 +341,7 @@ impl<'a> Reader<'a> {
                 }
                 Some(Err(error)) => ensure!(is_connection_error(&error), error),
                 None if Instant::now() >= deadline => break,
-                None => {}
+                None => _ = self.round.poll(),
             }
         }
         Ok(drained)

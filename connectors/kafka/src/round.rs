@@ -1,14 +1,16 @@
 //! The records that are submitted together, and the checkpoints that follow from them.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rdkafka::Message;
 use rdkafka::message::BorrowedMessage;
+use stoa_client::BufferStatus;
 use stoa_protocol::source_status::Checkpoint;
 use stoa_records::{Decoder, Failure, Record, Rows, SchemaId};
 
-use crate::capture::{Capture, Input};
+use crate::capture::{Capture, Input, Queues, Snapshots};
 use crate::cluster::{self, Cluster};
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
 use crate::guard::Guard;
@@ -20,13 +22,17 @@ use crate::source::Source;
 
 const RECORDS_MAX: usize = 8_192;
 const BYTES_MAX: usize = 1 << 20;
+/// How often busy [`Queues`] are advanced.
+pub const QUEUE_POLL: Duration = Duration::from_millis(3);
 
 pub struct Round<'a> {
     cluster: &'a Cluster,
     source: &'a Source,
     pub decoder: Decoder,
     capture: Capture<'a>,
-    pub sink: Sink,
+    pub queues: Queues,
+    snapshots: Snapshots,
+    sink: Sink,
     /// Only for aggregates.
     guard: Option<Guard<'a>>,
     dead_letter_topic: DeadLetterTopic,
@@ -47,6 +53,8 @@ impl<'a> Round<'a> {
             source,
             decoder: cluster::decoder(cluster, kafka, source)?,
             capture: Capture::new(cluster, kafka, source, Input::Topic),
+            queues: Queues::new(),
+            snapshots: Snapshots::default(),
             sink: Sink::new(cluster, source),
             guard: source.group.definition().has_aggregates().then(|| Guard::new(cluster, kafka, source)),
             dead_letter_topic: DeadLetterTopic::new(kafka, source.definition()),
@@ -65,6 +73,8 @@ impl<'a> Round<'a> {
         let starts = self.next_offsets();
         if let Some(guard) = &mut self.guard {
             guard.reset(starts);
+            self.snapshots =
+                Snapshots::new(self.checkpoints.iter().filter(|(_, at)| at.records == 0).map(|(id, _)| *id));
         }
     }
 
@@ -113,6 +123,8 @@ impl<'a> Round<'a> {
         } else if let Some(reason) = self.add_rows(&record, offset, now_us)? {
             self.add_dead_letter(message, &reason)?;
             checkpoint.dead_letters += 1;
+        } else if self.guard.is_some() && self.snapshots.may_repeat(&record, &self.rows) {
+            self.dead_letter_bytes += self.snapshots.suspect(self.source, &record, offset);
         }
         checkpoint.next_offset = offset + 1;
         checkpoint.last_record = Some((offset, fingerprint(&record)));
@@ -128,11 +140,32 @@ impl<'a> Round<'a> {
         let counts = self.decoder.take_counts();
         let number = self.send().inspect_err(|_| {
             self.sink.take();
+            self.capture.clear();
             self.seek(self.submitted.clone());
         })?;
+        self.queues.push(&mut self.capture, number);
         let mut checkpoints = self.checkpoints.clone();
         checkpoints.retain(|partition, checkpoint| self.submitted.insert(*partition, *checkpoint) != Some(*checkpoint));
         Ok(Submitted { number, checkpoints, counts })
+    }
+
+    /// Advances the queues, and returns the progress of all submitted rounds.
+    pub fn poll(&mut self) -> BufferStatus {
+        if self.queues.is_busy() {
+            self.queues.advance(&self.capture);
+        }
+        let mut status = self.sink.status();
+        self.queues.add_to(&mut status);
+        status
+    }
+
+    /// Waits until fewer bytes are queued, or the time is up.
+    pub fn wait_below(&mut self, bytes: usize, limit: Duration) {
+        let started = Instant::now();
+        self.sink.wait_below(bytes, limit);
+        while self.poll().bytes >= bytes && started.elapsed() < limit {
+            std::thread::sleep(QUEUE_POLL);
+        }
     }
 
     /// Returns why the record is unusable, if it is.
@@ -164,13 +197,19 @@ impl<'a> Round<'a> {
 
     /// Dead letters go first, so that a record below an offset mark without a letter is known to have been usable.
     fn send(&mut self) -> anyhow::Result<u64> {
-        let letters = std::mem::take(&mut self.dead_letters);
-        self.capture.drain(&mut self.sink)?;
+        let (mut letters, mut batches) = (std::mem::take(&mut self.dead_letters), self.sink.take());
+        let failed = || format!("cannot write to {}", self.source.definition().group);
+        for letter in
+            self.snapshots.check(self.cluster, self.source, &mut self.sink, &mut batches).with_context(failed)?
+        {
+            self.checkpoints.entry(letter.partition).and_modify(|checkpoint| checkpoint.dead_letters += 1);
+            letters.push(letter);
+        }
         // With aggregates a dead letter is final, so it must not come from an outdated definition.
         if self.guard.is_some() && !letters.is_empty() {
             self.cluster.check_current(self.source)?;
         }
         self.dead_letter_topic.send(self.cluster, letters)?;
-        self.sink.submit().with_context(|| format!("cannot write to {}", self.source.definition().group))
+        self.sink.submit_taken(&batches).with_context(failed)
     }
 }

@@ -80,7 +80,12 @@ impl Sink {
     /// Queues the rows. They are written once [`BufferStatus::acknowledged`] reaches the returned number.
     pub fn submit(&mut self) -> Result<u64, WriteError> {
         let batches = self.take();
-        self.writer.submit(&batches)
+        self.submit_taken(&batches)
+    }
+
+    /// Like [`Self::submit`], for rows from [`Self::take`].
+    pub fn submit_taken(&self, batches: &[RowBatch]) -> Result<u64, WriteError> {
+        self.writer.submit(batches)
     }
 
     pub fn status(&self) -> BufferStatus {

@@ -166,7 +166,52 @@ def test_an_entity_key_that_is_not_the_primary_key(pipeline):
     pipeline.start()
     rows = [change("r", 1, price, 30, key={"id": price}, at=ms(price)) for price in (20, 10)]
     assert deliver(pipeline, *rows, change("r", 2, 5, 30, key={"id": 5})) == {1: 20, 2: 5}
-    assert deliver(pipeline, change("u", 3, 5, 25, key={"id": 5}, before={"product_id": 2})) == {1: 20, 3: 5}
+    moved = change("u", 3, 5, 25, key={"id": 5}, before={"product_id": 2, "at": ms(30)})
+    assert deliver(pipeline, moved) == {1: 20, 3: 5}
+
+
+def test_an_older_table_row_does_not_delete_the_newer_one_of_its_key(pipeline):
+    pipeline.create(format="debezium", group=TIMED, filter="price > 0")
+    pipeline.start()
+
+    def row(op, product, created, second, price=None, **before):
+        key = {"id": before.get("product_id", product) * 100 + created}
+        record = change(op, product, price or created, second, key=key, before=before or None, at=ms(created))
+        if op == "d":
+            record.value["before"] |= {"price": created, "at": ms(created)}
+        return record
+
+    deliver(pipeline, *(row("c", n, at, at) for n in (1, 2, 3, 4) for at in (10, 20)))
+    left = change("u", 3, 0, 30, key={"id": 310}, before={"price": 10, "at": ms(10)})
+    changes = [row("u", 5, 10, 30, product_id=1), row("d", 2, 10, 30), left, row("d", 4, 10, 30), row("d", 4, 20, 30)]
+    expected = {1: 20, 2: 20, 3: 20}
+    assert deliver(pipeline, *changes) == expected | {5: 10}
+    # After the delete, key 4 stores this row with a later time than its own.
+    assert deliver(pipeline, row("u", 4, 10, 40, product_id=5)) == expected | {4: 10}
+    assert deliver(pipeline, row("u", 4, 10, 45, 11, product_id=4)) == expected | {4: 11}
+    assert deliver(pipeline, row("u", 6, 10, 50, product_id=4)) == expected | {6: 10}
+    rewind(pipeline)
+    assert pipeline.prices() == expected | {6: 10}
+
+
+def test_a_rewind_applies_a_new_filter_and_a_wrong_path_deletes_nothing(pipeline):
+    pipeline.create(format="debezium", filter="st = 'a'")
+    pipeline.start()
+    inserts = [change(op, n, n, st=st) for n, (op, st) in enumerate(["ca", "ra", "cb", "cb", "ca"])]
+    assert set(deliver(pipeline, *inserts, change("u", 3, 3, 1, st="a"), change("u", 4, 4, 1, st="b"))) == {0, 1, 3}
+    for condition, expected in [("st = 'b'", {2, 4}), ("after.st = 'a'", {2, 4}), ("st = 'a'", {0, 1, 3})]:
+        pipeline.define(format="debezium", filter=condition)
+        rewind(pipeline)
+        assert set(pipeline.prices()) == expected, condition
+    assert ["no column after" in reason for reason in pipeline.reasons().values()] == [True] * 7
+
+
+def test_a_new_primary_key_without_its_large_column_is_a_dead_letter(pipeline):
+    pipeline.create(format="debezium", features={"price": "Int64", "text": "String"})
+    pipeline.start()
+    old = [change("c", 1, 5, text="long"), change("d", 1, second=1)]
+    assert deliver(pipeline, *old, Record(None, old[0].key), change("c", 2, 5, 1, text=UNCHANGED)) == {}
+    assert "new primary key" in pipeline.reasons()[3]
 
 
 def test_a_worker_needs_no_access_to_personal_features(pipeline):
@@ -198,6 +243,25 @@ def test_infinite_dates_can_be_read_over_http(pipeline):
     body, key = {"keys": {"product_id": [1]}, "linearizable": True}, pipeline.store.key(pipeline.project, "reader")
     text = pipeline.store.ask("POST", f"/v1/views/{pipeline.project}/v@1/read", key, json=body).text
     assert '"0001-01-01"' in text and '"9999-12-31T23:59:59.999999Z"' in text
+
+
+def repeat_snapshot(pipeline):
+    """Key 1 has 10 rows and remembers 3 IDs. Only the second snapshot has an 11th row, and a second one of key 2."""
+    count = {"name": "events", "function": "count", "window": "1d"}
+    group = {**TIMED, "event_id": {"columns": ["id"], "limit": 3}, "aggregates": [count]}
+    pipeline.create(format="debezium", group=group, features={"price": "Int64", "id": "Int64"})
+    pipeline.start()
+    first = [(1, n) for n in (0, 7, 8, 9, 10, 1, 2, 3, 4, 5)] + [(n, 0) for n in range(2, 12)]
+    for rows in (first[:5], first[5:], [*first, (1, 6), (2, 1)]):
+        deliver(pipeline, *(change("r", product, 1, n, id=n) for product, n in rows))
+
+
+def test_a_repeated_snapshot_does_not_count_forgotten_ids_again(pipeline):
+    repeat_snapshot(pipeline)
+    assert ["stoa rebuild" in reason for reason in pipeline.reasons().values()] == [True] * 8
+    assert "8 left out" in pipeline.command("replay").stdout
+    counts = {product: row["events"] for product, row in pipeline.rows().items()}
+    assert counts == {1: 10, 2: 2} | dict.fromkeys(range(3, 12), 1)
 
 
 def test_inserts_count_once_and_other_changes_are_reported(pipeline):

@@ -4,15 +4,26 @@ import json
 import random
 import re
 
+import pytest
+
 from harness.pipeline import WAIT_S, Pipeline, offsets, price, prices
 from harness.store import Store
 from harness.tools import full
+from test_change_capture import change
 
 pytestmark = full
 
 
-def test_a_blocked_partition_delays_only_its_own_keys_and_the_checkpoints(broker, tmp_path):
+@pytest.mark.parametrize("kind", ["aggregates", "debezium"])
+def test_a_blocked_partition_delays_only_its_own_keys_and_the_checkpoints(broker, tmp_path, kind):
     products = range(20)
+
+    def records(count):
+        # Each change has an earlier time than the one before it.
+        return (
+            [change("u", n, second=-count, events=count) for n in products] if kind == "debezium" else prices(products)
+        )
+
     with Store(tmp_path, partitions=2) as store, Pipeline(store, broker, tmp_path) as pipeline:
         # One partition gets its majority on two nodes that hold nothing else.
         store.stoa("placement", "pause")
@@ -22,11 +33,14 @@ def test_a_blocked_partition_delays_only_its_own_keys_and_the_checkpoints(broker
             store.stoa(
                 "replica", "replace", f"--partition={blocked}", f"--node={old}", f"--to={new}", f"--wait={WAIT_S}"
             )
-        pipeline.create(group={"aggregates": [{"name": "events", "function": "count", "window": "1d"}]})
+        if kind == "debezium":
+            pipeline.create(format=kind, features={"events": "Int64"})
+        else:
+            pipeline.create(group={"aggregates": [{"name": "events", "function": "count", "window": "1d"}]})
         view = {"kind": "feature_view", "project": pipeline.project, "name": "prices", "version": 1}
         features = [{"group": pipeline.group, "feature": "events"}]
         store.apply(json.dumps(view | {"entities": ["product"], "features": features}))
-        pipeline.send(*prices(products))
+        pipeline.send(*records(1))
         pipeline.ingest()
 
         def is_served(count):
@@ -34,11 +48,12 @@ def test_a_blocked_partition_delays_only_its_own_keys_and_the_checkpoints(broker
             output = store.run("get", pipeline.group, keys, "--json", "--level=local", "--deadline-ms=1000").stdout
             return output and any(row["features"]["events"]["value"] == count for row in json.loads(output)["rows"])
 
+        problem = "cannot read the event times" if kind == "debezium" else "cannot write"
         with store.frozen(4, 5):
             for count in (2, 3, 4):
-                pipeline.send(*prices(products))
+                pipeline.send(*records(count))
                 pipeline.wait(f"the count {count}", lambda count=count: is_served(count))
-                assert offsets(pipeline.reach("stalled", "cannot write"))[0] < 2 * len(products)
+                assert offsets(pipeline.reach("stalled", problem))[0] < 2 * len(products)
         pipeline.drain()
         assert {product: row["events"] for product, row in pipeline.rows().items()} == dict.fromkeys(products, 4)
         pipeline.reach("running")

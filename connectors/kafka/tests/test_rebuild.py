@@ -12,6 +12,7 @@ import pytest
 
 from harness.pipeline import PAST_MS, Record
 from harness.store import Store
+from test_change_capture import repeat_snapshot
 
 pytestmark = pytest.mark.skipif("STOA_PYTHON" not in os.environ, reason="slow, and needs the Python package")
 
@@ -240,3 +241,9 @@ def test_a_source_that_was_dropped_for_its_wrong_key_is_corrected_despite_a_lett
     pipeline.define(FIELDS, group, **corrected)
     assert "1 records remain dead letters" in pipeline.store.stoa(*arguments(pipeline, "--kafka-only"))
     assert values(pipeline) == {2: 1}
+
+
+def test_a_rebuild_counts_the_new_rows_of_a_repeated_snapshot(pipeline):
+    repeat_snapshot(pipeline)
+    pipeline.store.stoa(*arguments(pipeline, "--kafka-only"))
+    assert values(pipeline) == {1: 11, 2: 2} | dict.fromkeys(range(3, 12), 1)

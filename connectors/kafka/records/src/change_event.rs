@@ -1,9 +1,10 @@
 //! What Debezium's events mean for a copy of a table, and for aggregates over its inserts.
 
 use crate::filter::{FILTERED, is_whole};
-use crate::mapping::check_time;
+use crate::mapping::{Mapping, check_time};
 use crate::parts::{Knowledge, Parts};
 use crate::shaper::{Array, Shaper};
+use crate::tape::NodeId;
 use crate::{Action, Failure, Record, Row, Rows};
 
 const INSERTS_ONLY: &str = "To count rows as they were inserted, set `filter: $op IN ('c', 'r')`";
@@ -17,6 +18,10 @@ pub struct ChangeEvent {
     pub is_snapshot: bool,
     /// Whether other rows of the table can have the same entity key, and an event time column chooses among them.
     pub may_share_key: bool,
+    /// In such a table, the event time that the row had under this key before the change, if it is known.
+    pub previous_us: Option<i64>,
+    /// Whether the filter skips the row, which an earlier filter may have written. The row has its key and time.
+    pub is_rejected: bool,
 }
 
 /// Builds the rows of an insert, an update or a snapshot's read.
@@ -49,18 +54,36 @@ impl<'a> Upsert<'a> {
             );
         }
         let has_time_column = self.shaper.mapping.has_time_column();
-        let has_other_key = (has_time_column || parts.before.is_some())
-            && match parts.key_fields()? {
-                Some(key) => !self.shaper.mapping.covers(parts, key),
-                None => parts.record.key.is_none(),
-            };
+        let is_rejected = match rows.iter_mut().next() {
+            Some((action, row)) if *action == FILTERED => {
+                self.shaper.locate_rejected(parts, self.time_us, self.now_us, row)?
+            }
+            _ => false,
+        };
+        let has_other_key = (has_time_column || parts.before.is_some()) && has_other_key(&self.shaper.mapping, parts)?;
         if has_other_key && self.shaper.follows_table && parts.before.is_some() {
             self.delete_previous_key(parts, rows)?;
         }
         // Without a record key, an update is taken to be that of the stored row.
         let may_share_key =
             has_time_column && has_other_key && (parts.record.key.is_some() || parts.operation != Some("u"));
-        mark(parts, self.time_us, ChangeEvent { may_share_key, ..ChangeEvent::default() }, rows);
+        let previous_us = match self.shaper.follows_table {
+            true => previous_time(&mut self.shaper.mapping, parts, parts.before, self.now_us)?,
+            false => None,
+        };
+        mark(
+            parts,
+            self.time_us,
+            ChangeEvent { may_share_key, previous_us, is_rejected, ..ChangeEvent::default() },
+            rows,
+        );
+        // A row that has moved competes for its new key like an insert.
+        if previous_us.is_some()
+            && rows.iter().count() > 1
+            && let Some((_, Row { change: Some(event), .. })) = rows.iter_mut().next()
+        {
+            (event.previous_us, event.may_share_key) = (None, true);
+        }
         Ok(())
     }
 
@@ -116,6 +139,25 @@ impl<'a> Upsert<'a> {
         }
         Ok(())
     }
+}
+
+/// Whether the entity key is not the table's primary key.
+fn has_other_key(mapping: &Mapping, parts: &mut Parts<'_>) -> Result<bool, Failure> {
+    Ok(parts.key_fields()?.map_or(parts.record.key.is_none(), |key| !mapping.covers(parts, key)))
+}
+
+/// Finds [`ChangeEvent::previous_us`] in the row before a change.
+pub fn previous_time(
+    mapping: &mut Mapping,
+    parts: &mut Parts<'_>,
+    before: Option<NodeId>,
+    now_us: i64,
+) -> Result<Option<i64>, Failure> {
+    if before.is_none() || !mapping.has_time_column() || !has_other_key(mapping, parts)? {
+        return Ok(None);
+    }
+    (parts.row, parts.knowledge) = (before, Knowledge::Key);
+    mapping.logged_time(parts, now_us)
 }
 
 /// Completes `event` from the record, and attaches it to each row.

@@ -147,6 +147,7 @@ impl Decoder {
             Some(event) => debezium::operation(&self.tape, event, change),
             None => (Some("d"), None),
         };
+        rows.is_snapshot = operation == Some("r");
         let copies_table = self.copies_table();
         let checked = |time_us| if copies_table { commit_time(record, time_us, now_us) } else { time_us };
         let Self { tape, keys, tally, shaper, .. } = self;
@@ -200,7 +201,8 @@ impl Decoder {
             self.deleted_keys.insert(record.partition, key.to_vec());
         }
         if copies_table {
-            change_event::mark(&parts, time_us, ChangeEvent::default(), rows);
+            let previous_us = change_event::previous_time(&mut shaper.mapping, &mut parts, node, now_us)?;
+            change_event::mark(&parts, time_us, ChangeEvent { previous_us, ..ChangeEvent::default() }, rows);
         } else if is_debezium {
             change_event::refuse_delete(rows)?;
         }

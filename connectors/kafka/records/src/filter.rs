@@ -1,6 +1,6 @@
 //! Decides which rows and deletes a source's `filter` lets through.
 
-use stoa_protocol::expression::RecordExpression;
+use stoa_protocol::expression::{RecordExpression, RecordInput};
 use stoa_protocol::field_path::PathRoot;
 
 use crate::formula::{Formula, PLACEHOLDER, is_filler};
@@ -12,17 +12,23 @@ use crate::{Action, Failure};
 
 pub const FILTERED: Action = Action::Skip("rejected by the filter");
 
+/// The fields of a change event around its row.
+const ENVELOPE: [&str; 6] = ["after", "before", "op", "payload", "source", "ts_ms"];
+
 #[derive(Debug)]
 pub struct Filter {
     condition: Formula,
     /// Whether it reads the row, so that an update can change its result.
     reads_row: bool,
+    /// Whether it uses `$op`, and so selects changes instead of rows.
+    pub reads_operation: bool,
 }
 
 impl Filter {
     pub fn new(condition: &RecordExpression, tally: &mut Tally) -> Self {
         let reads_row = condition.inputs().iter().any(|(_, input)| input.steps_in(PathRoot::Value).is_some());
-        Self { condition: Formula::new("(filter)", condition, tally), reads_row }
+        let reads_operation = condition.inputs().iter().any(|(_, input)| matches!(input, RecordInput::Operation));
+        Self { condition: Formula::new("(filter)", condition, tally), reads_row, reads_operation }
     }
 
     /// Whether the condition is true for a row.
@@ -45,6 +51,7 @@ impl Filter {
 
     /// Whether a change event that the filter rejected must delete its row, which may have passed before.
     pub fn has_left(&self, parts: &mut Parts<'_>, mapping: &Mapping) -> Result<bool, Failure> {
+        self.check_columns(parts, mapping)?;
         if !self.reads_row || parts.operation == Some("c") {
             return Ok(false);
         }
@@ -64,6 +71,17 @@ impl Filter {
             return Err(format!("filter: {PLACEHOLDER}").into());
         }
         Ok(())
+    }
+
+    /// A table row has all its columns, so a missing one is a mistake in the filter, which must not delete rows.
+    fn check_columns(&self, parts: &mut Parts<'_>, mapping: &Mapping) -> Result<(), Failure> {
+        let is_required = |column: &str| !mapping.absent_is_null || ENVELOPE.contains(&column);
+        let Some(column) = self.condition.missing_column(parts, is_required)? else { return Ok(()) };
+        let hint = match ENVELOPE.contains(&column) {
+            true => "Paths start in the row: write `status` for `after.status`, and `$op` for `op`",
+            false => "If the producer omits nulls, set `absent: \"null\"`",
+        };
+        Err(format!("filter: the row has no column {column}; correct the source and rewind it. {hint}").into())
     }
 
     /// Whether the entity's row, if it has one, came from this row of the table. `None` if that is unknown.

@@ -6,7 +6,7 @@ use stoa_files::TimesOf;
 use stoa_files::spelling::single_value;
 use stoa_protocol::calendar::DAY_US;
 use stoa_protocol::expression::{RecordExpression, RecordInput, Scalar};
-use stoa_protocol::field_path::PathRoot;
+use stoa_protocol::field_path::{PathRoot, PathStep};
 use stoa_protocol::{FeatureType, Value};
 
 use crate::convert::{FLOAT32_EXACT_END, FLOAT64_EXACT_END};
@@ -53,6 +53,30 @@ impl Formula {
             Scalar::Invalid(why) => Err(why.into_owned()),
             other => other.to_bool().ok_or_else(|| format!("the result is {other}, not true or false")),
         })
+    }
+
+    /// A required column that the row lacks, if the result depends on such columns. One argument of `coalesce` is enough.
+    pub fn missing_column(
+        &self,
+        parts: &mut Parts<'_>,
+        is_required: impl Fn(&str) -> bool,
+    ) -> Result<Option<&str>, Failure> {
+        let lacked = |at: usize| match self.expression.inputs()[at].1.steps_in(PathRoot::Value)? {
+            [PathStep::Field(name), ..] if parts.tape.field(parts.row?, name).is_none() => Some(name.as_str()),
+            _ => None,
+        };
+        let all = 0..self.counters.len();
+        let are_alternatives = |a: usize, b: usize| self.counters[a].1.contains(&b) || self.counters[b].1.contains(&a);
+        let is_replaced = |at| all.clone().any(|other| are_alternatives(at, other) && lacked(other).is_none());
+        let mut missing = Vec::from_iter(all.clone().filter_map(|at| Some((at, lacked(at)?))));
+        missing.retain(|(at, name)| is_required(name) && !is_replaced(*at) && !self.expression.expects_null(*at));
+        let Some(&(_, first)) = missing.first() else { return Ok(None) };
+        // The lookups of this row have been counted.
+        let knowledge = std::mem::replace(&mut parts.knowledge, Knowledge::PreviousRow);
+        let mut inputs = self.inputs(parts)?;
+        parts.knowledge = knowledge;
+        missing.iter().for_each(|(at, _)| inputs[*at] = Err(String::new()));
+        Ok(matches!(self.evaluate(parts.tape, &inputs), Scalar::Invalid(_)).then_some(first))
     }
 
     /// Puts the result for a column of type `ty` on the tape. A null is absent if all inputs are.

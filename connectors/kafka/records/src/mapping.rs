@@ -29,7 +29,7 @@ pub struct Mapping {
     columns: Columns,
     matcher: Matcher,
     key_types: Vec<KeyType>,
-    absent_is_null: bool,
+    pub absent_is_null: bool,
     has_aggregates: bool,
     pub copies_table: bool,
     /// Whether the last upsert left out a feature because of a Debezium placeholder.
@@ -151,6 +151,16 @@ impl Mapping {
         parts.row = after;
         self.matcher.scan(parts);
         self.delete_at_event_time(parts, time_us, now_us, row)
+    }
+
+    /// The event time of a previous row, unless it is unusable or the zero of a column that was not logged.
+    pub fn logged_time(&mut self, parts: &mut Parts<'_>, now_us: i64) -> Result<Option<i64>, Failure> {
+        self.matcher.scan(parts);
+        match self.columns.event_time.as_ref().map(|column| self.event_time(parts, column)) {
+            Some(Err(unavailable @ Failure::Unavailable(_))) => Err(unavailable),
+            Some(Ok(us)) if us != 0 && us > EVENT_TIME_US_MIN => Ok(check_time(us, now_us).ok()),
+            _ => Ok(None),
+        }
     }
 
     fn delete_at_event_time(

@@ -13,12 +13,19 @@ pub struct Rows {
     actions: Vec<Action>,
     /// At least as many as `actions`.
     rows: Vec<Row>,
+    pub(crate) is_snapshot: bool,
 }
 
 impl Rows {
-    /// Each action with its row, in the order of the elements. Of a skipped row, only `element` is meaningful.
+    /// Each action with its row, in the order of the elements. Of a skipped row, only `element` and `change` are
+    /// meaningful.
     pub fn iter(&self) -> impl Iterator<Item = (Action, &Row)> {
         self.actions.iter().copied().zip(&self.rows)
+    }
+
+    /// Whether the record is a row of a Debezium snapshot.
+    pub fn is_snapshot(&self) -> bool {
+        self.is_snapshot
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&mut Action, &mut Row)> {
@@ -27,6 +34,7 @@ impl Rows {
 
     pub(crate) fn clear(&mut self) {
         self.actions.clear();
+        self.is_snapshot = false;
         if self.rows.len() > KEPT_ROWS_MAX {
             self.rows = Vec::new();
         }
@@ -42,7 +50,7 @@ impl Rows {
             self.rows.push(Row::default());
         }
         let row = &mut self.rows[self.actions.len()];
-        row.element = element;
+        (row.element, row.change) = (element, None);
         self.actions.push(fill(row)?);
         Ok(())
     }

@@ -107,6 +107,9 @@ impl Shaper {
         for (index, node) in (0..).zip(elements) {
             parts.element = Some(Element { array: &path.steps, at: Some((index, node)) });
             rows.push(Some(index), |row| {
+                if parts.tape.datum(node) == Datum::Null {
+                    return Ok(Action::Skip("the element is null"));
+                }
                 let action =
                     self.upsert(parts, time_us, now_us, row).map_err(|why| why.at(&format!("{text}[{index}]")))?;
                 if !matches!(action, Action::Skip(_)) {
@@ -150,6 +153,24 @@ impl Shaper {
         }
         // The delete has the update's event time, so that a later update can bring the row back.
         self.mapping.delete_previous(parts, time_us, now_us, row)
+    }
+
+    /// Sets the key and time of a filtered table row. Returns whether the feature group must not hold that row.
+    pub fn locate_rejected(
+        &mut self,
+        parts: &mut Parts<'_>,
+        time_us: Option<i64>,
+        now_us: i64,
+        row: &mut Row,
+    ) -> Result<bool, Failure> {
+        if !self.follows_table || self.filter.as_ref().is_none_or(|filter| filter.reads_operation) {
+            return Ok(false);
+        }
+        parts.knowledge = Knowledge::PreviousRow;
+        match self.mapping.delete_marked(parts, time_us, now_us, row) {
+            Err(Failure::Unusable(_)) => Ok(false),
+            located => located.map(|_| true),
+        }
     }
 
     /// Whether the filter rejects a delete.

@@ -50,6 +50,10 @@ impl TopicOrder<'_> {
             Index::new(Topic { consumer: &self.kafka.observer, name: &self.source.definition().topic }, changes);
         let (mut neighbors, mut doubtful) = (vec![Neighbors::default(); changes.len()], Vec::new());
         for (at, (change, Stored { versions, .. })) in changes.iter().zip(stored).enumerate() {
+            // A rejected change matters only if it is stored.
+            if change.event.is_rejected && versions.iter().all(|version| version.position() != change.position) {
+                continue;
+            }
             for &version in versions {
                 match index.compare(version, change)? {
                     Greater if by_time(version, change) == Less => doubtful.push((at, version)),
@@ -112,7 +116,7 @@ impl TopicOrder<'_> {
 fn note(neighbors: &mut Neighbors, version: Version, order: Ordering) {
     match order {
         Less => neighbors.before = neighbors.before.max(Some(version)),
-        Equal => neighbors.same_us = neighbors.same_us.max(Some(version.event.0)),
+        Equal => neighbors.same = neighbors.same.max(Some(version)),
         Greater => neighbors.after = Some(neighbors.after.map_or(version, |after| after.min(version))),
     }
 }

@@ -3,17 +3,14 @@
 use std::collections::HashMap;
 
 use anyhow::Context;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_protocol::scan::{SCAN_KEYS_MAX, key_hasher};
 use stoa_protocol::stored_rows::{Event, StoredRow};
 use stoa_protocol::{ErrorCode, FeatureGroup};
+use tokio::sync::Semaphore;
 
 use super::{Pending, Version};
 use crate::batches::sequence_of;
 use crate::cluster::{Cluster, DEADLINE};
-
-/// Requests in flight. Nodes limit concurrent scans.
-const CONCURRENCY: usize = 8;
 
 /// What the store has of the features that a change writes.
 #[derive(Clone, Default)]
@@ -25,35 +22,32 @@ pub struct Stored {
 }
 
 /// One result for each change. Includes every acknowledged write.
-pub fn versions(cluster: &Cluster, group: &FeatureGroup, changes: &[Pending]) -> anyhow::Result<Vec<Stored>> {
+pub async fn versions(
+    cluster: &Cluster,
+    group: &FeatureGroup,
+    changes: &[Pending],
+    scans: &Semaphore,
+) -> anyhow::Result<Vec<Stored>> {
     let mut by_key = HashMap::<&[u8], Vec<usize>>::new();
     changes.iter().enumerate().for_each(|(at, change)| by_key.entry(&change.row.key).or_default().push(at));
     let (client, hash_of) = (cluster.client(), key_hasher(&group.entity));
     let mut keys = Vec::from_iter(by_key.keys().copied());
     keys.sort_by_cached_key(|key| hash_of(key));
-    let read = async {
-        let position = in_time(client.committed_position_of(group, &keys)).await?;
-        let partition = |key| position.ranges.partition_point(|range| range.first_hash <= hash_of(key));
-        let requests = keys.chunk_by(|a, b| partition(a) == partition(b)).flat_map(|keys| keys.chunks(SCAN_KEYS_MAX));
-        let look_up = async |keys| {
-            let (mut scan, mut found) = (client.scan_times(group, &position, keys), Vec::new());
-            while let Some(page) = in_time(scan.next()).await? {
-                for row in page.rows.decode(scan.definition())? {
-                    let row = row?;
-                    let of_key = by_key.get(row.key).into_iter().flatten();
-                    found.extend(of_key.map(|at| (*at, of_row(&row, &changes[*at].row.features))));
+    let failed = || format!("cannot read the event times of {}", group.full_name());
+    let position = in_time(client.committed_position_of(group, &keys)).await.with_context(failed)?;
+    let _permit = scans.acquire().await?;
+    let mut versions = vec![Stored::default(); changes.len()];
+    for keys in keys.chunks(SCAN_KEYS_MAX) {
+        let mut scan = client.scan_times(group, &position, keys);
+        while let Some(page) = in_time(scan.next()).await.with_context(failed)? {
+            for row in page.rows.decode(scan.definition())? {
+                let row = row?;
+                for &at in by_key.get(row.key).into_iter().flatten() {
+                    versions[at] = of_row(&row, &changes[at].row.features);
                 }
             }
-            anyhow::Ok(found)
-        };
-        stream::iter(requests).map(look_up).buffer_unordered(CONCURRENCY).try_concat().await
-    };
-    let found = cluster
-        .runtime
-        .block_on(read)
-        .with_context(|| format!("cannot read the event times of {}", group.full_name()))?;
-    let mut versions = vec![Stored::default(); changes.len()];
-    found.into_iter().for_each(|(at, found)| versions[at] = found);
+        }
+    }
     Ok(versions)
 }
 

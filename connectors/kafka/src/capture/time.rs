@@ -12,8 +12,8 @@ const COMMIT_DELAY_US_MAX: i64 = 5_000_000;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Neighbors {
     pub before: Option<Version>,
-    /// The change's own stored time, if it is being read again.
-    pub same_us: Option<i64>,
+    /// The change's own stored version, if it is being read again.
+    pub same: Option<Version>,
     pub after: Option<Version>,
 }
 
@@ -22,14 +22,21 @@ pub struct Neighbors {
 /// A new change's time depends only on the change and its predecessor, so overlapping workers agree on it.
 pub fn place(change: &mut Pending, neighbors: Neighbors, stored: &[Option<Event>]) -> i64 {
     let (sequence, commit_us) = (change.sequence(), change.event.commit_us);
+    let is_delete = change.action == Action::Delete;
+    let updates_stored_row = neighbors.after.is_none()
+        && neighbors.before.zip(change.event.previous_us).is_some_and(|(before, us)| before.may_be_row_at(us));
     // Among the table rows that share an entity key, the newest event time wins.
     let is_ordered =
-        |other: &Version| !change.event.may_share_key || other.is_delete || change.action == Action::Delete;
+        |other: &Version| !change.event.may_share_key || other.is_delete || is_delete || updates_stored_row;
     let first_us = neighbors
         .before
         .filter(is_ordered)
         .map_or(i64::MIN, |Version { event: (us, other), .. }| us + i64::from(other > sequence));
-    let mut time = change.row.event_time.max(neighbors.same_us.unwrap_or(i64::MIN));
+    // With another filter, a change must beat its own earlier write.
+    let same_us = neighbors
+        .same
+        .map_or(i64::MIN, |same| same.event.0 + i64::from(same.is_delete != is_delete && neighbors.after.is_none()));
+    let mut time = change.row.event_time.max(same_us);
     if time < first_us {
         // Using only the predecessor's time would show the change to training before it happened.
         time = first_us.max(commit_us);
@@ -41,7 +48,7 @@ pub fn place(change: &mut Pending, neighbors: Neighbors, stored: &[Option<Event>
     let last_us = after.event.0 - i64::from(after.event.1 < sequence);
     time = time.min(last_us);
     // History may have this change with a raised time, which is no longer known.
-    let is_repeated = after.position().0 == change.position.0 && neighbors.same_us.is_none();
+    let is_repeated = after.position().0 == change.position.0 && neighbors.same.is_none();
     let is_backdated = !change.event.is_snapshot && time < commit_us - COMMIT_DELAY_US_MAX;
     change.row.event_time = match (is_repeated && is_backdated, change.action) {
         (false, _) => time,

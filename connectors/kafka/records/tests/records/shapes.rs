@@ -77,6 +77,24 @@ fn a_table_row_that_leaves_the_filter_is_deleted() {
 }
 
 #[test]
+fn a_filter_on_a_missing_column_deletes_nothing() {
+    let update = event("u", "null", r#"{"id":1,"v":"a","none":null,"doc":{}}"#);
+    let read = |filter| shaped(Debezium, "v:String", &format!("filter: {filter}")).keyed(r#"{"id":1}"#, &update);
+    for filter in ["after.v = 'a'", "after.v = 'a'; absent: null", "V = 'a'", "x IS NOT NULL", "coalesce(x, 0) = 1"] {
+        assert_unusable(&read(filter), "the row has no column");
+    }
+    for filter in ["none = 1", "doc.x = 1", "x = 1 AND v = 'b'", "coalesce(x, v) = 'b'", "x = 1; absent: null"] {
+        assert_eq!(read(filter), "delete 1", "{filter}");
+    }
+}
+
+#[test]
+fn a_null_element_gives_no_row_and_keeps_its_index() {
+    let rows = shaped(Json, "v:Int64", "explode: items; id: $index").value(r#"{"v":5,"items":[{},null,{}]}"#);
+    assert_eq!(rows, "0 v=5; skip: the element is null; 2 v=5");
+}
+
+#[test]
 fn changes_of_another_tenant_delete_nothing() {
     let (mut reader, row) = (shaped(Debezium, "v:String", "filter: tenant = 1 AND active"), r#"{"tenant":2,"id":1}"#);
     assert_eq!(reader.tombstone(row), FILTERED);
