@@ -106,6 +106,22 @@ def test_a_corrected_path_applies_to_old_records_and_dead_letters_but_not_to_era
     assert "has deleted its records" in refused and "old.csv are not in Kafka" in refused
 
 
+def test_a_path_or_filter_that_matches_nothing_is_refused(pipeline):
+    source = {"fields": {"amount": "price.gross"}, "filter": "item.category = 'shoes'"}
+    pipeline.create(features=FIELDS, group={"aggregates": [SPEND]}, **source)
+    pipeline.send(order(), order(price={}), order(item={"category": "hats"}))
+    pipeline.ingest()
+    correct, file = (pipeline.store.dir / "definitions.yaml").read_text(), pipeline.dir / "typo.yaml"
+    options = "--kafka-only", "-f", file
+    pipeline.store.stoa(*arguments(pipeline, "--kafka-only", "--dry-run"))
+    for word, typo, message in [("shoes", "Shoes", "rejected all 3 records"), ("gross", "gros", "has never matched")]:
+        file.write_text(correct.replace(word, typo))
+        assert message in refusal(pipeline, *options, "--dry-run") and message in refusal(pipeline, *options)
+        assert values(pipeline, "spend") == {1: 10}
+    assert pipeline.store.stoa(*arguments(pipeline, *options, "--allow-incomplete")).count("has never matched") == 1
+    assert values(pipeline, "spend") == {1: 0}
+
+
 def test_a_field_is_added_under_load_after_a_killed_attempt_and_rolled_back(pipeline, spawn):
     pipeline.create(2, features=FIELDS, group={"aggregates": [COUNT], "history": True})
     spawn("archive", "--to", pipeline.dir / "history", "--group", pipeline.group)

@@ -48,6 +48,8 @@ pub struct Export<'a> {
     replayed: BTreeMap<u64, u64>,
     /// How many records only the old definitions can use, and why the new ones cannot use the first.
     broken: Option<(u64, String)>,
+    /// Signs that the new definitions do not fit the records of the first round that had any.
+    mismatches: Option<Vec<String>>,
 }
 
 impl<'a> Export<'a> {
@@ -94,6 +96,7 @@ impl<'a> Export<'a> {
             dead_letters: 0,
             replayed: BTreeMap::new(),
             broken: None,
+            mismatches: None,
         })
     }
 
@@ -133,6 +136,7 @@ impl<'a> Export<'a> {
                 .missing
                 .push(format!("source {name} cannot use {count} records that are not dead letters, such as {first}"));
         }
+        summary.missing.extend(self.mismatches.iter().flatten().map(|what| format!("source {name}: {what}")));
         for partition in self.partitions.values() {
             summary.records += partition.records;
             summary.streams.extend(partition.streams.clone().map(|stream| (stream, partition.first)));
@@ -187,6 +191,7 @@ impl<'a> Export<'a> {
             Ok(ControlFlow::Continue(()))
         })?;
         letter_topic.send(cluster, letters)?;
+        self.mismatches.get_or_insert_with(|| self.new.decoder.take_counts().mismatches());
         Ok(has_usable_letters)
     }
 
