@@ -25,6 +25,8 @@ pub struct Pending {
     rounds: VecDeque<Submitted>,
     /// The skipped rows that have been counted.
     skipped: u64,
+    /// The last round that was unwritten while a request was failing.
+    retried: Option<u64>,
 }
 
 impl Pending {
@@ -51,8 +53,14 @@ impl Pending {
                 progress.partitions.entry(partition).and_modify(|known| known.checkpoint = checkpoint);
             }
         }
+        // The store also skips the rows that a timed-out request has written, which says nothing about the records.
+        let was_retried = self.retried.is_some();
+        self.retried.take_if(|last| *last <= status.acknowledged);
+        if status.error.is_some() {
+            self.retried = self.rounds.back().map(|round| round.number).or(self.retried);
+        }
         match status.skipped - std::mem::replace(&mut self.skipped, status.skipped) {
-            0 => {}
+            _ if was_retried => {}
             rows if group.has_event_id() => progress.counts.duplicates += rows,
             rows if group.has_aggregates() => progress.counts.already_counted += rows,
             rows => progress.counts.outdated += rows,

@@ -3,10 +3,11 @@
 import json
 import random
 import re
+import time
 
 import pytest
 
-from harness.pipeline import WAIT_S, Pipeline, offsets, price, prices
+from harness.pipeline import PAST_MS, WAIT_S, Pipeline, offsets, price, prices
 from harness.store import Store
 from harness.tools import full
 from test_change_capture import change
@@ -75,3 +76,21 @@ def test_memory_does_not_grow_with_the_number_of_backlogs(pipeline):
         assert pipeline.drain()["records"] == count
     print(f"peak: {worker.peak_memory_mib()} MiB")
     assert worker.peak_memory_mib() < 256
+
+
+def outdated(pipeline, rows):
+    return pipeline.status(f"{rows} rows", lambda status: status["rows"] >= rows)["outdated"]
+
+
+def test_rows_that_are_resent_after_a_timeout_are_not_reported_as_outdated(pipeline):
+    pipeline.create()
+    pipeline.send(price(1))
+    pipeline.ingest()
+    with pipeline.store.frozen(2, 3):
+        # The store skips this row whether or not the first request survives the election.
+        pipeline.send(price(1, timestamp=PAST_MS))
+        # Writes time out after 5 s, which a worker cannot report without the cluster.
+        time.sleep(12)
+    assert outdated(pipeline, 2) == 0
+    pipeline.send(price(1, timestamp=PAST_MS))
+    assert outdated(pipeline, 3) == 1
