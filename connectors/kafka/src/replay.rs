@@ -1,6 +1,7 @@
 //! `stoa source dead-letters` and `stoa source replay`.
 
 pub mod events;
+mod successors;
 
 use std::collections::HashSet;
 
@@ -10,6 +11,7 @@ use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::text;
 use stoa_records::{Action, Failure, Rows};
 
+use self::successors::Successors;
 use crate::capture::{Capture, Input};
 use crate::cluster::{self, Cluster};
 use crate::dead_letters::DeadLetter;
@@ -22,6 +24,9 @@ use crate::{print, printable};
 const WRITE_BYTES: usize = 2 << 20;
 /// A replay prints the reasons of this many records that are still unusable.
 const REASONS_SHOWN: u64 = 20;
+
+/// A Kafka partition and offset.
+type Position = (i32, i64);
 
 pub fn list(cluster: &Cluster, kafka: &Kafka, name: &str, as_json: bool) -> anyhow::Result<u8> {
     let mut is_empty = true;
@@ -62,7 +67,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// `decoded` says whether the letter has rows, or why it is unusable.
-    fn count(&mut self, DeadLetter { partition, offset, .. }: &DeadLetter, decoded: Result<bool, String>) {
+    fn count(&mut self, (partition, offset): Position, decoded: Result<bool, String>) {
         match decoded {
             Ok(true) => self.written += 1,
             Ok(false) => self.skipped += 1,
@@ -117,8 +122,10 @@ fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source, truncates: Tru
     let horizon_us = cluster.now_us().saturating_sub(source.group.definition().late_horizon_us);
     let (mut decoder, mut sink) = (cluster::decoder(cluster, kafka, source)?, Sink::new(cluster, source));
     let mut capture = Capture::new(cluster, kafka, source, Input::DeadLetters);
+    let mut successors = Successors::new(cluster, kafka, source);
     let (mut rows, mut outcome, mut old) = (Rows::default(), Outcome::default(), 0);
     for_each_letter(cluster, kafka, source.definition(), |letter| {
+        let position = (letter.partition, letter.offset);
         let decoded = match letter.omitted {
             true => Err("the record was too large for the dead-letter topic; rewind the source instead".into()),
             false => letter.with_record(|record| decoder.decode(record, cluster.now_us(), &mut rows)),
@@ -126,11 +133,15 @@ fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source, truncates: Tru
         match decoded {
             Ok(()) => {
                 let kept = || rows.iter().filter(|(action, _)| !matches!(action, Action::Skip(_)));
-                kept().try_for_each(|(action, row)| {
-                    letter.with_record(|record| capture.add(&mut sink, action, row, record, letter.offset))
-                })?;
+                if kept().any(|(_, row)| row.change.is_some()) {
+                    kept().try_for_each(|(action, row)| {
+                        letter.with_record(|record| capture.add(&mut sink, action, row, record, letter.offset))
+                    })?;
+                    outcome.count(position, Ok(true));
+                } else {
+                    successors.add(position, kept().map(|(action, row)| (action, row.clone())).collect());
+                }
                 old += u64::from(kept().any(|(_, row)| row.event_time < horizon_us));
-                outcome.count(letter, Ok(kept().next().is_some()));
             }
             Err(Failure::Unavailable(reason) | Failure::SchemaChanged(reason)) => bail!(reason),
             Err(_)
@@ -138,16 +149,18 @@ fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source, truncates: Tru
                     && let Some(us) = letter.with_record(|record| decoder.truncate_time(record, cluster.now_us())) =>
             {
                 letter.with_record(|record| capture.truncate(&mut sink, record, letter.offset, us))?;
-                outcome.count(letter, Ok(true));
+                outcome.count(position, Ok(true));
             }
-            Err(Failure::Unusable(reason)) => outcome.count(letter, Err(reason)),
+            Err(Failure::Unusable(reason)) => outcome.count(position, Err(reason)),
         }
-        if capture.bytes() + sink.bytes() >= WRITE_BYTES {
+        if capture.bytes() + successors.bytes() + sink.bytes() >= WRITE_BYTES {
+            successors.drain(&mut sink, &mut outcome)?;
             capture.drain(&mut sink)?;
             sink.flush()?;
         }
         Ok(())
     })?;
+    successors.drain(&mut sink, &mut outcome)?;
     capture.drain(&mut sink)?;
     sink.flush()?;
     if old > 0 {

@@ -7,6 +7,7 @@ import struct
 import pytest
 
 from harness.pipeline import PAST_MS, Record, header, price
+from harness.tools import full
 
 
 def listed(pipeline):
@@ -146,3 +147,38 @@ def test_replay_writes_what_a_corrected_definition_can_read_at_its_original_time
     pipeline.control("replay")
     assert pipeline.rows() == {1: {"price": 1, "stock": 1}, 2: {"price": 20, "stock": 2}, 3: {"stock": 3}}
     assert {row["_event_time"].timestamp() * 1000 for row in pipeline.dump()} == {PAST_MS}
+
+
+def test_a_replay_compares_with_later_records_under_the_current_event_time(pipeline):
+    def record(product, sent=0, **fields):
+        return Record({"product_id": product, "at": PAST_MS, **fields}, timestamp=PAST_MS + 60_000 + sent)
+
+    group, large = {"event_time": "at"}, 3_000_000_000
+    pipeline.create(group=group)
+    letters = [record(1, stock=large), record(2, stock=large), record(3, stock=large, price=7), record(4, stock=large)]
+    pipeline.send(*letters, *(record(product, sent, stock=5) for product, sent in [(1, 0), (2, 0), (3, 1), (4, -1)]))
+    pipeline.start()
+    assert pipeline.drain()["dead_letters"] == 4
+    pipeline.broker.delete_records(pipeline.topic, 5)
+    pipeline.define({"price": "Float64", "stock": "Int64"}, group, event_time="$timestamp")
+    for _ in range(2):
+        said = pipeline.command("replay").stdout
+        assert pipeline.rows() == {1: {"stock": 5}, 2: {"stock": 5}, 3: {"stock": 5, "price": 7}, 4: {"stock": large}}
+        assert "2 written, 1 skipped, 1 still unusable" in said and "send its record to the topic again" in said
+    pipeline.send(letters[0])
+    pipeline.drain()
+    pipeline.control("replay")
+    assert pipeline.rows()[1] == {"stock": large}
+
+
+@full
+def test_a_replay_with_another_event_time_keeps_the_order_of_deletes(pipeline):
+    group = {"event_time": "at"}
+    pipeline.create(group=group)
+    pipeline.send(Record(None, '{"id": 1}'), Record({"product_id": 1, "at": PAST_MS, "price": 1}, '{"id": 1}'))
+    pipeline.send(Record({"price": 2}, '{"id": 2}'), Record(None, '{"id": 2, "product_id": 2}'))
+    pipeline.start()
+    assert pipeline.drain()["dead_letters"] >= 2
+    pipeline.define(group=group, event_time="$timestamp", fields={"product_id": "$key.id"})
+    pipeline.control("replay")
+    assert pipeline.prices() == {1: 1}

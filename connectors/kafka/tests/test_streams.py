@@ -71,6 +71,7 @@ def test_dead_letters_count_once_in_whatever_order_they_become_usable(pipeline):
         done = pipeline.command("replay")
         assert (done.returncode, counts(pipeline)) == (path != "all", {1: expected}), done
     assert counts(neighbor) == {1: 7}
+    assert "0 written, 6 skipped, 0 still unusable" in pipeline.control("replay")
 
 
 @pytest.mark.skipif("STOA_PYTHON" not in os.environ, reason="needs the Python package")

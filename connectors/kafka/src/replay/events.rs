@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
-use stoa_client::{Origin, StreamWriter};
+use stoa_client::{OnLostAnswer, Origin, StreamWriter, WriterOptions};
 use stoa_env::QuicTransport;
+use stoa_protocol::RowBatch;
 use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_records::{Decoder, Failure, Row, Rows};
 
-use super::{Outcome, WRITE_BYTES};
+use super::{Outcome, Position, WRITE_BYTES};
 use crate::batches::sequence_of;
 use crate::checkpoints::next_offsets;
 use crate::cluster::{self, Cluster, DEADLINE};
@@ -25,9 +26,6 @@ use crate::source::Source;
 /// Letters are sorted in memory. The topic is read once for each portion of this size.
 const SORT_BYTES_MAX: usize = 128 << 20;
 
-/// A Kafka partition and offset.
-type Position = (i32, i64);
-
 #[derive(Clone, Copy)]
 struct Entry {
     pass: u8,
@@ -37,18 +35,32 @@ struct Entry {
 
 pub fn replay(cluster: &Cluster, kafka: &Kafka, source: &Source) -> anyhow::Result<Outcome> {
     let mut writer = source.group.stream_writer(DEADLINE).context("the feature group has no aggregates")?;
-    let (read, mut repeated) = (next_offsets(&source.status), 0);
+    let options = WriterOptions { deadline: DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
+    let (sender, read) = (source.group.writer(&[], options)?, next_offsets(&source.status));
+    // The events of a letter share a sequence.
+    let (mut counted, mut repeated) = (BTreeSet::new(), 0);
+    let mut send = |batch: RowBatch| {
+        for part in cluster.runtime.block_on(sender.write_batch(&batch))? {
+            let older = BTreeSet::from_iter(part.result?.older);
+            let new = (0..).zip(part.rows).filter(|(at, _)| !older.contains(at));
+            counted.extend(new.map(|(_, row)| batch.sequence(row as usize)));
+            repeated += older.len();
+        }
+        anyhow::Ok(())
+    };
     // Beyond a checkpoint, an earlier letter may still be on its way.
     let is_settled = |partition, offset| read.get(&partition).is_some_and(|next| offset < *next);
     let mut decoder = cluster::decoder(cluster, kafka, source)?;
     let outcome = rows(cluster, kafka, source, &mut decoder, is_settled, |origin, sequence, row| {
         writer.push(event(origin, sequence, row))?;
         if writer.bytes() >= WRITE_BYTES {
-            repeated += cluster.runtime.block_on(writer.flush())?;
+            writer.take().into_iter().try_for_each(&mut send)?;
         }
         Ok(())
     })?;
-    Ok(Outcome { repeated: repeated + cluster.runtime.block_on(writer.flush())?, ..outcome })
+    writer.take().into_iter().try_for_each(send)?;
+    let written = counted.len() as u64;
+    Ok(Outcome { written, skipped: outcome.skipped + outcome.written - written, repeated, ..outcome })
 }
 
 /// Calls `visit` with the origin and sequence of each event in the letters at settled partitions and offsets, in order.
@@ -115,7 +127,7 @@ impl Replay<'_> {
                     position,
                     Entry { pass: letter.pass, has_events: decoded == Ok(true), bytes: letter.bytes() },
                 );
-                outcome.count(&letter, decoded);
+                outcome.count(position, decoded);
             }
             Ok(())
         })?;
