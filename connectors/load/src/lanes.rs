@@ -57,6 +57,7 @@ struct Told {
     sums: Mutex<Sums>,
     progress: Arc<dyn Progress>,
     total: Option<u64>,
+    has_event_id: bool,
 }
 
 #[derive(Default)]
@@ -67,6 +68,8 @@ struct Sums {
     bytes: u64,
     rows_older: u64,
     unchecked: usize,
+    /// Events with IDs whose first response was lost. A repeated response has no counts.
+    resent: usize,
     fates: Fates,
     first_failure: Option<LaneFailure>,
 }
@@ -74,7 +77,8 @@ struct Sums {
 impl<T: Transport> Lanes<T> {
     /// Writers of a load into a group; no partition is asked before its first batch comes. `total` rows are told to `progress`.
     pub fn new(group: Group<T>, session: LoadSession, progress: Arc<dyn Progress>, total: Option<u64>) -> Self {
-        let told = Arc::new(Told { sums: Mutex::default(), progress, total });
+        let has_event_id = group.definition().has_event_id();
+        let told = Arc::new(Told { sums: Mutex::default(), progress, total, has_event_id });
         let (batches, coming) = mpsc::channel(1);
         let task = spawn("load", write_all(group, session, coming, told.clone()));
         Self {
@@ -123,6 +127,13 @@ impl<T: Transport> Lanes<T> {
                 "{} events were counted without a duplicate check, because their keys no longer remember IDs that old. \
                  If they may have been written before, run `stoa rebuild`",
                 sums.unchecked
+            ));
+        }
+        if sums.resent > 0 {
+            report.notes.push(format!(
+                "the outcome of the duplicate check is unknown for {} events, because their batches had already been \
+                 applied. The metric stoa_unchecked_events_total shows whether any were counted without a check",
+                sums.resent
             ));
         }
         sums.first_failure.take()
@@ -201,6 +212,9 @@ impl Told {
             Ok(_) if self.has_failed() && sequence != self.next_of(partition) => return,
             Ok(answer) => {
                 self.sums().unchecked += answer.unchecked(batch.rows());
+                if self.has_event_id && answer.repeated && !before {
+                    self.sums().resent += batch.rows();
+                }
                 answer.older
             }
         };
