@@ -14,6 +14,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 
 use self::queues::{PARTITION_REQUESTS_MAX, Queues, Request};
+use crate::writer::Again;
 use crate::{Group, OnLostAnswer, WriteError, WriteOptions};
 
 /// The pause before a request grows by this much with each failure, up to the maximum.
@@ -132,7 +133,7 @@ impl<T: Transport> Shared<T> {
             }
             let permits = client.inner.shared.permits.of(request.partition());
             let _permit = permits.acquire().await;
-            let result = client.write(request.partition(), &request.batch, &options).await;
+            let result = client.write_as(request.partition(), &request.batch, &options, Again::Patiently).await;
             (request, result.map(|answer| answer.older.len()))
         };
         let mut in_flight = FuturesUnordered::new();

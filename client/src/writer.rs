@@ -37,6 +37,8 @@ const SILENCE_MAX: Duration = Duration::from_millis(600);
 /// would wait there while a successor is ready.
 const WARY: Duration = Duration::from_secs(2);
 const WARY_PING_LIMIT: Duration = Duration::from_millis(100);
+/// A batch that is resent to a slow leader adds to its load, and its events are then reported as duplicates.
+const PATIENT_LIMIT: Duration = Duration::from_millis(2_500);
 
 /// What to do when a request's answer is lost, so that it may have been carried out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -74,6 +76,8 @@ impl Default for WriteOptions {
 pub(crate) enum Again {
     Never,
     Freely,
+    /// Like `Freely`, but a leader that answers pings gets [`PATIENT_LIMIT`].
+    Patiently,
     /// It is a step of a session, so the answer tells what became of the copies before it.
     AsStep,
 }
@@ -141,12 +145,22 @@ impl<T: Transport> Client<T> {
         batch: &RowBatch,
         options: &WriteOptions,
     ) -> Result<WriteAnswer, WriteError> {
-        let request = WriteRequest { partition, step: options.step, batch: batch.bytes().to_vec() };
         let again = match options.on_lost_answer {
             _ if options.step.is_some() => Again::AsStep,
             OnLostAnswer::Resend => Again::Freely,
             OnLostAnswer::Report => Again::Never,
         };
+        self.write_as(partition, batch, options, again).await
+    }
+
+    pub(crate) async fn write_as(
+        &self,
+        partition: PartitionId,
+        batch: &RowBatch,
+        options: &WriteOptions,
+        again: Again,
+    ) -> Result<WriteAnswer, WriteError> {
+        let request = WriteRequest { partition, step: options.step, batch: batch.bytes().to_vec() };
         let timelines = &self.inner.shared.timelines;
         let stamp = timelines.stamp();
         let answer: WriteAnswer = self.ask_leader(partition, Kind::Write, &request, options.deadline, again).await?;
@@ -372,6 +386,7 @@ async fn search_leader<T: Transport>(
             AnyKind::Base(Kind::Federate | Kind::Sync | Kind::Fence) => crate::backup::ATTEMPT_LIMIT,
             AnyKind::Added(AddedKind::Failover) => crate::backup::ATTEMPT_LIMIT,
             AnyKind::Added(AddedKind::ChangeGeneration | AddedKind::FenceGeneration) => crate::backup::ATTEMPT_LIMIT,
+            _ if again == Again::Patiently => PATIENT_LIMIT,
             _ => NODE_LIMIT,
         };
         // Half of the time is left for a successor, should this one be cut off from its followers.
