@@ -12,8 +12,8 @@ const TURNS_MAX: usize = 4;
 /// The length of a turn while others wait. Ending one discards what was prefetched.
 const TURN: Duration = Duration::from_secs(2);
 /// Rows that wait for the store: of all sources, of one, and what each may have whatever the others hold.
-const QUEUED_BYTES_MAX: usize = 32 << 20;
-const SOURCE_BYTES_MAX: usize = 16 << 20;
+const QUEUED_BYTES_MAX: usize = 16 << 20;
+const SOURCE_BYTES_MAX: usize = 8 << 20;
 const SOURCE_BYTES_MIN: usize = 64 << 10;
 
 #[derive(Default)]
@@ -33,13 +33,15 @@ pub struct Share<'a> {
     id: u64,
     queued_bytes: usize,
     turn_began: Option<Instant>,
+    /// Whether it has had a turn whose memory is not all released yet.
+    had_turn: bool,
 }
 
 impl Memory {
     pub fn share(&self) -> Share<'_> {
         let mut usage = self.usage();
         usage.shares += 1;
-        Share { memory: self, id: usage.shares, queued_bytes: 0, turn_began: None }
+        Share { memory: self, id: usage.shares, queued_bytes: 0, turn_began: None, had_turn: false }
     }
 
     fn usage(&self) -> MutexGuard<'_, Usage> {
@@ -70,7 +72,16 @@ impl Share<'_> {
         }
         let has_turn = line.iter().take(TURNS_MAX).any(|id| *id == self.id);
         self.turn_began = has_turn.then(|| self.turn_began.unwrap_or_else(Instant::now));
+        self.had_turn |= has_turn;
         has_turn
+    }
+
+    /// Called on the source's thread. After a backlog, the allocator would keep megabytes of freed memory for it.
+    pub fn release_after_turn(&mut self) {
+        if self.had_turn && !self.has_turn() {
+            self.had_turn = self.queued_bytes >= SOURCE_BYTES_MIN;
+            mimalloc::collect(true);
+        }
     }
 
     pub fn has_turn(&self) -> bool {

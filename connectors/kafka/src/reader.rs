@@ -109,6 +109,7 @@ impl<'a> Reader<'a> {
         let polled = if self.ends_at_start.is_some() { self.read_round() } else { self.poll_without_fetching() };
         polled.unwrap_or_else(|error| self.fail(&error));
         self.settle();
+        self.share.release_after_turn();
     }
 
     /// Gives the queued rows some time, so that the checkpoints include them.
