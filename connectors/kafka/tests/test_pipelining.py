@@ -82,7 +82,6 @@ def outdated(pipeline, rows):
     return pipeline.status(f"{rows} rows", lambda status: status["rows"] >= rows)["outdated"]
 
 
-@full
 def test_rows_that_are_resent_after_a_timeout_are_not_reported_as_outdated(pipeline):
     pipeline.create()
     pipeline.send(price(1))
