@@ -465,7 +465,7 @@ async fn directories_of_version_17_open_with_event_ids_rebuilds_and_source_count
         says(dir, "get flow/orders@1 player_id=1 --deadline-ms 20000", 0, "1924.3").await?;
         std::fs::write(dir.join("orders.csv"), "player_id,order_id,amount\n1,3,4444\n1,4,1111\n")?;
         // Other feature groups of the fixture have history, but no archiver.
-        says(dir, "load flow/orders@1 orders.csv --no-wait-for-history", 0, "flow/orders@1").await?;
+        says(dir, "load flow/orders@1 orders.csv --no-wait-for-history", 0, "2 rows read").await?;
         says(dir, "get flow/orders@1 player_id=1 --deadline-ms 20000", 0, "7777").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-17", more)).await?
