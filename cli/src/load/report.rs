@@ -165,7 +165,9 @@ fn remarks(report: &LoadReport) -> Vec<String> {
         said.push(format!("{} rows were written by an earlier run of this load{when}", report.rows_before));
     } else if fates.unchanged > 0 {
         said.push(
-            "older: these keys already have rows with newer event times, or were erased by `stoa forget`".to_owned(),
+            "older: these keys already have rows with newer event times, or were erased by `stoa forget`. With an \
+             `event_id`, this includes duplicates"
+                .to_owned(),
         );
     }
     if let Some(until_us) = fates.deleted_until_us {
