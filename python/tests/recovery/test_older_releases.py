@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 import stoa
+from stoa.offline._schema import GroupSpec
 from stoa.offline._state import State
 
 from .cluster import Cluster
@@ -210,7 +211,7 @@ def test_positions_can_be_stored_for_clients_without_timelines(cluster: Cluster)
     with pytest.raises(stoa.InvalidInput):
         stoa.without_timeline(position[:-1])
 
-    state = State("cluster", {"id": 1}, position.hex())
+    state = State("cluster", GroupSpec(scores._open().definition()).definition, position.hex())
     stored = json.loads(state.to_json())
     assert (stored["position"], State.from_json(state.to_json())) == (portable.hex(), state)
-    assert State.from_json(json.dumps(stored | {"position": "00"}).encode()) == State("cluster", {"id": 1}, "00")
+    assert State.from_json(json.dumps(stored | {"position": "00"}).encode()) == State("cluster", state.group, "00")

@@ -117,7 +117,15 @@ class Broker:
         return Consumer({**self.client, "group.id": group, **properties})
 
     def create_topic(self, topic: str, partitions: int = 1, config: dict[str, str] | None = None) -> None:
-        self.admin.create_topics([NewTopic(topic, partitions, config=config or {})])[topic].result()
+        def created() -> bool:
+            request = self.admin.create_topics([NewTopic(topic, partitions, config=config or {})])[topic]
+            # A broker that was frozen is fenced until its next heartbeat.
+            if "currently fenced" in str(request.exception()):
+                return False
+            request.result()
+            return True
+
+        until("an unfenced broker", created)
         until(f"topic {topic}", lambda: len(self.end_offsets(topic)) == partitions)
 
     def add_partitions(self, topic: str, total: int) -> None:
