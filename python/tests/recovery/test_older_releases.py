@@ -128,7 +128,10 @@ def test_home_refuses_a_takeover_by_a_connected_member(federation: Federation) -
     until(lambda: "without consent" in home.run("federation", "status").output)
     home.kill()
     home.up()
-    status = until(lambda: home.run("federation", "status"), lambda result: "not handed them over" in result.output)
+    status = until(
+        lambda: home.run("federation", "status"),
+        lambda result: "not handed them over" in result.output and "`stoa " in result.output,
+    )
     home.write(SCORES, {3: 3})
     follow(home, status, "--yes")
     follow(member, wait_for_fence(member), "--yes")
