@@ -54,5 +54,7 @@ pub const GENERATIONS_VERSION: u32 = 15;
 pub const LOADS_VERSION: u32 = 16;
 /// From this cluster version on events can have IDs, sources can filter and reshape records, and aggregates can be rebuilt.
 pub const STREAMS_VERSION: u32 = 17;
+/// From this cluster version on projects can have memory quotas, feature groups can have checks, and erasures are purged.
+pub const QUALITY_VERSION: u32 = 18;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, STREAMS_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, QUALITY_VERSION);
