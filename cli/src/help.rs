@@ -7,7 +7,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Read and write rows", &["get", "load", "loads", "dump", "delete", "ingest", "source"]),
     ("Build training sets", &["archive", "history", "training-set", "compare"]),
     ("Manage access and personal data", &["key", "certificate", "audit", "forget"]),
-    ("Operate a cluster", &["status", "node", "capacity", "placement", "partition", "replica", "clock", "federation"]),
+    (
+        "Operate a cluster",
+        &["status", "node", "capacity", "quotas", "placement", "partition", "replica", "clock", "federation"],
+    ),
     ("Back up and recover", &["backup", "restore", "rollback", "rebuild", "recover"]),
     ("Other", &["completions", "help"]),
 ];

@@ -171,6 +171,8 @@ enum Command {
     Placement(placement::PlacementCommand),
     /// Show the recommended number of nodes for each pool and zone.
     Capacity(options::Options),
+    /// Show each project's memory usage and quotas.
+    Quotas(options::Options),
     /// Replace damaged or lost replicas, individually or for a whole node.
     #[command(subcommand)]
     Replica(replica::ReplicaCommand),
@@ -233,6 +235,7 @@ impl Cli {
             Command::Status(command) => finish(Box::pin(command.run())),
             Command::Placement(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
             Command::Capacity(options) => finish(Box::pin(capacity::run(options))).map_err(options::hint_upgrade),
+            Command::Quotas(options) => finish(Box::pin(quotas::run(options))),
             Command::Recover(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
             Command::Replica(command) => finish(Box::pin(command.run())),
             Command::Clock(command) => finish(Box::pin(command.run())),

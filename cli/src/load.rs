@@ -280,6 +280,20 @@ impl LoadCommand {
         Ok(load)
     }
 
+    /// `None` if the load cannot be opened. The rest of a dry run needs no leaders, and no permission to write.
+    async fn estimate(
+        &self,
+        client: &Client<QuicTransport>,
+        buckets: &Buckets,
+        tables: &Tables,
+    ) -> Option<load::MemoryEstimate> {
+        let mut inputs = Vec::with_capacity(self.files.len());
+        for (file, table) in self.files.iter().zip(&tables.inputs) {
+            inputs.push(self.open(client, buckets, file, table.as_ref()).await.ok()?);
+        }
+        load::MemoryEstimate::of_inputs(inputs, self.replace).await
+    }
+
     fn job_options(&self) -> JobOptions {
         let mut options = JobOptions::default();
         options.replace = self.replace.then(|| self.max_shrink.unwrap_or(load::MAX_SHRINK));
@@ -339,12 +353,21 @@ impl LoadCommand {
             }
             replaced = Some(load::preview_replacement(inputs, max_shrink).await?);
         }
+        let memory = if failed == 0 { self.estimate(client, buckets, &tables).await } else { None };
         let missing = if self.replace { "cleared" } else { "left unchanged" };
         // A file alone whose columns do not fit has nothing to show beside the error.
         match self.json {
             _ if files.len() == 1 && !files[0].ended.has_report() => {}
-            true => say(&report::with_replaced(preview::json(group, &files), replaced).to_string())?,
-            false => say(&(preview::text(group, &files, missing) + &report::replaced(replaced, "would replace")))?,
+            true => {
+                let mut json = report::with_replaced(preview::json(group, &files), replaced);
+                json["memory"] = serde_json::json!(memory);
+                say(&json.to_string())?;
+            }
+            false => {
+                let mut text = preview::text(group, &files, missing) + &report::replaced(replaced, "would replace");
+                text.extend(memory.map(|memory| format!("\n{memory}")));
+                say(&text)?;
+            }
         }
         let status = self.status(&files.iter().map(|file| &file.ended.report).collect::<Vec<_>>());
         match files.into_iter().find_map(|file| file.ended.failure) {

@@ -1,11 +1,31 @@
-//! What projects use that have a quota, as `stoa status` shows it.
+//! `stoa quotas`, and the traffic quotas in `stoa status`.
+
+pub(super) mod memory;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
+use futures_util::future::{join, join_all};
 use stoa_protocol::access::OpenAnswer;
 use stoa_protocol::quota::QuotaUse;
+
+use crate::options::Options;
+
+const DEADLINE: Duration = Duration::from_secs(3);
+
+pub async fn run(options: Options) -> anyhow::Result<u8> {
+    let client = options.connect.client().await?;
+    let traffic = join_all(Vec::from_iter(client.map().nodes.iter().map(|of| client.open_projects(of.id, DEADLINE))));
+    let (usage, traffic) = join(client.project_memory(DEADLINE), traffic).await;
+    let report = serde_json::json!({
+        "memory": memory::json(&usage), "traffic": json(traffic.iter().flatten()),
+        "unreachable_nodes": Vec::from_iter(usage.unreachable.iter().map(|node| node.0)),
+    });
+    options.print(&report, &(memory::text(&usage) + &text(traffic.iter().flatten())))?;
+    Ok(u8::from(!usage.unreachable.is_empty()))
+}
 
 /// Each project with what it uses of the node that it uses most, and how often it was refused on all of them.
 fn by_project<'a>(answers: impl Iterator<Item = &'a OpenAnswer>) -> Vec<QuotaUse> {

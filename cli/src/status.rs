@@ -84,7 +84,8 @@ impl StatusCommand {
         // Nodes of earlier releases reject these two requests.
         let (rooms, open) = (successes(rooms), successes(open));
         // Histories do not affect the health of the cluster, and are unknown while the metadata group has no leader.
-        let (histories, generations, unserved, federation) = join4(
+        let (projects, histories, generations, unserved, federation) = futures_util::future::join5(
+            client.project_memory(STATUS_DEADLINE),
             client.histories(STATUS_DEADLINE),
             client.all_generations(STATUS_DEADLINE),
             tokio::time::timeout(STATUS_DEADLINE, client.unserved_groups(None)),
@@ -99,6 +100,7 @@ impl StatusCommand {
             json["histories"] = histories.iter().map(history::status::json).collect();
             json["generations"] = generations.iter().map(rollback::status::json).collect();
             json["unserved_groups"] = unserved.iter().map(crate::unserved::json).collect();
+            json["project_memory"] = quotas::memory::json(&projects);
             json["federation"] = federation.into();
             say(&json.to_string())?;
         } else {
@@ -109,6 +111,7 @@ impl StatusCommand {
                 .flat_map(history::status::warnings)
                 .chain(generations.iter().flat_map(rollback::status::lines))
                 .chain(unserved.iter().filter_map(crate::unserved::line))
+                .chain(quotas::memory::warnings(&projects))
                 .chain(line)
                 .map(|line| line + "\n")
                 .collect();

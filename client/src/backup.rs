@@ -194,6 +194,7 @@ impl<T: Transport> Client<T> {
                 }
                 Some((Err(error), _))
                     if error.class() == ErrorClass::Reject
+                        || stoa_protocol::memory_quota::mentions_refusal(&error.to_string())
                         || (again == Again::Never && error.may_have_happened())
                         || shared.now().since(progress) > PATIENCE =>
                 {

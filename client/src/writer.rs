@@ -430,6 +430,11 @@ async fn search_leader<T: Transport>(
             last = Some(error);
             continue;
         }
+        // A full memory quota outlasts any deadline, and waiting would hold up the client's other writes.
+        if error.refusal().is_some_and(stoa_protocol::memory_quota::is_refusal) {
+            last = Some(error);
+            break;
+        }
         // One that has no room for the request leads all the same.
         if !matches!(error, CallError::Transport(TransportError::NoRoom { .. })) {
             shared.leaders().remove(&partition);

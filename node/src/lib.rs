@@ -375,6 +375,8 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) witness: Witness,
     pub(crate) time: Mutex<time::sync::Time>,
     pub(crate) room: Room,
+    pub(crate) meter: telemetry::project_memory::Meter,
+    pub(crate) admission: write::memory_quota::Admission,
     pace: pace::Pace,
     /// The copy of the root state on disk.
     pub(crate) written_state: tokio::sync::Mutex<state_file::Written>,
@@ -492,6 +494,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             witness,
             time: Mutex::default(),
             room: Room::default(),
+            meter: Default::default(),
+            admission: Default::default(),
             pace: pace::Pace::default(),
             written_state: tokio::sync::Mutex::new(state_file::Written::of(cached_version)),
             told,

@@ -15,6 +15,7 @@ use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameError, FrameHeader, FramedBo
 use stoa_protocol::generation::RESTORE_COUNTS;
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::map::NodeInfo;
+use stoa_protocol::memory_quota;
 use stoa_protocol::message::{ANSWER, Caller, Empty, KIND_ERROR, Kind, NewestSessionRequest, decode_request};
 use stoa_protocol::operations::{
     CLIENT_VERSION, ControlKind, DataKind, NodeKind, Operation, REQUEST_ID, Right, Route, of,
@@ -170,7 +171,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     fn note_refusal(&self, from: &PeerIdentity, kind: Option<AnyKind>, body: &[u8], error: &ErrorBody) {
-        self.metrics.refused(error.code);
+        // Otherwise one project's quota would raise the alert for a full node.
+        if !memory_quota::is_refusal(error) {
+            self.metrics.refused(error.code);
+        }
         if error.code == ErrorCode::Forbidden {
             let caller = Caller::get(&mut Reader::new(body)).unwrap_or_default();
             let who = match (self.gate.who(from, &caller, &self.state().catalog), from) {
@@ -356,7 +360,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             NodeKind::Probe => Ok(self.answer_probe(NodeId(from), &asked!(Probe)).to_bytes()),
             NodeKind::Report => {
-                asked!(Report).into_iter().for_each(|summary| self.note_summary(summary));
+                let Tagged { message, fields } = decode_control::<of::Report>(&body)?.1;
+                if let Some(summary) = message {
+                    self.note_summary(summary);
+                    self.note_stopped_mirrors(fields.value(federation::STOPPED_MIRRORS)?);
+                }
                 Ok(self.report().to_bytes())
             }
             NodeKind::Rebuild => {
@@ -670,8 +678,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 Ok(memory.to_bytes())
             }
             ControlKind::Room => {
-                let (_, Empty) = asked!(Room);
-                Ok(self.room().to_bytes())
+                let ((who, Empty), mut response) = (asked!(Room), Tagged::from(self.room()));
+                let wanted = decode_control::<of::Room>(&body)?.1.fields.value(memory_quota::WANTS_USAGE)?;
+                let usage = wanted.map(|is_detailed| self.usage_for(&who, is_detailed));
+                response.fields.set(memory_quota::USAGE, usage.as_ref());
+                Ok(response.to_bytes())
             }
             ControlKind::Version => {
                 let (_, Empty) = asked!(Version);

@@ -71,7 +71,7 @@ codes! {
     NotCaughtUp = 1008,
     /// The cluster is still bootstrapping: it has no metadata leader or no partitions.
     NotFormed = 1009,
-    /// A node that holds a replica has reached its memory limit. Reads and deletes still work.
+    /// A node that holds a replica has reached its memory limit, or the project its memory quota. Reads and deletes still work.
     MemoryFull = 1010,
     /// The project has used its quota on this node. Retry after the delay given in the response.
     QuotaExceeded = 1011,

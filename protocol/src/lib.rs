@@ -48,6 +48,7 @@ pub mod limits;
 pub mod listing;
 pub mod loads;
 pub mod map;
+pub mod memory_quota;
 pub mod message;
 pub mod offline;
 pub mod on_demand;

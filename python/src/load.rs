@@ -9,8 +9,8 @@ use stoa_env::RealTransport;
 use stoa_files::csv::Delimiter;
 use stoa_files::{DateOrder, DecimalSign};
 use stoa_load::{
-    BadRow, Frame, JobOptions, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad, Progress, Replaced,
-    TextOptions, UnknownColumns,
+    BadRow, Frame, JobOptions, JobReport, LoadFailure, LoadReport, LoadRequest, MemoryEstimate, OnBad, OpenLoad,
+    Progress, Replaced, TextOptions, UnknownColumns,
 };
 
 use crate::engine::Engine;
@@ -77,6 +77,7 @@ pub struct Report {
     loaded_before: bool,
     warning: Option<&'static str>,
     dry_run: bool,
+    memory: Option<Memory>,
     rows_history_only: u64,
     replaced: Option<ReplacedRows>,
 }
@@ -90,6 +91,21 @@ pub struct ReplacedRows {
 impl From<Replaced> for ReplacedRows {
     fn from(Replaced { rows_before, rows_after, .. }: Replaced) -> Self {
         Self { rows_before, rows_after }
+    }
+}
+
+#[derive(IntoPyObject)]
+pub struct Memory {
+    node: u64,
+    needed_bytes: u64,
+    free_bytes: Option<u64>,
+    limited_by: &'static str,
+    fits: Option<bool>,
+}
+
+impl From<MemoryEstimate> for Memory {
+    fn from(MemoryEstimate { node, needed_bytes, free_bytes, limited_by, fits, .. }: MemoryEstimate) -> Self {
+        Self { node, needed_bytes, free_bytes, limited_by, fits }
     }
 }
 
@@ -129,6 +145,9 @@ pub fn write(
             let input = OpenLoad::of_frame(group, &frame, &request).await?;
             job.replaced = Some(stoa_load::preview_replacement(vec![input], max_shrink).await?);
         }
+        if let Ok(input) = OpenLoad::of_frame(group, &frame, &request).await {
+            job.memory = MemoryEstimate::of_inputs(vec![input], job.replaced.is_some()).await;
+        }
         Ok((report, job))
     });
     let mut run = || loop {
@@ -146,7 +165,15 @@ pub fn write(
     };
     let rows_history_only = if job.has_history { written.rows_not_served() } else { 0 };
     let (report, _) = observed.outcome(Ok(written), options);
-    Ok((Report { rows_history_only, replaced: job.replaced.map(ReplacedRows::from), ..report }, None))
+    Ok((
+        Report {
+            rows_history_only,
+            memory: job.memory.map(Memory::from),
+            replaced: job.replaced.map(ReplacedRows::from),
+            ..report
+        },
+        None,
+    ))
 }
 
 impl Report {
@@ -165,6 +192,7 @@ impl Report {
             ignored_columns: report.ignored_columns,
             warning,
             dry_run: options.dry_run,
+            memory: None,
             rows_history_only: 0,
             replaced: None,
         }

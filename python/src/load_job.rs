@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use stoa_env::RealTransport;
-use stoa_load::{Fates, Job, LoadFailure, LoadReport, Part, Replaced, Survey, Ticket};
+use stoa_load::{Fates, Job, LoadFailure, LoadReport, MemoryEstimate, Part, Replaced, Survey, Ticket};
 use stoa_protocol::Wire;
 use tokio::sync::oneshot;
 
@@ -13,13 +13,13 @@ use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_load};
 use crate::frame::with_frame;
 use crate::group::Group;
-use crate::load::{Options, ReplacedRows};
+use crate::load::{Memory, Options, ReplacedRows};
 
 /// Keeps the result of a part small. The distinct keys of a larger input are estimated within about 3%.
 const SAMPLE_MAX: usize = 2_048;
 
-/// The rows, bytes, level and sample of a [`Survey`].
-type Measured = (u64, u64, u32, Vec<u64>);
+/// The rows, sizes, level and sample of a [`Survey`].
+type Measured = (u64, (u64, u64, u64), u32, Vec<u64>);
 
 /// The fields of `Part` that a job needs.
 #[derive(FromPyObject, IntoPyObject)]
@@ -41,6 +41,7 @@ pub struct LoadJob {
     job: OfProcess<Option<(Job<RealTransport>, oneshot::Sender<()>)>>,
     group: Py<Group>,
     options: Options,
+    memory: Option<MemoryEstimate>,
 }
 
 #[pymethods]
@@ -61,7 +62,7 @@ impl LoadJob {
             engine.spawn(async { _ = ended.await });
             job = Some((engine.wait(py, Job::begin(opened, &request, content, &of_job))?.map_err(of_load)?, running));
         }
-        Ok(Self { job: job.into(), group, options })
+        Ok(Self { job: job.into(), group, options, memory: None })
     }
 
     /// The encoded ticket, the load time, and whether an earlier run has written rows.
@@ -81,10 +82,14 @@ impl LoadJob {
     /// Checks that a replacement fits. Returns its row counts in a dry run.
     fn accept(&mut self, py: Python<'_>, parts: Vec<Measured>) -> PyResult<Option<ReplacedRows>> {
         let (Group { group, engine, .. }, mut survey) = (self.group.get(), Survey::default());
-        for (rows, bytes, level, sample) in parts {
+        for (rows, (bytes, keys, values), level, sample) in parts {
             let mut part = Survey::default();
             (part.rows, part.bytes, part.level, part.sample) = (rows, bytes, level, sample.into_iter().collect());
+            (part.key_memory, part.value_memory) = (keys, values);
             survey.merge(&part);
+        }
+        if self.options.dry_run {
+            self.memory = engine.wait(py, MemoryEstimate::new(group, &survey, self.options.job().replace.is_some()))?;
         }
         let checked = match (&mut *self.job, self.options.job().replace) {
             (Some((job, _)), _) => engine.wait(py, job.check_room(&survey))?.map(|()| None),
@@ -101,6 +106,7 @@ impl LoadJob {
             None => stoa_load::JobReport::default(),
         };
         Ok(Finished {
+            memory: self.memory.map(Memory::from),
             rows_history_only: if report.has_history { total.rows_not_served() } else { 0 },
             loaded_before: total.was_loaded_before() && report.replaced.is_none(),
             replaced: report.replaced.map(ReplacedRows::from),
@@ -123,6 +129,7 @@ impl LoadJob {
 /// The fields of `WriteReport` that are not sums over the parts.
 #[derive(IntoPyObject)]
 pub struct Finished {
+    memory: Option<Memory>,
     rows_history_only: u64,
     loaded_before: bool,
     replaced: Option<ReplacedRows>,
@@ -176,7 +183,15 @@ impl LoadPart {
             report.notes.extend(written.notes);
         }
         survey.limit(SAMPLE_MAX);
-        Ok((report.into(), (survey.rows, survey.bytes, survey.level, survey.sample.into_iter().collect())))
+        Ok((
+            report.into(),
+            (
+                survey.rows,
+                (survey.bytes, survey.key_memory, survey.value_memory),
+                survey.level,
+                survey.sample.into_iter().collect(),
+            ),
+        ))
     }
 
     /// Sends no incomplete batch, because another attempt would give its number to a complete one.

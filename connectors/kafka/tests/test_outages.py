@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from harness.pipeline import PAST_MS, Record, offsets, price, prices
+from harness.pipeline import PAST_MS, Pipeline, Record, offsets, price, prices
 
 SHORT_SESSION = ("-X", "session.timeout.ms=6000", "-X", "heartbeat.interval.ms=500")
 
@@ -122,3 +122,27 @@ def test_a_broker_outage_stalls_the_source_until_it_ends(pipeline, fault):
     assert (status["records"], status["dead_letters"]) == (8, 0)
     pipeline.reach("running")
     assert set(pipeline.rows()) == set(range(8))
+
+
+def test_a_full_memory_quota_stalls_only_its_own_source(pipeline, store, broker, tmp_path):
+    def set_quota(mib):
+        store.apply(f"{{kind: project, name: {pipeline.project}, quota: {{memory_mib: {mib}}}}}")
+
+    def send(products):
+        pipeline.send(*({"product_id": n, "text": f"{n:4000}"} for n in products))
+
+    pipeline.create(features={"text": "String"})
+    with Pipeline(store, broker, tmp_path) as other:
+        other.create()
+        pipeline.start(sources=[pipeline.source, other.source])
+        send(range(300))
+        pipeline.drain()
+        set_quota(1)
+        send(range(300, 1000))
+        pipeline.reach("stalled", f"memory quota reached: project {pipeline.project}")
+        other.send(*prices(range(100)))
+        other.drain()
+        assert len(other.prices()) == 100
+    set_quota(10)
+    assert pipeline.drain()["dead_letters"] == 0
+    assert len(pipeline.rows()) == 1000

@@ -43,6 +43,8 @@ pub struct JobOptions {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct JobReport {
+    /// The estimate of a dry run.
+    pub memory: Option<super::MemoryEstimate>,
     /// `None` unless it switched generations.
     pub replaced: Option<Replaced>,
     /// Whether [`LoadReport::rows_not_served`] are archived. Unknown, and false, if there are none.
@@ -198,6 +200,13 @@ impl<T: Transport> Job<T> {
             let why = "nothing was replaced: the staged rows were discarded, by another command or because a node ran out \
                        of memory. See `stoa status --memory`";
             failure = refused(self.group.definition(), why.into());
+        }
+        // The staged rows would keep the project at its quota.
+        if let (LoadFailure::Write { error, .. }, Some(_)) = (&failure, &self.replacement)
+            && stoa_protocol::memory_quota::mentions_refusal(error)
+        {
+            let why = format!("nothing was replaced, and the staged rows were discarded: {error}");
+            failure = refused(self.group.definition(), why);
         }
         match &failure {
             LoadFailure::File(LoadError::Csv { .. }) | LoadFailure::BadRows(_) => self.cancel(total).await,

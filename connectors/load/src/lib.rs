@@ -12,6 +12,7 @@
 mod batcher;
 mod conversion;
 pub mod details;
+mod estimate;
 mod eviction;
 mod frames;
 mod identity;
@@ -41,6 +42,7 @@ mod table;
 
 pub use batcher::{Batcher, ReadyBatch};
 pub use conversion::Conversion;
+pub use estimate::MemoryEstimate;
 pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, run_frame_job, write_frame, write_frame_with_history_timeout};
 pub use identity::{LoadIdentity, LoadSession, find_session};
 pub use inputs::{JobOutcome, preview_replacement, run_job};

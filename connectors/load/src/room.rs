@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join};
 use stoa_client::Group;
 use stoa_env::Transport;
-use stoa_protocol::Width;
 use stoa_protocol::generation::{EVICT_AT_PERCENT, Generation};
+use stoa_protocol::memory_quota::mib;
 
 use super::job::{failed, refused};
 use super::run::partitions_of;
@@ -14,8 +14,6 @@ use super::{LoadFailure, Survey};
 
 const DEADLINE: Duration = Duration::from_secs(3);
 const METADATA_DEADLINE: Duration = Duration::from_secs(30);
-/// The index entry and header of a row.
-const ROW_OVERHEAD_BYTES: u64 = 32;
 
 /// Returns a note if previous generations have to make room. That of a retry must stay, because it has the last good rows.
 pub(super) async fn check<T: Transport>(
@@ -23,9 +21,7 @@ pub(super) async fn check<T: Transport>(
     input: &Survey,
     is_retry: bool,
 ) -> Result<Option<String>, LoadFailure> {
-    let features = group.definition().features.iter();
-    let widths = features.map(|of| if let Width::Fixed(bytes) = of.stored_width() { bytes as u64 } else { 8 });
-    let bytes_each = ROW_OVERHEAD_BYTES + widths.sum::<u64>() + input.bytes / input.rows.max(1);
+    let bytes_each = super::estimate::row_bytes(group.definition(), input).unwrap_or_default() as u64;
     let remedy = "Add memory, or load without --replace";
     check_rows(group, NewRows { keys: input.keys(), bytes_each, remedy }, is_retry).await
 }
@@ -45,12 +41,15 @@ pub(super) async fn check_rows<T: Transport>(
     let (client, definition, set) = (group.client(), group.definition(), partitions_of(group)?);
     let all = client.all_generations(METADATA_DEADLINE).await.map_err(failed(definition))?;
     let nodes = Vec::from_iter(client.map().nodes.iter().map(|node| node.id).filter(|node| set.share_of(*node) > 0.0));
-    let asked =
-        Vec::from_iter(nodes.iter().map(|node| try_join(client.room(*node, DEADLINE), client.memory(*node, DEADLINE))));
+    let asked = Vec::from_iter(
+        nodes.iter().map(|node| try_join(client.project_memory_on(*node, DEADLINE), client.memory(*node, DEADLINE))),
+    );
     let responses = join_all(asked).await;
     let mut note = None;
     // A node that is down has the same rows as those of the other zones.
-    for (node, (room, memory)) in nodes.into_iter().zip(responses).filter_map(|(node, of)| Some((node, of.ok()?))) {
+    for (node, ((room, projects), memory)) in
+        nodes.into_iter().zip(responses).filter_map(|(node, of)| Some((node, of.ok()?)))
+    {
         let used_by = |id| memory.groups.iter().find(|of| of.group == id).map(|of| of.used).unwrap_or_default();
         let bytes = |of: &Option<Generation>| of.as_ref().map_or(0, |of| used_by(of.id).total);
         let staged: u64 = all.iter().filter(|of| of.current.id == definition.id).map(|of| bytes(&of.staged)).sum();
@@ -59,6 +58,16 @@ pub(super) async fn check_rows<T: Transport>(
         // Repeated strings are stored once, which only the current rows show. A fill that does not fit fails safely.
         let row_bytes = bytes_each.min(live.total.checked_div(live.rows).unwrap_or(0));
         let needed = (row_bytes as f64 * keys as f64 * set.share_of(node)) as u64;
+        if let Some(project) = projects.iter().flatten().find(|of| of.project == definition.project) {
+            let own = project.groups.iter().find(|of| of.id == definition.id).cloned().unwrap_or_default();
+            let charged = row_bytes.min((own.bytes - own.hidden_bytes) / live.rows.max(1));
+            let needed = (charged as f64 * keys as f64 * set.share_of(node)) as u64;
+            if needed > 0 && project.limit.is_some_and(|limit| project.used - own.staged_bytes + needed > limit) {
+                let (needed, summary, remedy) = (mib(needed), project.summary(), project.remedy());
+                let why = format!("there is no room for both copies: the new rows need about {needed}, {summary}");
+                return Err(refused(definition, format!("{why}. {remedy}")));
+            }
+        }
         let fits = |freed: u64| (room.used + needed).saturating_sub(staged + freed) < room.max / 100 * EVICT_AT_PERCENT;
         if room.max == 0 || needed == 0 || fits(0) {
             continue;

@@ -4,6 +4,8 @@ use stoa_files::{ColumnChunk, variable_bytes};
 use stoa_protocol::FixedSet;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::estimate::{ValueSizer, slot_bytes};
+
 /// Up to this many distinct keys are counted exactly, and more with an error of about 0.5%.
 const SAMPLE_MAX: usize = 100_000;
 
@@ -15,6 +17,11 @@ pub struct Survey {
     pub rows: u64,
     /// The bytes of their keys and variable-length values.
     pub bytes: u64,
+    /// The memory that a node needs for their variable-length values.
+    pub value_memory: u64,
+    /// The same for their keys, if those have a variable length.
+    pub key_memory: u64,
+    sizer: ValueSizer,
     /// The hashes of the keys with a live row that have at least `level` leading zeros.
     pub sample: FixedSet<u64>,
     /// 0 if the sample has all keys.
@@ -26,6 +33,8 @@ impl Survey {
     /// Adds another part of the input.
     pub fn merge(&mut self, other: &Self) {
         (self.rows, self.bytes) = (self.rows + other.rows, self.bytes + other.bytes);
+        self.value_memory += other.value_memory;
+        self.key_memory += other.key_memory;
         self.sample.extend(&other.sample);
         self.raise(self.level.max(other.level));
         self.limit(SAMPLE_MAX);
@@ -41,6 +50,8 @@ impl Survey {
     pub(super) fn add(&mut self, ColumnChunk { rows, .. }: &ColumnChunk, expired_before_us: i64) {
         self.rows += rows.event_times.len() as u64;
         self.bytes += variable_bytes(rows).iter().sum::<usize>() as u64;
+        self.value_memory += self.sizer.bytes(rows);
+        self.key_memory += rows.keys.lengths().map(slot_bytes).sum::<usize>() as u64;
         self.newest_event_us = self.newest_event_us.max(rows.event_times.iter().copied().max());
         let live = rows.event_times.iter().enumerate().filter(|(_, time_us)| **time_us >= expired_before_us);
         let hashes = live.map(|(row, _)| xxh3_64(rows.keys.get(row)));

@@ -7,6 +7,7 @@ use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::extension::{ExtensionMap, Extensions};
+use stoa_protocol::memory_quota::MemoryQuota;
 
 use crate::catalog::pieces;
 use crate::{Catalog, bad};
@@ -20,6 +21,16 @@ impl Catalog {
     /// The same, as an entry of an [`ExtensionMap`].
     pub fn extension_entry(&self, definition: &Definition) -> Option<(Subject, Extensions)> {
         self.extensions.get(&definition.subject()?).map(|entry| entry.as_ref().clone())
+    }
+
+    /// A project's memory quota in bytes.
+    pub fn memory_quota(&self, project: &str) -> Option<u64> {
+        MemoryQuota::bytes_of(self.extensions(&Subject::Project(project.to_owned()))?)
+    }
+
+    /// The projects that have a memory quota, each with its bytes.
+    pub fn memory_quotas(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.extensions.values().filter_map(|entry| entry.0.project().zip(MemoryQuota::bytes_of(&entry.1)))
     }
 
     /// Whether any definition has extensions.

@@ -70,8 +70,8 @@ pub use source_progress::SourceProgress;
 pub use sources::KnownSource;
 pub use stoa_protocol::requirements::version_of;
 pub use write::{
-    json_as_yaml, write_aggregate, write_aggregate_as, write_definition, write_document, write_documents,
-    write_event_id, write_extended, write_extensions, write_period,
+    append_extensions, json_as_yaml, write_aggregate, write_aggregate_as, write_definition, write_document,
+    write_documents, write_event_id, write_extended, write_extensions, write_period,
 };
 
 use std::collections::BTreeMap;

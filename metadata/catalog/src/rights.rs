@@ -400,7 +400,9 @@ impl Catalog {
             }
             // With what is said of a project go its quota and its pool.
             if let DefinitionId::Of(Subject::Project(project)) | DefinitionId::About(Subject::Project(project)) = id
-                && (self.quotas.contains_key(project) || self.pool_of(project) != SHARED_POOL)
+                && (self.quotas.contains_key(project)
+                    || self.memory_quota(project).is_some()
+                    || self.pool_of(project) != SHARED_POOL)
             {
                 self.may_operate(who)?;
             }

@@ -8,9 +8,10 @@ use stoa_protocol::catalog::{
     Definition, Entity, Feature, GrantDefinition, GroupDefinition, OnExpired, ProjectDefinition, ViewDefinition,
     ViewEntity,
 };
-use stoa_protocol::extension::{Extended, Extensions};
+use stoa_protocol::extension::{Extended, Extension, Extensions};
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
+use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::source::{Deletes, KeyFormat, SourceDefinition, StartPosition};
 use stoa_protocol::text;
@@ -41,8 +42,10 @@ pub fn write_documents(definitions: &[Definition]) -> Vec<(DefinitionId, String)
 pub fn write_extended(definitions: &Extended<Vec<Definition>>) -> Vec<(DefinitionId, String)> {
     let mut documents = write_documents(&definitions.base);
     for (id, text) in &mut documents {
-        if let DefinitionId::Of(subject) = id {
-            text.extend(definitions.extensions.get(subject).map(write_extensions));
+        if let DefinitionId::Of(subject) = id
+            && let Some(extensions) = definitions.extensions.get(subject)
+        {
+            append_extensions(text, extensions);
         }
     }
     documents
@@ -50,7 +53,25 @@ pub fn write_extended(definitions: &Extended<Vec<Definition>>) -> Vec<(Definitio
 
 /// The lines that extensions add to the end of a document.
 pub fn write_extensions(extensions: &Extensions) -> String {
-    extensions.fields().map(|(name, json)| format!("{name}: {}\n", json_as_yaml(&json))).collect()
+    let mut lines = String::new();
+    append_extensions(&mut lines, extensions);
+    lines
+}
+
+/// Adds extensions to a document. The memory quota joins the other quotas in their mapping.
+pub fn append_extensions(document: &mut String, extensions: &Extensions) {
+    const QUOTAS: &str = "\nquota: {";
+    for (name, json) in extensions.fields() {
+        let quota = MemoryQuota::bytes_of(extensions).filter(|_| name == MemoryQuota::NAME);
+        match quota.map(|bytes| (format!("memory_mib: {}", bytes >> 20), document.find(QUOTAS))) {
+            Some((field, Some(at))) if document[at + QUOTAS.len()..].starts_with('}') => {
+                document.insert_str(at + QUOTAS.len(), &field);
+            }
+            Some((field, Some(at))) => document.insert_str(at + QUOTAS.len(), &(field + ", ")),
+            Some((field, None)) => line(document, &name, &format!("{{{field}}}")),
+            None => line(document, &name, &json_as_yaml(&json)),
+        }
+    }
 }
 
 /// A document, without the line that divides it from others. `about` is what is said of what it defines.

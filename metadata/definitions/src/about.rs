@@ -6,6 +6,7 @@ use stoa_protocol::access::{Access, PRINCIPALS_MAX};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::codec::check_name;
 use stoa_protocol::federation::{CLUSTERS_MAX, LocationDefinition, check_cluster_name};
+use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::quota::Quota;
 use stoa_protocol::types::FeatureType;
 use stoa_protocol::value::Value;
@@ -15,7 +16,7 @@ use super::kinds::parse_duration_us;
 use super::node::{Content, Node};
 
 /// The fields of projects; of every kind but grants; those of groups; those of views; those of features.
-pub(super) const OF_PROJECTS: [&str; 5] = ["access", "quota", "pool", "cluster", "mirrors"];
+pub(super) const OF_PROJECTS: [&str; 4] = ["access", "pool", "cluster", "mirrors"];
 pub(super) const OF_ALL: [&str; 3] = ["owner", "tags", "deprecated"];
 pub(super) const OF_GROUPS: [&str; 2] = ["sources", "freshness"];
 pub(super) const OF_VIEWS: [&str; 1] = ["models"];
@@ -142,9 +143,10 @@ fn access(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Access>> {
 
 fn quota(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Quota>> {
     let Some(node) = fields.value("quota") else { return Some(None) };
-    let (path, names) = (fields.path_of("quota"), ["requests_per_s", "rows_per_s", "mib_per_s", "at_once"]);
+    let (path, names) =
+        (fields.path_of("quota"), ["requests_per_s", "rows_per_s", "mib_per_s", "at_once", "memory_mib"]);
     let mut fields = Fields::of(fields.notes, node, path, &names)?;
-    let [requests_per_s, rows_per_s, mib_per_s, at_once] =
+    let [requests_per_s, rows_per_s, mib_per_s, at_once, _] =
         names.map(|name| match fields.value(name).map(|node| &node.content) {
             None => Some(0),
             Some(Content::Integer(count @ 1..=4_000_000_000)) => u32::try_from(*count).ok(),
@@ -155,6 +157,15 @@ fn quota(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Quota>> {
         });
     let (requests_per_s, rows_per_s) = (requests_per_s?, rows_per_s?);
     Some(Some(Quota { requests_per_s, rows_per_s, mib_per_s: mib_per_s?, at_once: at_once? }))
+}
+
+/// The part of `quota` that is an extension. [`quota`] reports its errors.
+pub(super) fn memory_quota(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<MemoryQuota> {
+    let node = fields.value(name).filter(|node| matches!(node.content, Content::Mapping(_)))?;
+    match Fields::known(fields.notes, node, String::new())?.value("memory_mib")?.content {
+        Content::Integer(mib @ 1..) => mib.try_into().ok().map(MemoryQuota::new),
+        _ => None,
+    }
 }
 
 fn pool(fields: &mut Fields<'_, '_, '_>) -> Option<Option<String>> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
-use stoa_catalog::{write_document, write_extensions};
+use stoa_catalog::{append_extensions, write_document};
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
@@ -12,6 +12,7 @@ use stoa_protocol::change::{ChangeRequest, Seen};
 use stoa_protocol::extension::options::{AllowOverlap, Documentation, OfflineOnly, StreamName};
 use stoa_protocol::extension::{Extended, Extension, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
+use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::source::SourceDefinition;
 
 use crate::Loss;
@@ -127,12 +128,16 @@ impl Changes {
             }
         }
         for (id, pair) in &mut pairs {
+            let states_quota = pair.after.about.as_ref().is_some_and(|about| about.quota.is_some());
             pair.settle(id, deletes);
             if let DefinitionId::Of(subject) = id {
                 pair.before.extensions = known_extensions.remove(subject).unwrap_or_default();
                 pair.after.extensions = wanted_extensions.remove(subject).unwrap_or_default();
                 pair.after.extensions.keep_unknown(&pair.before.extensions);
                 pair.after.extensions.keep::<StreamName>(&pair.before.extensions);
+                if !states_quota {
+                    pair.after.extensions.keep::<MemoryQuota>(&pair.before.extensions);
+                }
             }
         }
         let mut found = Self { pairs, wanted };
@@ -374,7 +379,9 @@ fn of_project(definition: &Definition) -> Option<&str> {
 fn document(Document { definition, about, history, location, extensions }: &Document) -> String {
     let history = history.as_ref().map(|history| history.setting);
     let parts = definition.iter().chain(location).map(|definition| write_document(definition, about.as_ref(), history));
-    parts.chain([write_extensions(extensions)]).collect()
+    let mut text = parts.collect();
+    append_extensions(&mut text, extensions);
+    text
 }
 
 fn differences(before: &str, after: &str) -> String {

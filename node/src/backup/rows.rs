@@ -61,6 +61,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let stamp = self.first_stamp(&hosted, end.since(self.now())).await;
         check(&rows, group, hashes, stamp.events_until_us)?;
         self.check_room_for_rows(&hosted)?;
+        // A restore may exceed the quota: the backup of a full project must be usable.
+        let mirrored = || (if epoch.is_some() { count_rows(&rows) as usize } else { 0 }, rows.bytes().len());
+        let _reserved = self.reserve_memory(&hosted, group, mirrored, end).await?;
         let reader = hosted.view.reader();
         if let Some(max) = reader.logical_bytes_max().filter(|max| reader.memory().logical_bytes > *max) {
             let message = format!("partition {partition} is over its limit of {max} bytes; raise it or add partitions");

@@ -4,6 +4,7 @@ mod consent;
 mod failover;
 mod rows;
 mod status;
+mod stopped;
 mod sync;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use stoa_raft::root::RootCommand;
 
 pub(crate) use self::failover::backed_up;
 pub(crate) use self::rows::{mirror_epoch, redact, streamed};
+pub(crate) use self::stopped::STOPPED_MIRRORS;
 use crate::Node;
 use crate::metadata::propose::Attempt;
 
@@ -40,6 +42,7 @@ pub(crate) struct Federated {
     members: Mutex<BTreeMap<String, (BootTime, MemberReport)>>,
     /// At home, how often each member has synchronized since it was last cut off.
     rounds: Mutex<BTreeMap<String, u32>>,
+    stopped: stopped::Stopped,
 }
 
 /// Limits other clusters to the requests that their agents need.

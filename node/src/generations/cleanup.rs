@@ -98,6 +98,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
             if let Some(staged) = &of.staged {
                 let is_running = self.is_held(&of.name) || staged.fill.is_some_and(|fill| fill.cause == Cause::Mirror);
                 found.extend((!is_running).then_some((staged.id, Reason::Abandoned)));
+                // A loader from an older release leaves its rows behind when the quota refuses it.
+                if !is_running
+                    && staged.fill.is_some_and(|fill| fill.cause != Cause::Restore)
+                    && state.catalog.memory_quota(&of.name.project).is_some()
+                {
+                    let usage = self.ask_usage(nodes.iter().copied().collect()).await;
+                    let mut projects = usage.iter().flat_map(|(_, projects)| projects.iter().flatten());
+                    let is_blocked = projects.any(|usage| usage.blocked && usage.project == of.name.project);
+                    found.extend(is_blocked.then_some((staged.id, Reason::MemoryNeeded)));
+                }
                 found.extend(full.contains(&set).then_some((staged.id, Reason::MemoryFull)));
             }
         }

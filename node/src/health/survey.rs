@@ -45,7 +45,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let state = self.state();
         let nodes: Vec<NodeId> = self.formed_map(&state)?.nodes.iter().map(|node| node.id).collect();
         let (mut reports, mut legacy) = (Reports::new(), Vec::new());
-        for (node, answer) in self.ask_others(&nodes, Kind::Report, &summary).await {
+        let stopped = summary.as_ref().and_then(|_| self.find_stopped_mirrors());
+        let mut request = Tagged::from(summary);
+        request.fields.set(crate::federation::STOPPED_MIRRORS, stopped.as_ref());
+        for (node, answer) in self.ask_others(&nodes, Kind::Report, &request).await {
             match answer {
                 Err(CallError::Refused(error)) if error.code == ErrorCode::BadRequest => legacy.push(node),
                 answer => _ = reports.insert(node, answer.map_err(|error| error.to_string())),

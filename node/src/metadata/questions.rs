@@ -13,6 +13,7 @@ use stoa_protocol::change::{ChangeRequest, DEFINITIONS_ANSWER_BYTES_MAX, Definit
 use stoa_protocol::codec::Wire;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::limits::NAME_BYTES_MAX;
+use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::search::{SearchAnswer, SearchRequest};
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::COMMAND_BYTES_MAX;
@@ -162,6 +163,11 @@ fn check_change(catalog: &Catalog, who: &Who, request: &Extended<ChangeRequest>)
     // `may_change` lets anyone repeat an unchanged definition.
     for project in request.extensions.keys().filter_map(Subject::project) {
         catalog.may_define(who, project)?;
+    }
+    for (subject, options) in &request.extensions {
+        if matches!(subject, Subject::Project(name) if MemoryQuota::bytes_of(options) != catalog.memory_quota(name)) {
+            catalog.may_operate(who)?;
+        }
     }
     check_json_defaults(&request.base.definitions)?;
     check_size(request)

@@ -249,6 +249,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         request: &ReadRequest,
         form: Form,
     ) -> Option<(FramedBody, Answered)> {
+        if self.reads_stopped_mirror(request) {
+            return None;
+        }
         // It may fail for no other reason than that the shelves are old.
         self.read_from(shelves, request, form)
             .or_else(|| self.with_shelves(|new| self.read_from(new, request, form)).inspect(|_| shelves.groups.clear()))

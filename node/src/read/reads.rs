@@ -195,6 +195,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 incomplete.for_each(|ready| answering.fail(ready.at, error.clone()));
             }
         }
+        if self.reads_stopped_mirror(request) {
+            self.age_stopped_mirrors(answering, &mut ready);
+        }
         let mut sampler = KeySampler::new(self.now());
         for section in ready.iter().map(|ready| &answering.request.sections[ready.at]) {
             let sampled = sampler.advance(section.keys as usize).filter_map(|_| self.hosted(section.partition));

@@ -5,6 +5,7 @@ mod federation;
 mod histories;
 pub(crate) mod memory;
 pub mod metrics;
+pub(crate) mod project_memory;
 mod row_count;
 mod sample;
 mod sources;

@@ -30,6 +30,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let gauges = Gauges::default();
         self.of_replicas(&gauges);
         self.of_memory(&gauges);
+        self.of_projects(&gauges);
         self.of_health(&gauges);
         self.of_cluster(&gauges);
         self.of_backups(&gauges);
@@ -174,6 +175,30 @@ impl<D: Disk, T: Transport> Node<D, T> {
             nodes.with_label_values(&[&zone.pool, &zone.zone]).set(zone.nodes.into());
             wanted.with_label_values(&[&zone.pool, &zone.zone]).set(zone.wanted.into());
         }
+    }
+
+    fn of_projects(&self, gauges: &Gauges) {
+        let mut projects = self.project_memory();
+        projects.sort_by_key(|of| Reverse((of.blocked, of.limit.map(|limit| of.used * 100 / limit.max(1)), of.used)));
+        let all = || projects.iter().enumerate().map(|(at, of)| (if at < NAMED_MAX { &of.project } else { OTHER }, of));
+        gauges.by(
+            "project",
+            "stoa_project_memory_blocked",
+            "1 while a project's upserts are rejected because of its memory usage on this node, otherwise 0.",
+            all().take(NAMED_MAX).map(|(name, of)| (name, of.blocked.into())),
+        );
+        gauges.by(
+            "project",
+            "stoa_project_memory_bytes",
+            "Memory used by each project's rows on this node. Projects beyond 200 are summed as `other`.",
+            all().map(|(name, of)| (name, of.used)),
+        );
+        gauges.by(
+            "project",
+            "stoa_project_memory_limit_bytes",
+            "Each project's memory quota or, if lower, the limit for its mirrors on this node. 0 if it has none.",
+            all().take(NAMED_MAX).map(|(name, of)| (name, of.limit.unwrap_or(0))),
+        );
     }
 
     fn of_memory(&self, gauges: &Gauges) {

@@ -2,6 +2,7 @@
 
 mod event_ids;
 pub(crate) mod lag;
+pub(crate) mod memory_quota;
 pub(crate) mod pace;
 mod recent;
 pub(crate) mod room;

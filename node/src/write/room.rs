@@ -21,10 +21,10 @@ use crate::replicas::upkeep::each;
 use crate::{Hosted, Node};
 
 /// How long another node may take to say how full it is.
-const ASK_LIMIT: Duration = Duration::from_millis(300);
+pub(super) const ASK_LIMIT: Duration = Duration::from_millis(300);
 
 /// How long a node counts as full that was, and gives no answer.
-const REMEMBERED: Duration = Duration::from_secs(10);
+pub(super) const REMEMBERED: Duration = Duration::from_secs(10);
 
 /// How long who was refused should pause: as long as it takes until all have heard of room.
 const PAUSE_MS: u32 = 1_000;
@@ -125,8 +125,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 }
             }
         }
+        self.meter.uptime(self.now());
         if self.room.is_wanted.swap(false, Ordering::Relaxed) {
-            self.ask_for_room().await;
+            futures_util::future::join(self.ask_for_room(), self.refresh_quotas()).await;
         }
     }
 
@@ -187,7 +188,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// The nodes with replicas of a partition.
-fn nodes_of<D: Disk>(hosted: &Hosted<D>) -> Vec<NodeId> {
+pub(super) fn nodes_of<D: Disk>(hosted: &Hosted<D>) -> Vec<NodeId> {
     let members = hosted.replica.members();
     members.voters.into_iter().flatten().chain(members.learners).map(|(_, node)| node).collect()
 }

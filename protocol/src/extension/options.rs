@@ -5,6 +5,7 @@ use super::{Extension, Extensions};
 use crate::catalog::Definition;
 use crate::limits::DESCRIPTION_BYTES_MAX;
 use crate::listing::ItemKind;
+use crate::memory_quota::MemoryQuota;
 use crate::source_shape::{AbsentIsNull, Computed, Explode, SourceFilter};
 use crate::versions::{EXTENSIONS_VERSION, LOADS_VERSION, STREAMS_VERSION};
 use crate::{DecodeError, Reader, Wire};
@@ -19,6 +20,7 @@ pub(super) const KNOWN: &[Known] = &[
     Known::of::<AbsentIsNull>(),
     Known::of::<StreamName>(),
     Known::of::<AllowOverlap>(),
+    Known::of::<MemoryQuota>(),
 ];
 
 /// A link to a definition's documentation or runbook.

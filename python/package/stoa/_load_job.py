@@ -40,7 +40,7 @@ class Part:
     bad: list[BadRow] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     ignored_columns: list[str] = field(default_factory=list)
-    survey: tuple[int, int, int, list[int]] | None = None
+    survey: tuple[int, tuple[int, int, int], int, list[int]] | None = None
 
     @classmethod
     def of_rows(cls, rows: int) -> Part:
@@ -123,7 +123,9 @@ class LoadJob:
         return self
 
     def __exit__(self, kind: object, error: object, traceback: object) -> None:
-        self._job.abort(self._total, self._can_resume and not isinstance(error, InvalidInput))
+        # Staged rows would keep the project at its quota.
+        is_final = isinstance(error, InvalidInput) or "memory quota reached: " in str(error)
+        self._job.abort(self._total, self._can_resume and not is_final)
 
     def accept(self, checked: Iterable[Part]) -> None:
         """Raises if rows are invalid, or a replacement does not fit."""

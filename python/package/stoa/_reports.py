@@ -61,6 +61,15 @@ class BadRow:
     reason: str
 
 
+def _describe_memory(memory: dict[str, Any]) -> str:
+    line = f"memory: the rows need about {memory['needed_bytes'] / 2**20:.1f} MiB on node {memory['node']}"
+    if memory["free_bytes"] is None:
+        return line
+    limit = "the project's quota" if memory["limited_by"] == "quota" else "the node's limit"
+    verdict = {True: "", False: "; they do not fit", None: "; they fit only if they overwrite existing rows"}
+    return f"{line}, and {memory['free_bytes'] / 2**20:.1f} MiB of {limit} are free{verdict[memory['fits']]}"
+
+
 def describe_bad_rows(rows: list[BadRow]) -> list[str]:
     lines = [f"row {bad.row}: {bad.reason}" for bad in rows[:_BAD_ROWS_SHOWN]]
     more = len(rows) - len(lines)
@@ -90,6 +99,8 @@ class WriteReport:
     table_version: int | None = None
     rows_removed: int = 0
     """Keys that the changes of a Delta table removed. They also count as read and written."""
+    memory: dict[str, Any] | None = field(default=None, compare=False)
+    """A dry run's estimate for the fullest node: `node`, `needed_bytes`, `free_bytes`, `limited_by` and `fits`."""
 
     def __repr__(self) -> str:
         others = {
@@ -106,6 +117,8 @@ class WriteReport:
         if self.replaced:
             counts = "{rows_before:,} live rows with {rows_after:,}".format(**self.replaced)
             lines.append(f"{'would replace' if self.dry_run else 'replaced'} {counts}")
+        if self.memory:
+            lines.append(_describe_memory(self.memory))
         if self.rows_history_only:
             lines.append(f"{self.rows_history_only:,} rows went to history only, unless erased")
         lines += describe_bad_rows(self.bad)

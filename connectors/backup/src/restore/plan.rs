@@ -10,6 +10,7 @@ use stoa_protocol::catalog::{Definition, GrantDefinition};
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::extension::{ExtensionMap, replacements};
 use stoa_protocol::map::SHARED_POOL;
+use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::on_demand::OnDemandView;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ErrorBody, PartitionSetId};
@@ -76,7 +77,11 @@ pub(super) fn plan(
             about.pool = None;
         }
         entry.about.take_if(|about| about.is_empty());
-        let extensions = replacements([&entry.definition], |of| [target.extensions.get(of), saved_extensions.get(of)]);
+        let mut extensions =
+            replacements([&entry.definition], |of| [target.extensions.get(of), saved_extensions.get(of)]);
+        for (subject, restored) in &mut extensions {
+            target.extensions.get(subject).into_iter().for_each(|current| restored.keep::<MemoryQuota>(current));
+        }
         let action = match existing.get(&id) {
             None => Ok(Action::Create),
             Some(old) if old.group.is_some_and(|group| target.catalog.restoring.contains(&(group, manifest.id))) => {

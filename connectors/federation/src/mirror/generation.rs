@@ -16,6 +16,7 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::federation::ProgressRequest;
 use stoa_protocol::generation::{Activation, Cause, EVICT_AT_PERCENT, Fill, GenerationCommand};
 use stoa_protocol::key::partition_hash;
+use stoa_protocol::memory_quota::mentions_refusal;
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{FeatureGroup, FeatureGroupId, PartitionSetId, Wire};
 use tokio::sync::Semaphore;
@@ -119,7 +120,10 @@ impl<T: Transport> Stream<'_, T> {
         let (agent, set, mut start) = (self.agent, self.group.set, None);
         let is_filled = tokio::select! {
             biased;
-            filled = self.fill(scans) => filled.map(|()| true)?,
+            filled = self.fill(scans) => match filled {
+                Err(error) if mentions_refusal(&format!("{error:#}")) => false,
+                filled => filled.map(|()| true)?,
+            },
             () = agent.memory_shortage(set) => false,
         };
         if is_filled {

@@ -4,10 +4,12 @@
 mod aggregates;
 mod generation;
 mod last_copy;
+mod memory;
 mod scan;
 mod stream;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use stoa_cluster::federation::MirrorReport;
 use stoa_env::{TaskGroup, Transport};
 use stoa_protocol::catalog::GroupDefinition;
 use stoa_protocol::federation::{FeatureSet, MIRRORS_MAX};
+use stoa_protocol::memory_quota::mentions_refusal;
 use stoa_protocol::{ClusterId, FeatureGroup, FeatureGroupId};
 use tokio::sync::{Semaphore, watch};
 
@@ -79,10 +82,18 @@ impl<T: Transport> Agent<T> {
         loop {
             let attempt = |source| async {
                 let mut stream = Stream::open(&self, &job, source).await?;
-                let ended = stream.run(&scans).await;
+                let Err(error) = stream.run(&scans).await;
                 // Only the checkpoint tells the next attempt whether the source has lost what this one has written.
                 _ = stream.save_locally().await;
-                ended
+                let problem = format!("{error:#}");
+                if mentions_refusal(&problem) {
+                    self.update_mirror(job.id, |report| {
+                        report.complete_us = report.complete_us.or(stream.checkpoint.complete_us);
+                        (report.problem, report.drained) = (Some(problem), None);
+                    });
+                    Box::pin(stream.wait_for_memory()).await?;
+                }
+                Err::<Infallible, _>(error)
             };
             let Err(error) = Box::pin(self.with_cluster(&self.data, &job.source, attempt)).await;
             self.update_mirror(job.id, |report| {

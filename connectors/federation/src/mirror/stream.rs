@@ -249,7 +249,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         Ok(())
     }
 
-    async fn write(&mut self, batches: &[RowBatch]) -> anyhow::Result<()> {
+    pub async fn write(&mut self, batches: &[RowBatch]) -> anyhow::Result<()> {
         batches.iter().for_each(|batch| self.suspects.note_written(batch));
         if self.group.has_aggregates() && !planted!(MirrorReplaysEvents) {
             return Box::pin(self.copy_changed_rows(batches)).await;

@@ -125,7 +125,7 @@ def _check_task(
             check = replace(token, link=link).check([rows])
             del check.bad[_TASK_BAD_ROWS_MAX - listed :]
             listed += len(check.bad)
-            if not token.options.get("replace"):
+            if not (token.options.get("replace") or token.options.get("dry_run")):
                 check.survey = None
             yield packer.result(pickle.dumps(_Summary(check, shuffle.checksums([chunk]), columns.unit_sample(rows))))
             yield from packer.pack(chunk)

@@ -38,6 +38,7 @@ class Quota:
     rows_per_s: int | None = None
     mib_per_s: int | None = None
     at_once: int | None = None
+    memory_mib: int | None = None
 
 
 @dataclass(frozen=True)

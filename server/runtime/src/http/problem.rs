@@ -89,6 +89,7 @@ impl From<ErrorBody> for Problem {
             ErrorCode::WrongCluster => StatusCode::MISDIRECTED_REQUEST,
             ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             ErrorCode::QuotaExceeded => StatusCode::TOO_MANY_REQUESTS,
+            _ if stoa_protocol::memory_quota::is_refusal(&error) => StatusCode::TOO_MANY_REQUESTS,
             ErrorCode::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
             code if code.class() == ErrorClass::Reject => StatusCode::UNPROCESSABLE_ENTITY,
             _ => StatusCode::SERVICE_UNAVAILABLE,

@@ -10,6 +10,7 @@
 //! | `change.rs`, `access.rs` | definitions; sessions, keys, the audit |
 //! | `cluster.rs` | nodes, partitions, the last hour |
 //! | `nodes.rs` | node lifecycle, placement and capacity |
+//! | `memory.rs` | memory usage and quota of a project |
 //! | `sources.rs` | status and control of Kafka sources |
 //! | `federation.rs`, `remote.rs` | the status of all clusters; forwarding to a project's cluster |
 //! | `confirm.rs` | confirmation of revocations |
@@ -26,6 +27,7 @@ mod find;
 pub(super) mod given;
 mod inputs;
 mod json;
+mod memory;
 pub(super) mod named;
 mod nodes;
 mod overview;
@@ -84,6 +86,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(access::get_session, access::sign_in, access::sign_out),
         routes!(access::list_keys, access::create_key),
         routes!(access::delete_key),
+        routes!(memory::get_project_memory),
         routes!(access::get_audit),
         routes!(cluster::get_cluster),
         routes!(cluster::get_traffic),

@@ -1,0 +1,92 @@
+//! The mirrors that have stopped at a memory limit. The metadata leader lists them in its periodic survey, so that every
+//! node can report their real staleness to readers.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use stoa_env::{Disk, Transport};
+use stoa_protocol::memory_quota::mentions_refusal;
+use stoa_protocol::read::{OnStale, ReadLevel, ReadRequest};
+use stoa_protocol::tagged::Tag;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
+
+use crate::Node;
+use crate::health::lock;
+use crate::read::reads::{Answering, Ready};
+
+/// In a `Report` request that has a summary. It is absent if no mirror has stopped.
+pub(crate) const STOPPED_MIRRORS: Tag<StoppedList> = Tag::new(85);
+
+/// A resumed mirror stays listed until its lag is below this.
+const CAUGHT_UP_US: i64 = 5_000_000;
+
+#[derive(Clone, Default)]
+pub(crate) struct StoppedList {
+    /// Each with the time up to which it has all writes, if known.
+    mirrors: Vec<(FeatureGroupId, Option<i64>)>,
+}
+stoa_protocol::wire_struct!(StoppedList { mirrors: list });
+
+#[derive(Default)]
+pub(super) struct Stopped {
+    /// Spares reads the lock.
+    has_any: AtomicBool,
+    list: Mutex<StoppedList>,
+}
+
+impl StoppedList {
+    fn find(&self, group: FeatureGroupId) -> Option<Option<i64>> {
+        self.mirrors.iter().find(|(id, _)| *id == group).map(|(_, complete_us)| *complete_us)
+    }
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Updates the list at the metadata leader, and returns it unless it is empty.
+    pub(crate) fn find_stopped_mirrors(&self) -> Option<StoppedList> {
+        let (before, state) = (lock(&self.federated.stopped.list).clone(), self.state());
+        let (reports, now_us) = (lock(&self.federated.agent).mirrors.clone(), self.cluster_time_us());
+        let stopped = |id| {
+            let (report, listed) = (reports.get(&id), before.find(id));
+            let complete_us = report.and_then(|of| of.complete_us).or(listed.flatten());
+            let is_refused = report.and_then(|of| of.problem.as_deref()).is_some_and(mentions_refusal);
+            (is_refused || (listed.is_some() && complete_us < Some(now_us - CAUGHT_UP_US))).then_some((id, complete_us))
+        };
+        let mirrors = Vec::from_iter(state.catalog.mirrored().filter_map(|(group, _)| stopped(group.id)));
+        let list = (!mirrors.is_empty()).then_some(StoppedList { mirrors });
+        self.note_stopped_mirrors(list.clone());
+        list
+    }
+
+    pub(crate) fn note_stopped_mirrors(&self, list: Option<StoppedList>) {
+        self.federated.stopped.has_any.store(list.is_some(), Relaxed);
+        *lock(&self.federated.stopped.list) = list.unwrap_or_default();
+    }
+
+    #[inline]
+    pub(crate) fn reads_stopped_mirror(&self, request: &ReadRequest) -> bool {
+        let Stopped { has_any, list } = &self.federated.stopped;
+        has_any.load(Relaxed) && request.projections.iter().any(|of| lock(list).find(of.group).is_some())
+    }
+
+    /// Gives the sections of stopped mirrors the age of their rows, and applies the read's staleness bound to it.
+    #[cold]
+    pub(crate) fn age_stopped_mirrors(&self, answering: &mut Answering<'_>, ready: &mut Vec<Ready<'_>>) {
+        let (request, now_us) = (answering.request, self.cluster_time_us());
+        let list = lock(&self.federated.stopped.list);
+        ready.retain_mut(|ready| {
+            let group = request.projections[usize::from(request.sections[ready.at].projection)].group;
+            let Some(complete_us) = list.find(group) else { return true };
+            let lag = complete_us.map(|us| Duration::from_micros((now_us - us).max(0).unsigned_abs()));
+            ready.age = lag.map(|lag| lag.max(ready.age.unwrap_or_default()));
+            let ReadLevel::Local { max_staleness: Some(max), on_stale } = request.level else { return true };
+            ready.is_broken |= lag.is_none_or(|lag| lag > max);
+            let is_refused = ready.is_broken && on_stale == OnStale::Refuse;
+            if is_refused {
+                let message = "the mirror is behind because it reached a memory limit; see `stoa federation status`";
+                answering.fail(ready.at, ErrorBody::new(ErrorCode::Stale, message));
+            }
+            !is_refused
+        });
+    }
+}
