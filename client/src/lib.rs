@@ -111,6 +111,7 @@ pub mod peers;
 pub mod pipeline;
 pub mod plan;
 mod project_memory;
+mod purge;
 mod recent_writes;
 mod records;
 mod recovery;

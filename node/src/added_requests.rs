@@ -76,6 +76,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::AddBackupDestination => {
                 self.add_backup_destination(request!(AddBackupDestination), attempt).await
             }
+            AddedKind::DescribePurges => self.describe_purges(&request!(DescribePurges).0, limit).await,
+            AddedKind::StartPurge => self.start_purge(request!(StartPurge), attempt).await,
+            AddedKind::CheckPurge => self.purge_progress(&request!(CheckPurge).0),
+            AddedKind::RepeatPurge => self.repeat_purge(request!(RepeatPurge), attempt).await,
             AddedKind::Failover => self.failover(request!(Failover), attempt).await,
             AddedKind::DescribeCopy => self.describe_copy(request!(DescribeCopy), limit).await,
             AddedKind::MovedAfter => self.moved_after(request!(MovedAfter), limit).await,

@@ -13,6 +13,7 @@ mod generations;
 mod health;
 mod metadata;
 mod placement;
+mod purge;
 mod read;
 mod recovery;
 mod replicas;
@@ -58,6 +59,7 @@ use metadata::{follow, state_file, versions};
 pub use placement::controller::PlacementOptions;
 pub use placement::repartition::{Fit, RepartitionOptions};
 use placement::{leaders, moves, rebuild, repartition};
+pub use purge::PURGE_PERIOD;
 use read::freshness;
 use read::freshness::Freshness;
 pub use read::reads;
@@ -378,6 +380,7 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) meter: telemetry::project_memory::Meter,
     pub(crate) admission: write::memory_quota::Admission,
     pace: pace::Pace,
+    purging: purge::Purging,
     /// The copy of the root state on disk.
     pub(crate) written_state: tokio::sync::Mutex<state_file::Written>,
     pub(crate) told: Told,
@@ -497,6 +500,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             meter: Default::default(),
             admission: Default::default(),
             pace: pace::Pace::default(),
+            purging: purge::Purging::default(),
             written_state: tokio::sync::Mutex::new(state_file::Written::of(cached_version)),
             told,
             fetch: follow::Fetch::default(),
@@ -540,6 +544,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("advance TTL grace periods", metadata::ttl_grace::advance(Arc::downgrade(&node)));
         node.spawn_vital("sweep", sweeps::sweep(Arc::downgrade(&node)));
         node.spawn_vital("cut logs", cuts::cut_logs(Arc::downgrade(&node)));
+        node.spawn_vital("schedule purges", purge::schedule::run(Arc::downgrade(&node)));
+        node.spawn_vital("purge files", purge::files::run(Arc::downgrade(&node)));
         node.spawn_vital("empty offline groups", metadata::offline::run(Arc::downgrade(&node)));
         node.spawn_vital("discard generations", generations::cleanup::run(Arc::downgrade(&node)));
         node.spawn_vital("tidy up", upkeep::tidy_up(Arc::downgrade(&node)));

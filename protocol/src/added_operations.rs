@@ -8,7 +8,7 @@ use crate::about::{FullName, Subject};
 use crate::backup::{BackupCommand, BackupDestinations};
 use crate::change::{ChangeAnswer, ChangeRequest};
 use crate::change_position::ChangePosition;
-use crate::erasure::ErasureScope;
+use crate::erasure::{ErasureScope, Salt};
 use crate::extension::Extended;
 use crate::failover::{FailoverCommand, ProjectCopy};
 use crate::federation::{FederationCommand, FederationOutcome};
@@ -17,11 +17,12 @@ use crate::loads::{Load, Loads, TablePosition};
 use crate::message::Empty;
 use crate::offline::UnservedList;
 use crate::operations::{Kind, Repeat, Right};
+use crate::purge::{PurgeProgress, PurgeStatus};
 use crate::recent_writes::{RecentWrites, RecentWritesRequest};
 use crate::revocation::{Effect, Revocations, Rule};
 use crate::row_count::{CountPage, CountRequest};
 use crate::streams::{MarksPage, MarksRequest};
-use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION, STREAMS_VERSION};
+use crate::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION, QUALITY_VERSION, STREAMS_VERSION};
 use crate::{FeatureGroupId, PartitionId, Wire};
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
@@ -101,6 +102,14 @@ added_operations! {
     ListBackupDestinations = 137, Option<ErasureScope> => (BackupDestinations, Option<i64>), Find, Freely, GENERATIONS_VERSION;
     /// Records the destination of a backup of the whole cluster.
     AddBackupDestination = 138, String => Empty, Operate, Freely, GENERATIONS_VERSION;
+    /// Which erasures have been purged, and what the running purge waits for.
+    DescribePurges = 216, Empty => PurgeStatus, Find, Freely, QUALITY_VERSION;
+    /// Starts a purge, for one who may add to this erasure list.
+    StartPurge = 217, Salt => Empty, Define, Freely, QUALITY_VERSION;
+    /// The progress of one node, for the others.
+    CheckPurge = 218, Empty => PurgeProgress, Find, Freely, QUALITY_VERSION;
+    /// From a node that has deleted rows of an erasure list after its purge started.
+    RepeatPurge = 219, Salt => Empty, Find, Freely, QUALITY_VERSION;
     /// Changes the locations of projects after the loss of a cluster.
     Failover = 140, FailoverCommand => Empty, Define, Freely, GENERATIONS_VERSION;
     /// Returns a project's location, and the state of its mirrors in this cluster.

@@ -57,6 +57,7 @@ pub mod placement;
 pub mod pool;
 pub mod position;
 pub mod pulse;
+pub mod purge;
 pub mod quota;
 pub mod read;
 pub mod rebuild;

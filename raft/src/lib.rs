@@ -32,6 +32,7 @@ mod partition_time;
 mod pauses;
 mod peers;
 mod promise;
+mod purge;
 mod quiet;
 mod recent_writers;
 mod reconfigure;

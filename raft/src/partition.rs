@@ -43,6 +43,7 @@ pub struct PartitionMachine {
 /// The cluster version from which on a command may be proposed: an earlier program cannot read it.
 fn version_of(command: &Command) -> u32 {
     match command {
+        Command::Purge { .. } => stoa_protocol::versions::QUALITY_VERSION,
         Command::Insert { .. } | Command::RewindClock { .. } => stoa_protocol::versions::LOADS_VERSION,
         Command::WriteCopied { .. } => stoa_protocol::versions::GENERATIONS_VERSION,
         Command::WriteRemainder { .. } => stoa_protocol::versions::HISTORY_VERSION,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_env::{Channel, Peer, Transport, TransportError, planted};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FramedBody, decode_frame, encode_frame, seal_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
@@ -176,7 +177,7 @@ impl<T: Transport> Peers<T> {
         &self,
         node: NodeId,
         channel: Channel,
-        kind: Kind,
+        kind: impl Into<AnyKind>,
         body: &[u8],
         limit: Duration,
     ) -> Result<Bytes, CallError> {
@@ -188,12 +189,14 @@ impl<T: Transport> Peers<T> {
         &self,
         node: NodeId,
         channel: Channel,
-        kind: Kind,
+        kind: impl Into<AnyKind>,
         body: FramedBody,
         limit: Duration,
     ) -> Result<Bytes, CallError> {
+        let kind: AnyKind = kind.into();
+        let crosses_epochs = matches!(kind, AnyKind::Base(kind) if kind.crosses_epochs());
         let addr = self.addr(node).ok_or(CallError::UnknownNode(node))?;
-        if self.epochs.node_ahead().is_some() && !kind.crosses_epochs() {
+        if self.epochs.node_ahead().is_some() && !crosses_epochs {
             return Err(Epochs::outdated("this node").into());
         }
         if body.len() + FRAME_HEADER_BYTES > FRAME_BYTES_MAX {
@@ -201,7 +204,7 @@ impl<T: Transport> Peers<T> {
         }
         let request_id = self.next_request.fetch_add(1, Ordering::Relaxed);
         let header = FrameHeader {
-            kind: kind as u16,
+            kind: kind.number(),
             request_id,
             cluster: self.cluster,
             map_version: MapVersion::of_epoch(self.epochs.own()),
@@ -226,14 +229,14 @@ impl<T: Transport> Peers<T> {
             return Err(bad(format!("it is for request {}, not {request_id}", header.request_id)));
         }
         self.epochs.observe(node, header.map_version.epoch());
-        if header.map_version.epoch() < self.epochs.own() && !kind.crosses_epochs() {
+        if header.map_version.epoch() < self.epochs.own() && !crosses_epochs {
             return Err(Epochs::outdated(format_args!("node {node}")).into());
         }
         self.epochs.observe_timeline(TimelineId::of_response(&header));
         if header.kind == KIND_ERROR {
             return Err(ErrorBody::from_bytes(&body).map_err(|e| bad(e.to_string()))?.into());
         }
-        if header.kind != kind as u16 | ANSWER {
+        if header.kind != kind.number() | ANSWER {
             return Err(bad(format!("unexpected message kind {}", header.kind)));
         }
         Ok(body)

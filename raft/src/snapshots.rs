@@ -385,6 +385,15 @@ enum Name {
     Other,
 }
 
+/// Whether a directory entry is a snapshot from before a log index, or part of an unknown one.
+pub(crate) fn may_precede(name: &str, before: u64) -> bool {
+    match parse_name(name) {
+        Name::Snapshot { index, .. } => index < before,
+        Name::Remains { .. } => true,
+        Name::Other => false,
+    }
+}
+
 fn parse_name(text: &str) -> Name {
     let number = || text.rsplit('-').next().and_then(|n| n.parse::<u64>().ok());
     if text.starts_with("new-") || text.starts_with("old-") {

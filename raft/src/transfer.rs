@@ -207,9 +207,14 @@ impl<D: Disk> Incoming<D> {
 
     /// Drops a transfer that nothing was heard of for long, and snapshots that nobody reads any more.
     pub(crate) async fn tidy(&self, now: BootTime) {
+        self.discard(|_, touched| now.since(touched) > IDLE_MAX).await;
+    }
+
+    /// The same for a transfer that is stale by its snapshot and the time of its last call.
+    pub(crate) async fn discard(&self, is_stale: impl Fn(&SnapshotMeta, BootTime) -> bool) {
         self.snapshots.tidy_unless_busy().await;
         let Ok(mut slot) = self.slot.try_lock() else { return };
-        if slot.as_ref().is_some_and(|transfer| now.since(transfer.touched) > IDLE_MAX)
+        if slot.as_ref().is_some_and(|transfer| is_stale(transfer.writer.meta(), transfer.touched))
             && let Err(why) = drop_transfer(&mut slot).await
         {
             tracing::warn!(why, "failed to remove a partially received snapshot");

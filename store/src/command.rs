@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use stoa_protocol::batch::Retarget;
+use stoa_protocol::codec::{get_list, put_list};
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
 use stoa_protocol::message::SessionStep;
 use stoa_protocol::stored_rows::StoredRows;
-use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, Reader, RowBatch, Wire};
+use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, MapVersion, Reader, RowBatch, Wire};
 
 use crate::sessions::content_hash;
 use crate::sweep::Sweep;
@@ -26,6 +27,7 @@ const KIND_GUARDED_SWEEP: u8 = 40;
 const KIND_REWIND: u8 = 41;
 const KIND_INSERT: u8 = 60;
 const KIND_REWIND_CLOCK: u8 = 61;
+const KIND_PURGE: u8 = 100;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const WRITE_HEADER_BYTES: usize = 40;
@@ -49,6 +51,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
 ///     replace:   as a restore (version 13)
 ///     insert (kind 60):  as a restore (version 16)
+///     purge (kind 100):  u64 purge, list of u64 feature groups (version 18)
 ///     write remainder:  as a write, but at 40 u64 hash of the original batch, then the remaining rows, if any (version 12)
 ///     copied write:     as a write remainder, with the conversion and zeros to a multiple of 8 before the rows (version 15)
 /// ```
@@ -128,6 +131,13 @@ pub enum Command {
     RewindClock {
         /// The new time, in microseconds since 1970.
         stamp_us: i64,
+    },
+    /// Makes later snapshots reuse no earlier chunk of some feature groups. It changes no row.
+    Purge {
+        /// The purge. A repeated command has no effect.
+        round: MapVersion,
+        /// The feature groups.
+        groups: Vec<FeatureGroupId>,
     },
     /// A step of a split or merge.
     Transfer {
@@ -252,6 +262,11 @@ impl Command {
                 put_head(KIND_GUARDED_SWEEP, 0, &mut out);
                 (*sweep, *schema_version).put(&mut out);
             }
+            Self::Purge { round, groups } => {
+                put_head(KIND_PURGE, 0, &mut out);
+                round.put(&mut out);
+                put_list(groups, &mut out);
+            }
             Self::Sweep(sweep) => {
                 put_head(KIND_SWEEP, 0, &mut out);
                 sweep.put(&mut out);
@@ -338,6 +353,10 @@ impl Command {
                 let stamp_us = i64::get(&mut input)?;
                 input.finish().map(|()| Self::Stamp { stamp_us })
             }
+            KIND_PURGE => {
+                let (round, groups) = (MapVersion::get(&mut input)?, get_list(&mut input, "feature groups")?);
+                input.finish().map(|()| Self::Purge { round, groups })
+            }
             KIND_REWIND => {
                 let stamp_us = i64::get(&mut input)?;
                 input.finish().map(|()| Self::Rewind { stamp_us })
@@ -401,6 +420,7 @@ mod tests {
             Command::Stamp { stamp_us: 10 },
             Command::Rewind { stamp_us: 10 },
             Command::RewindClock { stamp_us: 10 },
+            Command::Purge { round: MapVersion(3), groups: vec![FeatureGroupId(1)] },
             Command::GuardedSweep {
                 sweep: Sweep { stamp_us: 11, group: id, first_hash: 0, last_hash: 9, rows_max: 7 },
                 schema_version: 2,

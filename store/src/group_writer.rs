@@ -128,6 +128,7 @@ impl GroupWriter {
     /// Nothing is kept of a snapshot from before `index`.
     pub fn forget_changes(&mut self, index: LogIndex) {
         (self.changes, self.eras) = (Changes::new(index), Eras::after(index));
+        self.stale = true;
     }
 
     /// Gives the group a place for the times of values.

@@ -53,7 +53,7 @@ pub use lane_order::LaneOrders;
 pub use memory::MemoryReport;
 pub use options::StoreOptions;
 pub use outcome::Outcome;
-pub use partition::Partition;
+pub use partition::{Partition, PurgeMark};
 pub use reader::{PartitionReader, SectionSource, read_sections};
 pub use shelf::{Newcomer, Shelf, Stay};
 pub use snapshot::{

@@ -1,6 +1,7 @@
 //! One partition: the single writer that turns commands into columns.
 
 mod event_ids;
+mod purge;
 mod restore;
 mod rewind;
 mod transfer;
@@ -16,6 +17,7 @@ use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, Wire};
 use xxhash_rust::xxh3::xxh3_128;
 
+pub use self::purge::PurgeMark;
 use self::restore::Existing;
 use crate::digest::{Digest, state_digest};
 use crate::group_writer::{GroupWriter, Rule};
@@ -45,6 +47,7 @@ pub struct Partition {
     groups_memory: MemoryReport,
     pub(crate) sessions: Sessions,
     pub(crate) transfers: Transfers,
+    pub(crate) purge: PurgeMark,
     /// Partition time: the largest stamp of the commands so far.
     pub(crate) time_us: i64,
     pub(crate) applied: LogIndex,
@@ -66,6 +69,7 @@ impl Partition {
             groups_memory: MemoryReport::default(),
             sessions: Sessions::default(),
             transfers: Transfers::default(),
+            purge: PurgeMark::default(),
             time_us: i64::MIN,
             applied: LogIndex(0),
             definitions: 0,
@@ -110,6 +114,10 @@ impl Partition {
                     self.write(index, None, &copy.1, Rule::ByValue);
                 }
                 outcome
+            }
+            Command::Purge { round, groups } => {
+                self.mark_purge(index, *round, groups);
+                Outcome::Noop
             }
             Command::Stamp { stamp_us } => {
                 self.raise_time(*stamp_us);
@@ -270,7 +278,7 @@ impl Partition {
             Command::Restore { group, rows, .. }
             | Command::Replace { group, rows, .. }
             | Command::Insert { group, rows, .. } => self.thaw_restored(*group, rows),
-            Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } => Ok(()),
+            Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } | Command::Purge { .. } => Ok(()),
             Command::WriteRemainder { batch: None, .. } => Ok(()),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {
                 self.thaw_to(group.id, u64::MAX)
@@ -531,6 +539,7 @@ impl Partition {
         published.memory = memory;
         published.sessions = self.sessions.len();
         published.leaving = self.transfers.leaving;
+        published.purge = self.purge;
         published.state_digest = self.state_digest();
         self.shared.sealed.store(self.transfers.sealed.unwrap_or_default().0, Ordering::Release);
         self.shared.retired.store(self.transfers.retired.unwrap_or_default().0, Ordering::Release);

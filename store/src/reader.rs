@@ -100,6 +100,11 @@ impl PartitionReader {
         self.shared.published().leaving
     }
 
+    /// The last purge that has been applied.
+    pub fn purge_mark(&self) -> crate::PurgeMark {
+        self.shared.published().purge
+    }
+
     /// The partition's time as its log says it: the largest stamp so far, microseconds since 1970-01-01T00:00:00Z;
     /// `i64::MIN` before the first. As old as the last command is; what a node knows besides is the node's to add.
     pub fn time_us(&self) -> i64 {

@@ -96,6 +96,7 @@ pub(crate) struct Published {
     pub memory: MemoryReport,
     pub sessions: usize,
     pub leaving: Option<u64>,
+    pub purge: crate::PurgeMark,
 }
 
 /// Figures of one group.

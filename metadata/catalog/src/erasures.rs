@@ -89,6 +89,11 @@ impl Erasures {
         Ok(changed as u32)
     }
 
+    /// Gives a list a new revision with the same records.
+    pub fn raise_revision(&mut self, salt: Salt) {
+        self.lists.get_mut(&salt).into_iter().for_each(|list| list.revision += 1);
+    }
+
     /// Checks a change by a project owner. A quarter of each limit is reserved for operators, so that one project
     /// cannot end erasure for all others.
     ///
@@ -121,7 +126,8 @@ impl Erasures {
             });
             ErasureList { records: changed.collect(), ..list.clone() }
         };
-        let lists = self.lists().map(changes).filter(|list| !list.records.is_empty());
+        let is_raised = |list: &ErasureList| before.list(list.id.salt).is_ok_and(|of| of.revision != list.revision);
+        let lists = self.lists().map(changes).filter(|list| !list.records.is_empty() || is_raised(list));
         Self { lists: lists.map(|list| (list.id.salt, list)).collect() }
     }
 

@@ -113,6 +113,8 @@ pub enum RootCommand {
     MarkLogs(AppliedIndexes),
     /// Starts and ends the grace periods of shortened TTLs, as of this cluster time.
     AdvanceGraces(i64),
+    /// Changes the schedule of purges.
+    Purge(crate::purges::PurgeCommand),
     /// Records what a home cluster has found out about a member.
     CheckMember(crate::member_checks::MemberCheck),
     /// Changes the federation.
@@ -139,7 +141,7 @@ stoa_protocol::wire_enum!(RootCommand {
     46 => Generation(x),
     54 => Revoke(x), 55 => AddBackupDestination(x),
     58 => Failover(x),
-    66 => AdvanceGraces(x),
+    66 => AdvanceGraces(x), 114 => Purge(x),
     78 => EmptyGroup(x), 79 => FinishRefill(x),
 });
 
@@ -213,6 +215,7 @@ impl RootCommand {
             Self::Record(Record { change: RecordChange::Load(_) | RecordChange::Table(_), .. }) => LOADS_VERSION,
             Self::EmptyGroup(_) | Self::FinishRefill(_) => LOADS_VERSION,
             Self::Extended(_) => EXTENSIONS_VERSION,
+            Self::Purge(_) => stoa_protocol::versions::QUALITY_VERSION,
             Self::Record(_) | Self::MarkLogs(_) => HISTORY_VERSION,
             Self::ReportCounts(_) => stoa_protocol::versions::STREAMS_VERSION,
             Self::ReportSources(_) | Self::StopSource(_) | Self::ControlSource(_) => SOURCES_VERSION,

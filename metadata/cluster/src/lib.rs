@@ -23,6 +23,7 @@ pub mod outcomes;
 pub mod planner;
 mod pools;
 mod pruned_grants;
+pub mod purges;
 mod rebuilds;
 pub mod records;
 pub mod recovery;

@@ -188,6 +188,7 @@ impl RootState {
                 self.advance_graces(*now_us);
                 Ok(Vec::new())
             }
+            RootCommand::Purge(command) => self.change_purges(*command).map(|()| Vec::new()),
             RootCommand::Lifecycle(request) => self.lifecycle(*request),
             RootCommand::Plan(plan) => {
                 self.apply_actions(&plan.actions);

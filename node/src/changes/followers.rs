@@ -172,6 +172,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         state.followers.iter().any(needs) && self.held_bytes_max() > 0 && self.check_room_for_rows(hosted).is_ok()
     }
 
+    /// For each partition, the IDs of its consumers, each with the index after which the log is held for it.
+    pub(crate) fn consumer_positions(&self, state: &RootState) -> BTreeMap<PartitionId, Vec<(u64, LogIndex)>> {
+        let (marks, mut positions) = (state.log_marks(), BTreeMap::<_, Vec<_>>::new());
+        for follower in &state.followers {
+            for (partition, (_, after)) in self.holds_of(state, &marks, follower) {
+                positions.entry(partition).or_default().push((follower.id, after));
+            }
+        }
+        positions
+    }
+
     fn holds_of(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds<D> {
         let (newest, log_bytes) = self.followers.at_start;
         let has_released = self.followers.released().contains_key(&follower.id);

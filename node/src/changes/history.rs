@@ -81,13 +81,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (state, now, node_max) = (self.state(), self.now(), self.held_bytes_max());
         let marks = state.log_marks();
         let backlog = |follower: &Follower| {
-            let backlog = Backlog {
+            let mut backlog = Backlog {
                 group: follower.group,
                 set: state.catalog.group(follower.group)?.group.set,
                 bytes: held_bytes(&self.unreleased(&state, &marks, follower)),
                 bytes_max: follower.hold_bytes.min(node_max).max(BACKLOG_BYTES_MIN),
                 stalled_ms: 0,
             };
+            if self.purging.awaits(follower.id) {
+                // At this share, archivers commit their position even without new rows. Loads do not wait yet.
+                backlog.bytes = backlog.bytes.max(backlog.bytes_max.div_ceil(8));
+            }
             Some((follower.id, backlog))
         };
         let archivers = state.followers.iter().filter(|follower| is_archiver(&state, follower));

@@ -87,6 +87,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 }
             }
         }
+        self.ensure_later_purge(&hosted, salt).await?;
         // Deletes after a fence do not reach the next primary.
         if state.catalog.is_primary(&group.project) {
             self.state().catalog.check_writable(group, None)?;

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use stoa_cluster::health::{Reports, Survey};
 use stoa_env::{Disk, Transport};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::health::{ClusterHealth, ClusterSummary};
 use stoa_protocol::message::{Caller, Kind, encode_request};
@@ -76,10 +77,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) fn ask_others_within<A: Wire + Send + 'static>(
         &self,
         nodes: &[NodeId],
-        kind: Kind,
+        kind: impl Into<AnyKind>,
         request: &impl Wire,
         limit: Duration,
     ) -> BoxFuture<'_, BTreeMap<NodeId, Result<A, CallError>>> {
+        let kind: AnyKind = kind.into();
         let body = bytes::Bytes::from(encode_request(&Caller::default(), request));
         let ask = |&node: &NodeId| {
             let body = body.clone();

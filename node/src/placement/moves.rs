@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use stoa_env::{Disk, JoinSet, Transport};
+use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::message::{Caller, Kind, MoveInfo, MoveReport, PlacementRequest, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, ROOT_PARTITION, ReplicaId};
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
@@ -109,7 +110,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Has the root group take a command, here if this node leads it, else by a request to its nodes.
-    pub(crate) async fn ask_root(&self, kind: Kind, body: &[u8], command: &RootCommand) -> Result<(), ErrorBody> {
+    pub(crate) async fn ask_root(
+        &self,
+        kind: impl Into<AnyKind>,
+        body: &[u8],
+        command: &RootCommand,
+    ) -> Result<(), ErrorBody> {
+        let kind: AnyKind = kind.into();
         let mut ask = self.root_nodes();
         let mut last = ErrorBody::new(ErrorCode::NoQuorum, "no metadata group member is known");
         let mut at = 0;

@@ -32,6 +32,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.of_memory(&gauges);
         self.of_projects(&gauges);
         self.of_health(&gauges);
+        self.of_purges(&gauges);
         self.of_cluster(&gauges);
         self.of_backups(&gauges);
         let (log, bounds) = (self.env.wal.stats(), self.bounds());
@@ -149,6 +150,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let staged = state.catalog.all_generations().filter(|of| of.is_restoring()).map(|of| of.current.id);
         let pending = std::collections::BTreeSet::from_iter(staged.chain(backups.restoring.iter().map(|(id, _)| *id)));
         gauges.one("stoa_restore_pending_groups", help, pending.len() as u64);
+    }
+
+    fn of_purges(&self, gauges: &Gauges) {
+        let help = "Time by which a purge of erased values has missed its deadline, or 0.";
+        gauges.one("stoa_purge_overdue_seconds", help, self.purge_overdue_s());
+        let help = "1 while the files of any node may hold erased values, otherwise 0.";
+        gauges.one("stoa_purge_pending", help, self.state().has_unpurged_erasures().into());
+        let help = "1 while this node has not finished the running purge, otherwise 0.";
+        gauges.one("stoa_purge_waiting", help, self.purging.is_waiting().into());
     }
 
     /// Every node exports the metadata leader's summary, so that series do not move at a failover.

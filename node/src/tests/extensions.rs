@@ -191,6 +191,8 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::ListBackupDestinations => None::<stoa_protocol::erasure::ErasureScope>.to_bytes(),
             AddedKind::AddBackupDestination => "/backups".to_owned().to_bytes(),
             AddedKind::Failover => stoa_protocol::failover::FailoverCommand::Discard("shop".into()).to_bytes(),
+            AddedKind::DescribePurges | AddedKind::CheckPurge => Vec::new(),
+            AddedKind::StartPurge | AddedKind::RepeatPurge => 0_u128.to_bytes(),
             AddedKind::DescribeCopy => "shop".to_owned().to_bytes(),
             AddedKind::MovedAfter => group.id.to_bytes(),
             AddedKind::CountRows => {

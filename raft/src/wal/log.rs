@@ -228,6 +228,20 @@ impl Wal {
         self.ask(group, Request::Forget).await
     }
 
+    /// Starts a new segment, to which the writer then copies the live entries of all others. Once
+    /// [`WalStats::is_rewriting`] is false, no file holds an entry that was dropped before this call.
+    ///
+    /// # Errors
+    /// Of class stop.
+    pub async fn rewrite(&self) -> Result<(), WalError> {
+        self.ask(0, Request::Rewrite).await
+    }
+
+    /// The groups that have had entries and have not been forgotten.
+    pub fn groups_with_entries(&self) -> Vec<u64> {
+        self.handle.queue.groups_with_entries()
+    }
+
     /// Writes what is pending and a mark that says that all of it is durable, then ends the log. Every later call gets
     /// [`WalError::Closed`].
     ///

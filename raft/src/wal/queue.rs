@@ -37,6 +37,7 @@ pub(super) enum Request {
     Truncate(Option<u64>),
     Purge(u64, Bytes),
     Forget,
+    Rewrite,
     Close,
 }
 
@@ -50,7 +51,7 @@ impl Request {
         match self {
             Self::Append(entries) => entries.iter().map(|(_, payload)| frame_bytes(payload.bytes())).sum(),
             Self::Vote(bytes) | Self::Committed(bytes) | Self::Purge(_, bytes) => frame_bytes(bytes.len()),
-            Self::Truncate(_) | Self::Forget | Self::Close => frame_bytes(8),
+            Self::Truncate(_) | Self::Forget | Self::Rewrite | Self::Close => frame_bytes(8),
         }
     }
 }
@@ -285,6 +286,10 @@ impl Queue {
         WalStats { queue_bytes: state.bytes, admitted_bytes: state.admitted, full: state.full, ..state.stats.clone() }
     }
 
+    pub(super) fn groups_with_entries(&self) -> Vec<u64> {
+        self.lock().next.iter().filter(|(_, next)| next.is_some()).map(|(group, _)| *group).collect()
+    }
+
     pub(super) fn options(&self) -> &WalOptions {
         &self.options
     }
@@ -320,10 +325,11 @@ impl State {
         if let Some(error) = &self.ended {
             return Err(error.clone());
         }
-        if self.suspects.contains(&group) && !matches!(request, Request::Forget | Request::Close) {
+        let needs_group = !matches!(request, Request::Forget | Request::Rewrite | Request::Close);
+        if self.suspects.contains(&group) && needs_group {
             return Err(WalError::Suspect { group });
         }
-        let makes_group = !matches!(request, Request::Forget | Request::Close) && !self.next.contains_key(&group);
+        let makes_group = needs_group && !self.next.contains_key(&group);
         if makes_group && self.next.len() >= GROUPS_MAX {
             return Err(WalError::TooManyGroups { group, limit: GROUPS_MAX as u64 });
         }
@@ -349,7 +355,9 @@ impl State {
             Request::Forget => {
                 self.next.remove(&group);
                 self.suspects.remove(&group);
+                self.stats.groups_forgotten += 1;
             }
+            Request::Rewrite => {}
             Request::Close => self.ended = Some(WalError::Closed),
             Request::Vote(_) | Request::Committed(_) => drop(self.next.entry(group).or_default()),
         }

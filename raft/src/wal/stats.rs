@@ -29,6 +29,12 @@ pub struct WalStats {
     pub groups_worst: u64,
     /// Segments whose live entries were written again so that they could go.
     pub segments_cleaned: u64,
+    /// Groups that were forgotten. Their entries stay in the segments until those are deleted.
+    pub groups_forgotten: u64,
+    /// Whether a segment from before the last [rewrite](super::Wal::rewrite) is left.
+    pub is_rewriting: bool,
+    /// Whether that segment is retained because of damage.
+    pub is_rewrite_blocked: bool,
     /// Whether the device is full and entries are refused.
     pub full: bool,
     /// How far the log reaches durably.

@@ -117,6 +117,8 @@ pub(super) struct Writer<D: Disk> {
     segments: VecDeque<Segment>,
     /// A damaged segment that no group answers for stays for ever.
     kept: Option<u64>,
+    /// Segments before this one are cleaned, however much of them is live.
+    rewrite_before: u64,
     reserve: bool,
 }
 
@@ -188,6 +190,7 @@ impl<D: Disk> Writer<D> {
             groups: loaded.groups.into_iter().map(|(id, group)| (id, group.state)).collect(),
             segments,
             kept: loaded.unattributed.map(|found| found.segment),
+            rewrite_before: 0,
             reserve: false,
         };
         writer.fill_reserve().await?;
@@ -330,6 +333,11 @@ impl<D: Disk> Writer<D> {
                 self.push(Kind::Forget, group, 0, &[]).await?;
                 self.groups.remove(&group);
                 self.forget_entries(group, None);
+            }
+            Request::Rewrite => {
+                Box::pin(self.roll()).await?;
+                self.rewrite_before = self.at.segment;
+                self.publish();
             }
             Request::Close => {
                 // All before must be durable for the mark to say so: then damage below it is known as rot.
@@ -504,6 +512,8 @@ impl<D: Disk> Writer<D> {
             .map(|segment| self.needing(segment).map(|(group, _)| group).take(PINNING_MAX).collect())
             .unwrap_or_default();
         let live = self.live_bytes();
+        let to_rewrite = self.segment_to_rewrite();
+        let is_blocked = to_rewrite.is_some_and(|id| id >= self.pinned_from());
         let height = self.durable.height();
         self.queue.update_stats(|stats| {
             stats.height = height;
@@ -511,6 +521,7 @@ impl<D: Disk> Writer<D> {
             stats.live_bytes_worst = stats.live_bytes_worst.max(live);
             stats.segments = self.segments.len() as u64;
             stats.pinning = pinning;
+            (stats.is_rewriting, stats.is_rewrite_blocked) = (to_rewrite.is_some(), is_blocked);
         });
     }
 

@@ -18,6 +18,7 @@
 //! left of it when two clocks drift apart as far as is declared outlives the round that renews it, a heartbeat and its
 //! answer; that follows from the relations above, and is asserted.
 
+mod added;
 mod http;
 mod oidc;
 mod placement;
@@ -39,6 +40,7 @@ use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{RaftTiming, TimingError};
 
+pub(crate) use added::AddedConfig;
 pub use http::{ClientAuthMethod, HttpConfig, LoginConfig, TracesConfig, WebUrl};
 pub use oidc::{KeySource, OidcConfig};
 pub use placement::{CapacityConfig, PlacementConfig, ScheduleEntry};
@@ -500,7 +502,10 @@ pub enum ConfigProblem {
 impl Config {
     /// Reads a file, expands the environment variables in it, and checks it.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
-        let path = path.as_ref();
+        Self::load_with_added(path.as_ref()).map(|(config, _)| config)
+    }
+
+    pub(crate) fn load_with_added(path: &Path) -> Result<(Self, AddedConfig), ConfigError> {
         let mut text = String::new();
         File::open(path)
             .and_then(|file| file.take(CONFIG_BYTES_MAX as u64 + 1).read_to_string(&mut text))
@@ -513,16 +518,17 @@ impl Config {
         Self::parse(&text, base, path)
     }
 
-    fn parse(text: &str, base: &Path, path: &Path) -> Result<Self, ConfigError> {
+    fn parse(text: &str, base: &Path, path: &Path) -> Result<(Self, AddedConfig), ConfigError> {
         let options = serde_saphyr::options! { with_snippet: false };
         let malformed = |message| ConfigError::Yaml { path: path.to_owned(), message };
         let text = variables::expand(text, &|name| std::env::var(name)).map_err(malformed)?;
         let file: ConfigFile =
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(error.to_string()))?;
         let invalid = |problem| ConfigError::Invalid { path: path.to_owned(), problem };
+        let added = AddedConfig { erasure: file.erasure };
         let config = file.resolve(base).map_err(invalid)?;
-        config.check().map_err(invalid)?;
-        Ok(config)
+        config.check().and_then(|()| added.check()).map_err(invalid)?;
+        Ok((config, added))
     }
 
     /// Checks every relation between the values.
@@ -657,6 +663,8 @@ struct ConfigFile {
     memory: MemoryConfig,
     #[serde(default)]
     audit: AuditConfig,
+    #[serde(default)]
+    erasure: added::ErasureConfig,
     oidc: Option<OidcConfig>,
     http: Option<HttpConfig>,
     traces: Option<TracesConfig>,

@@ -2,6 +2,7 @@
 
 use stoa_protocol::{DecodeError, LogIndex, Reader, Wire};
 
+use crate::PurgeMark;
 use crate::sessions::Sessions;
 use crate::transfer::Transfers;
 
@@ -17,6 +18,8 @@ pub(super) struct Header {
     pub sessions: Sessions,
     /// Its part in splits and merges; no bytes if it has none.
     pub transfers: Transfers,
+    /// The last purge; no bytes if there was none.
+    pub purge: PurgeMark,
 }
 
 impl Header {
@@ -32,6 +35,7 @@ impl Header {
             time_us: i64::get(&mut input)?,
             sessions: Sessions::get(&mut input)?,
             transfers: if input.left() > 0 { Transfers::get(&mut input)? } else { Transfers::default() },
+            purge: if input.left() > 0 { PurgeMark::get(&mut input)? } else { PurgeMark::default() },
         };
         input.finish()?;
         match header.sessions.newest() {
@@ -50,6 +54,7 @@ pub(super) fn put_header(
     incarnation: u32,
     (applied, time_us): (LogIndex, i64),
     (sessions, transfers): (&Sessions, &Transfers),
+    purge: PurgeMark,
 ) -> Vec<u8> {
     let mut out = Vec::new();
     seed.put(&mut out);
@@ -58,8 +63,12 @@ pub(super) fn put_header(
     applied.put(&mut out);
     time_us.put(&mut out);
     sessions.put(&mut out);
-    if !transfers.is_empty() {
+    let has_mark = purge != PurgeMark::default();
+    if !transfers.is_empty() || has_mark {
         transfers.put(&mut out);
+    }
+    if has_mark {
+        purge.put(&mut out);
     }
     out
 }
@@ -75,13 +84,27 @@ mod tests {
         let mut sessions = Sessions::default();
         sessions.record(SessionStep { session: 1, sequence: 1 }, LogIndex(7), 0);
         sessions.record(SessionStep { session: 2, sequence: 4 }, LogIndex(3), 0);
-        let header =
-            |applied| Header::get(&put_header(1, 2, (LogIndex(applied), 3), (&sessions, &Transfers::default())));
+        let header = |applied| {
+            Header::get(&put_header(
+                1,
+                2,
+                (LogIndex(applied), 3),
+                (&sessions, &Transfers::default()),
+                PurgeMark::default(),
+            ))
+        };
         assert_eq!(header(7).map(|header| header.sessions), Ok(sessions.clone()));
         let refusal = header(6).map(drop).unwrap_err().to_string();
         assert!(refusal.contains("the index of a writer session") && refusal.contains("up to 6"), "{refusal}");
         assert_eq!(
-            Header::get(&put_header(1, 2, (LogIndex(0), 3), (&Sessions::default(), &Transfers::default()))).map(drop),
+            Header::get(&put_header(
+                1,
+                2,
+                (LogIndex(0), 3),
+                (&Sessions::default(), &Transfers::default()),
+                PurgeMark::default()
+            ))
+            .map(drop),
             Ok(())
         );
     }

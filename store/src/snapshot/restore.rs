@@ -132,6 +132,7 @@ impl Restore {
         partition.time_us = header.time_us;
         partition.sessions = header.sessions;
         partition.transfers = header.transfers;
+        partition.purge = header.purge;
         Ok(Self { partition, reader, last: None, last_key: Vec::new(), ended: false })
     }
 

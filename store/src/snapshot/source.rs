@@ -62,6 +62,7 @@ impl SnapshotSource {
             partition.shared.incarnation,
             (applied, partition.time_us),
             (&partition.sessions, &partition.transfers),
+            partition.purge,
         );
         let (mut head, mut groups) = (VecDeque::from([chunk(ChunkKind::Header, header)]), VecDeque::new());
         for (id, writer) in &partition.groups {

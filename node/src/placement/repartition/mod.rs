@@ -160,7 +160,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     .collect()
             }
             _ if *own == Stage::Ended || waited < self.options.repartition.keep => Vec::new(),
-            _ if waited < FOLLOWED_MAX && self.is_followed(state, hosted, source.index) => Vec::new(),
+            _ if waited < FOLLOWED_MAX
+                && !self.is_purge_urgent(state)
+                && self.is_followed(state, hosted, source.index) =>
+            {
+                Vec::new()
+            }
             _ => vec![Duty::End],
         };
         duties.into_iter().map(|duty| (repartition.id, duty)).collect()

@@ -28,9 +28,17 @@ impl<D: Disk> Writer<D> {
         self.live_bytes() > self.options.max_live_bytes / 2 || self.lacks_reserve()
     }
 
+    /// The oldest segment, if a rewrite has yet to remove it.
+    pub(super) fn segment_to_rewrite(&self) -> Option<u64> {
+        self.segments.front().map(|oldest| oldest.id).filter(|id| *id < self.rewrite_before)
+    }
+
     /// Whether the oldest segment should be cleaned now. It is if some run of the oldest segments takes at most half of
     /// its bytes to be written again. Their beginnings do not count: the segment that takes the copies has one, too.
     pub(super) fn wants_cleaning(&self) -> bool {
+        if self.segment_to_rewrite().is_some_and(|id| id < self.pinned_from() && !self.lacks_reserve()) {
+            return true;
+        }
         if !self.is_pressed() {
             return false;
         }
@@ -66,6 +74,7 @@ impl<D: Disk> Writer<D> {
                 "an old write-ahead log segment is damaged; it and all later segments are retained"
             );
             self.kept = Some(self.kept.map_or(id, |kept| kept.min(id)));
+            self.publish();
             return Ok(());
         };
         for (group, index, payload) in entries {

@@ -8,7 +8,7 @@ use clap::Args;
 use stoa_env::{Clock, QuicTransport, RealClock, Transport};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::Config;
+use crate::config::{AddedConfig, Config};
 use crate::machine::{NodeTransport, RealNode, WrapTransport};
 
 /// How long the exit waits for the runtime's threads. A DNS lookup cannot be cancelled and may take much longer.
@@ -50,7 +50,7 @@ impl NodeCommand {
 
     #[inline(never)]
     fn run_boxed(self, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<u8> {
-        let config = Config::load(&self.config)?;
+        let (config, added) = Config::load_with_added(&self.config)?;
         if self.end_with_stdin {
             std::thread::spawn(|| {
                 // What comes is of no interest, and an error is an end too.
@@ -67,13 +67,13 @@ impl NodeCommand {
             builder.worker_threads(usize::from(threads));
         }
         let runtime = builder.enable_all().build()?;
-        let outcome = runtime.block_on(run(config, clock, over));
+        let outcome = runtime.block_on(run(config, added, clock, over));
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_LIMIT);
         outcome
     }
 }
 
-async fn run(config: Config, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<u8> {
+async fn run(config: Config, added: AddedConfig, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<u8> {
     // Handlers come first: the kernel discards a signal to PID 1 that has none.
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let mut stop_requested = async || {
@@ -94,6 +94,7 @@ async fn run(config: Config, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> 
         }
         node = &mut startup => node?,
     };
+    node.configure(&added);
     tracing::info!(target: "stoa::cli::node", node = config.node.0, zone = config.zone, listen = %config.listen, "node is serving");
     let fatal = tokio::select! {
         biased;

@@ -119,6 +119,11 @@ impl RealNode {
         Ok(Self { node, transport, port, _upkeep: upkeep, _data_dir: data_dir })
     }
 
+    /// Applies the settings that [`Config`] does not have. Call it right after the start.
+    pub(crate) fn configure(&self, added: &crate::config::AddedConfig) {
+        self.node.set_purge_period(Duration::from_secs(added.erasure.purge_within_s));
+    }
+
     /// Where its HTTP port is.
     pub fn url(&self) -> Option<String> {
         self.port.as_ref().map(Port::url)

@@ -117,7 +117,7 @@ impl Pair {
         match (&outcome, command) {
             (
                 Outcome::Noop,
-                Command::Noop | Command::Stamp { .. } | Command::Rewind { .. } | Command::RewindClock { .. },
+                Command::Noop | Command::Stamp { .. } | Command::Rewind { .. } | Command::RewindClock { .. } | Command::Purge { .. },
             )
             | (Outcome::Defined, _) => {}
             (

@@ -142,6 +142,9 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::ListBackupDestinations => drop(canonical::<Option<stoa_protocol::erasure::ErasureScope>>(body)),
         AddedKind::AddBackupDestination => drop(canonical::<String>(body)),
         AddedKind::Failover => drop(canonical::<stoa_protocol::failover::FailoverCommand>(body)),
+        AddedKind::DescribePurges => drop(canonical::<stoa_protocol::purge::PurgeStatus>(body)),
+        AddedKind::CheckPurge => drop(canonical::<stoa_protocol::purge::PurgeProgress>(body)),
+        AddedKind::StartPurge | AddedKind::RepeatPurge => drop(canonical::<stoa_protocol::erasure::Salt>(body)),
         AddedKind::DescribeCopy => {
             drop((canonical::<String>(body), canonical::<stoa_protocol::failover::ProjectCopy>(body)))
         }

@@ -1,0 +1,135 @@
+//! The schedule of [purges](stoa_protocol::purge).
+
+use stoa_protocol::erasure::Salt;
+use stoa_protocol::purge::{PurgeRound, Purges};
+use stoa_protocol::tagged::Tag;
+use stoa_protocol::{ErrorBody, MapVersion};
+
+use crate::RootState;
+
+const PURGES: Tag<Purges> = Tag::new(100);
+
+/// A change of the schedule. Times are in microseconds since 1970. A command that is out of date changes nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PurgeCommand {
+    /// Gives new erasures this deadline.
+    Schedule(i64),
+    /// Asks to purge them as soon as possible.
+    Request,
+    /// Starts their purge at the first time, with the second as its latest deadline. It absorbs the running purge.
+    Start((i64, i64)),
+    /// All nodes have purged the replicas that they had at this version.
+    Finish((MapVersion, i64)),
+    /// Rows of this list were deleted after its purge had started, so it needs another.
+    Repeat(Salt),
+}
+stoa_protocol::wire_enum!(PurgeCommand { 1 => Schedule(x), 2 => Request, 3 => Start(x), 4 => Finish(x), 5 => Repeat(x) });
+
+impl RootState {
+    /// The state of purges. Each call decodes it.
+    pub fn purges(&self) -> Purges {
+        self.fields.value(PURGES).ok().flatten().unwrap_or_default()
+    }
+
+    /// Whether there are erasures that no purge has started on.
+    pub fn needs_purge(&self) -> bool {
+        let purges = self.purges();
+        self.erasures.lists().any(|list| !purges.has_started(list.id().salt, list.revision()))
+    }
+
+    /// Whether the files of some node may hold erased values.
+    pub fn has_unpurged_erasures(&self) -> bool {
+        let purges = self.purges();
+        self.erasures.lists().any(|list| !purges.has_purged(list.id().salt, list.revision()))
+    }
+
+    pub(crate) fn request_purge(&mut self) {
+        let mut purges = self.purges();
+        purges.is_requested = self.needs_purge();
+        self.fields.set(PURGES, Some(&purges));
+    }
+
+    pub(crate) fn change_purges(&mut self, command: PurgeCommand) -> Result<(), ErrorBody> {
+        let mut purges = self.purges();
+        match command {
+            PurgeCommand::Request => {
+                self.request_purge();
+                return Ok(());
+            }
+            PurgeCommand::Schedule(deadline_us) if self.needs_purge() => {
+                purges.next_deadline_us.get_or_insert(deadline_us);
+            }
+            PurgeCommand::Start((now_us, deadline_us)) if self.needs_purge() => {
+                let earlier = [purges.next_deadline_us.take(), purges.running.take().map(|round| round.deadline_us)];
+                let mut round = PurgeRound::default();
+                (round.id, round.started_us) = (MapVersion(self.map.version.0 + 1), now_us);
+                round.deadline_us = earlier.into_iter().flatten().fold(deadline_us, i64::min);
+                round.revisions = self.erasures.lists().map(|list| (list.id().salt, list.revision())).collect();
+                (purges.running, purges.is_requested) = (Some(round), false);
+            }
+            // After any other change, a node may have a new replica with a copy of unpurged files.
+            PurgeCommand::Finish((version, now_us)) if version == self.map.version => {
+                if let Some(round) = purges.running.take() {
+                    (purges.purged, purges.purged_us) = (round.revisions, Some(now_us));
+                }
+            }
+            PurgeCommand::Repeat(salt) if purges.has_started(salt, self.erasures.list(salt)?.revision()) => {
+                self.erasures.raise_revision(salt);
+            }
+            _ => {}
+        }
+        self.fields.set(PURGES, Some(&purges));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::ClusterId;
+    use stoa_protocol::erasure::{Erasure, ErasureChange, ErasureScope, KeyHash, ListId};
+
+    use super::PurgeCommand::{Finish, Repeat, Schedule, Start};
+    use super::*;
+
+    const SALT: Salt = Salt { bits: 1 };
+
+    fn erase(state: &mut RootState, at_us: i64) {
+        let list = ListId { salt: SALT, scope: ErasureScope { columns: vec![], excluded: vec![] } };
+        let erased = vec![(KeyHash::default(), Erasure { erased_us: at_us, until_us: at_us, lifted: false })];
+        state.erasures.apply(&ErasureChange { list, erased, lifted: vec![] }).unwrap();
+    }
+
+    fn apply(state: &mut RootState, command: PurgeCommand) -> Purges {
+        state.change_purges(command).unwrap();
+        state.raise_version();
+        state.purges()
+    }
+
+    #[test]
+    fn a_purge_covers_earlier_erasures_and_finishes_only_on_unchanged_metadata() {
+        let state = &mut RootState::new(ClusterId(1));
+        erase(state, 1);
+        apply(state, Schedule(100));
+        apply(state, Start((50, 150)));
+        let checked = state.map.version;
+        erase(state, 2);
+        let purges = apply(state, Schedule(200));
+        assert_eq!([1, 2].map(|revision| purges.deadline_us(SALT, revision)), [Some(100), Some(200)]);
+        assert!(apply(state, Finish((checked, 60))).is_purging(SALT, 1));
+        let purges = apply(state, Finish((state.map.version, 60)));
+        assert_eq!([1, 2].map(|revision| purges.has_purged(SALT, revision)), [true, false]);
+    }
+
+    #[test]
+    fn late_deletes_get_another_purge_which_keeps_the_earlier_deadline() {
+        let state = &mut RootState::new(ClusterId(1));
+        erase(state, 1);
+        apply(state, Start((50, 100)));
+        let before = state.erasures.clone();
+        assert!(!state.needs_purge());
+        apply(state, Repeat(SALT));
+        assert!(state.needs_purge());
+        assert_eq!(before.clone().with(state.erasures.since(&before)), state.erasures);
+        assert_eq!(apply(state, Start((60, 200))).deadline_us(SALT, 2), Some(100));
+    }
+}

@@ -1,0 +1,67 @@
+//! Removes what a replica stores from before a log index. Each call takes one step, and the node repeats it.
+
+use std::io;
+
+use stoa_env::{Disk, Transport};
+use stoa_protocol::{LogIndex, NodeId, PartitionId};
+
+use crate::replica::{Replica, ReplicaEnvironment};
+use crate::snapshots::may_precede;
+use crate::types::LogId;
+
+fn reaches(id: Option<LogId>, index: LogIndex) -> bool {
+    id.is_some_and(|id| id.index >= index.0)
+}
+
+impl<D: Disk> Replica<D> {
+    /// Whether its newest snapshot includes an entry.
+    pub fn has_snapshot_of(&self, index: LogIndex) -> bool {
+        reaches(self.metrics().snapshot, index)
+    }
+
+    /// Starts a snapshot, unless one is being written.
+    pub async fn start_snapshot(&self) {
+        if self.can_snapshot()
+            && let Err(fatal) = self.context.run(self.raft.trigger().snapshot()).await
+        {
+            self.halted(fatal.to_string());
+        }
+    }
+
+    /// If this replica leads, the nodes of the members that have not confirmed an entry.
+    pub fn nodes_lacking(&self, index: LogIndex) -> Vec<NodeId> {
+        let metrics = self.metrics();
+        let lacking = metrics.replication.iter().flatten().filter(|(_, matched)| !reaches(**matched, index));
+        lacking.filter_map(|(id, _)| Some(metrics.membership_config.membership().get_node(id)?.node())).collect()
+    }
+
+    /// Whether its log has no entry up to an index.
+    pub fn is_compacted_through(&self, index: LogIndex) -> bool {
+        reaches(self.metrics().purged, index)
+    }
+
+    /// Starts to drop the entries up to an index that a snapshot includes, whoever may still need them.
+    pub async fn compact_through(&self, index: LogIndex) {
+        match self.context.run(self.raft.trigger().purge_log(index.0)).await {
+            Ok(()) => self.pauses.end_one(),
+            Err(fatal) => _ = self.halted(fatal.to_string()),
+        }
+    }
+
+    /// Deletes superseded snapshots that nobody reads, and a partly received one from before an index.
+    pub async fn discard_snapshots_before(&self, index: LogIndex) {
+        self.incoming.discard(|meta, _| !reaches(meta.last_log_id, index)).await;
+    }
+}
+
+impl<D: Disk, T: Transport> ReplicaEnvironment<D, T> {
+    /// Whether a group has snapshot files that may be from before an index. If not, a crash brings none back.
+    pub async fn has_snapshot_before(&self, partition: PartitionId, index: LogIndex) -> io::Result<bool> {
+        let dir = self.snapshot_dir.join(partition.to_string());
+        let paths = self.disk.list(&dir).await?;
+        if paths.iter().filter_map(|path| path.file_name()?.to_str()).any(|name| may_precede(name, index.0)) {
+            return Ok(true);
+        }
+        self.disk.sync_dir(&dir).await.map(|()| false)
+    }
+}
