@@ -1,5 +1,6 @@
 // The page of a group, a view or a feature.
 
+import { aggregateOfFeature, aggregateTable } from "./aggregates.js";
 import { ask, Problem, query } from "./api.js";
 import { definitionActions } from "./changes.js";
 import { h } from "./dom.js";
@@ -38,7 +39,9 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
       summary(described, feature),
       definitionActions(kind, described, feature),
     ),
+    feature && aggregateOfFeature(described, feature),
     feature ? distribution(path, feature, compared) : featureTable(kind, described, compared),
+    !feature && aggregateTable(described),
     described.on_demand.length > 0 && onDemandFeatures(described),
     section("Statistics", liveFacts(kind, path, featureName)),
     kind === "view" && trainingSets(name, compared),

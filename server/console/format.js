@@ -22,6 +22,17 @@ export function span(us) {
   return `${Math.round(seconds / size)} ${unit}`;
 }
 
+/** A configured length of time, without rounding: 7d, 26h, 30d 6h. @param {number} us */
+export function duration(us) {
+  let rest = us / 1e6;
+  const parts = Object.entries({ d: 86_400, h: 3600, m: 60 }).map(([unit, size]) => {
+    const number = rest === size || us / 1e6 >= 2 * size ? Math.floor(rest / size) : 0;
+    rest -= number * size;
+    return number && `${number}${unit}`;
+  });
+  return [...parts, rest && `${rest}s`].filter(Boolean).join(" ");
+}
+
 /** @param {Maybe} us Since 1970. */
 export function ago(us) {
   if (us == null) return "–";

@@ -2,10 +2,11 @@
 
 import { ROOT } from "./api.js";
 import { h, svg } from "./dom.js";
+import { HEIGHT, layOut } from "./lineage-layout.js";
 import { missingClusters } from "./parts.js";
 
 const COLUMNS = [["topic"], ["source", "table"], ["group"], ["feature", "input"], ["expression"], ["history", "view"], ["model", "training set"]];
-const [HEIGHT, GAP_X, GAP_Y, LETTER, SMALL_LETTER, LETTERS_MAX] = [50, 56, 12, 7.3, 6.5, 32];
+const [LETTER, SMALL_LETTER, LETTERS_MAX] = [7.3, 6.5, 32];
 /** A longer column ends in one box for all the rest, which unfolds it. */
 const BOXES_MAX = 7;
 
@@ -14,16 +15,14 @@ const BOXES_MAX = 7;
 /** @param {Lineage} lineage @returns {HTMLElement} */
 export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   const links = [...lineage.above, ...lineage.below];
-  const { boxes, width, height } = arrange(
-    [...new Set([lineage.name, ...links.flatMap(({ from, to }) => [from, to])])],
-    boxesMax,
-    lineage.clusters ? 18 : 12,
-  );
+  const { boxes, columns } = arrange(lineage.name, links, boxesMax, lineage.clusters ? 18 : 12);
+  const edges = links.map(({ from, to }) => [boxes[from], boxes[to]]);
+  const { width, height, paths } = layOut(columns, edges);
   // A source without a topic is only an annotation of a feature group, and has no page.
   const kafkaSources = links.filter(({ from }) => from.startsWith("topic ")).map(({ to }) => boxes[to]);
   const isOutside = (/** @type {Box} */ box) =>
     ["topic", "source", "table", "history", "model", "input", "expression"].includes(box.kind) && !kafkaSources.includes(box);
-  const curves = [...new Set(links.map(({ from, to }) => curve(boxes[from], boxes[to])))].map((d) => svg("path", { d }));
+  const curves = paths.map((d) => svg("path", { d }));
   /** @param {Event} event */
   function unfold(event) {
     event.preventDefault();
@@ -31,7 +30,7 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
     frame.replaceWith(larger);
     larger.focus();
   }
-  const drawn = [...new Set(Object.values(boxes))].map((box) => {
+  const drawn = columns.flatMap((column) => column.toSorted((a, b) => a.y - b.y)).map((box) => {
     if (box === boxes[lineage.name]) return svg("g", "self", shape(box, lineage));
     if (box.isRest) return svg("a", { href: location.hash, click: unfold }, shape(box, lineage));
     if (isOutside(box)) return svg("g", "outside", shape(box, lineage));
@@ -47,26 +46,34 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   return frame;
 }
 
-/** @param {string[]} ids Each a kind, a blank and a name. @param {number} boxesMax @param {number} lettersMin */
-function arrange(ids, boxesMax, lettersMin) {
-  const ofKind = (/** @type {string} */ kind) =>
-    ids.filter((id) => id.startsWith(`${kind} `)).map((id) => ({ id, kind, name: id.slice(kind.length + 1) }));
-  const columns = COLUMNS.map((kinds) => kinds.flatMap(ofKind)).filter((own) => own.length);
-  const heightOf = (/** @type {unknown[]} */ own) => Math.min(own.length, boxesMax) * (HEIGHT + GAP_Y) - GAP_Y;
-  const height = Math.max(...columns.map(heightOf));
+/** Sorts the boxes into columns, so that every link leads to the right.
+ * @param {string} subject Like both ends of a link, a kind, a blank and a name.
+ * @param {Link[]} links @param {number} boxesMax @param {number} lettersMin */
+function arrange(subject, links, boxesMax, lettersMin) {
+  const ids = [...new Set([subject, ...links.flatMap(({ from, to }) => [from, to])])];
+  const ofKinds = (/** @type {string[]} */ kinds) =>
+    ids.flatMap((id) => kinds.filter((kind) => id.startsWith(`${kind} `)).map((kind) => ({ id, kind, name: id.slice(kind.length + 1) })));
   /** @type {Record<string, Box>} */
   const boxes = {};
-  let x = 0;
-  for (const own of columns) {
+  const columns = COLUMNS.flatMap((kinds) => layers(ofKinds(kinds), links)).map((own) => {
     const shown = own.slice(0, boxesMax);
     const width = 26 + LETTER * Math.max(lettersMin, ...shown.map(({ kind, name }) => label(kind, name).length));
-    const top = (height - heightOf(own)) / 2;
-    const column = shown.map(({ kind, name }, at) => ({ kind, name, isRest: false, x, y: top + at * (HEIGHT + GAP_Y), width }));
+    const column = shown.map(({ kind, name }) => ({ kind, name, isRest: false, x: 0, y: 0, width }));
     if (own.length > boxesMax) Object.assign(column[boxesMax - 1], { isRest: true, name: `${own.length - boxesMax + 1} more…` });
     own.forEach(({ id }, at) => (boxes[id] = column[Math.min(at, boxesMax - 1)]));
-    x += width + GAP_X;
-  }
-  return { boxes, width: x - GAP_X, height };
+    return column;
+  });
+  return { boxes, columns };
+}
+
+/** Splits a column that has links within it, such as from a feature to its aggregate.
+ * @template {{id: string}} T @param {T[]} column @param {Link[]} links @returns {T[][]} */
+function layers(column, links) {
+  if (!column.length) return [];
+  const ids = new Set(column.map(({ id }) => id));
+  const derived = new Set(links.filter(({ from }) => ids.has(from)).map(({ to }) => to));
+  const { first = [], rest = [] } = Object.groupBy(column, ({ id }) => (derived.has(id) ? "rest" : "first"));
+  return first.length ? [first, ...layers(rest, links)] : [rest];
 }
 
 /** @param {string} kind @param {string} name */
@@ -88,11 +95,4 @@ function shape({ kind, name, x, y, width }, { clusters = {} }) {
     svg("text", { x: x + 13, y: y + 19, class: "kind" }, caption.length > room ? `${caption.slice(0, room - 1)}…` : caption),
     svg("text", { x: x + 13, y: y + 37 }, label(kind, name)),
   ];
-}
-
-/** @param {Box} from @param {Box} to */
-function curve(from, to) {
-  const [start, y0, y1] = [from.x + from.width, from.y + HEIGHT / 2, to.y + HEIGHT / 2];
-  const middle = (start + to.x) / 2;
-  return `M${start} ${y0}C${middle} ${y0} ${middle} ${y1} ${to.x - 8} ${y1}h6m-5 -4l5 4l-5 4`;
 }

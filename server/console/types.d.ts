@@ -10,7 +10,16 @@ type About = { name: string; description: string; owner: string; tags: string[];
 type Session = { who: string | null; roles: Record<string, string>; signed_in: boolean; has_login: boolean; cluster?: string };
 type Found = About & { kind: string; type: string; entity: string; readers: number; deprecated: string };
 type Finds = { found: Found[]; total: number };
-type Feature = About & { type: string; group: string; feature: string; personal: boolean; may_read: boolean };
+type Aggregate = Record<"of" | "filter" | "align", string | null> &
+  Record<"window_us" | "hop_us" | "limit" | "among", Maybe> & { function: string };
+type Feature = About & {
+  type: string;
+  group: string;
+  feature: string;
+  personal: boolean;
+  may_read: boolean;
+  aggregate: Aggregate | null;
+};
 type Description = About & {
   deprecated: string;
   entity: string | null;
@@ -18,6 +27,7 @@ type Description = About & {
   features: Feature[];
   inputs: Key[];
   on_demand: (Key & { expression: string; description: string })[];
+  event_id: { columns: string[]; horizon_us: Maybe; limit: number } | null;
   ttl_us: Maybe;
   history: boolean;
   unserved: string | null;

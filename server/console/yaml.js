@@ -23,8 +23,9 @@ export function withFields(yaml, fields) {
   return lines.toSpliced(afterName, 0, ...members(fields)).join("\n");
 }
 
-/** @param {string} yaml Its last field is `features`. @param {Row[]} features */
-export const withFeatures = (yaml, features) => yaml + features.map((feature) => `  - ${flow(feature)}\n`).join("");
+/** @param {string} yaml @param {Row[]} features */
+export const withFeatures = (yaml, features) =>
+  yaml.replace(/\nfeatures:\n(?: [^\n]*\n)*/, (list) => list + features.map((feature) => `  - ${flow(feature)}\n`).join(""));
 
 /** @param {string} yaml @param {string} name @param {Row} fields */
 export function withFeatureFields(yaml, name, fields) {

@@ -13,6 +13,7 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, Route, expect, sync_playwright
 
 from cluster import REPOSITORY, Cluster, until
+from lineage_graphs import clear_edges, random_lineage
 
 AXE = Path(__file__).parent / "node_modules/axe-core/axe.min.js"
 MARKUP = '<img src=x onerror="alert(1)">, <b>bold</b>}'
@@ -397,3 +398,79 @@ def test_a_feature_group_shows_its_loads_and_why_it_is_not_served(page: Page, cl
     cells = [listed["loads"][0]["started"], "finished", "merge", "admin", MARKUP, "2 read, 1 written, 1 rejected"]
     expect(region(page, "Loads").get_by_role("cell")).to_contain_text(cells)
     expect(page.get_by_role("main")).to_contain_text("crm/visits@1 is offline-only")
+
+
+def test_lineage_edges_connect_their_boxes_and_avoid_all_others(page: Page) -> None:
+    lineage, picture, unfolded = {}, region(page, "Lineage"), 0
+    page.route("**/lineage", lambda route: route.fulfill(json=lineage))
+    for seed, size in enumerate((1, 2, 3, 3, 5, 10)):
+        lineage |= random_lineage(seed, size)
+        with page.expect_response("**/lineage"):
+            page.goto(f"/#/source/shop/feed?seed={seed}")
+        edges = clear_edges(picture)
+        expect(picture.locator(".self title")).to_have_text(lineage["name"])
+        if (rest := picture.get_by_role("link", name="more…")).count():
+            rest.first.click()
+            edges, unfolded = clear_edges(picture), unfolded + 1
+        assert edges == {(link["from"], link["to"]) for link in lineage["above"]}, seed
+    assert unfolded
+
+
+ORDERS = f"""
+kind: feature_group
+project: crm
+name: orders
+version: 1
+entity: person
+event_id: {{columns: [order_id], horizon: 49h, limit: 3000}}
+features: [{{name: order_id, type: Int64}}, {{name: amount, type: Float64}}, {{name: label, type: String}}]
+aggregates:
+  - {{name: spread, function: stddev, of: amount, window: 90m, hop: 90s, filter: {json.dumps(f"label = '{MARKUP}'")}}}
+  - {{name: total, function: count, window: lifetime}}
+  - {{name: usual, function: most_frequent, of: label, limit: 3, among: 20, window: 7d}}
+  - {{name: labels, function: last, of: label, limit: 5, window: 1d, align: recent}}
+  - {{name: amounts, function: last, of: amount, limit: 5, window: 1d, align: recent}}
+---
+{{kind: project, name: partner, access: {{owners: [admin]}}}}
+---
+{{kind: grant, project: crm, group: orders@1, features: [spread], to: partner}}
+---
+kind: feature_group
+project: crm
+name: other
+version: 1
+entity: person
+features: [{{name: a, type: Int8}}, {{name: b, type: Int8}}, {{name: c, type: Int8}}, {{name: d, type: Int8}}]
+---
+# `d` has the same position as `spread`, but nothing here depends on `amount`.
+kind: feature_view
+project: crm
+name: unrelated
+version: 1
+entities: [person]
+features: [{{group: crm/orders@1, feature: total}}, {{group: crm/other@1, feature: d}}]
+"""
+
+
+def test_aggregates_show_their_definition_only_to_their_project(page: Page, cluster: Cluster) -> None:
+    cluster.apply(ORDERS)
+    sign_in(page, key := cluster.key("crm", "reader"))
+    page.goto("/#/group/crm/orders@1")
+    spread, table = ["stddev", "amount", "90m", "90s", f"label = '{MARKUP}'"], region(page, "Aggregates")
+    cells = ["spread", *spread, "total", "count", "events", "lifetime", "–", "none"]
+    cells += ["usual", "most_frequent limit 3, among the newest 20", "label", "7d", "6h", "none"]
+    for name in ("label", "amount"):
+        cells += [f"{name}s", "last limit 5, aligned as recent", name, "1d", "1h", "none"]
+    expect(table.get_by_role("cell")).to_have_text(cells)
+    expect(table).to_contain_text("event ID: order_id. Each key remembers its newest 3,000 IDs for 2d 1h.")
+    table.get_by_role("link", name="spread").click()
+    expect(region(page, "Aggregate").locator("dd")).to_have_text(spread)
+    assert ("feature crm/orders@1.amount", "feature crm/orders@1.spread") in clear_edges(region(page, "Lineage"))
+    assert cluster.ask("GET", "/v1/groups/crm/orders@1/lineage?feature=amount", key).json()["below"] == []
+    press(page, "Sign out")
+    expect(page.get_by_role("heading", name="This page cannot be shown")).to_be_visible()
+    sign_in(page, key := cluster.key("partner", "reader"))
+    page.goto("/#/feature/crm/orders@1.spread")
+    expect(page.locator("h1")).to_have_text("spread")
+    expect(region(page, "Aggregate")).to_have_count(0)
+    assert not re.search("amount|label|order_id", cluster.ask("GET", "/v1/groups/crm/orders@1", key).text)

@@ -64,7 +64,7 @@ impl Catalog {
         let derived = group.aggregate_inputs().filter(|(_, inputs)| place.is_some_and(|at| inputs.contains(&at)));
         let derived = BTreeSet::from_iter(derived.map(|(at, _)| at));
         let is_meant = |read: &ViewFeature| {
-            read.group == group.id && place.is_none_or(|place| read.feature == place) || derived.contains(&read.feature)
+            read.group == group.id && place.is_none_or(|place| read.feature == place || derived.contains(&read.feature))
         };
         let reads = |view: &FeatureView| view.features.iter().any(is_meant);
         let mut below = Vec::new();

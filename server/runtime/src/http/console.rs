@@ -20,6 +20,7 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files![
+    "aggregates.js",
     "api.js",
     "base.css",
     "changes.js",
@@ -36,6 +37,7 @@ const FILES: &[(&str, &str)] = files![
     "freshness.js",
     "history.js",
     "icon.svg",
+    "lineage-layout.js",
     "lineage.js",
     "loading.js",
     "loads.js",

@@ -11,6 +11,7 @@ use stoa_protocol::{FeatureGroup, KeyColumn};
 use utoipa::ToSchema;
 
 use super::Answer;
+use super::aggregates::{Aggregate, EventId};
 use super::named::Named;
 use super::remote::cluster_of;
 use crate::http::input::At;
@@ -39,6 +40,8 @@ pub struct Description {
     entity: Option<String>,
     /// The feature group's event time column.
     event_time: Option<String>,
+    /// The feature group's event ID.
+    event_id: Option<EventId>,
     /// The TTL of the feature group's rows.
     ttl_us: Option<i64>,
     /// Whether the feature group has history.
@@ -76,6 +79,7 @@ struct Feature {
     owner: String,
     tags: Vec<String>,
     personal: bool,
+    aggregate: Option<Aggregate>,
     /// Whether the caller may read its values.
     may_read: bool,
 }
@@ -114,6 +118,7 @@ pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Desc
     Ok(Json(Description {
         name: group.full_name(),
         features: shown.map(|(at, feature)| seen.feature(&feature.name, at)).collect(),
+        event_id: EventId::of(&group),
         keys: Key::all(&group.entity.keys),
         description: group.description,
         unserved: state.check_served(group.id).err().map(|error| error.message),
@@ -168,6 +173,7 @@ struct Seen<'a> {
     said: BTreeMap<u16, &'a AboutFeature>,
     personal: BTreeSet<u16>,
     readable: BTreeSet<u16>,
+    aggregates: BTreeMap<u16, Aggregate>,
 }
 
 impl<'a> Seen<'a> {
@@ -184,6 +190,7 @@ impl<'a> Seen<'a> {
             said: said.collect(),
             personal: about.map(|about| about.personal_features(group)).unwrap_or_default(),
             readable: catalog.readable(who, group.id),
+            aggregates: Aggregate::all(group),
         }
     }
 
@@ -198,6 +205,7 @@ impl<'a> Seen<'a> {
             owner: said.filter(|said| !said.owner.is_empty()).map_or(self.owner, |said| &said.owner).into(),
             tags: said.map(|said| said.tags.clone()).unwrap_or_default(),
             personal: self.personal.contains(&at),
+            aggregate: self.aggregates.get(&at).cloned(),
             may_read: self.readable.contains(&at),
         }
     }

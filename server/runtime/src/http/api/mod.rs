@@ -5,7 +5,7 @@
 //! | `named.rs` | groups and views by their names |
 //! | `read.rs`, `write.rs` | rows |
 //! | `given.rs`, `json.rs`, `arrow.rs` | keys and values that come as JSON; answers as JSON, and as Arrow |
-//! | `find.rs`, `describe.rs`, `facts.rs` | lists, search, lineage; one group or view; what is so of it now |
+//! | `find.rs`, `describe.rs`, `aggregates.rs`, `facts.rs` | lists, search, lineage; one group or view; what is so of it now |
 //! | `overview.rs`, `statistics.rs`, `records.rs` | projects and views; feature statistics; training sets and history status |
 //! | `change.rs`, `access.rs` | definitions; sessions, keys, the audit |
 //! | `cluster.rs` | nodes, partitions, the last hour |
@@ -16,6 +16,7 @@
 //! | `confirm.rs` | confirmation of revocations |
 
 mod access;
+mod aggregates;
 mod arrow;
 mod change;
 mod cluster;
