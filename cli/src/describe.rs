@@ -60,17 +60,19 @@ impl DescribeCommand {
 
     async fn show_group(&self, client: &Client<QuicTransport>, group: &FeatureGroup) -> anyhow::Result<u8> {
         let (mut as_text, mut as_json) = (text(group, &RowFacts::default()), json(group));
-        if let Some(found) = or_say_why(client.group_facts(group).await) {
+        let targets = stoa::operator::data_health::freshness(client, group);
+        let (found, targets) = futures_util::future::join(client.group_facts(group), targets).await;
+        if let Some(found) = or_say_why(found) {
             let now_us = RealClock.wall().0;
             as_text = [
                 text(group, &found.rows),
                 facts::about(&found, Some(group)),
-                facts::rows(&found, now_us),
+                facts::rows(&found, targets.as_deref(), now_us),
                 facts::readers(&found),
             ]
             .concat();
             facts::add_json(&mut as_json, &found);
-            facts::add_rows_json(&mut as_json, &found, now_us);
+            facts::add_rows_json(&mut as_json, &found, targets.as_deref(), now_us);
         }
         if let Ok(Some(why)) = client.unserved(&group.full_name()).await {
             as_text += &facts::line("not served", &why.explain(&group.full_name()));

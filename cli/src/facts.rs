@@ -1,8 +1,10 @@
 //! Facts as `stoa describe` shows them beside a definition.
 
 use serde_json::{Value, json};
+use stoa::operator::data_health::FreshnessStatus;
 use stoa_client::Facts;
 use stoa_protocol::FeatureGroup;
+use stoa_protocol::data_health::Freshness;
 use stoa_protocol::text::{date, timestamp};
 
 use super::describe::duration;
@@ -25,7 +27,7 @@ pub(super) fn about(facts: &Facts, group: Option<&FeatureGroup>) -> String {
 }
 
 /// The same of a group's rows.
-pub(super) fn rows(facts: &Facts, now_us: i64) -> String {
+pub(super) fn rows(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -> String {
     let moment = |us: i64| format!("{}, {}", timestamp(us - us.rem_euclid(1_000_000)), ago(now_us.saturating_sub(us)));
     let mut out = line("rows", &facts.rows.rows.to_string());
     if !facts.partitions_missing.is_empty() {
@@ -36,9 +38,16 @@ pub(super) fn rows(facts: &Facts, now_us: i64) -> String {
     }
     out += &line("last write", &facts.rows.written_us.map_or_else(|| "none since the nodes started".into(), moment));
     out += &line("newest event", &facts.rows.newest_event_us.map_or_else(|| "none".into(), moment));
-    if let Some((promised, is_kept)) = promise(facts, now_us) {
-        out +=
-            &line("freshness", &format!("target {}, {}", duration(promised), if is_kept { "met" } else { "not met" }));
+    let verdict = |target_us, is_met: Option<bool>| {
+        let verdict = is_met.map_or("unknown", |is_met| if is_met { "met" } else { "not met" });
+        format!("target {}, {verdict}", duration(target_us))
+    };
+    if let Some((target_us, is_met)) = promise(facts, targets, now_us) {
+        out += &line("freshness", &verdict(target_us, is_met));
+    }
+    for target in targets.unwrap_or_default() {
+        let Some(feature) = &target.feature else { continue };
+        out += &line("freshness", &format!("{feature}: {}", verdict(target.target_us, Some(target.is_met))));
     }
     out
 }
@@ -75,24 +84,29 @@ pub(super) fn add_json(to: &mut Value, facts: &Facts) {
 }
 
 /// Adds the rows to the JSON of a group.
-pub(super) fn add_rows_json(to: &mut Value, facts: &Facts, now_us: i64) {
-    let (promised, is_kept) = promise(facts, now_us).unzip();
+pub(super) fn add_rows_json(to: &mut Value, facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) {
+    let (promised, is_kept) = promise(facts, targets, now_us).unzip();
     to["rows"] = facts.rows.rows.into();
     to["rows_sampled"] = facts.rows.sampled.into();
     to["last_write_us"] = facts.rows.written_us.into();
     to["newest_event_us"] = facts.rows.newest_event_us.into();
     to["freshness_us"] = promised.into();
-    to["fresh"] = is_kept.into();
+    to["fresh"] = is_kept.flatten().into();
+    to["freshness"] = json!(Vec::from_iter(targets.unwrap_or_default().iter().map(FreshnessStatus::from)));
     to["partitions_missing"] = facts.partitions_missing.iter().map(|partition| partition.0).collect();
     for (at, feature) in to["features"].as_array_mut().into_iter().flatten().enumerate() {
         feature["null_share"] = facts.rows.null_share(at).into();
     }
 }
 
-/// How old the newest row may be, and whether it is no older.
-fn promise(facts: &Facts, now_us: i64) -> Option<(i64, bool)> {
-    let promised = facts.about.as_ref()?.fresh_us?;
-    Some((promised, facts.rows.newest_event_us.is_some_and(|newest| now_us.saturating_sub(newest) <= promised)))
+/// The feature group's own target, and whether it is met. An older cluster evaluates no targets, and only has the newest event.
+fn promise(facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) -> Option<(i64, Option<bool>)> {
+    let target_us = facts.about.as_ref()?.fresh_us?;
+    let is_met = match targets {
+        Some(targets) => targets.iter().find(|target| target.feature.is_none()).map(|target| target.is_met),
+        None => Some(facts.rows.newest_event_us.is_some_and(|newest| now_us.saturating_sub(newest) <= target_us)),
+    };
+    Some((target_us, is_met))
 }
 
 fn reads_per_s(facts: &Facts) -> f64 {

@@ -21,6 +21,7 @@ mod federation;
 mod files;
 mod forget;
 mod get;
+mod health;
 mod help;
 mod history;
 mod import;
@@ -164,6 +165,8 @@ enum Command {
     Describe(describe::DescribeCommand),
     /// Show the distribution of each feature of a feature group or view, and its drift from a training set.
     Statistics(statistics::StatisticsCommand),
+    /// List the data that is stale, failing, drifting, empty or near its quota.
+    Health(health::HealthCommand),
     /// Show cluster health, nodes, partitions and replica moves.
     Status(status::StatusCommand),
     /// Show, pause and resume automatic replica placement.
@@ -232,6 +235,7 @@ impl Cli {
             Command::List(command) => finish(Box::pin(command.run())),
             Command::Describe(command) => finish(Box::pin(command.run())),
             Command::Statistics(command) => finish(Box::pin(command.run())),
+            Command::Health(command) => finish(Box::pin(command.run())),
             Command::Status(command) => finish(Box::pin(command.run())),
             Command::Placement(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
             Command::Capacity(options) => finish(Box::pin(capacity::run(options))).map_err(options::hint_upgrade),

@@ -77,6 +77,7 @@ mod coalesce;
 mod columnar;
 mod connect;
 mod contact;
+mod data_health;
 mod definitions;
 mod distinct;
 pub mod drops;

@@ -748,3 +748,191 @@ tests:
               summary: shop/busy@1 counted events without a duplicate check.
               description: If events may have been sent twice, run `stoa rebuild`, with a higher `event_id` limit or horizon.
               runbook: docs/operations/runbook.md#stoauncheckedevents
+
+  # The data alerts span a change of the metadata leader, with one scrape missing.
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="stale", reason="group", project="shop", owner="pricing", group="shop/prices@1"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="stale", reason="group", project="shop", owner="pricing", group="shop/prices@1"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="stale", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaGroupStale, eval_time: 5m, exp_alerts: []}
+      - {alertname: StoaGroupStale, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaGroupStale
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: pricing, group: shop/prices@1}
+            exp_annotations:
+              summary: shop/prices@1 misses its freshness target.
+              description: Run `stoa health`, and restart the job or source that writes it.
+              runbook: docs/operations/runbook.md#stoagroupstale
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="stale", reason="feature", project="shop", owner="pricing", group="shop/prices@1", feature="price"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="stale", reason="feature", project="shop", owner="pricing", group="shop/prices@1", feature="price"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="stale", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaFeatureStale, eval_time: 5m, exp_alerts: []}
+      - {alertname: StoaFeatureStale, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaFeatureStale
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: pricing, group: shop/prices@1, feature: price}
+            exp_annotations:
+              summary: price of shop/prices@1 misses its freshness target.
+              description: Run `stoa health`, and restart the job that writes this feature.
+              runbook: docs/operations/runbook.md#stoafeaturestale
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="empty", reason="no_rows", project="shop", owner="pricing", group="shop/prices@1"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="empty", reason="no_rows", project="shop", owner="pricing", group="shop/prices@1"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="empty", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaGroupEmpty, eval_time: 30m, exp_alerts: []}
+      - {alertname: StoaGroupEmpty, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaGroupEmpty
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: pricing, group: shop/prices@1}
+            exp_annotations:
+              summary: shop/prices@1 has no rows, but views use it.
+              description: Load it, or start its source.
+              runbook: docs/operations/runbook.md#stoagroupempty
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="missing_rows", reason="rise", project="shop", owner="ranking", view="shop/rank@1", group="shop/prices@1"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="missing_rows", reason="rise", project="shop", owner="ranking", view="shop/rank@1", group="shop/prices@1"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="missing_rows", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaRowsMissing, eval_time: 10m, exp_alerts: []}
+      - {alertname: StoaRowsMissing, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaRowsMissing
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: ranking, view: shop/rank@1, group: shop/prices@1}
+            exp_annotations:
+              summary: shop/rank@1 finds fewer rows than usual in shop/prices@1.
+              description: Check the last load, the TTL, and the keys that callers send.
+              runbook: docs/operations/runbook.md#stoarowsmissing
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="failing", reason="check", project="shop", owner="pricing", group="shop/prices@1", check="price_range"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="failing", reason="check", project="shop", owner="pricing", group="shop/prices@1", check="price_range"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="failing", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaCheckFailing, eval_time: 0m, exp_alerts: []}
+      - {alertname: StoaCheckFailing, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaCheckFailing
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: pricing, group: shop/prices@1, check: price_range}
+            exp_annotations:
+              summary: Rows for shop/prices@1 fail the check price_range.
+              description: Run `stoa health` for the counts. Correct the data or the check, and write the rows again.
+              runbook: docs/operations/runbook.md#stoacheckfailing
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="failing", reason="load", project="shop", owner="pricing", group="shop/prices@1"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="failing", reason="load", project="shop", owner="pricing", group="shop/prices@1"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="failing", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaLoadFailed, eval_time: 15m, exp_alerts: []}
+      - {alertname: StoaLoadFailed, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaLoadFailed
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: pricing, group: shop/prices@1}
+            exp_annotations:
+              summary: The last load of shop/prices@1 did not finish.
+              description: See `stoa loads` and the output of the job, then run it again.
+              runbook: docs/operations/runbook.md#stoaloadfailed
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="drifting", project="shop", owner="ranking", view="shop/rank@1", group="shop/prices@1", feature="price"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="drifting", project="shop", owner="ranking", view="shop/rank@1", group="shop/prices@1", feature="price"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaViewDrifting, eval_time: 30m, exp_alerts: []}
+      - {alertname: StoaViewDrifting, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaViewDrifting
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: ranking, view: shop/rank@1}
+            exp_annotations:
+              summary: Features of shop/rank@1 differ from its training set.
+              description: Run `stoa health` for the features. Repair their pipeline, or train on newer data.
+              runbook: docs/operations/runbook.md#stoaviewdrifting
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="quota", reason="near", project="shop", owner="retail"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="quota", reason="near", project="shop", owner="retail"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="quota", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaQuotaNearlyFull, eval_time: 15m, exp_alerts: []}
+      - {alertname: StoaQuotaNearlyFull, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaQuotaNearlyFull
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: retail}
+            exp_annotations:
+              summary: Project shop uses over 80% of its memory quota.
+              description: Raise the quota or free memory before writes are refused.
+              runbook: docs/operations/runbook.md#stoaquotanearlyfull
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="quota", reason="full", project="shop", owner="retail"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="quota", reason="full", project="shop", owner="retail"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="quota", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaQuotaFull, eval_time: 0m, exp_alerts: []}
+      - {alertname: StoaQuotaFull, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaQuotaFull
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa, project: shop, owner: retail}
+            exp_annotations:
+              summary: Project shop has reached its memory quota.
+              description: Its upserts are refused. Raise the quota or free memory.
+              runbook: docs/operations/runbook.md#stoaquotafull
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="erasure"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="erasure"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaErasureOverdue, eval_time: 5m, exp_alerts: []}
+      - {alertname: StoaErasureOverdue, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaErasureOverdue
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa}
+            exp_annotations:
+              summary: An erasure has missed its deadline.
+              description: Run `stoa forget --purge`, which names what it is waiting for.
+              runbook: docs/operations/runbook.md#stoaerasureoverdue
+
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_unknown{job="stoa", instance="old", kind="stale"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_unknown{job="stoa", instance="new", kind="stale"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_unknown{job="other", instance="a", kind="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaFreshnessUnknown, eval_time: 30m, exp_alerts: []}
+      - {alertname: StoaFreshnessUnknown, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaFreshnessUnknown
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa}
+            exp_annotations:
+              summary: Some freshness targets cannot be evaluated.
+              description: Their alerts cannot fire. Run `stoa health` for the reason.
+              runbook: docs/operations/runbook.md#stoafreshnessunknown

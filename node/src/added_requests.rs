@@ -84,6 +84,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::DescribeCopy => self.describe_copy(request!(DescribeCopy), limit).await,
             AddedKind::MovedAfter => self.moved_after(request!(MovedAfter), limit).await,
             AddedKind::CountRows => Ok(self.count_rows(request!(CountRows), limit).await?.to_bytes()),
+            AddedKind::GetDataHealth => {
+                Ok(Box::pin(self.report_data_health(request!(GetDataHealth), limit)).await?.to_bytes())
+            }
+            AddedKind::ListFindings => Ok(self.local_findings(from_node(request!(ListFindings))?.as_ref()).to_bytes()),
+            AddedKind::SampleTimes => Ok(self.sample_times(&from_node(request!(SampleTimes))?).await.to_bytes()),
             AddedKind::CheckEvents => Ok(self.check_events(request!(CheckEvents), limit).await?.to_bytes()),
             AddedKind::ListStreamMarks => Ok(self.stream_marks(request!(ListStreamMarks), limit).await?.to_bytes()),
             AddedKind::AcceptClocks => self.accept_clocks(request!(AcceptClocks)).await,
@@ -94,5 +99,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::FinishRefill => self.finish_refill(request!(FinishRefill), attempt).await,
             _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no handler for {kind:?} requests"))),
         }
+    }
+}
+
+fn from_node<R>((who, request): (Who, R)) -> Result<R, ErrorBody> {
+    match who {
+        Who::Node => Ok(request),
+        _ => Err(ErrorBody::new(ErrorCode::Forbidden, "only nodes may send this request")),
     }
 }

@@ -7,6 +7,7 @@ mod added_requests;
 mod auth;
 mod backup;
 mod changes;
+mod data_health;
 mod erasure;
 mod federation;
 mod generations;
@@ -385,6 +386,7 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) written_state: tokio::sync::Mutex<state_file::Written>,
     pub(crate) told: Told,
     fetch: follow::Fetch,
+    data_health: data_health::Monitor,
     health: health::Health,
     recovery: recovery::Recovery,
     timeline: recovery::timeline::NodeTimeline,
@@ -504,6 +506,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             written_state: tokio::sync::Mutex::new(state_file::Written::of(cached_version)),
             told,
             fetch: follow::Fetch::default(),
+            data_health: data_health::Monitor::default(),
             health: health::Health::default(),
             recovery: recovery::Recovery::default(),
             bulk_audit: backup::BulkAudit::default(),

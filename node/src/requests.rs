@@ -427,7 +427,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if let ReadLevel::Linearizable { by } = read.request.level {
             self.check_known(by)?;
         }
-        let (answer, answered) = self.read(&read.request, limit).await;
+        let counters = admitted.row_counters(&self.data_health.coverage, &read.request, &state.catalog);
+        let (answer, answered) = self.read(&read.request, counters, limit).await;
         admitted.count(&self.metrics, &read.request, answered, self.now());
         admitted.answered(answer.len());
         if state.catalog.has_hidden() && matches!(read.request.level, ReadLevel::Linearizable { .. }) {

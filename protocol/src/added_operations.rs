@@ -8,10 +8,12 @@ use crate::about::{FullName, Subject};
 use crate::backup::{BackupCommand, BackupDestinations};
 use crate::change::{ChangeAnswer, ChangeRequest};
 use crate::change_position::ChangePosition;
+use crate::data_health::{DataHealth, NodeFindings};
 use crate::erasure::{ErasureScope, Salt};
 use crate::extension::Extended;
 use crate::failover::{FailoverCommand, ProjectCopy};
 use crate::federation::{FederationCommand, FederationOutcome};
+use crate::freshness::{TimesAnswer, TimesRequest};
 use crate::generation::{Fenced, GenerationCommand, GenerationList, Hold};
 use crate::loads::{Load, Loads, TablePosition};
 use crate::message::Empty;
@@ -118,6 +120,12 @@ added_operations! {
     MovedAfter = 175, FeatureGroupId => Option<ChangePosition>, Find, Freely, LOADS_VERSION;
     /// Counts the rows that a drop or a shorter TTL would remove.
     CountRows = 150, CountRequest => CountPage, Define, Freely, GENERATIONS_VERSION;
+    /// The data health report on a project, feature group or view, or on everything that the caller may see.
+    GetDataHealth = 208, Option<Subject> => DataHealth, Find, Freely, QUALITY_VERSION;
+    /// One node's part of that report. Only nodes may ask.
+    ListFindings = 209, Option<Subject> => NodeFindings, Operate, Freely, QUALITY_VERSION;
+    /// Samples event times for that report. Only nodes may ask.
+    SampleTimes = 210, TimesRequest => TimesAnswer, Operate, Freely, QUALITY_VERSION;
     /// Summarizes the offset marks of a feature group with aggregates.
     ListStreamMarks = 190, MarksRequest => MarksPage, Write, Freely, STREAMS_VERSION;
     /// Finds the newest event of a row batch that its key may have counted and forgotten. Writes nothing.

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::codec::{DecodeError, Reader, Wire, put_list};
+use crate::data_health::RowCounts;
 use crate::error::ErrorBody;
 use crate::frame::FramedBody;
 use crate::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
@@ -134,6 +135,8 @@ pub struct AnswerWriter {
     /// Where the answer begins in it.
     start: usize,
     blocks: u16,
+    /// Where the first block begins whose rows have not been counted.
+    uncounted: usize,
     /// What the results will take, if none of them is an error.
     result_bytes: usize,
 }
@@ -151,7 +154,7 @@ impl AnswerWriter {
         let mut out = FramedBody::with_capacity(size_of::<u32>());
         let start = out.out().len();
         0u32.put(out.out());
-        Self { out, start, blocks: 0, result_bytes: 4 + sections * RESULT_BYTES }
+        Self { out, start, blocks: 0, uncounted: start + 4, result_bytes: 4 + sections * RESULT_BYTES }
     }
 
     /// Takes room in time for so many [`Reach`]es, too.
@@ -166,6 +169,18 @@ impl AnswerWriter {
         self.blocks = number.checked_add(1).expect("a request has fewer sections than there are numbers of blocks");
         self.out.out().reserve(layout.block_bytes(rows) + self.result_bytes);
         (number, BlockWriter::begin(layout, rows, self.out.out()))
+    }
+
+    /// Counts the rows of the next finished block by status. Returns `None` once all blocks have been counted.
+    #[inline]
+    pub fn count_block(&mut self) -> Option<RowCounts> {
+        let (head, rest) = self.out.out().get(self.uncounted..)?.split_first_chunk::<BLOCK_HEAD_BYTES>()?;
+        let field = |at: usize| u32::from_le_bytes(head.as_chunks().0[at]) as usize;
+        let (rows, stride, heap, columns) = (field(0), field(1), field(2), (field(3) & 0xffff) * COLUMN_BYTES);
+        self.uncounted += BLOCK_HEAD_BYTES + columns + rows * stride + heap;
+        let sum = sum_statuses(&rest[columns..columns + rows * stride], stride);
+        let (missing, expired) = (sum & u64::from(u32::MAX), sum >> 32);
+        Some([rows as u64 - missing - expired, missing, expired].into())
     }
 
     /// Ends the answer with the results of the sections.
@@ -184,6 +199,22 @@ impl AnswerWriter {
         put_list(sections, out.out());
         out
     }
+}
+
+/// The missing rows in the lower 32 bits, and the expired ones in the upper. Every read pays for this loop, so it is
+/// unrolled and has no branch per row.
+#[inline]
+fn sum_statuses(rows: &[u8], stride: usize) -> u64 {
+    static WEIGHTS: [u64; 256] = {
+        let mut weights = [0; 256];
+        (weights[RowStatus::NotFound as usize], weights[RowStatus::Expired as usize]) = (1, 1 << 32);
+        weights
+    };
+    assert!(stride > STATUS_AT, "every row has a status");
+    let weight = |rows: &[u8], row: usize| WEIGHTS[usize::from(rows[row * stride + STATUS_AT])];
+    let eights = rows.chunks_exact(8 * stride);
+    let rest: u64 = eights.remainder().chunks_exact(stride).map(|row| weight(row, 0)).sum();
+    rest + eights.map(|eight| (0..8).map(|row| weight(eight, row)).sum::<u64>()).sum::<u64>()
 }
 
 /// Fills the rows of one block.

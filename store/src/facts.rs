@@ -13,6 +13,8 @@ use crate::row::RowBuffer;
 pub(crate) struct Latest {
     pub written_us: Option<i64>,
     pub event_us: Option<i64>,
+    /// The key hashes of recently written rows. Writers of different columns usually get different slots.
+    pub hashes: [u64; 3],
 }
 
 /// Tombstones that are passed over for each row that is wanted: a group that was emptied is not walked through.
@@ -52,7 +54,7 @@ impl PartitionReader {
         });
     }
 
-    fn look_at(&self, id: FeatureGroupId, count: usize, mut look: impl FnMut(&Group, &RowBuffer)) {
+    pub(crate) fn look_at(&self, id: FeatureGroupId, count: usize, mut look: impl FnMut(&Group, &RowBuffer)) {
         let guard = self.shared.epochs.pin(self.home);
         let Some(group) = self.shared.groups.load(&guard).get(&id) else { return };
         let index = group.index.view(&guard);

@@ -19,6 +19,7 @@ mod eras;
 mod expiry;
 mod facts;
 mod fate;
+mod freshness;
 mod full_row;
 mod gather;
 mod group;

@@ -529,9 +529,15 @@ impl Partition {
             if let Some((before, memory)) = writer.reaccount() {
                 self.groups_memory.subtract(&before);
                 self.groups_memory.add(&memory);
-                published
-                    .groups
-                    .insert(*id, PublishedGroup { digest: writer.digest.total(), latest: writer.latest, memory });
+                published.groups.insert(
+                    *id,
+                    PublishedGroup {
+                        digest: writer.digest.total(),
+                        latest: writer.latest,
+                        known: writer.whole.known,
+                        memory,
+                    },
+                );
             }
         }
         let memory = self.memory();

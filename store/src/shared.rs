@@ -104,5 +104,7 @@ pub(crate) struct Published {
 pub(crate) struct PublishedGroup {
     pub digest: u128,
     pub latest: Latest,
+    /// Features from this one on were never written in rows without times of their own.
+    pub known: u16,
     pub memory: MemoryReport,
 }

@@ -28,6 +28,7 @@ QUERIES = {
     "group_statistics": {"features": "title,price"},
     "list_training_sets": {"view": f"{PROJECT}/{NAME}"},
     "list_histories": {},
+    "get_data_health": {"group": f"{PROJECT}/{NAME}"},
     "group_lineage": {"feature": "title"},
 }
 turns: Counter[tuple[str, bool]] = Counter()

@@ -24,7 +24,7 @@ MORE = """
 ---
 {kind: source, project: shop, name: products, topic: products, format: json, group: shop/products@1}
 ---
-{kind: feature_group, project: shop, name: stock, version: 1, entity: product, history: true,
+{kind: feature_group, project: shop, name: stock, version: 1, entity: product, history: true, freshness: 1h,
  features: [{name: units, type: Int32}]}
 ---
 {kind: project, name: ads, cluster: member, mirrors: [home]}
@@ -59,6 +59,7 @@ def served(cluster, key):
             "stoa_read_keys_total{",
             "stoa_capacity_wanted_nodes{",
             "stoa_source_state{",
+            "stoa_freshness_target_seconds{",
             "stoa_mirror_lag_seconds{",
         )
         return all(one in text for one in series) and text

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa::definitions::parse_definitions;
 use stoa::node::gate::Gate;
-use stoa::node::metrics::{Answered, Metrics};
+use stoa::node::metrics::{Answered, Metrics, RowCounters};
 use stoa_env::{BootTime, Clock, PeerIdentity, WallTime};
 use stoa_protocol::federation::{ClusterInfo, Contact, FeatureSet, FederationCommand, LocationDefinition, Membership};
 use stoa_protocol::frame::{decode_frame, encode_frame, seal_frame};
@@ -105,11 +105,16 @@ fn reads(gate: Option<Gate>, metrics: Option<Metrics>, primary: Option<&str>) ->
     let caller = Caller::default().by_view(state.catalog.views().next().expect("it was defined").view.id);
     let frame: Bytes = encode_frame(&header(), &encode_request(&caller, &table.floats.ask(&ids, FEATURES).request()));
     let (from, ask) = (PeerIdentity::Client("ranker".into()), table.floats.ask(&ids, FEATURES));
+    let counters = metrics.as_ref().map(|_| RowCounters::default());
     Box::new(Repeat(move || {
         let (header, body) = decode_frame(black_box(&frame)).expect("it was encoded");
         let read = black_box(ReadBody::decode(&body).expect("it was encoded"));
         let admitted = gate.as_ref().map(|gate| gate.admit(&from, &read, &state).expect("the ranker may"));
-        let answer = ask.answer(&table.reader);
+        let answer = ask.answer_with(&table.reader, |answer| {
+            if let Some(counters) = &counters {
+                counters.add(answer.count_block().expect("there is one block"));
+            }
+        });
         if let Some(admitted) = admitted {
             black_box(admitted.record());
             if let Some(metrics) = &metrics {

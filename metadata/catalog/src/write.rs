@@ -9,6 +9,7 @@ use stoa_protocol::catalog::{
     ViewEntity,
 };
 use stoa_protocol::extension::{Extended, Extension, Extensions};
+use stoa_protocol::freshness::FeatureFreshness;
 use stoa_protocol::history::HistorySetting;
 use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
 use stoa_protocol::memory_quota::MemoryQuota;
@@ -61,7 +62,8 @@ pub fn write_extensions(extensions: &Extensions) -> String {
 /// Adds extensions to a document. The memory quota joins the other quotas in their mapping.
 pub fn append_extensions(document: &mut String, extensions: &Extensions) {
     const QUOTAS: &str = "\nquota: {";
-    for (name, json) in extensions.fields() {
+    insert_freshness(document, extensions);
+    for (name, json) in extensions.fields().filter(|(name, _)| name != FeatureFreshness::NAME) {
         let quota = MemoryQuota::bytes_of(extensions).filter(|_| name == MemoryQuota::NAME);
         match quota.map(|bytes| (format!("memory_mib: {}", bytes >> 20), document.find(QUOTAS))) {
             Some((field, Some(at))) if document[at + QUOTAS.len()..].starts_with('}') => {
@@ -70,6 +72,18 @@ pub fn append_extensions(document: &mut String, extensions: &Extensions) {
             Some((field, Some(at))) => document.insert_str(at + QUOTAS.len(), &(field + ", ")),
             Some((field, None)) => line(document, &name, &format!("{{{field}}}")),
             None => line(document, &name, &json_as_yaml(&json)),
+        }
+    }
+}
+
+/// Adds the freshness targets of features to their lines.
+fn insert_freshness(document: &mut String, extensions: &Extensions) {
+    for (name, (target_us, share)) in extensions.value::<FeatureFreshness>().ok().flatten().unwrap_or_default().targets
+    {
+        let start = document.find(&format!("\n  - {{name: {}, type: ", scalar(&name)));
+        if let Some(end) = start.and_then(|start| Some(start + document[start..].find("}\n")?)) {
+            let share = share.map(|share| format!(", freshness_share: {}", share.value())).unwrap_or_default();
+            document.insert_str(end, &format!(", freshness: {}{share}", duration(target_us)));
         }
     }
 }

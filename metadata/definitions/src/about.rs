@@ -112,7 +112,7 @@ fn texts(fields: &mut Fields<'_, '_, '_>, name: &str, limit: usize) -> Option<Ve
     }
 }
 
-fn freshness(fields: &mut Fields<'_, '_, '_>) -> Option<Option<i64>> {
+pub(super) fn freshness(fields: &mut Fields<'_, '_, '_>) -> Option<Option<i64>> {
     let right = "an integer followed by s, m, h or d, such as 15m";
     let Some(text) = fields.optional_text("freshness", right)? else { return Some(None) };
     let parsed = parse_duration_us(text).filter(|us| *us > 0);

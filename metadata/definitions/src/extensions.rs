@@ -14,6 +14,10 @@ pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Defini
     let fields = Fields::known(notes, node, String::new())?;
     let mut parser = Parser { fields, definition, found: Extensions::default() };
     parser.option(|fields, name| fields.text(name, "a URL").map(Documentation::new));
+    parser.option(super::freshness::share);
+    if let Some(targets) = super::freshness::of_features(&mut parser.fields, definition) {
+        parser.found.set(&targets);
+    }
     parser.option(|fields, name| fields.text(name, "a name").map(StreamName::new));
     parser.option(|fields, name| fields.flag(name)?.then(AllowOverlap::default));
     parser.option(|fields, name| (!fields.flag(name)?).then(OfflineOnly::default));

@@ -291,9 +291,12 @@ pub(super) fn parse_duration_us(text: &str) -> Option<i64> {
 }
 
 fn feature(notes: &mut Notes<'_>, at: usize, node: &Node) -> Option<Feature> {
-    let known =
-        [&["name", "type", "unit", "storage", "description", "aliases", "default", "dropped"], &OF_FEATURES[..]]
-            .concat();
+    let known = [
+        &["name", "type", "unit", "storage", "description", "aliases", "default", "dropped"],
+        &OF_FEATURES[..],
+        &super::freshness::OF_FEATURES,
+    ]
+    .concat();
     let mut fields = Fields::of(notes, node, format!("features[{at}]"), &known)?;
     let name = fields.column_name("the name of a feature");
     let right = "a feature type, such as Int32, String or \"FixedArray<Float32, 16>\"";

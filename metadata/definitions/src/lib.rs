@@ -16,6 +16,7 @@ mod error;
 mod extensions;
 mod fields;
 mod files;
+mod freshness;
 pub mod import;
 mod kinds;
 mod loss;

@@ -30,7 +30,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Some(self.status_of(&state, &Who::Node))
     }
 
-    fn status_of(&self, state: &RootState, who: &Who) -> FederationStatus {
+    pub(crate) fn status_of(&self, state: &RootState, who: &Who) -> FederationStatus {
         let (catalog, agent) = (&state.catalog, lock(&self.federated.agent).clone());
         let (version, contact) = (state.map.version, state.contact(agent.authorities.clone()));
         let Some(federation) = catalog.federation() else {

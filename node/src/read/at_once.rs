@@ -92,10 +92,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Option<Result<FramedBody, ErrorBody>> {
         let request = &read.request;
         let ready = if request.is_mixed() { None } else { Some(self.all_settled(shelves.table, request)?) };
-        Some(self.gate.admit(from, read, &self.state()).map(|admitted| {
+        let state = self.state();
+        Some(self.gate.admit(from, read, &state).map(|admitted| {
+            let counters = admitted.row_counters(&self.data_health.coverage, request, &state.catalog);
             let answer = match ready {
-                Some(ready) => Some(self.read_all(request, ready, form)),
-                None => self.read_mixed(shelves, request, form),
+                Some(ready) => Some(self.read_all(request, counters, ready, form)),
+                None => self.read_mixed(shelves, request, counters, form),
             };
             let Some((answer, answered)) = answer else {
                 self.metrics.declined.inc();

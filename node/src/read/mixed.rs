@@ -3,6 +3,7 @@
 //!
 //! It is all or nothing. Whatever would have to wait, fail or exceed a staleness bound is declined, and the client asks again, partition by partition.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::Node;
 use crate::read::reads::Bound;
 use crate::read::sampling::KeySampler;
 use crate::read::serving::{Served, Table};
-use crate::telemetry::metrics::Answered;
+use crate::telemetry::metrics::{Answered, RowCounters};
 
 /// Bytes of the keys of all sections of a read, which may share them: as many as it could bring if they did not.
 const KEY_BYTES_MAX: usize = FRAME_BYTES_MAX;
@@ -247,20 +248,23 @@ impl<D: Disk, T: Transport> Node<D, T> {
         &self,
         shelves: &mut Shelves<'_, '_, D>,
         request: &ReadRequest,
+        counters: &[Arc<RowCounters>],
         form: Form,
     ) -> Option<(FramedBody, Answered)> {
         if self.reads_stopped_mirror(request) {
             return None;
         }
         // It may fail for no other reason than that the shelves are old.
-        self.read_from(shelves, request, form)
-            .or_else(|| self.with_shelves(|new| self.read_from(new, request, form)).inspect(|_| shelves.groups.clear()))
+        self.read_from(shelves, request, counters, form).or_else(|| {
+            self.with_shelves(|new| self.read_from(new, request, counters, form)).inspect(|_| shelves.groups.clear())
+        })
     }
 
     fn read_from(
         &self,
         shelves: &mut Shelves<'_, '_, D>,
         request: &ReadRequest,
+        counters: &[Arc<RowCounters>],
         form: Form,
     ) -> Option<(FramedBody, Answered)> {
         let now = self.now();
@@ -286,6 +290,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Some(result)
         };
         let results: Vec<_> = request.sections.iter().zip(found).map(read).collect::<Option<_>>()?;
+        // Only now, because a read that fails halfway is repeated. Each section has one block.
+        for (section, counts) in request.sections.iter().zip(std::iter::from_fn(|| answer.count_block())) {
+            counters[usize::from(section.projection)].add(counts);
+        }
         Some((answer.finish_as(form, &results), answered))
     }
 

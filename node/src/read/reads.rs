@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use stoa_env::{BootTime, Disk, Transport, planted};
+use stoa_protocol::data_health::RowCounts;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult};
 use stoa_protocol::repartition::Repartition;
@@ -21,7 +22,7 @@ use stoa_store::{PartitionReader, SectionSource, read_sections};
 use crate::read::rounds::Confirmed;
 use crate::read::sampling::KeySampler;
 use crate::read::serving::Table;
-use crate::telemetry::metrics::Answered;
+use crate::telemetry::metrics::{Answered, RowCounters};
 use crate::{Hosted, Node};
 
 /// What a local read allows.
@@ -77,23 +78,37 @@ impl Ready<'_> {
 /// The answer to a request as it comes about.
 pub(crate) struct Answering<'a> {
     pub request: &'a ReadRequest,
+    /// By projection.
+    counters: &'a [Arc<RowCounters>],
     pub writer: AnswerWriter,
     pub results: Vec<Option<SectionResult>>,
 }
 
 impl<'a> Answering<'a> {
-    fn new(request: &'a ReadRequest) -> Self {
+    fn new(request: &'a ReadRequest, counters: &'a [Arc<RowCounters>]) -> Self {
         let results = request.sections.iter().map(|_| None).collect();
-        Self { request, writer: AnswerWriter::new(request.sections.len()), results }
+        Self { request, counters, writer: AnswerWriter::new(request.sections.len()), results }
     }
 
     pub(crate) fn fail(&mut self, at: usize, error: ErrorBody) {
         self.results[at] = Some(SectionResult::Failed(error));
     }
 
+    /// Counts the rows of one projection that were just read.
+    pub(crate) fn count_rows(&mut self, projection: u16, heads: &[Result<SectionHead, ErrorBody>]) {
+        let mut counts = RowCounts::default();
+        std::iter::from_fn(|| self.writer.count_block()).for_each(|block| counts += block);
+        // The rows of a failed section look like missing ones.
+        if counts.missing > 0 {
+            let served: u64 = heads.iter().flatten().map(|head| u64::from(head.rows)).sum();
+            counts.missing = served.saturating_sub(counts.found + counts.expired);
+        }
+        self.counters[usize::from(projection)].add(counts);
+    }
+
     /// Reads sections, all of a projection together. Gives those back whose partitions do not know the group, or not as it is by now.
     fn read<'r>(&mut self, mut ready: Vec<Ready<'r>>) -> Vec<Ready<'r>> {
-        let Self { request, writer, results } = self;
+        let request = self.request;
         let section = |ready: &Ready| &request.sections[ready.at];
         ready.sort_unstable_by_key(|ready| (section(ready).projection, ready.at));
         for same in ready.chunk_by(|a, b| section(a).projection == section(b).projection) {
@@ -108,14 +123,15 @@ impl<'a> Answering<'a> {
                 }
             });
             let projection = &request.projections[usize::from(section(&same[0]).projection)];
-            let heads = read_sections(projection, &sources.collect::<Vec<_>>(), writer);
+            let heads = read_sections(projection, &sources.collect::<Vec<_>>(), &mut self.writer);
+            self.count_rows(section(&same[0]).projection, &heads);
             for (ready, head) in same.iter().zip(heads) {
                 let head =
                     head.map(|head| SectionHead { age: ready.age, stale: ready.is_stale(request.level), ..head });
-                results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
+                self.results[ready.at] = Some(head.map_or_else(SectionResult::Failed, SectionResult::Rows));
             }
         }
-        let is_unknown = |at: usize| matches!(&results[at], Some(SectionResult::Failed(error)) if error.code == ErrorCode::SchemaNotReady);
+        let is_unknown = |at: usize| matches!(&self.results[at], Some(SectionResult::Failed(error)) if error.code == ErrorCode::SchemaNotReady);
         ready.retain(|ready| is_unknown(ready.at));
         ready
     }
@@ -139,10 +155,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Answers all sections, in order, within `limit`; gives the answer's bytes. What can be answered at once is; then
     /// sections that have to wait are waited for, all within three quarters of the caller's time, so that the answer still
     /// reaches it in time with everything else in it.
-    pub(crate) async fn read(self: &Arc<Self>, request: &ReadRequest, limit: Duration) -> (FramedBody, Answered) {
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        request: &ReadRequest,
+        counters: &[Arc<RowCounters>],
+        limit: Duration,
+    ) -> (FramedBody, Answered) {
         let came = self.env.context.clock.boot();
         let end = came.plus(limit / 4 * 3);
-        let mut answering = Answering::new(request);
+        let mut answering = Answering::new(request, counters);
         match request.level {
             ReadLevel::Local { max_staleness, on_stale } => {
                 self.read_local(&mut answering, Bound { max_staleness, on_stale, came }, end).await;
@@ -180,8 +201,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Answers what [`all_settled`](Self::all_settled) has given.
-    pub(crate) fn read_all(&self, request: &ReadRequest, all: Settled<'_>, form: Form) -> (FramedBody, Answered) {
-        let mut answering = Answering::new(request);
+    pub(crate) fn read_all(
+        &self,
+        request: &ReadRequest,
+        counters: &[Arc<RowCounters>],
+        all: Settled<'_>,
+        form: Form,
+    ) -> (FramedBody, Answered) {
+        let mut answering = Answering::new(request, counters);
         all.failed.into_iter().for_each(|(at, error)| answering.fail(at, error));
         self.read_ready(&mut answering, all.ready);
         answering.finish(form, |error| error.map_version = self.map_version())

@@ -87,6 +87,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 })
                 .collect();
             let heads = read_sections(projection, &sources, &mut answering.writer);
+            answering.count_rows(section(&same[0]).projection, &heads);
             for ((ready, applied), head) in absent.iter().zip(heads) {
                 let (applied, age, stale) = (*applied, ready.age, ready.is_stale(request.level));
                 let head = head.map(|head| SectionHead { applied, incarnation, age, stale, ..head });

@@ -10,6 +10,8 @@ use stoa_protocol::ErrorCode;
 use stoa_protocol::read::{ReadLevel, ReadRequest, SectionResult};
 use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVALS_MAX, Interval, TrafficAnswer};
 
+pub use crate::data_health::coverage::RowCounters;
+
 /// Views, and groups, that have series of their own: up to 65 each. All further ones are [`OTHER`].
 pub(crate) const NAMED_MAX: usize = 200;
 /// No view or group is called so.

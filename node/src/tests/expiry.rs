@@ -89,7 +89,7 @@ async fn read(
         keys,
         sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 1 }],
     };
-    let answer = node.read(&request, LIMIT).await;
+    let answer = node.read(&request, &vec![Default::default(); request.projections.len()], LIMIT).await;
     let rows = parse_answer(answer.0.into_body().into()).unwrap().remove(0).ok()?;
     Some((rows.status(0), rows.value(0, 0).is_some()))
 }

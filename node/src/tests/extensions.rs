@@ -171,6 +171,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
             // Writers may send these.
             AddedKind::MovedAfter
             | AddedKind::ListGenerations
+            | AddedKind::GetDataHealth
             | AddedKind::FenceGeneration
             | AddedKind::ListLoads
             | AddedKind::ListUnserved => "carl",
@@ -194,6 +195,10 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::DescribePurges | AddedKind::CheckPurge => Vec::new(),
             AddedKind::StartPurge | AddedKind::RepeatPurge => 0_u128.to_bytes(),
             AddedKind::DescribeCopy => "shop".to_owned().to_bytes(),
+            AddedKind::GetDataHealth | AddedKind::ListFindings => {
+                Some(stoa_protocol::about::Subject::Project("shop".into())).to_bytes()
+            }
+            AddedKind::SampleTimes => stoa_protocol::freshness::TimesRequest::default().to_bytes(),
             AddedKind::MovedAfter => group.id.to_bytes(),
             AddedKind::CountRows => {
                 stoa_protocol::row_count::CountRequest::new(stoa_protocol::PartitionId(1), group.id, None).to_bytes()

@@ -372,7 +372,13 @@ async fn every_read_path_counts_keys_for_the_replica_that_holds_them() {
         let (request, limit) = (ReadBody::decode(&body).unwrap().request, Duration::from_secs(30));
         // A read that no leader confirms in time fails, and counts no keys.
         let served = async {
-            while node.read(&request, limit).await.1.failure.is_some() {
+            while node
+                .read(&request, &vec![Default::default(); request.projections.len()], limit)
+                .await
+                .1
+                .failure
+                .is_some()
+            {
                 tokio::task::yield_now().await;
             }
         };

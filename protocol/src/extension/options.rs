@@ -3,6 +3,7 @@
 use super::set::Known;
 use super::{Extension, Extensions};
 use crate::catalog::Definition;
+use crate::freshness::{FeatureFreshness, FreshnessShare};
 use crate::limits::DESCRIPTION_BYTES_MAX;
 use crate::listing::ItemKind;
 use crate::memory_quota::MemoryQuota;
@@ -21,6 +22,8 @@ pub(super) const KNOWN: &[Known] = &[
     Known::of::<StreamName>(),
     Known::of::<AllowOverlap>(),
     Known::of::<MemoryQuota>(),
+    Known::of::<FreshnessShare>(),
+    Known::of::<FeatureFreshness>(),
 ];
 
 /// A link to a definition's documentation or runbook.

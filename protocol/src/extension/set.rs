@@ -115,9 +115,13 @@ impl Wire for Extensions {
     }
 }
 
-/// The YAML fields that extensions add to a kind of definition.
+/// The YAML fields that extensions add to a kind of definition, without nested ones.
 pub fn field_names(kind: ItemKind) -> Vec<&'static str> {
-    KNOWN.iter().filter(|known| known.kinds.contains(&kind)).map(|known| known.name).collect()
+    KNOWN
+        .iter()
+        .filter(|known| known.kinds.contains(&kind) && !known.name.contains('.'))
+        .map(|known| known.name)
+        .collect()
 }
 
 /// An [`Extension`] with its type erased.

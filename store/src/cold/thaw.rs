@@ -211,8 +211,8 @@ impl GroupWriter {
         thaw.left = thaw.left.checked_sub(1).ok_or_else(|| RestoreError::Digest {
             what: format!("the row count of feature group {}", self.group.definition.id),
         })?;
-        if thaw.version.tombstone(plan).is_none() {
-            self.latest.event_us = self.latest.event_us.max(Some(thaw.version.event_time()));
+        if thaw.version.tombstone(plan).is_none() && Some(thaw.version.event_time()) > self.latest.event_us {
+            (self.latest.event_us, self.latest.hashes[0]) = (Some(thaw.version.event_time()), hash);
         }
         self.add_cold(space, row, hash, &mut thaw.version);
         Ok(())

@@ -12,7 +12,6 @@ use stoa_protocol::{LogIndex, RowBatch, RowOp};
 use super::{GroupWriter, Side};
 use crate::arena::ArenaRef;
 use crate::batch_columns::{BatchColumns, Column, one_by_one};
-use crate::facts::Latest;
 use crate::group::Group;
 use crate::index::{Found, index_hash};
 use crate::lane_plan::LanePlan;
@@ -119,7 +118,13 @@ impl GroupWriter {
         if older.len() < batch.rows() {
             let events =
                 (0..batch.rows()).filter(|row| batch.op(*row) == RowOp::Upsert).map(|row| batch.event_time(row));
-            self.latest = Latest { written_us: Some(time_us), event_us: self.latest.event_us.max(events.max()) };
+            let latest = &mut self.latest;
+            (latest.written_us, latest.event_us) = (Some(time_us), latest.event_us.max(events.max()));
+            let is_written =
+                |row: &usize| batch.op(*row) == RowOp::Upsert && older.binary_search(&(*row as u32)).is_err();
+            if let (Some(row), Some(column)) = ((0..batch.rows()).rfind(is_written), batch.columns().first()) {
+                latest.hashes[usize::from(column.feature) % latest.hashes.len()] = hashes[row];
+            }
         }
         (older, unchecked)
     }

@@ -404,6 +404,104 @@ groups:
           description: Reads return old values. Check the write rate at the source and the CPU of the metadata leader.
           runbook: docs/operations/runbook.md#stoamirrorlagging
 
+      # Data alerts mirror `stoa health`. Route them by `owner` or `project`.
+      - alert: StoaGroupStale
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="stale", reason="group"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} misses its freshness target."
+          description: Run `stoa health`, and restart the job or source that writes it.
+          runbook: docs/operations/runbook.md#stoagroupstale
+
+      - alert: StoaFeatureStale
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="stale", reason="feature"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.feature }} of {{ $labels.group }} misses its freshness target."
+          description: Run `stoa health`, and restart the job that writes this feature.
+          runbook: docs/operations/runbook.md#stoafeaturestale
+
+      - alert: StoaGroupEmpty
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="empty", reason="no_rows"}[2m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} has no rows, but views use it."
+          description: Load it, or start its source.
+          runbook: docs/operations/runbook.md#stoagroupempty
+
+      - alert: StoaRowsMissing
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="missing_rows", reason="rise"}[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.view }} finds fewer rows than usual in {{ $labels.group }}."
+          description: Check the last load, the TTL, and the keys that callers send.
+          runbook: docs/operations/runbook.md#stoarowsmissing
+
+      - alert: StoaCheckFailing
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="failing", reason="check"}[2m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Rows for {{ $labels.group }} fail the check {{ $labels.check }}."
+          description: Run `stoa health` for the counts. Correct the data or the check, and write the rows again.
+          runbook: docs/operations/runbook.md#stoacheckfailing
+
+      - alert: StoaLoadFailed
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="failing", reason="load"}[2m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last load of {{ $labels.group }} did not finish."
+          description: See `stoa loads` and the output of the job, then run it again.
+          runbook: docs/operations/runbook.md#stoaloadfailed
+
+      - alert: StoaViewDrifting
+        expr: max without (instance, kind, reason, group, feature) (max_over_time(stoa_data_problems{kind="drifting"}[2m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Features of {{ $labels.view }} differ from its training set."
+          description: Run `stoa health` for the features. Repair their pipeline, or train on newer data.
+          runbook: docs/operations/runbook.md#stoaviewdrifting
+
+      - alert: StoaQuotaNearlyFull
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="quota", reason="near"}[2m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Project {{ $labels.project }} uses over 80% of its memory quota."
+          description: Raise the quota or free memory before writes are refused.
+          runbook: docs/operations/runbook.md#stoaquotanearlyfull
+
+      - alert: StoaQuotaFull
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="quota", reason="full"}[2m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Project {{ $labels.project }} has reached its memory quota."
+          description: Its upserts are refused. Raise the quota or free memory.
+          runbook: docs/operations/runbook.md#stoaquotafull
+
+      - alert: StoaErasureOverdue
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="erasure"}[2m])) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "An erasure has missed its deadline."
+          description: Run `stoa forget --purge`, which names what it is waiting for.
+          runbook: docs/operations/runbook.md#stoaerasureoverdue
+
+      - alert: StoaFreshnessUnknown
+        expr: max without (instance, kind) (max_over_time(stoa_data_unknown{kind="stale"}[2m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some freshness targets cannot be evaluated."
+          description: Their alerts cannot fire. Run `stoa health` for the reason.
+          runbook: docs/operations/runbook.md#stoafreshnessunknown
+
       - alert: StoaNotScraped
         expr: absent(up{job="stoa"})
         for: 5m

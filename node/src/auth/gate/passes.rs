@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::quotas::{Account, Charged};
 use super::readers::{Meter, Reader};
 use super::{Gate, Proven};
+use crate::data_health::coverage::{CoverageTable, RowCounters};
 use crate::metadata::dropped::{refuse_dropped, refuse_dropped_view};
 use crate::telemetry::metrics::{Answered, Metrics, ViewMetrics};
 
@@ -60,6 +61,7 @@ struct Pass {
     meter: Arc<Meter>,
     view: String,
     metrics: OnceLock<Arc<ViewMetrics>>,
+    rows: OnceLock<Vec<Arc<RowCounters>>>,
     /// About what it holds.
     bytes: usize,
 }
@@ -104,6 +106,20 @@ impl Admitted {
     pub fn count(&self, metrics: &Metrics, request: &ReadRequest, answered: Answered, until: BootTime) {
         let view = self.pass.metrics.get_or_init(|| metrics.of_view(&self.pass.view));
         metrics.read(view, request, answered, until.since(self.at));
+    }
+
+    /// Where to count the rows of each projection.
+    #[inline]
+    pub(crate) fn row_counters(
+        &self,
+        table: &CoverageTable,
+        request: &ReadRequest,
+        catalog: &Catalog,
+    ) -> &[Arc<RowCounters>] {
+        self.pass.rows.get_or_init(|| {
+            let groups = request.projections.iter().map(|projection| catalog.stored_group(projection.group));
+            groups.map(|known| table.counters(&self.pass.view, known.map(|known| known.group.full_name()))).collect()
+        })
     }
 
     /// The read was declined, and will come again in another form: this one counts for no quota.
@@ -221,6 +237,7 @@ impl Gate {
             unserved: asked.iter().find_map(|asked| state.check_served(asked.group).err()),
             view: reader.view.clone(),
             metrics: OnceLock::new(),
+            rows: OnceLock::new(),
             meter: self.readers.meter(reader),
             proven,
         })

@@ -89,6 +89,8 @@ class Feature:
     unit: Unit | None = None
     storage: Literal["float16", "int8_scaled"] | None = None
     dropped: bool | None = None
+    freshness: timedelta | str | None = None
+    freshness_share: float | None = None
     owner: str | None = None
     tags: Sequence[str] | None = None
     personal: bool | None = None
@@ -161,6 +163,8 @@ class FeatureGroup(_Versioned):
     late_horizon: timedelta | str | None = None
     sources: Sequence[str] | None = None
     freshness: timedelta | str | None = None
+    freshness_share: float | None = None
+    """The share of the rows that must meet `freshness`. With 0, one row is enough."""
     history: bool | timedelta | str | None = None
     """`True` or a retention period archives the changes, and `False` stops that. `None` keeps the current setting."""
     online: bool | None = None

@@ -56,7 +56,7 @@ async fn metrics(
     own.connections.set(door.connections.count() as i64);
     own.certificate_end.set(door.credentials.borrow().validity().1.0 / 1_000_000);
     let mut all = match door.inside.get() {
-        Some(inside) => inside.host().metrics().await,
+        Some(inside) => inside.metrics().await,
         None => Vec::new(),
     };
     all.extend(own.registry.gather());

@@ -25,6 +25,8 @@ use crate::node::Node;
 
 /// How long an answer waits until this node's copy of the catalog has a change.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
+/// A busy node must not cost a scrape its other metrics.
+const HEALTH_LIMIT: Duration = Duration::from_secs(2);
 
 pub(super) trait Host: Send + Sync {
     fn info(&self) -> &NodeInfo;
@@ -34,6 +36,7 @@ pub(super) trait Host: Send + Sync {
     fn who(&self, caller: &Caller) -> Result<Who, ErrorBody>;
     fn at_once(&self, request: &Bytes) -> Option<Bytes>;
     fn answer(self: Arc<Self>, request: Bytes) -> BoxFuture<'static, Bytes>;
+    fn data_health(self: Arc<Self>) -> BoxFuture<'static, Vec<MetricFamily>>;
     fn lack(&self) -> Option<String>;
     fn wait_for_time(&self, limit: Duration) -> BoxFuture<'_, Result<i64, ErrorBody>>;
     fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>>;
@@ -72,6 +75,10 @@ impl<T: Transport> Host for Node<RealDisk, T> {
 
     fn wait_for_time(&self, limit: Duration) -> BoxFuture<'_, Result<i64, ErrorBody>> {
         Box::pin(Node::wait_for_time(self, limit))
+    }
+
+    fn data_health(self: Arc<Self>) -> BoxFuture<'static, Vec<MetricFamily>> {
+        Box::pin(self.gather_data_health())
     }
 
     fn lack(&self) -> Option<String> {
@@ -164,6 +171,14 @@ impl Inside {
 
     pub fn state(&self) -> Arc<RootState> {
         self.host().state()
+    }
+
+    /// All metrics of the node. Data health calls other nodes, so it runs on the node's own threads.
+    pub async fn metrics(&self) -> Vec<MetricFamily> {
+        let health = tokio::time::timeout(HEALTH_LIMIT, self.way.of_node.spawn(self.way.host.clone().data_health()));
+        let (mut all, health) = futures_util::future::join(self.host().metrics(), health).await;
+        all.extend(health.into_iter().flatten().flatten());
+        all
     }
 
     /// Waits for a moment until this node's copy of the catalog is so.

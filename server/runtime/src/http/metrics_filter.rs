@@ -55,7 +55,7 @@ pub(super) fn hide_closed_projects(families: &mut Vec<MetricFamily>, catalog: &C
 
 fn project_of(label: &LabelPair) -> Option<&str> {
     match label.name() {
-        "project" => Some(label.value()),
+        "project" => Some(label.value()).filter(|name| !name.is_empty()),
         "view" | "group" | "source" => label.value().split_once('/').map(|(project, _)| project),
         _ => None,
     }

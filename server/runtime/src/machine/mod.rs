@@ -16,6 +16,7 @@
 mod certificates;
 mod code;
 mod collector;
+mod coverage;
 mod data_dir;
 mod federation;
 mod heap;
@@ -106,6 +107,7 @@ impl RealNode {
         }
         transport.serve_with(node.clone(), config.client_certificates);
         port.iter().try_for_each(|port| port.serve(node.clone()))?;
+        upkeep.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
         upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone()));
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
         upkeep.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));

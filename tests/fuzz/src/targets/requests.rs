@@ -149,6 +149,10 @@ fn added(kind: AddedKind, body: &[u8]) {
             drop((canonical::<String>(body), canonical::<stoa_protocol::failover::ProjectCopy>(body)))
         }
         AddedKind::MovedAfter => drop(canonical::<Option<stoa_protocol::change_position::ChangePosition>>(body)),
+        AddedKind::GetDataHealth | AddedKind::ListFindings => {
+            drop(canonical::<Option<stoa_protocol::about::Subject>>(body))
+        }
+        AddedKind::SampleTimes => drop(canonical::<stoa_protocol::freshness::TimesRequest>(body)),
         AddedKind::CheckEvents => {
             drop(canonical::<((stoa_protocol::PartitionId, stoa_protocol::FeatureGroupId), Vec<u8>)>(body))
         }

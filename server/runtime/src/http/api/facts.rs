@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use axum::Json;
 use serde::Serialize;
 use stoa_env::{Clock, RealClock};
+use stoa_protocol::about::Subject;
+use stoa_protocol::extension::Extensions;
+use stoa_protocol::freshness::FeatureFreshness;
 use stoa_protocol::{ErrorCode, KeyValue};
 use utoipa::ToSchema;
 
@@ -15,6 +18,7 @@ use super::named::Named;
 use crate::http::input::At;
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
+use crate::operator::data_health::{FreshnessStatus, freshness};
 
 /// Statistics. Timestamps are microseconds since 1970-01-01T00:00:00Z. For a view, only readers are reported.
 #[derive(Serialize, ToSchema)]
@@ -25,10 +29,12 @@ pub struct Facts {
     /// Null if the last write predates the snapshots that the nodes started from.
     last_write_us: Option<i64>,
     newest_event_us: Option<i64>,
-    /// The freshness target set by the owner: the maximum age of the newest event.
+    /// The freshness target set by the owner.
     freshness_us: Option<i64>,
-    /// Whether the freshness target is met.
+    /// Whether the freshness target is met. Null if there is none, or it cannot be evaluated now.
     fresh: Option<bool>,
+    /// The targets of the feature group and its features that can be evaluated now.
+    freshness: Vec<FreshnessStatus>,
     /// Sampled fraction of nulls (0 to 1) for each feature that the caller may read.
     null_shares: BTreeMap<String, f64>,
     reads_per_s: f64,
@@ -58,6 +64,7 @@ impl From<stoa_client::Facts> for Facts {
             freshness_us: promised,
             fresh: promised
                 .map(|promised| newest.is_some_and(|newest| RealClock.wall().0.saturating_sub(newest) <= promised)),
+            freshness: Vec::new(),
             null_shares: BTreeMap::new(),
             reads_per_s,
             readers: named
@@ -77,11 +84,22 @@ impl From<stoa_client::Facts> for Facts {
     responses((status = 200, description = "Current statistics", body = Facts)))]
 pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Facts> {
     let (client, group) = asker.locate_group(&named).await?;
-    let facts = client.group_facts(&group).await?;
+    let subject = Subject::Group(named.full()?);
+    let state = asker.inside().state();
+    let has_targets = state.catalog.about(&subject).is_some_and(|about| about.fresh_us.is_some())
+        || state.catalog.extensions(&subject).is_some_and(Extensions::has::<FeatureFreshness>);
+    let targets = async { if has_targets { freshness(&client, &group).await } else { None } };
+    let (facts, targets) = futures_util::future::join(client.group_facts(&group), targets).await;
+    let facts = facts?;
     let shares = group
         .live_features()
         .filter_map(|(at, feature)| Some((feature.name.clone(), facts.rows.null_share(at.into())?)));
-    Ok(Json(Facts { rows: Some(facts.rows.rows), null_shares: shares.collect(), ..facts.into() }))
+    let mut facts = Facts { rows: Some(facts.rows.rows), null_shares: shares.collect(), ..facts.into() };
+    if let Some(targets) = targets {
+        facts.fresh = targets.iter().find(|target| target.feature.is_none()).map(|target| target.is_met);
+        facts.freshness = targets.iter().map(Into::into).collect();
+    }
+    Ok(Json(facts))
 }
 
 /// Get a view's reader statistics

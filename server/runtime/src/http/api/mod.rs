@@ -7,6 +7,7 @@
 //! | `given.rs`, `json.rs`, `arrow.rs` | keys and values that come as JSON; answers as JSON, and as Arrow |
 //! | `find.rs`, `describe.rs`, `aggregates.rs`, `facts.rs` | lists, search, lineage; one group or view; what is so of it now |
 //! | `overview.rs`, `statistics.rs`, `records.rs` | projects and views; feature statistics; training sets and history status |
+//! | `data_health.rs` | the data health report |
 //! | `change.rs`, `access.rs` | definitions; sessions, keys, the audit |
 //! | `cluster.rs` | nodes, partitions, the last hour |
 //! | `nodes.rs` | node lifecycle, placement and capacity |
@@ -21,6 +22,7 @@ mod arrow;
 mod change;
 mod cluster;
 mod confirm;
+mod data_health;
 mod describe;
 mod facts;
 mod federation;
@@ -60,6 +62,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(write::delete_rows),
         routes!(find::list_catalog),
         routes!(overview::get_overview),
+        routes!(data_health::get_data_health),
         routes!(find::search),
         routes!(find::view_lineage),
         routes!(find::group_lineage),

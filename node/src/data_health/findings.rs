@@ -1,0 +1,111 @@
+//! The result of an evaluation, and the part of it that a caller may see.
+
+use stoa_catalog::{Catalog, Sight, Who};
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::data_health::{Coverage, DataHealth, Freshness, LISTED_MAX, Problem, kind};
+
+use super::scope::Scope;
+
+#[derive(Default)]
+pub(super) struct Findings {
+    pub now_us: i64,
+    pub problems: Vec<Problem>,
+    pub unknown: Vec<Problem>,
+    /// What was examined, whatever the result. Only kind, subject and labels are set.
+    evaluated: Vec<Problem>,
+    pub freshness: Vec<Freshness>,
+    pub coverage: Vec<Coverage>,
+}
+
+impl Findings {
+    pub fn new(now_us: i64) -> Self {
+        Self { now_us, ..Self::default() }
+    }
+
+    pub fn add_evaluated(&mut self, kind: &str, subject: Option<Subject>, label: Option<(&str, &str)>) {
+        let mut entry = Problem::new(kind, "", subject, String::new());
+        entry.labels.extend(label.map(|(name, value)| (name.into(), value.into())));
+        self.evaluated.push(entry);
+    }
+
+    pub fn add_unknown(&mut self, kind: &str, subject: Option<Subject>, cause: String) {
+        self.unknown.push(Problem::new(kind, "", subject, cause));
+    }
+
+    /// Sets the owners, and puts the worst first.
+    pub fn finish(&mut self, catalog: &Catalog) {
+        for problem in &mut self.problems {
+            let Some(subject) = &problem.subject else { continue };
+            problem.owner = owner(catalog, subject, problem.label("feature").as_deref());
+        }
+        self.problems.sort_by_cached_key(|problem| (problem.is_warning, problem.subject.clone()));
+        self.freshness.sort_by_key(|target| target.is_met);
+    }
+
+    pub fn report(&self, catalog: &Catalog, who: &Who, scope: &Scope) -> DataHealth {
+        let is_shown = |finding: &&Problem| match &finding.subject {
+            None => scope.subject.is_none(),
+            Some(subject) => scope.includes(subject, finding.label("group").as_deref()) && sees(catalog, who, finding),
+        };
+        let [problems, evaluated] =
+            [&self.problems, &self.evaluated].map(|all| Vec::from_iter(all.iter().filter(is_shown)));
+        let count = |all: &[&Problem], kind: &str| all.iter().filter(|finding| finding.kind == kind).count() as u64;
+        let mut report = DataHealth::default();
+        report.evaluated_us = self.now_us;
+        report.counts =
+            kind::ALL.iter().map(|&kind| (kind.into(), (count(&evaluated, kind), count(&problems, kind)))).collect();
+        report.problems = problems.into_iter().take(LISTED_MAX).cloned().collect();
+        let unknown = self.unknown.iter().filter(|finding| finding.subject.is_none() || is_shown(finding));
+        report.unknown = unknown.take(LISTED_MAX).cloned().collect();
+        if scope.is_narrow() {
+            let targets = self.freshness.iter().filter(|of| sees_group(catalog, who, &of.group, of.feature.as_deref()));
+            report.freshness = targets.take(LISTED_MAX).cloned().collect();
+            let sees_view = |of: &&Coverage| {
+                FullName::parse("a view", &of.view).is_ok_and(|view| catalog.sees(who, &Subject::View(view)))
+            };
+            report.coverage = self.coverage.iter().filter(sees_view).take(LISTED_MAX).cloned().collect();
+        }
+        report
+    }
+}
+
+/// The most specific owner: of the feature, the subject, a source's feature group, or the project.
+pub(super) fn owner(catalog: &Catalog, subject: &Subject, feature: Option<&str>) -> String {
+    let about = match subject {
+        Subject::Source(name) => {
+            catalog.source(name).and_then(|source| catalog.about(&Subject::Group(source.definition.group.clone())))
+        }
+        _ => catalog.about(subject),
+    };
+    let feature = about.and_then(|about| about.features.iter().find(|of| Some(of.name.as_str()) == feature));
+    let project = subject.project().and_then(|name| catalog.about(&Subject::Project(name.into())));
+    let owners = [feature.map(|of| &of.owner), about.map(|of| &of.owner), project.map(|of| &of.owner)];
+    owners.into_iter().flatten().find(|owner| !owner.is_empty()).cloned().unwrap_or_default()
+}
+
+/// A grant shows the state of the granted data, but not how it is written. Drift reveals something about values.
+fn sees(catalog: &Catalog, who: &Who, finding: &Problem) -> bool {
+    match (&finding.subject, finding.kind.as_str(), finding.reason.as_str()) {
+        (Some(Subject::Group(name)), kind::STALE | kind::EMPTY, _) | (Some(Subject::Group(name)), _, "mirror") => {
+            sees_group(catalog, who, name, finding.label("feature").as_deref())
+        }
+        (Some(Subject::View(name)), kind::DRIFTING, _) if !who.is_administrator() => catalog
+            .view_named(&name.project, &name.name, name.version)
+            .is_some_and(|known| catalog.may_read_view(who, &known.view).is_ok()),
+        // A project that was dropped since the evaluation may have been closed.
+        _ => finding
+            .label("project")
+            .is_some_and(|name| catalog.project(&name).is_some() && catalog.sees(who, &Subject::Project(name))),
+    }
+}
+
+fn sees_group(catalog: &Catalog, who: &Who, name: &FullName, feature: Option<&str>) -> bool {
+    let Some(known) = catalog.group_named(&name.project, &name.name, name.version) else { return false };
+    match catalog.sight(who, &known.group) {
+        Sight::All => true,
+        Sight::Some(granted) => {
+            feature.is_none_or(|name| known.group.places().get(name).is_some_and(|at| granted.contains(at)))
+        }
+        Sight::Nothing => false,
+    }
+}
