@@ -14,7 +14,7 @@ import pytest
 import stoa
 
 from .cluster import Cluster
-from .documents import CUSTOMER, SUMS, WIDE, grant, group, project, table, view
+from .documents import CUSTOMER, SUMS, WIDE, ago, grant, group, project, table, view
 from .testbed import Testbed
 from .waiting import until
 
@@ -122,6 +122,11 @@ def test_a_refused_replacement_keeps_the_rows_and_frees_its_memory(shared: Clust
     assert "nothing was replaced" in overfill(shared, rows, 6, "--replace")
     assert "staged" not in shared.until_ok("quotas")
     accepts(shared, rows)
+    frame = pa.table({"customer_id": range(4000), "at": [ago()] * 4000, "text": ["x" * WIDTH] * 4000})
+    with shared.client() as client, pytest.raises(stoa.StoaError, match=REFUSED):
+        client.group(f"{rows}@1").write(frame.to_reader(), replace=True, name="nightly")
+    assert "staged" not in shared.until_ok("quotas")
+    accepts(shared, rows)
     assert shared.read(rows, [-5, 0]) == [-5, "not_found"]
     assert usage(shared, name)["used_bytes"] < MIB
 
@@ -161,7 +166,7 @@ def test_a_dry_run_estimates_the_measured_usage(shared: Cluster, shape: str) -> 
         assert estimate and (estimate["fits"], estimate["limited_by"]) == (True, "quota")
         assert f"{estimate['needed_bytes'] / MIB:.1f} MiB" in repr(target.write(frame.to_reader(), dry_run=True))
         target.write(frame)
-    assert estimate["needed_bytes"] == pytest.approx(usage(shared, shape)["used_bytes"], rel=0.2)
+    until(lambda: estimate["needed_bytes"] / usage(shared, shape)["used_bytes"], lambda ratio: 0.8 < ratio < 1.2, 20)
 
 
 def test_a_dry_run_compares_the_estimate_with_what_is_free(shared: Cluster) -> None:
@@ -209,9 +214,23 @@ def test_a_full_project_stays_full_through_maintenance(cluster: Cluster, backups
     assert usage(cluster, "shop")["used_bytes"] < 11 * MIB
     cluster.forget(1)
     delete(cluster, "shop/rows", range(2, 3))
-    cluster.must("restore", backups, "--overwrite", "--yes")
+    cluster.must("restore", backups, "--overwrite")
     cluster.reads("shop/rows", {1: "not_found", 2: 2})
     assert verdict(cluster, "shop/rows") == 429
+
+
+@pytest.mark.full
+def test_a_leader_with_room_refuses_for_a_full_follower(testbed: Testbed) -> None:
+    cluster = testbed.cluster(start=False, bootstrap={"partitions": 6, "nodes": 4})
+    cluster.start(4)
+    cluster.up()
+    name, rows = define(cluster, 4)
+    overfill(cluster, rows, 12)
+    assert usage(cluster, name)["used_bytes"] < 5 * MIB
+    # Nodes 1 and 4 share the replicas of their zone, and lead a third of the partitions.
+    for node in 1, 4:
+        assert f'stoa_project_memory_blocked{{project="{name}"}} 0' in cluster.http("/metrics", node=node).body
+    until(lambda: {cluster.try_write(rows, {key: 1}).status for key in range(40)} == {429})
 
 
 @pytest.mark.full
