@@ -5,12 +5,14 @@ use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa::operator::REQUEST_LIMIT;
+use stoa::operator::checks::CheckDefinition;
 use stoa::operator::source_counts::CountedSource;
 use stoa_client::{AdminError, Client, Facts, View, WriteError};
 use stoa_definitions::{write_aggregate_as, write_definition, write_event_id, write_extensions};
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::checks::Checks;
 use stoa_protocol::expression::Program;
 use stoa_protocol::facts::RowFacts;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, OnExpired, Storage, Value};
@@ -46,7 +48,7 @@ impl DescribeCommand {
             return self.show_source(&client).await;
         }
         let of_group = match client.group(&self.name).await {
-            Ok(group) => return self.show_group(&client, group.definition()).await,
+            Ok(group) => return self.show_group(&client, group.definition(), group.checker().checks()).await,
             Err(error) => error,
         };
         if !matches!(&of_group, WriteError::Group { error, .. } if error.code == ErrorCode::NotFound) {
@@ -58,7 +60,12 @@ impl DescribeCommand {
         }
     }
 
-    async fn show_group(&self, client: &Client<QuicTransport>, group: &FeatureGroup) -> anyhow::Result<u8> {
+    async fn show_group(
+        &self,
+        client: &Client<QuicTransport>,
+        group: &FeatureGroup,
+        checks: &Checks,
+    ) -> anyhow::Result<u8> {
         let (mut as_text, mut as_json) = (text(group, &RowFacts::default()), json(group));
         let targets = stoa::operator::data_health::freshness(client, group);
         let (found, targets) = futures_util::future::join(client.group_facts(group), targets).await;
@@ -73,6 +80,15 @@ impl DescribeCommand {
             .concat();
             facts::add_json(&mut as_json, &found);
             facts::add_rows_json(&mut as_json, &found, targets.as_deref(), now_us);
+        }
+        for check in &checks.all {
+            let mostly = check.mostly.map(|share| format!(" (mostly: {share})")).unwrap_or_default();
+            let (expression, warns) =
+                (check.expression.trim().replace(char::is_control, " "), if check.warns { " (warns)" } else { "" });
+            as_text += &facts::line("check", &format!("{}: {expression}{mostly}{warns}", check.name));
+        }
+        if !checks.all.is_empty() {
+            as_json["checks"] = serde_json::json!(CheckDefinition::all(checks));
         }
         if let Ok(Some(why)) = client.unserved(&group.full_name()).await {
             as_text += &facts::line("not served", &why.explain(&group.full_name()));

@@ -28,12 +28,13 @@ use self::options::ReadingArgs;
 use self::preview::Previewed;
 use self::progress_file::ProgressFile;
 use self::report::Ended;
+pub(crate) use self::report::describe_checks;
 use self::table::{TableArgs, Tables};
 use super::{Connect, say};
 use crate::failure::FailedLoad;
 use stoa_load::{
     self as load, Conversion, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
-    TableInput, UnknownColumns,
+    PreviewInput, TableInput, UnknownColumns,
 };
 
 /// The exit status when bad rows were left out and the user wants to be told so.
@@ -89,6 +90,9 @@ pub struct LoadCommand {
     /// Write the first file's rows to standard output, for a backfill.
     #[arg(long, hide = true, conflicts_with = "dry_run")]
     convert: bool,
+    /// The converted rows are for a replacement.
+    #[arg(long, hide = true, requires = "convert")]
+    for_replacement: bool,
     /// How to handle invalid rows.
     #[arg(long, value_enum, default_value = "abort")]
     on_bad: OnBadArg,
@@ -175,10 +179,11 @@ impl LoadCommand {
         let (group, file) = (client.group(&self.group).await?, &self.files[0]);
         bar.begin(file);
         let (tables, request) = (self.tables(client, buckets).await?, self.request(file));
-        let conversion = match &tables.inputs[0] {
+        let mut conversion = match &tables.inputs[0] {
             Some(table) => Conversion::of_table(table, group.definition(), &request)?,
             None => Conversion::of_file(buckets.of(file), group.definition(), &request)?,
         };
+        conversion.set_checker(load::load_checker(&group, self.for_replacement));
         convert::run(&conversion, file, tables.interrupted, bar)?;
         if let Some(table) = tables.inputs[0].as_ref().filter(|_| self.table.mark_pending) {
             table.begin(&group).await?;
@@ -207,10 +212,16 @@ impl LoadCommand {
             }
         }
         bar.clear();
+        let checks = bar.checks().all;
         match self.json {
             _ if !ended.iter().any(Ended::has_report) => {}
-            true => say(&report::with_replaced(report::json(&ended), job.replaced).to_string())?,
-            false => say(&(report::text(&ended, self.verbose) + &report::replaced(job.replaced, "replaced")))?,
+            true => {
+                say(&report::with_replaced(report::with_checks(report::json(&ended), &checks), job.replaced)
+                    .to_string())?
+            }
+            false => say(&(report::text(&ended, self.verbose)
+                + &describe_checks(&checks)
+                + &report::replaced(job.replaced, "replaced")))?,
         }
         let status = self.status(&ended.iter().map(|load| &load.report).collect::<Vec<_>>());
         match ended.into_iter().find_map(|load| load.failure) {
@@ -323,17 +334,18 @@ impl LoadCommand {
         bar: &Arc<Bar>,
     ) -> anyhow::Result<u8> {
         let group = client.group(&self.group).await?;
-        let group = group.definition();
+        let (checker, group) = (load::load_checker(&group, self.replace), group.definition());
         let mut files = Vec::with_capacity(self.files.len());
         let tables = self.tables(client, buckets).await?;
         for (file, table) in self.files.iter().zip(&tables.inputs) {
             let start = RealClock.boot();
             let request = self.request(file);
             bar.begin(file);
-            let found = match table {
-                Some(table) => table.preview(group, &request, bar.clone()).await,
-                None => load::preview_from(buckets.of(file), group, &request, bar.clone()).await.map(|of| (of, None)),
+            let input = match table {
+                Some(table) => PreviewInput::Table(table.clone().into()),
+                None => PreviewInput::File(buckets.of(file).cloned()),
             };
+            let found = load::preview_checked(input, group, checker.clone(), &request, bar.clone()).await;
             let seconds = RealClock.boot().since(start).as_secs_f64();
             let read = found.as_ref().ok().and_then(|(_, read)| *read);
             let mut previewed = Previewed::new(file, found.map(|(preview, _)| preview), request.on_bad, seconds);
@@ -341,6 +353,13 @@ impl LoadCommand {
             files.push(previewed);
         }
         bar.clear();
+        let checks = bar.checks();
+        let first = files.iter().position(|file| file.ended.failure.is_some()).unwrap_or(0);
+        if let Some(refusal) = LoadFailure::of_checks(&checks, self.replace, &files[first].ended.report)
+            .filter(|_| files[first].ended.has_report())
+        {
+            files[first].ended.failure = Some(refusal);
+        }
         let failed = files.iter().filter(|file| file.ended.failure.is_some()).count();
         if self.table.changes && failed == 0 {
             self.open(client, buckets, &self.files[0], tables.inputs[0].as_ref()).await?.check_changes().await?;
@@ -359,12 +378,15 @@ impl LoadCommand {
         match self.json {
             _ if files.len() == 1 && !files[0].ended.has_report() => {}
             true => {
-                let mut json = report::with_replaced(preview::json(group, &files), replaced);
+                let mut json =
+                    report::with_replaced(report::with_checks(preview::json(group, &files), &checks.all), replaced);
                 json["memory"] = serde_json::json!(memory);
                 say(&json.to_string())?;
             }
             false => {
-                let mut text = preview::text(group, &files, missing) + &report::replaced(replaced, "would replace");
+                let mut text = preview::text(group, &files, missing)
+                    + &describe_checks(&checks.all)
+                    + &report::replaced(replaced, "would replace");
                 text.extend(memory.map(|memory| format!("\n{memory}")));
                 say(&text)?;
             }

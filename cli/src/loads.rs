@@ -55,6 +55,6 @@ fn row(load: &Load) -> [String; 7] {
         load.mode.name().to_owned(),
         load.principal.clone(),
         if load.name.is_empty() { load.input.clone() } else { format!("{} ({})", load.input, load.name) },
-        Vec::from_iter(counts).join(", "),
+        Vec::from_iter(counts).join(", ") + &crate::load::describe_checks(&load.checks()),
     ]
 }

@@ -11,6 +11,7 @@ use stoa_definitions::{Changes, Delete, load_files_extended};
 use stoa_env::QuicTransport;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::checks::Checks;
 use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::{FeatureGroup, Wire};
 
@@ -96,7 +97,11 @@ impl RebuildCommand {
         let request = changes.request_extended();
         (change.definitions, change.extensions) = (request.base.definitions, request.extensions);
         change.definitions.retain(|one| !matches!(one, Definition::About(about) if about.subject != own));
-        change.extensions.remove(&own);
+        if let Some(options) = change.extensions.remove(&own)
+            && options.value::<Checks>()?.unwrap_or_default() != *client.group(&self.group).await?.checker().checks()
+        {
+            crate::note("a rebuild keeps the current checks; run `stoa apply` afterwards to change them");
+        }
         Ok(change)
     }
 }

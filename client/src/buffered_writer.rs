@@ -10,10 +10,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::Transport;
 use stoa_protocol::{PartitionId, RowBatch};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 
 use self::queues::{PARTITION_REQUESTS_MAX, Queues, Request};
+use crate::checks::invalid_row;
 use crate::writer::Again;
 use crate::{Group, OnLostAnswer, WriteError, WriteOptions};
 
@@ -29,6 +31,7 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 pub struct BufferedWriter<T: Transport> {
     shared: Arc<Shared<T>>,
     task: AbortHandle,
+    runtime: Handle,
 }
 
 /// The progress of a [`BufferedWriter`].
@@ -58,7 +61,7 @@ impl<T: Transport> Group<T> {
         let (queues, submitted, answered) = (Mutex::new(Queues::new(self.definition())), Notify::new(), Notify::new());
         let shared = Arc::new(Shared { group: self.clone(), queues, submitted, answered });
         let task = stoa_env::spawn("buffered writer", shared.clone().send(deadline)).abort_handle();
-        BufferedWriter { shared, task }
+        BufferedWriter { shared, task, runtime: Handle::current() }
     }
 }
 
@@ -66,13 +69,15 @@ impl<T: Transport> BufferedWriter<T> {
     /// Queues batches with any keys, and returns the number of this submission. Numbers start at 1.
     ///
     /// # Errors
-    /// [`WriteError::NoPartition`]; nothing was queued then.
+    /// [`WriteError::NoPartition`], or [`WriteError::Rows`] if a [check](Group::checker) rejects a row. Nothing was
+    /// queued then.
     ///
     /// # Panics
     /// If a batch is not idempotent.
     pub fn submit(&self, batches: &[RowBatch]) -> Result<u64, WriteError> {
         let group = self.shared.group.definition();
         assert!(batches.iter().all(|batch| batch.is_idempotent(group)), "buffered events need origins or event IDs");
+        self.check(batches)?;
         let mut queues = self.shared.queues();
         self.shared.follow_map(&mut queues)?;
         let number = queues.submit(batches);
@@ -102,6 +107,22 @@ impl<T: Transport> BufferedWriter<T> {
     /// As soon as a request has failed. The writer keeps retrying it.
     pub async fn flush(&self) -> Result<(), WriteError> {
         self.wait_for(|status| status.bytes == 0 || status.error.is_some()).await.error.map_or(Ok(()), Err)
+    }
+
+    /// A row that leaders reject would hold up its queue for ever.
+    fn check(&self, batches: &[RowBatch]) -> Result<(), WriteError> {
+        let mut rows_before = 0;
+        for batch in batches {
+            let mut verdict = self.shared.group.checker().check_batch(batch);
+            if let Some((row, why)) = verdict.rejected.pop_first() {
+                let (group, mut results, _context) = (self.shared.group.clone(), verdict.results, self.runtime.enter());
+                results.all.retain(|result| result.mostly.is_none());
+                stoa_env::spawn("report checks", async move { group.report_checks(&results).await });
+                return Err(invalid_row(rows_before + row, why).into());
+            }
+            rows_before += batch.rows();
+        }
+        Ok(())
     }
 }
 

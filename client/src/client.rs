@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use stoa_env::{Address, Bounded, Bounds, Clock, Entropy, TaskGroup, Transport};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::catalog::parse_full_name;
+use stoa_protocol::checks::GROUP_CHECKS;
 use stoa_protocol::message::{
     Caller, Empty, GroupRequest, Kind, VersionAnswer, ViewAnswer as ViewDefinition, ViewRequest,
 };
@@ -193,13 +194,14 @@ impl<T: Transport> Client<T> {
     pub async fn group(&self, name: &str) -> Result<Group<T>, WriteError> {
         let (project, short, version) = parse_full_name("the name of a feature group", name)?;
         let request = GroupRequest { project, name: short, version };
-        let definition: FeatureGroup =
+        let Tagged::<FeatureGroup> { message: definition, fields } =
             self.fetch(Kind::Group, &request).await.map_err(|error| match error.class() {
                 ErrorClass::Reject => WriteError::Group { group: name.to_owned(), error: error.to_body() },
                 _ => WriteError::NotTaken { waited: OPEN_DEADLINE, attempts: 0, last: error.into() },
             })?;
         self.wait_for_sets(std::slice::from_ref(&definition)).await;
-        Ok(Group::new(self.clone(), definition).following())
+        let checks = fields.value(GROUP_CHECKS)?.unwrap_or_default();
+        Ok(Group::new(self.clone(), definition).with_checks(&checks).following())
     }
 
     /// Groups may lie in a pool that is newer than this client's map. The answer that brought them has told of the newer one, which is
@@ -250,7 +252,10 @@ impl<T: Transport> Client<T> {
     ) -> BoxFuture<'a, Result<(), CallError>> {
         Box::pin(async move {
             let (shared, mut tagged) = (&self.inner.shared, Tagged::from(request));
-            if matches!(kind, Kind::View | Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog) {
+            if matches!(
+                kind,
+                Kind::View | Kind::Group | Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog
+            ) {
                 tagged.fields.set(CLIENT_VERSION, Some(&SPOKEN_VERSIONS.1));
                 match self.ask_any_node(kind.into(), shared.body(&tagged), decode).await {
                     Err(error) if rejects_tagged_fields(&error) => {}

@@ -95,8 +95,8 @@ impl<T: Transport> Client<T> {
 
     async fn find_group(&self, name: &str) -> Result<FeatureGroupId, AdminError> {
         let (project, name, version) = parse_full_name(NAME, name)?;
-        let found: FeatureGroup = self.find(Kind::Group, &GroupRequest { project, name, version }).await?;
-        Ok(found.id)
+        let found: Tagged<FeatureGroup> = self.find(Kind::Group, &GroupRequest { project, name, version }).await?;
+        Ok(found.message.id)
     }
 
     async fn find<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, AdminError> {

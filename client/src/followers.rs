@@ -10,6 +10,7 @@ use stoa_protocol::catalog::{FeatureGroup, parse_full_name};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::change_stream::{Follower, FollowersAnswer, RegisterRequest, ReleaseRequest};
 use stoa_protocol::message::{GroupRequest, Kind};
+use stoa_protocol::tagged::Tagged;
 
 use crate::admin::{check_deadline, failed};
 use crate::client::{Client, OPEN_DEADLINE};
@@ -103,6 +104,8 @@ impl<T: Transport> Client<T> {
     pub(crate) async fn definition_of(&self, group: &str) -> Result<FeatureGroup, AdminError> {
         let (project, name, version) = parse_full_name("the name of a feature group", group)?;
         let found = self.fetch(Kind::Group, &GroupRequest { project, name, version }).await;
-        found.map_err(|error| failed("feature group lookup", error, OPEN_DEADLINE, 1))
+        found
+            .map(|group: Tagged<_>| group.message)
+            .map_err(|error| failed("feature group lookup", error, OPEN_DEADLINE, 1))
     }
 }

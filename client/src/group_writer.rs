@@ -11,12 +11,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_env::{Transport, planted};
+use stoa_protocol::checks::CheckResults;
 use stoa_protocol::key::{key_prefix, partition_hash};
 use stoa_protocol::message::{SessionStep, WriteAnswer};
 use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::value::ValueError;
 use stoa_protocol::{ClusterMap, ErrorCode, KeyType, KeyValue, PartitionId, RowBatch, RowBatchBuilder, Value};
 
+use crate::checks::invalid_row;
 use crate::error::{RowsError, WriteError};
 use crate::pipeline::BATCHES_IN_FLIGHT_MAX;
 use crate::session_place::{SessionPlace, SessionPlaces};
@@ -141,6 +143,28 @@ impl<T: Transport> GroupWriter<T> {
     /// [`WriteError::Rows`] if a row does not fit; nothing was sent then.
     pub async fn write_rows(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
         if self.group.follows_name { self.write_by_name(rows).await } else { self.write_here(rows).await }
+    }
+
+    /// Evaluates the [checks](Group::checker) without writing. Otherwise each leader rejects only its own batch, and
+    /// warnings are not returned. A rejection is also [reported](Group::report_checks).
+    ///
+    /// # Errors
+    /// [`WriteError::Rows`] for the first row that a check rejects.
+    pub async fn check_rows(&self, rows: &[WriteRow]) -> Result<CheckResults, WriteError> {
+        let checker = self.group.checker();
+        let (mut results, mut rejected) = (checker.no_results(), BTreeMap::new());
+        if checker.is_empty() {
+            return Ok(results);
+        }
+        for job in self.lay_out(rows, &self.group.client.map())? {
+            let mut verdict = checker.check_batch(&job.batch);
+            rejected.extend(verdict.rejected.pop_first().map(|(row, why)| (job.rows[row] as usize, why)));
+            results.extend(verdict.results.all);
+        }
+        let Some((row, why)) = rejected.pop_first() else { return Ok(results) };
+        results.all.retain(|result| result.mostly.is_none());
+        self.group.report_checks(&results).await;
+        Err(invalid_row(row, why).into())
     }
 
     async fn write_here(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {

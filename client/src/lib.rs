@@ -69,6 +69,7 @@ pub mod budget;
 mod buffered_writer;
 mod change_source;
 pub mod changes;
+mod checks;
 pub mod chunks;
 pub mod client;
 mod cluster;

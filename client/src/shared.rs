@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::{BootTime, Bounds, Clock, Entropy, Gauge, Peer, Transport, TransportError};
 use stoa_protocol::added_operations::AnyKind;
+use stoa_protocol::checks::WriteMark;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX};
@@ -46,6 +47,7 @@ pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) basis: Basis,
+    pub(crate) mark: Option<WriteMark>,
     common: Arc<Common<T>>,
 }
 
@@ -163,15 +165,21 @@ impl<T: Transport> Shared<T> {
             entropy,
             salt,
         };
-        Self { caller, queues: Arc::default(), basis: Basis::default(), common: Arc::new(common) }
+        Self { caller, queues: Arc::default(), basis: Basis::default(), mark: None, common: Arc::new(common) }
     }
 
     pub(crate) fn on_behalf(&self, caller: watch::Sender<Caller>) -> Self {
-        Self { caller, queues: Arc::default(), basis: Basis::default(), common: self.common.clone() }
+        Self { caller, queues: Arc::default(), basis: Basis::default(), mark: None, common: self.common.clone() }
     }
 
     pub(crate) fn based_on(&self, basis: Basis) -> Self {
-        Self { caller: self.caller.clone(), queues: self.queues.clone(), basis, common: self.common.clone() }
+        Self {
+            caller: self.caller.clone(),
+            queues: self.queues.clone(),
+            basis,
+            mark: self.mark,
+            common: self.common.clone(),
+        }
     }
 
     pub(crate) fn now(&self) -> BootTime {

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use stoa_env::{BootTime, Channel, Peer, Transport, TransportError, planted};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::checks::{CHECKED_AGAINST, Checker, WriteMark};
 use stoa_protocol::ids::ROOT_PARTITION;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::message::{
     Empty, Kind, NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest, SessionStep, WriteAnswer,
-    WriteRequest,
+    WriteRequest, encode_request,
 };
 use stoa_protocol::operations::{CLIENT_VERSION, Encoded, REQUEST_ID, Repeat};
 use stoa_protocol::tagged::Tagged;
@@ -102,19 +103,30 @@ pub(crate) fn decode_into<A: Wire>(answer: &mut Option<A>) -> impl FnMut(&[u8]) 
 pub struct Group<T: Transport> {
     pub(crate) client: Client<T>,
     definition: Arc<FeatureGroup>,
+    pub(crate) checker: Arc<Checker>,
     /// Whether its writers look the name up again when the ID is gone.
     pub(crate) follows_name: bool,
 }
 
 impl<T: Transport> Clone for Group<T> {
     fn clone(&self) -> Self {
-        Self { client: self.client.clone(), definition: self.definition.clone(), follows_name: self.follows_name }
+        Self {
+            client: self.client.clone(),
+            definition: self.definition.clone(),
+            checker: self.checker.clone(),
+            follows_name: self.follows_name,
+        }
     }
 }
 
 impl<T: Transport> Group<T> {
     pub(crate) fn new(client: Client<T>, definition: FeatureGroup) -> Self {
-        Self { client: client.for_handle(), definition: Arc::new(definition), follows_name: false }
+        Self {
+            client: client.for_handle(),
+            definition: Arc::new(definition),
+            checker: Arc::default(),
+            follows_name: false,
+        }
     }
 
     pub(crate) fn following(self) -> Self {
@@ -214,8 +226,16 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
         again: Again,
     ) -> Result<A, WriteError> {
-        let (body, mut answer) = (self.inner.shared.body(request), None);
-        self.call_leader(partition, (kind.into(), &body), deadline, again, &mut decode_into(&mut answer)).await?;
+        let (shared, kind, mut answer) = (&self.inner.shared, kind.into(), None);
+        let body = match shared.mark.filter(|_| kind == Kind::Write) {
+            None => shared.body(request),
+            Some(mark) => {
+                let mut caller = shared.caller.borrow().clone();
+                caller.project = mark.append_to(&caller.project);
+                encode_request(&caller, request)
+            }
+        };
+        self.call_leader(partition, (kind, &body), deadline, again, &mut decode_into(&mut answer)).await?;
         Ok(answer.expect("a successful call has decoded its response"))
     }
 
@@ -307,8 +327,13 @@ fn call_root<'a, T: Transport>(
                 kind,
                 AnyKind::Base(Kind::Sync | Kind::Backup)
                     | AnyKind::Added(AddedKind::BackupExtended | AddedKind::HoldGroups | AddedKind::ListGenerations)
+                    | AnyKind::Added(AddedKind::RecordLoad)
             );
             tagged.fields.set(CLIENT_VERSION, states_version.then_some(&SPOKEN_VERSIONS.1));
+            if let (AnyKind::Added(AddedKind::ChangeGeneration), Some(WriteMark::Checked(checks))) = (kind, shared.mark)
+            {
+                tagged.fields.set(CHECKED_AGAINST, Some(&checks));
+            }
             match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, again, decode).await {
                 Err(failure) if rejects_tagged_fields(&failure.last) => {}
                 outcome => return outcome,

@@ -5,6 +5,8 @@ use std::time::Duration;
 use stoa_catalog::Who;
 use stoa_env::{Disk, PeerIdentity, Transport};
 use stoa_protocol::added_operations::{self, AddedKind, AddedOperation, AnyKind};
+use stoa_protocol::checks::CHECKED_AGAINST;
+use stoa_protocol::generation::GenerationCommand;
 use stoa_protocol::message::decode_request;
 use stoa_protocol::operations::{CLIENT_VERSION, REQUEST_ID, Right};
 use stoa_protocol::tagged::Tagged;
@@ -60,7 +62,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.list_generations(request!(ListGenerations), client_version!(ListGenerations), limit).await
             }
             AddedKind::ListRecentWrites => self.recent_writes(request!(ListRecentWrites), limit).await,
-            AddedKind::ChangeGeneration => self.change_generation(request!(ChangeGeneration), attempt).await,
+            AddedKind::ChangeGeneration => {
+                let checked_against =
+                    decode_request::<Tagged<GenerationCommand>>(body)?.1.fields.value(CHECKED_AGAINST)?;
+                self.change_generation(request!(ChangeGeneration), checked_against, attempt).await
+            }
             AddedKind::HoldGroups => {
                 let request = request!(HoldGroups);
                 self.note_older_lease(&request, client_version!(HoldGroups));
@@ -92,7 +98,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::CheckEvents => Ok(self.check_events(request!(CheckEvents), limit).await?.to_bytes()),
             AddedKind::ListStreamMarks => Ok(self.stream_marks(request!(ListStreamMarks), limit).await?.to_bytes()),
             AddedKind::AcceptClocks => self.accept_clocks(request!(AcceptClocks)).await,
-            AddedKind::RecordLoad => self.record_load(request!(RecordLoad), attempt).await,
+            AddedKind::RecordLoad => self.record_load(request!(RecordLoad), client_version!(RecordLoad), attempt).await,
+            AddedKind::ReportChecks => self.report_checks(request!(ReportChecks)),
             AddedKind::ListLoads => self.list_loads(request!(ListLoads), limit).await,
             AddedKind::SetTablePosition => self.set_table_position(request!(SetTablePosition), attempt).await,
             AddedKind::ListUnserved => self.list_unserved(request!(ListUnserved)).await,

@@ -31,7 +31,7 @@ use stoa_raft::{Epochs, NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, ope
 use crate::auth::audit::differences;
 use crate::metadata::dropped::refuse_dropped;
 use crate::metadata::listing::list;
-use crate::metadata::older_clients::{ListsDefinitions, check_extensions, encode_view};
+use crate::metadata::older_clients::{ListsDefinitions, check_extensions, encode_group, encode_view};
 use crate::metadata::propose::Attempt;
 use crate::{Node, federation};
 
@@ -489,7 +489,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 encode_view(catalog.open_view(&who, &request)?, catalog, client_version!(View))
             }
             ControlKind::Group => {
-                crate::generations::open_group(&state, asked!(Group, for)).map(|group| group.to_bytes())
+                let (project, who, request) = asked!(Group, for);
+                let group = crate::generations::open_group(&state, (project, who.clone(), request))?;
+                Ok(encode_group(group, catalog, &who, client_version!(Group)))
             }
             ControlKind::List => {
                 let (who, request) = asked!(List);

@@ -8,6 +8,7 @@ use crate::about::{FullName, Subject};
 use crate::backup::{BackupCommand, BackupDestinations};
 use crate::change::{ChangeAnswer, ChangeRequest};
 use crate::change_position::ChangePosition;
+use crate::checks::CheckResults;
 use crate::data_health::{DataHealth, NodeFindings};
 use crate::erasure::{ErasureScope, Salt};
 use crate::extension::Extended;
@@ -136,6 +137,8 @@ added_operations! {
     ListRecentWrites = 160, RecentWritesRequest => RecentWrites, Write, Freely, LOADS_VERSION;
     /// Adds or updates the record of a load that began this many microseconds ago.
     RecordLoad = 165, (Load, u64) => Empty, Find, Freely, LOADS_VERSION;
+    /// Tells any node about rows that a writer held back because of the checks with this fingerprint.
+    ReportChecks = 204, ((FeatureGroupId, u64), CheckResults) => Empty, Find, Freely, QUALITY_VERSION;
     /// The recent loads and the table positions of a feature group.
     ListLoads = 166, FullName => Loads, Find, Freely, LOADS_VERSION;
     /// Records how far a generation has been loaded from a Delta table.

@@ -36,6 +36,7 @@ use bytes::Bytes;
 use crate::catalog::FeatureGroup;
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::error::{ErrorBody, ErrorCode};
+use crate::expression::predicate::{Block, Cells};
 use crate::ids::FeatureGroupId;
 use crate::key::check_key;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX, GROUP_FEATURES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -283,6 +284,20 @@ impl RowBatch {
         };
         let of = |range: &Range<usize>| &self.bytes[range.clone()];
         ColumnValues { validity: of(validity), ends: ends.as_ref().map(of), width, values: of(values) }
+    }
+
+    /// Some rows of a column. The first is a multiple of 8.
+    pub(crate) fn block(&self, column: usize, rows: Range<usize>) -> Block<'_> {
+        let ColumnValues { validity, ends, width, values } = self.column(column);
+        let valid = validity[rows.start / 8..rows.end.div_ceil(8)]
+            .iter()
+            .rev()
+            .fold(0, |all, bits| all << 8 | u64::from(*bits));
+        let cells = match ends {
+            Some(ends) => Cells::EncodedOffsets(&ends.as_chunks().0[rows.start..=rows.end], values),
+            None => Cells::Fixed(width, &values[rows.start * width..rows.end * width]),
+        };
+        Block { ty: self.columns[column].ty, valid, rows: rows.len(), cells }
     }
 
     fn u32_at(&self, range: &Range<usize>, at: usize) -> usize {

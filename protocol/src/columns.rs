@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::expression::predicate::{Block, Cells, mask};
 use crate::grown::Grown;
 use crate::types::{FeatureType, Width};
 use crate::value::Value;
@@ -173,6 +174,15 @@ impl ValueColumn {
     /// Which rows have a value; `None` if all have.
     pub fn valid(&self) -> Option<&[bool]> {
         self.valid.as_deref()
+    }
+
+    pub(crate) fn block(&self, rows: Range<usize>) -> Block<'_> {
+        let valid = self.valid().map_or(u64::MAX, |valid| mask(valid[rows.clone()].iter().copied()));
+        let cells = match &self.values {
+            Values::Fixed { width, bytes } => Cells::Fixed(*width, &bytes[rows.start * width..rows.end * width]),
+            Values::Variable(Slices { ends, bytes }) => Cells::Offsets(&ends[rows.start..=rows.end], bytes),
+        };
+        Block { ty: self.ty, valid, rows: rows.len(), cells }
     }
 
     /// Appends the values of some rows; `ends` are of those of variable width.

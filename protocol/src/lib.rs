@@ -19,6 +19,7 @@ pub mod catalog;
 pub mod change;
 pub mod change_position;
 pub mod change_stream;
+pub mod checks;
 pub mod codec;
 pub mod columns;
 pub mod data_health;

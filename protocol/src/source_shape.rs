@@ -258,7 +258,7 @@ fn converts(result: T, column: T) -> bool {
     }
 }
 
-fn json_string(text: &str) -> String {
+pub(crate) fn json_string(text: &str) -> String {
     let escape = |letter| match letter {
         '"' | '\\' => format!("\\{letter}"),
         '\n' => "\\n".to_owned(),

@@ -23,10 +23,12 @@ pub fn convert_frame(
     emit: Py<PyAny>,
 ) -> PyResult<Outcome> {
     let (py, options, observed) = (batch.py(), Options::of(options)?, Observed::default());
+    let checker = (!options.is_copy).then(|| stoa_load::load_checker(&group.group, options.replace));
     let (group, request) = (group.group.definition(), options.request()?);
     with_frame(batch, |frame| {
         let opened = py.detach(|| {
-            let conversion = Conversion::of_frame(frame, group, &request)?;
+            let mut conversion = Conversion::of_frame(frame, group, &request)?;
+            conversion.set_checker(checker.unwrap_or_default());
             Ok::<_, LoadFailure>((conversion.fingerprint()?, conversion))
         });
         let (fingerprint, conversion) = match opened {

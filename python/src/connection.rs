@@ -101,7 +101,7 @@ impl Connection {
         let opened_at = self.client.catalog_version();
         let group = self.engine.wait(py, self.client.group(name))?.map_err(of_write)?;
         // The Python handle follows the name itself, and converts its input again.
-        let group = self.client.group_of(group.definition().clone());
+        let group = self.client.group_of(group.definition().clone()).with_checks(group.checker().checks());
         Ok(Group { group: group.into(), engine: self.engine.clone().into(), opened_at })
     }
 

@@ -110,6 +110,7 @@ impl Group {
 
     fn has_definition_of(&self, other: &Self) -> bool {
         self.group.definition() == other.group.definition()
+            && self.group.checker().checks() == other.group.checker().checks()
             && self.group.client().is_outdated() == other.group.client().is_outdated()
             && self.group.client().map().cluster == other.group.client().map().cluster
     }

@@ -7,6 +7,7 @@ mod answer;
 mod arrow;
 mod backfill;
 mod catalog;
+mod checks;
 mod connection;
 mod definition;
 mod engine;
@@ -46,6 +47,9 @@ mod _native {
 
     #[pymodule_export]
     use crate::backfill::{BackfillRows, convert_frame};
+
+    #[pymodule_export]
+    use crate::checks::{check_refusal, describe_checks, sum_checks};
 
     #[pymodule_export]
     use crate::load_job::{LoadJob, LoadPart, load_target};

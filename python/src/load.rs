@@ -10,9 +10,11 @@ use stoa_files::csv::Delimiter;
 use stoa_files::{DateOrder, DecimalSign};
 use stoa_load::{
     BadRow, Frame, JobOptions, JobReport, LoadFailure, LoadReport, LoadRequest, MemoryEstimate, OnBad, OpenLoad,
-    Progress, Replaced, TextOptions, UnknownColumns,
+    PreviewInput, Progress, Replaced, TextOptions, UnknownColumns,
 };
+use stoa_protocol::checks::CheckResults;
 
+use crate::checks::Checked;
 use crate::engine::Engine;
 use crate::error::invalid;
 
@@ -33,7 +35,10 @@ pub struct Options {
     ignore_unknown: bool,
     pub dry_run: bool,
     #[pyo3(default)]
-    replace: bool,
+    pub replace: bool,
+    /// The rows are copies from another history, which checks do not apply to.
+    #[pyo3(default)]
+    pub is_copy: bool,
     #[pyo3(default)]
     max_shrink: Option<f64>,
     #[pyo3(default)]
@@ -74,6 +79,7 @@ pub struct Report {
     bad: Vec<(u64, String)>,
     notes: Vec<String>,
     ignored_columns: Vec<String>,
+    checks: Vec<Checked>,
     loaded_before: bool,
     warning: Option<&'static str>,
     dry_run: bool,
@@ -119,6 +125,7 @@ pub struct Observed(Mutex<Seen>);
 struct Seen {
     progress: Option<(&'static str, u64, u64)>,
     bad: Vec<(u64, String)>,
+    checks: CheckResults,
     is_cancelled: bool,
 }
 
@@ -136,7 +143,10 @@ pub fn write(
             let (job, timeout) = (options.job(), options.history_timeout());
             return stoa_load::run_frame_job(group, &frame, &request, &job, timeout, observed.clone()).await;
         }
-        let report = stoa_load::preview_frame(group.definition(), &frame, &request, observed.clone()).await?.report;
+        let (input, checker) = (PreviewInput::Frame(frame.clone()), stoa_load::load_checker(group, options.replace));
+        let report =
+            stoa_load::preview_checked(input, group.definition(), checker, &request, observed.clone()).await?.0.report;
+        LoadFailure::of_checks(&observed.seen().checks, options.replace, &report).map_or(Ok(()), Err)?;
         if report.rows_bad > 0 && request.on_bad == OnBad::Abort {
             return Err(LoadFailure::BadRows(Box::new(report)));
         }
@@ -187,6 +197,7 @@ impl Report {
             rows_expired: report.fates.expired,
             rows_bad: report.rows_bad,
             bad,
+            checks: Vec::new(),
             loaded_before: report.was_loaded_before(),
             notes: report.notes,
             ignored_columns: report.ignored_columns,
@@ -262,7 +273,8 @@ impl Observed {
         };
         let bad = std::mem::take(&mut self.seen().bad);
         let warning = report.warning().filter(|_| failure.is_none());
-        (Report::new(report, bad, warning, options), failure)
+        let checks = Checked::all(std::mem::take(&mut self.seen().checks.all));
+        (Report { checks, ..Report::new(report, bad, warning, options) }, failure)
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
@@ -284,6 +296,10 @@ impl Progress for Observed {
         // The rows that were checked have not been loaded.
         let waiting = |(phase, rows, total)| ("waiting for history", if phase == "checking" { 0 } else { rows }, total);
         seen.progress = seen.progress.map(waiting);
+    }
+
+    fn check_results(&self, results: &CheckResults) {
+        self.seen().checks.extend(results.all.clone());
     }
 
     fn is_cancelled(&self) -> bool {

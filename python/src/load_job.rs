@@ -8,6 +8,7 @@ use stoa_load::{Fates, Job, LoadFailure, LoadReport, MemoryEstimate, Part, Repla
 use stoa_protocol::Wire;
 use tokio::sync::oneshot;
 
+use crate::checks::Checked;
 use crate::connection::decode;
 use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_load};
@@ -33,6 +34,7 @@ pub struct Counts {
     rows_expired: u64,
     notes: Vec<String>,
     ignored_columns: Vec<String>,
+    checks: Vec<Checked>,
 }
 
 #[pyclass]
@@ -75,6 +77,10 @@ impl LoadJob {
         Ok((ticket.to_bytes(), ticket.load_time_us, ticket.is_resumed))
     }
 
+    fn was_completed(&self) -> bool {
+        self.job.as_ref().is_some_and(|(job, _)| job.was_completed())
+    }
+
     fn needs_rows(&self) -> bool {
         self.job.as_ref().is_none_or(|(job, _)| job.needs_rows())
     }
@@ -100,6 +106,7 @@ impl LoadJob {
     }
 
     fn finish(&mut self, py: Python<'_>, total: Counts) -> PyResult<Finished> {
+        self.job.iter_mut().for_each(|(job, _)| job.set_checks(Checked::sum(&total.checks)));
         let total = LoadReport::from(total);
         let report = match self.job.take() {
             Some((job, _running)) => self.group.get().engine.wait(py, job.finish(&total))?.map_err(of_load)?,
@@ -117,6 +124,7 @@ impl LoadJob {
 
     /// Has no effect after `finish`.
     fn abort(&mut self, py: Python<'_>, total: Counts, can_resume: bool) -> PyResult<()> {
+        self.job.iter_mut().for_each(|(job, _)| job.set_checks(Checked::sum(&total.checks)));
         let (engine, total) = (&self.group.get().engine, LoadReport::from(total));
         match self.job.take() {
             Some((job, _running)) if can_resume => engine.wait(py, job.suspend(&total)),
@@ -158,6 +166,9 @@ impl LoadPart {
     fn new(group: &Group, ticket: &[u8], options: &Bound<'_, PyAny>, number: Option<u8>) -> PyResult<Self> {
         let options = Options::of(options)?;
         let mut part = Part::new(decode("ticket", ticket)?, options.request()?);
+        if options.replace {
+            part.set_replacing();
+        }
         let written = number.map(|number| {
             let (writer, (done, written)) =
                 (part.writer(group.group.client(), number, options.history_timeout()), oneshot::channel());
@@ -176,6 +187,7 @@ impl LoadPart {
 
     fn finish(&mut self, py: Python<'_>) -> PyResult<(Counts, Measured)> {
         let part = self.part.take().ok_or_else(closed)?;
+        let checks = Checked::all(part.check_results().all.clone());
         let (mut report, mut survey) = py.detach(|| part.finish());
         if let Some(written) = self.written.take() {
             let written = self.engine.wait(py, written)?.map_err(|_| closed())?.map_err(of_load)?;
@@ -184,7 +196,7 @@ impl LoadPart {
         }
         survey.limit(SAMPLE_MAX);
         Ok((
-            report.into(),
+            Counts { checks, ..report.into() },
             (
                 survey.rows,
                 (survey.bytes, survey.key_memory, survey.value_memory),
@@ -219,6 +231,7 @@ impl From<LoadReport> for Counts {
             rows_expired,
             notes,
             ignored_columns,
+            checks: Vec::new(),
         }
     }
 }

@@ -8,6 +8,7 @@ use stoa_env::RealTransport;
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 
+use crate::checks::Checked;
 use crate::connection::Connection;
 use crate::engine::{Engine, OfProcess};
 use crate::error::{invalid, of_admin};
@@ -37,11 +38,13 @@ impl RunningLoad {
         outcome: &str,
         counts: BTreeMap<String, u64>,
         generation: Option<u64>,
+        checks: Vec<Checked>,
     ) -> PyResult<()> {
         let all = [LoadOutcome::Finished, LoadOutcome::Skipped, LoadOutcome::Failed, LoadOutcome::Interrupted];
         let outcome = all.into_iter().find(|of| of.name() == outcome).ok_or_else(|| invalid("unknown load outcome"))?;
         self.running.update(|load| {
             load.counts.named_mut().for_each(|(name, count)| *count = counts.get(name).copied().unwrap_or(0));
+            load.set_checks(&Checked::sum(&checks));
             load.generation = generation.map_or(load.generation, FeatureGroupId);
         });
         self.engine.wait(py, self.running.end(outcome))?.map_err(of_admin)
@@ -61,6 +64,7 @@ pub struct Listed {
     ended_us: Option<i64>,
     outcome: &'static str,
     counts: BTreeMap<&'static str, u64>,
+    checks: Vec<Checked>,
 }
 
 #[pyfunction]
@@ -75,6 +79,7 @@ pub fn list_loads(py: Python<'_>, connection: &Connection, group: &str) -> PyRes
         ended_us: load.ended_us(),
         outcome: load.outcome.name(),
         counts: load.counts.named().collect(),
+        checks: Checked::all(load.checks()),
         name: Some(load.name).filter(|name| !name.is_empty()),
         principal: load.principal,
         input: load.input,

@@ -63,6 +63,40 @@ def test_a_view_over_a_shared_store_gets_its_grants(cluster):
     assert "u_age" in cluster.stoa("describe", "ads/rank@1")
 
 
+def test_expectations_become_checks_or_are_reported(cluster):
+    expectations = [
+        ("values_to_be_between", {"column": "price", "min_value": 0, "max_value": 99.5, "strict_min": True}),
+        ("values_to_be_in_set", {"column": "end", "value_set": ["it's", None, "b"]}),
+        ("values_to_not_be_null", {"column": "price", "mostly": 0.95}),
+        ("value_lengths_to_be_between", {"column": "end", "min_value": None, "max_value": 4}),
+        ("mean_to_be_between", {"column": "price", "min_value": 1}),
+        ("values_to_be_null", {"column": "price", "row_condition": "id > 1"}),
+        ("values_to_be_between", {"column": "id", "min_value": 0}),
+    ]
+    listed = [{"expectationType": f"expect_column_{kind}", "kwargs": json.dumps(of)} for kind, of in expectations]
+    types = {"id": "bigint", "price": "float", "end": "string"}
+    features = [{"name": name, "type": of, "primary": name == "id"} for name, of in types.items()]
+    group = {"type": "cachedFeaturegroupDTO", "id": 1, "name": "items", "version": 1, "features": features}
+
+    def imported(**suite):
+        export = group | {"onlineEnabled": True, "expectationSuite": {"expectations": listed, **suite}}
+        return run("hopsworks", json.dumps(export), "--project", "checked")
+
+    done = imported(validationIngestionPolicy="STRICT")
+    cluster.apply(done.stdout.replace(": id\n", ": checked_id\n"))
+    cluster.stoa("plan", "--check", cluster.dir / "definitions.yaml")
+    checks = json.loads(cluster.stoa("describe", "checked/items@1", "--json"))["checks"]
+    assert [(one["name"], one["expression"], one["mostly"]) for one in checks] == [
+        ("price_range", "price > 0 AND price <= 99.5", None),
+        ("end_in_set", "\"end\" IN ('it''s', 'b')", None),
+        ("price_not_null", "price IS NOT NULL", 0.95),
+        ("end_length", 'length("end") <= 4', None),
+    ]
+    assert len(left_out(done)) == 3 and "warn" not in done.stdout
+    assert imported(validationIngestionPolicy="ALWAYS").stdout.count('"warn"') == 4
+    assert "checks:" not in imported(runValidation=False).stdout
+
+
 def test_serving_keys_are_not_guessed():
     done = run("hopsworks", json.dumps({**json.loads(HOPSWORKS)[0], "servingKeys": None}))
     assert left_out(done) == {"feature view rank@1"} and "servingKeys" in done.stderr

@@ -9,6 +9,7 @@ mod bad_peers;
 mod bad_requests;
 mod blocked_stderr;
 mod change_stream;
+mod checks;
 mod closed_output;
 mod command_line;
 mod containers;

@@ -8,6 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use stoa_client::WriteError;
 use stoa_load::{BadRow, Progress};
 use stoa_protocol::ErrorCode;
+use stoa_protocol::checks::CheckResults;
 
 use super::bad_rows::BadRowsFile;
 use super::progress_file::{CHECKING, LOADING, ProgressFile, WAITING};
@@ -17,6 +18,7 @@ pub(super) struct Bar {
     bad_rows: Option<BadRowsFile>,
     progress: Option<Mutex<ProgressFile>>,
     write_error: OnceLock<WriteError>,
+    checks: Mutex<CheckResults>,
 }
 
 impl Bar {
@@ -27,7 +29,13 @@ impl Bar {
         };
         let style = ProgressStyle::with_template("{msg:9} {wide_bar} {human_pos}/{human_len} rows {per_sec} {eta}");
         bar.set_style(style.expect("the template is a constant that parses"));
-        Self { bar, bad_rows, progress: progress.map(Mutex::new), write_error: OnceLock::new() }
+        Self {
+            bar,
+            bad_rows,
+            progress: progress.map(Mutex::new),
+            write_error: OnceLock::new(),
+            checks: Mutex::default(),
+        }
     }
 
     pub fn begin(&self, file: &Path) {
@@ -48,6 +56,11 @@ impl Bar {
     /// The code that a node returned for the first failed batch.
     pub fn error_code(&self) -> Option<ErrorCode> {
         self.write_error.get()?.code()
+    }
+
+    /// The results for all inputs so far.
+    pub fn checks(&self) -> CheckResults {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn show(&self, phase: &'static str, rows: u64, total: Option<u64>) {
@@ -80,6 +93,9 @@ impl Progress for Bar {
     }
     fn bad_rows(&self, rows: &[BadRow]) {
         self.bad_rows.iter().for_each(|bad_rows| bad_rows.add(rows));
+    }
+    fn check_results(&self, results: &CheckResults) {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner).extend(results.all.clone());
     }
     fn write_failed(&self, error: &WriteError) {
         self.write_error.get_or_init(|| error.clone());

@@ -8,16 +8,17 @@ use std::path::Path;
 
 use serde_json::json;
 use stoa_files::TableRead;
-use stoa_load::{Conversion, Progress};
+use stoa_load::Conversion;
 
-use super::report::{Ended, json_of};
+use super::bar::Bar;
+use super::report::{Ended, json_of, with_checks};
 
 /// `interrupted` is the version of an earlier load that this one repeats.
 pub(super) fn run(
     conversion: &Conversion<'_>,
     file: &Path,
     interrupted: Option<u64>,
-    progress: &dyn Progress,
+    progress: &Bar,
 ) -> anyhow::Result<()> {
     let table = conversion.table().map(|TableRead { version, reading, rows_removed, warning, .. }| {
         json!({
@@ -48,6 +49,6 @@ pub(super) fn run(
         },
         Err(failure) => Ended::failed(file, failure, 0.0),
     };
-    writeln!(out, "{}", json_of(&ended))?;
+    writeln!(out, "{}", with_checks(json_of(&ended), &progress.checks().all))?;
     ended.failure.map_or(Ok(()), |failure| Err(failure.into()))
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use stoa_files::TableRead;
 use stoa_protocol::Value as Stamp;
+use stoa_protocol::checks::{CheckOutcome, CheckResult};
 
 use stoa_load::{LoadFailure, LoadReport, Replaced};
 
@@ -78,6 +79,21 @@ pub(super) fn with_replaced(mut report: Value, rows: Option<Replaced>) -> Value 
     report
 }
 
+/// A line for each check, except that those which no row has failed share one. Each line starts with a line break.
+pub(crate) fn describe_checks(results: &[CheckResult]) -> String {
+    let (clean, others): (Vec<_>, Vec<_>) = results.iter().partition(|of| of.checked > 0 && of.failed == 0);
+    let line =
+        |of: &CheckResult| format!("\n{}{of}", if of.outcome() == CheckOutcome::Warned { "warning: " } else { "" });
+    let passed = (!clean.is_empty())
+        .then(|| format!("\n{} passed for all rows", stoa_erasure::count(clean.len() as u64, "check")));
+    passed.into_iter().chain(others.into_iter().map(line)).collect()
+}
+
+pub(super) fn with_checks(mut report: Value, results: &[CheckResult]) -> Value {
+    report["checks"] = json!(stoa::operator::checks::CheckResult::all(results));
+    report
+}
+
 fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
     let report = &load.report;
     tell_file(load, lines);
@@ -107,7 +123,9 @@ fn tell_file(Ended { report, table, .. }: &Ended, lines: &mut Vec<String>) {
         let changes = since.map(|since| format!(": the changes since version {since} remove {keys}"));
         lines.push(format!("table version {version}{}", changes.unwrap_or_default()));
     }
-    lines.extend(report.notes.iter().map(|note| format!("note: {note}")));
+    lines.extend(
+        report.notes.iter().filter(|note| Some(*note) != report.check_refusal()).map(|note| format!("note: {note}")),
+    );
     lines.extend(report.bad.iter().map(|bad| format!("line {}: {}", bad.line, bad.reason)));
     let more = report.rows_bad - report.bad.len() as u64;
     if more > 0 {

@@ -122,7 +122,14 @@ impl Queues {
         };
         let sent = std::mem::take(&mut queue.sent);
         let Ok(skipped) = result else {
-            (queue.failures, queue.error) = (queue.failures.saturating_add(1), result.err());
+            let error = result.err().map(|error| match (error, &queue.error) {
+                // An earlier attempt may have been applied, for example before a check was added.
+                (WriteError::Rejected(last), &Some(WriteError::OutcomeUnknown { waited, .. })) => {
+                    WriteError::OutcomeUnknown { waited, last }
+                }
+                (error, _) => error,
+            });
+            (queue.failures, queue.error) = (queue.failures.saturating_add(1), error);
             return;
         };
         (queue.failures, queue.error) = (0, None);

@@ -348,7 +348,7 @@ impl State {
                 if known(&request.name) { Ok(answer.to_bytes()) } else { Err(missing()) }
             }
             Kind::Group => {
-                let (_, request) = decode_request::<GroupRequest>(body)?;
+                let request = decode_request::<tagged::Tagged<GroupRequest>>(body)?.1.message;
                 if known(&request.name) { Ok(product().to_bytes()) } else { Err(missing()) }
             }
             Kind::Read => {

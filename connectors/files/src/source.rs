@@ -5,8 +5,10 @@ mod columns;
 mod part;
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use stoa_protocol::FeatureGroup;
+use stoa_protocol::checks::{CheckResults, Checker};
 use xxhash_rust::xxh3::Xxh3Default;
 
 pub use self::chunks::{Chunk, Chunks, ColumnChunks};
@@ -38,6 +40,8 @@ pub struct SourceFile {
     /// How the columns of Parquet files are spelled.
     units: Units,
     check: RowCheck,
+    checker: Arc<Checker>,
+    check_results: OnceLock<CheckResults>,
     rows_total: Option<u64>,
     notes: Vec<String>,
     /// The ID of the table, and what is read of it.
@@ -116,12 +120,36 @@ impl SourceFile {
         notes.extend(Columns::note_on_extra(parts.iter().map(|part| &*part.columns), group));
         let check = RowCheck::new(group, &parts[0].columns.features, options.load_time_us);
         let rows_total = parts.iter().map(Part::rows_total).sum();
-        Ok(Self { origin: origin.clone(), path, parts, units, check, rows_total, notes, table: None })
+        let (checker, check_results) = Default::default();
+        Ok(Self {
+            origin: origin.clone(),
+            path,
+            parts,
+            units,
+            check,
+            checker,
+            check_results,
+            rows_total,
+            notes,
+            table: None,
+        })
     }
 
     /// Gives the load another time than the options had: one that goes on keeps that of its beginning.
     pub fn set_load_time(&mut self, load_time_us: i64) {
         self.check.load_time_us = load_time_us;
+    }
+
+    /// Makes the rows invalid that these checks reject.
+    pub fn set_checker(&mut self, checker: Arc<Checker>) {
+        if !Arc::ptr_eq(&self.checker, &checker) {
+            (self.checker, self.check_results) = (checker, OnceLock::new());
+        }
+    }
+
+    /// The results of the first complete reading. They count the rows that are otherwise valid.
+    pub fn check_results(&self) -> CheckResults {
+        self.check_results.get().cloned().unwrap_or_else(|| self.checker.no_results())
     }
 
     /// The places of the features that the file has, ascending: the order of the values of its rows.

@@ -133,6 +133,8 @@ impl Cluster {
         let is_current =
             details.answer.sources.iter().any(|status| source.matches(status, &details.extensions(status)));
         ensure!(is_current, "the source has just been changed");
+        let has_same_checks = source.group.checker().is_empty() || source.has_checks_of(&self.group(&source.status)?);
+        ensure!(has_same_checks, "the feature group's checks have just been changed");
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use stoa_protocol::source_status::{Checkpoint, SourceStatus};
 use stoa_protocol::{FeatureGroup, text};
 use stoa_records::{Action, Failure, Row, Rows};
 
+use crate::checks::RecordChecks;
 use crate::cluster::{self, Cluster};
 use crate::kafka::Kafka;
 use crate::offsets::{Topic, check_last_record, resume_offset};
@@ -45,6 +46,7 @@ pub fn run(cluster: &Cluster, kafka: &Kafka, only: &[String]) -> anyhow::Result<
 fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::Result<()> {
     let source = cluster.open_source(&source.definition.full_name())?;
     let mut decoder = cluster::decoder(cluster, kafka, &source)?;
+    let mut checks = RecordChecks::new(&source);
     let (group, source) = (source.group.definition(), &source.status);
     let consumer = kafka.consumer(cluster.id(), &source.definition)?;
     let topic = Topic { consumer: &consumer, name: &source.definition.topic };
@@ -71,7 +73,7 @@ fn preview(cluster: &Cluster, kafka: &Kafka, source: &SourceStatus) -> anyhow::R
             return decoder.prime(record, cluster.now_us()).map(ControlFlow::Continue).map_err(anyhow::Error::msg);
         }
         let place = format!("  partition {} offset {offset}", record.partition);
-        let decoded = decoder.decode(record, cluster.now_us(), &mut rows);
+        let decoded = decoder.decode(record, cluster.now_us(), &mut rows).and_then(|()| checks.check(&rows));
         let added = decoder.take_counts();
         counts.add(&added);
         let (is_filtered, filtered) = (added.passed.missed() > 0, counts.passed.missed());

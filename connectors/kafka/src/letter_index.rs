@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use stoa_protocol::source::SourceDefinition;
+use stoa_protocol::source_status::Checkpoint;
 use stoa_records::Record;
 
 use crate::cluster::Cluster;
@@ -40,6 +41,13 @@ impl LetterIndex {
 
     pub fn contains(&self, offset: i64, record: &Record<'_>) -> bool {
         self.0.get(&(record.partition, offset, record.timestamp_ms)) == Some(&true)
+    }
+
+    /// The offset from which no dead letter that a checkpoint has counted can have expired.
+    pub fn complete_from(&self, checkpoint: &Checkpoint) -> i64 {
+        let &Checkpoint { partition, next_offset, dead_letters, .. } = checkpoint;
+        let mut kept = self.0.range((partition, 0, None)..(partition, next_offset.max(0), None));
+        if kept.clone().count() as u64 >= dead_letters { 0 } else { kept.next().map_or(next_offset, |(at, _)| at.1) }
     }
 
     /// Also true for a letter that a replay leaves out, such as one from an earlier release.

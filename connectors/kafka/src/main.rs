@@ -6,6 +6,7 @@
 mod batches;
 mod capture;
 mod checkpoints;
+mod checks;
 mod cluster;
 mod dead_letters;
 mod dry_run;

@@ -13,6 +13,7 @@ use stoa_records::{Action, Failure, Rows};
 
 use self::successors::Successors;
 use crate::capture::{Capture, Input};
+use crate::checks::RecordChecks;
 use crate::cluster::{self, Cluster};
 use crate::dead_letters::DeadLetter;
 use crate::kafka::Kafka;
@@ -68,7 +69,7 @@ pub struct Outcome {
 impl Outcome {
     /// `decoded` says whether the letter has rows, or why it is unusable.
     fn count(&mut self, (partition, offset): Position, decoded: Result<bool, String>) {
-        match decoded {
+        match decoded.and_then(|()| checks.check(&rows)) {
             Ok(true) => self.written += 1,
             Ok(false) => self.skipped += 1,
             Err(reason) => {
@@ -122,6 +123,7 @@ fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source, truncates: Tru
     let horizon_us = cluster.now_us().saturating_sub(source.group.definition().late_horizon_us);
     let (mut decoder, mut sink) = (cluster::decoder(cluster, kafka, source)?, Sink::new(cluster, source));
     let mut capture = Capture::new(cluster, kafka, source, Input::DeadLetters);
+    let mut checks = RecordChecks::new(source);
     let mut successors = Successors::new(cluster, kafka, source);
     let (mut rows, mut outcome, mut old) = (Rows::default(), Outcome::default(), 0);
     for_each_letter(cluster, kafka, source.definition(), |letter| {

@@ -11,6 +11,7 @@ use stoa_protocol::source_status::Checkpoint;
 use stoa_records::{Decoder, Failure, Record, Rows, SchemaId};
 
 use crate::capture::{Capture, Input, Queues, Snapshots};
+use crate::checks::RecordChecks;
 use crate::cluster::{self, Cluster};
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
 use crate::guard::Guard;
@@ -33,6 +34,7 @@ pub struct Round<'a> {
     pub queues: Queues,
     snapshots: Snapshots,
     sink: Sink,
+    checks: RecordChecks,
     /// Only for aggregates.
     guard: Option<Guard<'a>>,
     dead_letter_topic: DeadLetterTopic,
@@ -56,6 +58,7 @@ impl<'a> Round<'a> {
             queues: Queues::new(),
             snapshots: Snapshots::default(),
             sink: Sink::new(cluster, source),
+            checks: RecordChecks::new(source),
             guard: source.group.definition().has_aggregates().then(|| Guard::new(cluster, kafka, source)),
             dead_letter_topic: DeadLetterTopic::new(kafka, source.definition()),
             rows: Rows::default(),
@@ -138,6 +141,7 @@ impl<'a> Round<'a> {
     pub fn submit(&mut self) -> anyhow::Result<Submitted> {
         (self.records, self.dead_letter_bytes) = (0, 0);
         let counts = self.decoder.take_counts();
+        self.checks.report(self.cluster, self.source);
         let number = self.send().inspect_err(|_| {
             self.sink.take();
             self.capture.clear();
@@ -170,7 +174,8 @@ impl<'a> Round<'a> {
 
     /// Returns why the record is unusable, if it is.
     fn add_rows(&mut self, record: &Record<'_>, offset: i64, now_us: i64) -> anyhow::Result<Option<String>> {
-        match self.decoder.decode(record, now_us, &mut self.rows).and_then(|()| self.sink.check(&self.rows)) {
+        let decoded = self.decoder.decode(record, now_us, &mut self.rows).and_then(|()| self.sink.check(&self.rows));
+        match decoded.and_then(|()| self.checks.check(&self.rows)) {
             Err(Failure::Unavailable(reason)) => anyhow::bail!(reason),
             Err(Failure::SchemaChanged(reason)) => anyhow::bail!(MustStop(reason)),
             Err(Failure::Unusable(reason)) => return Ok(Some(reason)),

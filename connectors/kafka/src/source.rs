@@ -26,6 +26,10 @@ impl Source {
         (self.status.epoch, self.definition(), &self.extensions) == (status.epoch, &status.definition, extensions)
     }
 
+    pub fn has_checks_of(&self, group: &Group<QuicTransport>) -> bool {
+        self.group.checker().checks() == group.checker().checks()
+    }
+
     pub fn streams(&self) -> SourceStreams {
         streams(self.definition(), &self.extensions)
     }

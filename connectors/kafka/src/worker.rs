@@ -203,7 +203,9 @@ impl Worker<'_> {
             let extensions = details.extensions(source);
             let is_active = !source.paused && source.stopped.is_none();
             let is_same = |run: &Run| {
-                run.source.matches(source, &extensions) && run.source.group.definition() == group.definition()
+                run.source.matches(source, &extensions)
+                    && run.source.group.definition() == group.definition()
+                    && run.source.has_checks_of(&group)
             };
             if let Some(running) = self.running.get(&name).filter(|running| is_same(&running.run)) {
                 running.run.is_active.store(is_active, Ordering::Relaxed);

@@ -1,7 +1,10 @@
 //! Converts a file or a frame into row batches in input order, without sending them. A backfill stores these as history.
 
+use std::sync::Arc;
+
 use stoa_env::{Clock, RealClock};
 use stoa_files::{Remote, TableRead};
+use stoa_protocol::checks::Checker;
 use stoa_protocol::limits::BATCH_ROWS_MAX;
 use stoa_protocol::map::{PartitionInfo, PartitionSet};
 use stoa_protocol::{FeatureGroup, PartitionId, RowBatch, Wire};
@@ -47,6 +50,11 @@ impl<'a> Conversion<'a> {
     /// As [`Self::of_file`].
     pub fn of_table(table: &TableInput, group: &'a FeatureGroup, request: &'a LoadRequest) -> Result<Self, LoadError> {
         Ok(Self { source: table.open(request, group, options_of(request))?, group, request })
+    }
+
+    /// Applies [checks](super::load_checker) to each row. The caller judges their results, which go to its progress.
+    pub fn set_checker(&mut self, checker: Arc<Checker>) {
+        self.source.set_checker(checker);
     }
 
     /// What is read of a table, if the input is one.
@@ -100,6 +108,7 @@ impl<'a> Conversion<'a> {
                 return Ok(report);
             }
         }
+        progress.check_results(&self.source.check_results());
         if has_failed(&report) {
             return Err(LoadFailure::BadRows(Box::new(report)));
         }

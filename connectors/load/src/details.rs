@@ -14,6 +14,8 @@ pub const EXACT_START: Tag<bool> = Tag::new(3);
 pub const ROLLBACK_TO: Tag<i64> = Tag::new(4);
 /// Set if the load failed before its first write.
 pub const WROTE_NOTHING: Tag<bool> = Tag::new(5);
+/// For a load that skips invalid rows: the fingerprint of the checks that reject rows.
+pub(super) const ROW_FILTER: Tag<u64> = Tag::new(89);
 
 #[derive(Default)]
 pub(super) struct LogEnds {

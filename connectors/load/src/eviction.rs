@@ -78,6 +78,7 @@ impl<T: Transport> Job<T> {
         earlier_inputs: &[u64],
     ) -> Result<EvictionCheck, LoadFailure> {
         let (target, session, name) = (self.target(), found.session, self.group.definition().full_name());
+        self.check_row_filter(session).await?;
         if !target.definition().has_aggregates() || !self.needs_rows() {
             return Ok(EvictionCheck::default());
         }

@@ -10,13 +10,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use stoa_client::pipeline::BATCHES_IN_FLIGHT_MAX;
 use stoa_client::{Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
-use stoa_env::{Clock, RealClock, Transport};
+use stoa_env::Transport;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::judge::Judge;
 use super::pacer::HISTORY_TIMEOUT;
-use super::preview::read_all;
-use super::reading::apart;
+use super::preview::{PreviewInput, preview_checked};
 use super::run::{NO_SESSION, partitions_of};
 use super::steps::{BATCH_DEADLINE, write_whole};
 use super::{
@@ -93,11 +92,7 @@ pub async fn preview_frame(
     request: &LoadRequest,
     progress: Arc<dyn Progress>,
 ) -> Result<Preview, LoadError> {
-    let now_us = RealClock.wall().0;
-    let options = request.options(request.at_us.unwrap_or(now_us));
-    let (frame, name, group) = (frame.clone(), request.file.clone(), group.clone());
-    let read = move || read_all(&SourceFile::of_frame(frame, &name, &group, options)?, &group, now_us, &*progress);
-    apart("check the frame", read).await?
+    Ok(preview_checked(PreviewInput::Frame(frame.clone()), group, Arc::default(), request, progress).await?.0)
 }
 
 async fn write_directly<T: Transport>(
@@ -108,9 +103,14 @@ async fn write_directly<T: Transport>(
 ) -> Result<LoadReport, LoadFailure> {
     let now_us = group.client().cluster_time_us().await;
     let options = request.options(request.at_us.unwrap_or(now_us));
-    let source = SourceFile::of_frame(frame.clone(), &request.file, group.definition(), options)?;
+    let mut source = SourceFile::of_frame(frame.clone(), &request.file, group.definition(), options)?;
+    source.set_checker(group.checker().clone());
     let mut report = LoadReport { began_us: request.at_us.is_none().then_some(now_us), ..LoadReport::of(&source) };
     let batches = batches_of(group, &source, progress, &mut report)?;
+    let results = source.check_results();
+    progress.check_results(&results);
+    group.report_checks(&results).await;
+    LoadFailure::of_checks(&results, false, &report).map_or(Ok(()), Err)?;
     if report.rows_bad > 0 && request.on_bad == OnBad::Abort {
         return Err(LoadFailure::BadRows(Box::new(report)));
     }

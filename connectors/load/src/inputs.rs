@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_env::{Clock, RealClock, Transport};
+use stoa_protocol::checks::CheckResults;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::details;
 use super::repeat::Repeat;
 use super::{
     BadRow, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced, Silent, Survey,
+    load_checker,
 };
 
 /// The result of [`run_job`].
@@ -53,7 +55,9 @@ pub async fn run_job<T: Transport>(
     };
     let mut has_begun = false;
     let state = (&mut written, &mut at, &mut has_begun);
-    let result = Box::pin(write_all(&mut job, &mut inputs, &options, progress, state)).await;
+    let result = Box::pin(write_all(&mut job, &mut inputs, &options, progress.clone(), state)).await;
+    job.set_checks(check_results(&inputs));
+    progress.check_results(&job.checks);
     let mut total = LoadReport::default();
     written.iter().map(|(report, _)| report).for_each(|report| total.add(report));
     let result = match result {
@@ -99,27 +103,56 @@ async fn write_all<T: Transport>(
     let checks_overlap =
         job.needs_rows() && options.replace.is_none() && !options.force && !Box::pin(job.has_written_events()).await?;
     let (mut survey, mut checks) = (Survey::default(), Vec::new());
+    let (replaces, is_judged) = (options.replace.is_some(), !job.was_completed());
+    // A check that is newer than a completed load must not fail its retry.
+    let checker = if is_judged || (job.row_filter != 0 && !replaces) {
+        load_checker(&job.group, replaces)
+    } else {
+        Arc::default()
+    };
+    let has_mostly = checker.checks().all.iter().any(|check| !check.warns && !check.rejects_rows());
+    let mut invalid = None;
     for (at, input) in inputs.iter_mut().enumerate() {
         let (start, aborts) = (RealClock.boot(), input.request.on_bad == OnBad::Abort);
         *current = Some(at);
+        input.set_checker(checker.clone()).await?;
         if let Some(time_us) = job.fixed_time_us() {
             input.set_load_time(time_us).await?;
         }
-        if aborts || options.replace.is_some() || !job.needs_rows() {
+        if aborts || replaces || has_mostly || !job.needs_rows() {
             progress.begin_input(&input.request.file);
             let progress = if aborts || !job.needs_rows() { progress.clone() } else { quiet.clone() };
             survey.merge(&input.survey(progress).await?);
-            input.bad_rows().filter(|_| aborts).map_or(Ok(()), Err)?;
+            invalid = invalid.or_else(|| Some((at, input.bad_rows().filter(|_| aborts)?)));
+            // `mostly` needs all inputs.
+            if invalid.is_some() && !has_mostly {
+                break;
+            }
         }
-        if checks_overlap {
+        if checks_overlap && invalid.is_none() {
             let note = Box::pin(super::overlap::check(input, quiet.clone())).await?;
             input.report.notes.extend(note);
         }
         checks.push(RealClock.boot().since(start));
     }
     *current = None;
+    if let Some(refused) = refusal(inputs, replaces).filter(|_| is_judged) {
+        // Skipped rows are otherwise listed during the write.
+        for input in inputs
+            .iter_mut()
+            .filter(|of| of.request.on_bad == OnBad::Skip && of.bad_rows().is_some() && job.needs_rows())
+        {
+            progress.begin_input(&input.request.file);
+            input.survey(progress.clone()).await?;
+        }
+        invalid = Some(refused);
+    }
+    if let Some((at, failure)) = invalid {
+        *current = Some(at);
+        return Err(failure);
+    }
     job.check_room(&survey).await?;
-    let sessions = Vec::from_iter(inputs.iter().map(OpenLoad::session_prefix));
+    let sessions = Vec::from_iter(inputs.iter().map(|input| input.session_prefix(job)));
     let mut earlier = Vec::new();
     for (at, input) in inputs.iter_mut().enumerate() {
         let (start, repeat) = (RealClock.boot(), job.once().unwrap_or(Repeat::IfChanged(&sessions[at + 1..])));
@@ -146,6 +179,16 @@ async fn write_all<T: Transport>(
         written.push((report, checks[at] + RealClock.boot().since(start)));
     }
     Ok(())
+}
+
+fn check_results<T: Transport>(inputs: &[OpenLoad<T>]) -> CheckResults {
+    inputs.iter().flat_map(|input| input.source().check_results().all).collect()
+}
+
+/// If checks refuse the inputs together, the failure, with the report of the first input that they would refuse.
+fn refusal<T: Transport>(inputs: &[OpenLoad<T>], replaces: bool) -> Option<(usize, LoadFailure)> {
+    let at = inputs.iter().position(|input| input.source().check_results().refusal(replaces).is_some()).unwrap_or(0);
+    Some((at, LoadFailure::of_checks(&check_results(inputs), replaces, &inputs[at].checked.as_ref()?.0)?))
 }
 
 /// Progress of a pass whose invalid rows another pass reports.

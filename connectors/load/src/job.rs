@@ -5,6 +5,7 @@ use std::time::Duration;
 use stoa_client::{AdminError, Group, RunningLoad, WriteError};
 use stoa_env::Transport;
 use stoa_files::TableRead;
+use stoa_protocol::checks::{CheckResults, WriteMark};
 use stoa_protocol::generation::{Cause, Fill};
 use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
@@ -59,6 +60,11 @@ pub struct Job<T: Transport> {
     pub(super) request: LoadRequest,
     pub(super) content: u128,
     pub(super) identity: u64,
+    /// Its identities with either value of `on_bad`, which share their sessions.
+    pub(super) identities: [u64; 2],
+    /// [`details::ROW_FILTER`], or 0.
+    pub(super) row_filter: u64,
+    pub(super) checks: CheckResults,
     max_shrink: f64,
     changes: Option<TableRead>,
     pub(super) record: RunningLoad<T>,
@@ -78,6 +84,9 @@ impl<T: Transport> Job<T> {
         content: u128,
         options: &JobOptions,
     ) -> Result<Self, LoadFailure> {
+        let checks = group.checker().checks();
+        let marked = (!checks.all.is_empty()).then(|| group.clone().marked(WriteMark::Checked(checks.fingerprint())));
+        let group = marked.as_ref().unwrap_or(group);
         let (client, identity) = (group.client(), identity_of(request, content, options));
         let mode = match (options.replace, options.changes) {
             (Some(_), _) => LoadMode::Replace,
@@ -93,12 +102,20 @@ impl<T: Transport> Job<T> {
         if let Some(as_of_us) = &options.as_of_us {
             details::set(&mut load, details::ROLLBACK_TO, as_of_us);
         }
+        let row_filter = if request.on_bad == OnBad::Skip { checks.row_fingerprint() } else { 0 };
+        if row_filter != 0 {
+            details::set(&mut load, details::ROW_FILTER, &row_filter);
+        }
         let (record, max_shrink) = (client.begin_load(load).await, options.replace.unwrap_or(1.0));
         let mut job = Self {
             group: group.clone(),
             request: request.clone(),
             content,
             identity,
+            identities: [OnBad::Abort, OnBad::Skip]
+                .map(|on_bad| identity_of(&LoadRequest { on_bad, ..request.clone() }, content, options)),
+            row_filter,
+            checks: CheckResults::default(),
             max_shrink,
             changes: options.changes,
             record,
@@ -137,6 +154,11 @@ impl<T: Transport> Job<T> {
         self.finished.is_none() && self.replacement.as_ref().is_none_or(Replacement::needs_rows)
     }
 
+    /// Whether an earlier run has completed the load, so that checks have nothing left to refuse.
+    pub fn was_completed(&self) -> bool {
+        self.finished.is_some() || self.replacement.as_ref().is_some_and(|replacement| replacement.staged.is_none())
+    }
+
     /// Checks that there is memory for a replacement.
     ///
     /// # Errors
@@ -159,6 +181,11 @@ impl<T: Transport> Job<T> {
             Err(failure) => return Err(self.fail(total, failure).await),
         }
         report.notes.extend(self.replacement.iter_mut().flat_map(|replacement| replacement.notes.drain(..)));
+        if report.replaced.is_some() && total.rows_bad > 0 {
+            report
+                .notes
+                .push("keys that had only invalid rows were removed; `stoa rollback` undoes the replacement".into());
+        }
         if let Some((_, true)) = self.finished {
             report.notes.push("this load applies only once, and a replacement has since removed its rows".into());
         }
@@ -242,7 +269,10 @@ impl<T: Transport> Job<T> {
 
     async fn switch(&mut self, total: &LoadReport) -> Result<Option<Replaced>, LoadFailure> {
         let Some(replacement) = &mut self.replacement else { return Ok(None) };
-        if total.rows_bad > 0 && self.request.on_bad == OnBad::Abort {
+        LoadFailure::of_checks(&self.checks, true, total)
+            .filter(|_| replacement.staged.is_some())
+            .map_or(Ok(()), Err)?;
+        if total.rows_bad > 0 && self.request.on_bad == OnBad::Abort && replacement.staged.is_some() {
             return Err(LoadFailure::BadRows(Box::new(total.clone())));
         }
         let (valid, received) = (total.rows_read - total.rows_bad, total.rows_acknowledged);

@@ -10,6 +10,7 @@
 //! A [`Job`] records a load, and stages and switches the generation of one that replaces all rows.
 
 mod batcher;
+mod checks;
 mod conversion;
 pub mod details;
 mod estimate;
@@ -41,6 +42,7 @@ mod survey;
 mod table;
 
 pub use batcher::{Batcher, ReadyBatch};
+pub use checks::load_checker;
 pub use conversion::Conversion;
 pub use estimate::MemoryEstimate;
 pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, run_frame_job, write_frame, write_frame_with_history_timeout};
@@ -51,7 +53,7 @@ pub use lanes::{LaneFailure, Lanes};
 pub use open::OpenLoad;
 pub use pacer::{ArchiverStalled, HISTORY_TIMEOUT, Pacer};
 pub use parts::{Part, Ticket};
-pub use preview::{Preview, preview, preview_from};
+pub use preview::{Preview, PreviewInput, preview, preview_checked, preview_from};
 pub use reading::{Input, Item};
 pub use rebuild::Rebuild;
 pub use replacement::{MAX_SHRINK, Replaced};

@@ -6,6 +6,7 @@ use std::time::Duration;
 use stoa_client::{Client, Group};
 use stoa_env::{Clock, RealClock, Transport};
 use stoa_files::Remote;
+use stoa_protocol::checks::Checker;
 use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, Wire};
@@ -30,12 +31,13 @@ pub struct OpenLoad<T: Transport> {
     set: PartitionSet,
     open: Arc<Opener>,
     source: Arc<SourceFile>,
+    checker: Arc<Checker>,
     digest: u128,
     session: LoadSession,
     history_timeout: Option<Duration>,
     pub(super) report: LoadReport,
     /// The report of a check, and the newest event time.
-    checked: Option<(LoadReport, Option<i64>)>,
+    pub(super) checked: Option<(LoadReport, Option<i64>)>,
 }
 
 impl<T: Transport> OpenLoad<T> {
@@ -94,6 +96,7 @@ impl<T: Transport> OpenLoad<T> {
         let (session, _) = find_session(group.client(), &identity, own_now_us).await.map_err(LoadFailure::Session)?;
         let (report, source, history_timeout) = (LoadReport::of(&source), Arc::new(source), Some(HISTORY_TIMEOUT));
         let mut load = Self {
+            checker: group.checker().clone(),
             group,
             request: request.clone(),
             table: None,
@@ -168,19 +171,30 @@ impl<T: Transport> OpenLoad<T> {
     }
 
     /// The upper half of its sessions, if it may be written more than once.
-    pub(super) fn session_prefix(&self) -> u64 {
-        let identity = self.request.identity(&self.name, self.digest, self.group(), &self.set);
+    pub(super) fn session_prefix(&self, job: &Job<T>) -> u64 {
+        let identity = self.request.identity(&self.name, job.session_digest(self.digest), self.group(), &self.set);
         identity.hash_under(Repeat::Always.schema(&identity))
+    }
+
+    pub(super) async fn set_checker(&mut self, checker: Arc<Checker>) -> Result<(), LoadError> {
+        if self.checker.is_empty() && checker.is_empty() {
+            return Ok(());
+        }
+        self.checker = checker;
+        self.set_load_time(self.request.at_us.unwrap_or(self.session.now_us)).await
     }
 
     pub(super) async fn set_load_time(&mut self, time_us: i64) -> Result<(), LoadError> {
         self.report.began_us = self.request.at_us.is_none().then_some(time_us);
         if let Some(source) = Arc::get_mut(&mut self.source) {
             source.set_load_time(time_us);
+            source.set_checker(self.checker.clone());
         } else {
             // The caller has kept a clone.
             let (open, group, options) = (self.open.clone(), self.group().clone(), self.request.options(time_us));
-            self.source = Arc::new(apart("open the file", move || open(&group, options)).await??);
+            let mut source = apart("open the file", move || open(&group, options)).await??;
+            source.set_checker(self.checker.clone());
+            self.source = Arc::new(source);
         }
         Ok(())
     }
@@ -224,7 +238,7 @@ impl<T: Transport> OpenLoad<T> {
         progress: Arc<dyn Progress>,
     ) -> Result<LoadReport, LoadFailure> {
         let (target, name, set) = (job.target(), self.name.clone(), partitions_of(job.target())?);
-        let identity = job.request.identity(&name, self.digest, target.definition(), &set);
+        let identity = job.request.identity(&name, job.session_digest(self.digest), target.definition(), &set);
         let mut found = repeat.session(target, &identity).await?;
         if job.once().is_none() && found.session.is_known && self.had_future_rows(found.session.at_us()).await? {
             found = found.restarted(&identity, repeat.schema(&identity));

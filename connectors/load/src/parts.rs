@@ -9,6 +9,7 @@ use std::time::Duration;
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::FeatureGroup;
+use stoa_protocol::checks::{CheckResults, Checker, Checks, WriteMark};
 use stoa_protocol::map::PartitionSet;
 
 use super::eviction::EvictionCheck;
@@ -36,8 +37,9 @@ pub struct Ticket {
     session: u128,
     now_us: i64,
     check: EvictionCheck,
+    checks: Checks,
 }
-stoa_protocol::wire_struct!(Ticket { load_time_us, is_resumed, current, target, set, session, now_us, check });
+stoa_protocol::wire_struct!(Ticket { load_time_us, is_resumed, current, target, set, session, now_us, check, checks });
 
 impl<T: Transport> Job<T> {
     /// Fixes the sessions and the load time of the parts.
@@ -47,7 +49,7 @@ impl<T: Transport> Job<T> {
     pub async fn ticket(&self) -> Result<Ticket, LoadFailure> {
         let (target, set) = (self.target(), partitions_of(self.target())?);
         let name = self.request.name.as_deref().unwrap_or_default();
-        let identity = self.request.identity(name, self.content, target.definition(), &set);
+        let identity = self.request.identity(name, self.session_digest(self.content), target.definition(), &set);
         let found = self.once().unwrap_or(Repeat::Always).session(target, &identity).await?;
         let LoadSession { id, is_known, now_us } = found.session;
         let session = if is_known { id & !0xff } else { id.next_multiple_of(0x100) };
@@ -58,6 +60,7 @@ impl<T: Transport> Job<T> {
             target: target.definition().clone(),
             check: Box::pin(self.begin_session(&found, &[])).await?,
             set: found.set,
+            checks: self.group.checker().checks().clone(),
             session,
             now_us,
         })
@@ -82,6 +85,7 @@ impl Ticket {
             current,
             set,
             session: 0,
+            checks: group.checker().checks().clone(),
             check: EvictionCheck::default(),
             now_us,
         })
@@ -102,12 +106,34 @@ pub struct Part {
     output: Option<Output>,
     report: LoadReport,
     survey: Survey,
+    checker: Arc<Checker>,
+    check_results: CheckResults,
 }
 
 impl Part {
     /// It only checks the rows, unless [`Self::writer`] is called first.
     pub fn new(ticket: Ticket, request: LoadRequest) -> Self {
-        Self { ticket, request, batcher: None, output: None, report: LoadReport::default(), survey: Survey::default() }
+        let checker = Arc::new(Checker::new(&ticket.checks, &ticket.target));
+        Self {
+            check_results: checker.no_results(),
+            checker,
+            ticket,
+            request,
+            batcher: None,
+            output: None,
+            report: LoadReport::default(),
+            survey: Survey::default(),
+        }
+    }
+
+    /// For a part of a replacement, whose omitted features are checked with their defaults.
+    pub fn set_replacing(&mut self) {
+        self.checker = Arc::new(Checker::for_load(&self.ticket.checks, &self.ticket.target, true));
+    }
+
+    /// The results so far. Their sum over all parts is for [`Job::set_checks`].
+    pub fn check_results(&self) -> &CheckResults {
+        &self.check_results
     }
 
     /// The task that writes the rows as part `number`. It must run on another thread than [`Self::push`].
@@ -118,7 +144,7 @@ impl Part {
         history_timeout: Option<Duration>,
     ) -> impl Future<Output = Result<LoadReport, LoadFailure>> + use<T> {
         let ((output, input), client) = (channel(), client.clone());
-        let Ticket { current, target, set, session, is_resumed, now_us, mut check, .. } = self.ticket.clone();
+        let Ticket { current, target, set, session, is_resumed, now_us, mut check, checks, .. } = self.ticket.clone();
         self.output = Some(output);
         async move {
             if target.has_aggregates() && set.partitions.iter().any(|partition| client.has_left(partition.id)) {
@@ -131,7 +157,10 @@ impl Part {
             let progress: Arc<dyn Progress> = Arc::new(Silent);
             let pacer =
                 history_timeout.map(|timeout| (Pacer::new(client.group_of(current), timeout), progress.clone()));
-            let target = client.group_of(target);
+            let mut target = client.group_of(target);
+            if !checks.all.is_empty() {
+                target = target.marked(WriteMark::Checked(checks.fingerprint()));
+            }
             let lanes = Lanes::new(target.clone(), session, progress, None);
             transfer(input, lanes, (&check, &target, session.id), pacer, LoadReport::default()).await
         }
@@ -143,7 +172,8 @@ impl Part {
     /// If the columns do not fit the feature group, or differ from those of the first frame.
     pub fn push(&mut self, frame: Frame) -> Result<Option<Vec<BadRow>>, LoadError> {
         let (Ticket { target, set, load_time_us, now_us, .. }, request) = (&self.ticket, &self.request);
-        let source = SourceFile::of_frame(frame, &request.file, target, request.options(*load_time_us))?;
+        let mut source = SourceFile::of_frame(frame, &request.file, target, request.options(*load_time_us))?;
+        source.set_checker(self.checker.clone());
         if self.batcher.is_none() {
             self.batcher =
                 Some((source.features(), Batcher::new(target, &source.features(), set, request.rows_per_batch)?));
@@ -169,6 +199,7 @@ impl Part {
             }
             bad.extend(chunk.bad.into_iter().map(|row| BadRow { line: first + row.line, ..row }));
         }
+        self.check_results.extend(source.check_results().all);
         Ok(Some(bad))
     }
 

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use stoa_env::{Clock, RealClock};
-use stoa_files::{Remote, SourceColumn};
+use stoa_files::{Remote, SourceColumn, TableRead};
+use stoa_protocol::checks::Checker;
 use stoa_protocol::{FeatureGroup, FeatureType, Storage, Value};
 
 use super::reading::apart;
-use super::{LoadError, LoadReport, LoadRequest, LoadRow, Progress, SourceFile};
+use super::{Frame, LoadError, LoadReport, LoadRequest, LoadRow, Progress, SourceFile, TableInput};
 
 /// Rows of a chunk.
 const CHUNK_ROWS: usize = 4_096;
@@ -47,17 +48,49 @@ pub async fn preview_from(
     request: &LoadRequest,
     progress: Arc<dyn Progress>,
 ) -> Result<Preview, LoadError> {
+    Ok(preview_checked(PreviewInput::File(remote.cloned()), group, Arc::default(), request, progress).await?.0)
+}
+
+/// What a preview reads.
+#[non_exhaustive]
+pub enum PreviewInput {
+    /// The file of the request, with its storage unless it is local.
+    File(Option<Remote>),
+    /// Rows in memory.
+    Frame(Frame),
+    /// The table at the path of the request.
+    Table(Box<TableInput>),
+}
+
+/// Like [`preview`], with [checks](super::load_checker). Their results go to `progress`.
+///
+/// # Errors
+/// As [`preview`].
+pub async fn preview_checked(
+    input: PreviewInput,
+    group: &FeatureGroup,
+    checker: Arc<Checker>,
+    request: &LoadRequest,
+    progress: Arc<dyn Progress>,
+) -> Result<(Preview, Option<TableRead>), LoadError> {
     let now_us = RealClock.wall().0;
     let options = request.options(request.at_us.unwrap_or(now_us));
-    let (remote, file, group) = (remote.cloned(), request.file.clone(), group.clone());
+    let (request, group) = (request.clone(), group.clone());
     let read = move || {
-        let source = SourceFile::open_from(remote.as_ref(), &file, &group, options)?;
-        read_all(&source, &group, now_us, &*progress)
+        let mut source = match input {
+            PreviewInput::File(remote) => SourceFile::open_from(remote.as_ref(), &request.file, &group, options)?,
+            PreviewInput::Frame(frame) => SourceFile::of_frame(frame, &request.file, &group, options)?,
+            PreviewInput::Table(table) => table.open(&request, &group, options)?,
+        };
+        source.set_checker(checker);
+        let preview = read_all(&source, &group, now_us, &*progress)?;
+        progress.check_results(&source.check_results());
+        Ok((preview, source.table()))
     };
     apart("check the file", read).await?
 }
 
-pub(super) fn read_all(
+fn read_all(
     source: &SourceFile,
     group: &FeatureGroup,
     now_us: i64,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use stoa_client::Group;
 use stoa_env::{Entropy, OsEntropy, Transport};
+use stoa_protocol::checks::WriteMark;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId, RowOp};
 
@@ -29,7 +30,7 @@ pub struct Events<'a> {
     pub op: RowOp,
 }
 
-/// Writes events in a new writer session, through the pipeline of a load.
+/// Writes events in a new writer session, through the pipeline of a load. Checks do not apply to them again.
 pub struct Replay<T: Transport> {
     group: FeatureGroup,
     set: PartitionSet,
@@ -52,7 +53,7 @@ impl<T: Transport> Replay<T> {
         Ok(Self {
             group: group.definition().clone(),
             set: partitions_of(group)?,
-            lanes: Lanes::new(group.clone(), session, Arc::new(Silent), None),
+            lanes: Lanes::new(group.clone().marked(WriteMark::Accepted), session, Arc::new(Silent), None),
             pacer: Some(Pacer::new(group.clone(), HISTORY_TIMEOUT)),
             numbers: BTreeMap::new(),
         })

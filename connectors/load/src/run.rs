@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use stoa_client::{Client, Group, WriteError};
 use stoa_env::Transport;
+use stoa_protocol::checks::CheckResults;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
@@ -97,8 +98,8 @@ pub enum LoadFailure {
     /// The file cannot be loaded. Nothing was written.
     #[error(transparent)]
     File(#[from] LoadError),
-    /// Rows cannot be written, and the load was to abort then. Nothing was written.
-    #[error("{} of {} rows are invalid; no rows were written. Fix them or use --on-bad skip", .0.rows_bad, .0.rows_read)]
+    /// Rows cannot be written, and the load was to abort then, or checks have refused it. Nothing was written.
+    #[error("{}", describe_bad_rows(.0))]
     BadRows(Box<LoadReport>),
     /// The group cannot be opened. Nothing was written.
     #[error("{0}")]
@@ -133,6 +134,12 @@ pub enum LoadFailure {
     },
 }
 
+fn describe_bad_rows(report @ LoadReport { rows_bad, rows_read, .. }: &LoadReport) -> String {
+    report.check_refusal().cloned().unwrap_or_else(|| {
+        format!("{rows_bad} of {rows_read} rows are invalid; no rows were written. Fix them or use --on-bad skip")
+    })
+}
+
 /// What a load tells while it runs. Called often.
 pub trait Progress: Send + Sync + 'static {
     /// The following calls are about this input.
@@ -143,6 +150,8 @@ pub trait Progress: Send + Sync + 'static {
     fn acknowledged(&self, rows: u64, total: Option<u64>);
     /// Receives every invalid row once, in input order. A report keeps only the first few.
     fn bad_rows(&self, _rows: &[BadRow]) {}
+    /// Receives the results of the feature group's checks for further rows, also if the load fails.
+    fn check_results(&self, _results: &CheckResults) {}
     /// Called repeatedly while the load waits for history to be archived.
     fn waiting_for_history(&self) {}
     /// Receives the error that [`LoadFailure::Write`] has as text, if the batch was sent.

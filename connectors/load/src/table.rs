@@ -6,14 +6,13 @@
 use std::sync::Arc;
 
 use stoa_client::{AdminError, Group};
-use stoa_env::{Clock, RealClock, Transport};
+use stoa_env::Transport;
 use stoa_files::{Remote, Since, Table, TableRead};
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::loads::TablePosition;
 
 use super::job::{failed, refused};
-use super::preview::read_all;
-use super::reading::apart;
+use super::preview::{PreviewInput, preview_checked};
 use super::{LoadError, LoadFailure, LoadOptions, LoadRequest, Preview, Progress, SourceFile};
 
 /// A version of a Delta table, or its changes since an earlier one.
@@ -46,12 +45,7 @@ impl TableInput {
         request: &LoadRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<(Preview, Option<TableRead>), LoadError> {
-        let (table, group, request, now_us) = (self.clone(), group.clone(), request.clone(), RealClock.wall().0);
-        let read = move || {
-            let source = table.open(&request, &group, request.options(request.at_us.unwrap_or(now_us)))?;
-            Ok((read_all(&source, &group, now_us, &*progress)?, source.table()))
-        };
-        apart("check the table", read).await?
+        preview_checked(PreviewInput::Table(self.clone().into()), group, Arc::default(), request, progress).await
     }
 
     /// Marks the version as pending.

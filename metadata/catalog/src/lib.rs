@@ -25,6 +25,7 @@ mod backup;
 pub mod catalog;
 pub mod change;
 pub mod changes;
+mod checks;
 mod define;
 mod drops;
 mod erasures;

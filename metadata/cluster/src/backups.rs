@@ -106,7 +106,7 @@ impl RootState {
             self.place_pools(&Vec::from_iter(entry.about.clone().map(Definition::About)))?;
             let (catalog, mut around) = self.catalog_and_around();
             catalog.restore(entry, &mut around)?;
-            catalog.extend(&entry.definition, extensions)?;
+            catalog.extend_restored(&entry.definition, extensions)?;
             catalog.check_stream(&entry.definition)?;
             if let Definition::Group(group) = &entry.definition {
                 let created = catalog.find_group(&group.project, &group.name, group.version)?;

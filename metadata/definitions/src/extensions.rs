@@ -25,6 +25,7 @@ pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Defini
     parser.option(|fields, name| fields.text(name, "the path of an array").map(Explode::new));
     parser.option(super::about::memory_quota);
     parser.option(sources::computed);
+    parser.option(super::checks::checks);
     if AbsentIsNull::applies_to(definition) && sources::absent_is_null(&mut parser.fields, AbsentIsNull::NAME) {
         parser.found.set(&AbsentIsNull::default());
     }

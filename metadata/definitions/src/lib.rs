@@ -11,6 +11,7 @@ mod about;
 mod aggregates;
 mod apply;
 mod changes;
+mod checks;
 mod confirm;
 mod error;
 mod extensions;

@@ -61,7 +61,7 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         if let Some((id, reason)) = timers.next(&candidates, node.now()) {
             let group = node.state().catalog.generations(id).map(|of| of.name.to_string());
             let attempt = Attempt { limit: NODE_CALL_LIMIT, id: None };
-            if node.change_generation((Who::Node, GenerationCommand::Discard(id)), attempt).await.is_ok() {
+            if node.change_generation((Who::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok() {
                 tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");
             }
         }

@@ -26,6 +26,7 @@ use crate::Node;
 use crate::auth::audit::differences;
 use crate::changes::known_group;
 use crate::metadata::propose::Attempt;
+use crate::write::checks::check_replacement;
 use crate::write::writes::check_json_defaults;
 
 impl<D: Disk, T: Transport> Node<D, T> {
@@ -68,11 +69,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn change_generation(
         &self,
         (who, command): (Who, GenerationCommand),
+        checked_against: Option<u64>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         self.wait_version(self.newest_version(attempt.limit).await?.version, attempt.limit).await?;
         let state = self.state();
         loads::may_change(&state, &who, &command)?;
+        check_replacement(&state, &command, checked_against)?;
         let name = |id: &FeatureGroupId| state.catalog.generations(*id).map(|of| of.name.to_string());
         let (what, details) = match &command {
             GenerationCommand::Stage((entry, fill)) => {

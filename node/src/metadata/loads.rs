@@ -6,8 +6,11 @@ use stoa_catalog::Who;
 use stoa_cluster::records::RecordChange;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
-use stoa_protocol::loads::{FIELD_BYTES_MAX, Load, TablePosition, public_location};
+use stoa_protocol::checks::{CHECKS_MAX, CheckResult, CheckResults};
+use stoa_protocol::codec::check_name;
+use stoa_protocol::loads::{FIELD_BYTES_MAX, Load, LoadMode, LoadOutcome, TablePosition, public_location};
 use stoa_protocol::message::GroupRequest;
+use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 use super::propose::Attempt;
@@ -33,16 +36,31 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn record_load(
         &self,
         (who, (mut load, elapsed_us)): (Who, (Load, u64)),
+        client_version: Option<u32>,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (state, FullName { project, name, version }) = (self.state(), load.group.clone());
         let group = state.catalog.open_group(&who, &GroupRequest { project, name, version })?;
         state.catalog.may_write(&who, group.id)?;
-        check_size("the details of a load", load.details.len())?;
+        check_details(&load)?;
+        // Leaders cannot judge a whole load, and never see the rows that go straight to history.
+        let is_offline = load.mode == LoadMode::Backfill || state.catalog.is_offline(&group);
+        let mut unchecked = CheckResults::default();
+        if client_version < Some(QUALITY_VERSION) && elapsed_us > 0 && (is_offline || load.mode != LoadMode::Replace) {
+            let checks = state.catalog.checks(&group).all;
+            unchecked.extend(checks.iter().filter(|check| is_offline || !check.rejects_rows()).map(CheckResult::new));
+        }
+        let warning = unchecked.all.first().filter(|_| load.outcome == LoadOutcome::Finished).map(|first| {
+            load.set_checks(&unchecked);
+            let message = format!("this client has not applied check {} to the load; upgrade it", first.name);
+            ErrorBody::new(ErrorCode::Conflict, message)
+        });
         load.sanitize();
         (load.principal, load.updated_us) = (who.to_string(), self.cluster_time_us());
         load.started_us = load.updated_us.saturating_sub_unsigned(elapsed_us).max(0);
-        self.propose_record(RecordChange::Load(load.into()), attempt).await
+        let response = self.propose_record(RecordChange::Load(load.into()), attempt).await?;
+        // Older clients show this error as a warning.
+        warning.map_or(Ok(response), Err)
     }
 
     pub(crate) async fn set_table_position(
@@ -59,6 +77,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
         position.location = public_location(&position.location);
         self.propose_record(RecordChange::Table(position), attempt).await
     }
+}
+
+/// The results of checks have their own limits.
+fn check_details(load: &Load) -> Result<(), ErrorBody> {
+    let (results, mut rest) = (load.checks(), load.clone());
+    if (1..=CHECKS_MAX).contains(&results.len()) {
+        rest.set_checks(&CheckResults::default());
+    }
+    results.iter().try_for_each(|result| check_name("the name of a check", &result.name))?;
+    check_size("the details of a load", rest.details.len())
 }
 
 fn check_size(what: &str, bytes: usize) -> Result<(), ErrorBody> {

@@ -1,9 +1,10 @@
 //! Adapts responses to clients that do not support every [form of definition](stoa_protocol::requirements).
 
-use stoa_catalog::Catalog;
+use stoa_catalog::{Catalog, Who};
 use stoa_protocol::backup::CatalogExport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::DefinitionsAnswer;
+use stoa_protocol::checks::GROUP_CHECKS;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::listing::{ItemKind, ListAnswer};
 use stoa_protocol::message::ViewAnswer;
@@ -12,9 +13,9 @@ use stoa_protocol::requirements::version_of;
 use stoa_protocol::search::{FoundKind, SearchAnswer};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::{
-    AGGREGATES_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, SOURCES_VERSION, SPOKEN_VERSIONS,
+    AGGREGATES_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, QUALITY_VERSION, SOURCES_VERSION, SPOKEN_VERSIONS,
 };
-use stoa_protocol::{ErrorBody, ErrorCode, Wire};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 
 /// Encodes the response to `View`. An older client would return only the stored features, so it gets an error.
 pub(crate) fn encode_view(
@@ -38,6 +39,14 @@ pub(crate) fn encode_view(
     let mut response = Tagged::from(view);
     response.fields.set(ON_DEMAND, on_demand);
     Ok(response.to_bytes())
+}
+
+/// Encodes the response to `Group`. An older client gets no checks, and leaves them to the leaders.
+pub(crate) fn encode_group(group: FeatureGroup, catalog: &Catalog, who: &Who, client_version: Option<u32>) -> Vec<u8> {
+    let (checks, mut response) = (catalog.visible_checks(who, &group), Tagged::from(group));
+    let is_sent = client_version >= Some(QUALITY_VERSION) && !checks.all.is_empty();
+    response.fields.set(GROUP_CHECKS, is_sent.then_some(&checks));
+    response.to_bytes()
 }
 
 /// Refuses an export or backup that would lose options which the client does not support.

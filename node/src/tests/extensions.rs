@@ -178,6 +178,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::RecordLoad | AddedKind::SetTablePosition | AddedKind::FinishRefill => "rita",
             AddedKind::HoldGroups
             | AddedKind::CheckEvents
+            | AddedKind::ReportChecks
             | AddedKind::ListStreamMarks
             | AddedKind::CountRows
             | AddedKind::ListRecentWrites => "rita",
@@ -216,6 +217,7 @@ async fn every_added_operation_checks_the_callers_permissions() {
             }
             AddedKind::FenceGeneration => (stoa_protocol::PartitionId(1), group.id).to_bytes(),
             AddedKind::RecordLoad => (Load::new(&group, LoadMode::Merge, ""), 0_u64).to_bytes(),
+            AddedKind::ReportChecks => ((group.id, 0_u64), stoa_protocol::checks::CheckResults::default()).to_bytes(),
             AddedKind::ListLoads => name.to_bytes(),
             AddedKind::SetTablePosition => TablePosition::new(group.id, "", "").to_bytes(),
             AddedKind::ListUnserved => Some(stoa_protocol::about::Subject::Group(name.clone())).to_bytes(),

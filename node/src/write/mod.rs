@@ -1,5 +1,7 @@
 //! The write path: validation, flow control and memory admission.
 
+pub(crate) mod check_failures;
+pub(crate) mod checks;
 mod event_ids;
 pub(crate) mod lag;
 pub(crate) mod memory_quota;

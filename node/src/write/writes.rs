@@ -8,6 +8,7 @@ use stoa_catalog::Who;
 use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{BootTime, Disk, PeerIdentity, Transport};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::checks::WriteMark;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FrameHeader, FramedBody};
 use stoa_protocol::key::{key_prefix, partition_hash};
@@ -72,6 +73,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let hosted = self.hosted_leader(request.partition)?;
         let mut batch = RowBatch::parse(request.batch.into())?;
+        let (project, mark) = WriteMark::split(project);
         let epoch = mirror_epoch(who, project);
         if epoch.is_some() {
             Box::pin(self.wait_version(heard, limit / 2)).await?;
@@ -127,6 +129,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         if !has_left {
             self.check_range(request.partition, &batch, group)?;
+            if epoch.is_none()
+                && let Some(checker) = self.pending_checks(group.id, mark)
+            {
+                Box::pin(self.enforce_checks(&checker, &batch, (request.partition, request.step), heard, end)).await?;
+            }
             if first.is_none() {
                 hosted.view.reader().admits(&batch)?;
             }

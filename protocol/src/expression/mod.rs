@@ -12,6 +12,7 @@ mod filter;
 mod functions;
 mod lexer;
 mod parser;
+pub(crate) mod predicate;
 mod program;
 mod record;
 mod scalar;

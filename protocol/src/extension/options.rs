@@ -22,6 +22,7 @@ pub(super) const KNOWN: &[Known] = &[
     Known::of::<StreamName>(),
     Known::of::<AllowOverlap>(),
     Known::of::<MemoryQuota>(),
+    Known::of::<crate::checks::Checks>(),
     Known::of::<FreshnessShare>(),
     Known::of::<FeatureFreshness>(),
 ];

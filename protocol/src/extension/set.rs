@@ -46,6 +46,11 @@ impl Extensions {
         self.0.insert(E::TAG, Entry { version: E::VERSION, value: value.to_bytes() });
     }
 
+    /// Removes an option.
+    pub fn remove<E: Extension>(&mut self) {
+        self.0.remove(&E::TAG);
+    }
+
     /// Whether no option is set.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

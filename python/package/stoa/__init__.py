@@ -20,6 +20,7 @@ from ._view import View
 from .definitions import (
     Access,
     Aggregate,
+    Check,
     Deprecated,
     Entity,
     EventId,
@@ -59,6 +60,7 @@ __all__ = [
     "Change",
     "ChangeBatch",
     "Changes",
+    "Check",
     "Client",
     "Conflict",
     "Deprecated",

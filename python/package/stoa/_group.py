@@ -15,7 +15,7 @@ from ._link import Handle
 from ._load_job import write_nothing
 from ._loads import Load, list_loads
 from ._progress import Meter, Progress
-from ._reports import WriteReport
+from ._reports import WriteReport, check_warnings
 from ._rollback import RollbackReport, roll_back
 from ._streams import Changes, Scan
 from ._write import (
@@ -67,7 +67,8 @@ class Group(Handle[_native.Group]):
         With `replace=True`, the frame replaces all rows in one switch. That is refused if the number of rows would
         fall by more than the fraction `max_shrink` (default: 0.5).
 
-        If any row is invalid, raises `BadRows` and writes nothing, unless `on_bad="skip"`.
+        If any row is invalid, raises `BadRows` and writes nothing, unless `on_bad="skip"`. It also does so if
+        the frame misses the `mostly` of a check, or if a replacement fails any check.
         """
         return self._write(frame, Meter(progress), options)
 
@@ -192,6 +193,8 @@ class Group(Handle[_native.Group]):
             self._link.note_write()
         if report.warning and report.rows_read:
             warnings.warn(f"{self.name}: {report}", stacklevel=3)
+        elif warned := check_warnings(report.checks):
+            warnings.warn(f"{self.name}: {warned}", stacklevel=3)
         return report
 
     def _write_input(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:

@@ -11,7 +11,7 @@ from uuid import uuid4
 
 from . import _native
 from ._link import Link
-from ._reports import BadRow, WriteReport
+from ._reports import BadRow, CheckResult, WriteReport
 from ._write import WriteOptions, arguments_of, report_of, to_batch
 from .errors import InvalidInput
 
@@ -38,6 +38,7 @@ class Part:
     rows_deleted: int = 0
     rows_expired: int = 0
     bad: list[BadRow] = field(default_factory=list)
+    checks: list[CheckResult] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     ignored_columns: list[str] = field(default_factory=list)
     survey: tuple[int, tuple[int, int, int], int, list[int]] | None = None
@@ -115,9 +116,7 @@ class LoadJob:
         self.token = LoadToken(group._link, group.name, options, ticket, load_time_us)
         self.target = _native.load_target(native, ticket)
         self.skipped = not self._job.needs_rows()
-        self.needs_check = bool(options.get("dry_run")) or not (
-            options.get("replace") or options.get("on_bad") == "skip"
-        )
+        self._was_completed = self._job.was_completed()
 
     def __enter__(self) -> Self:
         return self
@@ -132,6 +131,7 @@ class LoadJob:
         parts = list(checked)
         self._checked = whole = _sum(parts)
         self._total = replace(whole, rows_written=0, rows_expired=0)
+        self._refuse_failed_checks()
         self._refuse_bad_rows()
         if all(part.survey for part in parts):
             self._preview = self._job.accept([part.survey for part in parts if part.survey])
@@ -155,6 +155,9 @@ class LoadJob:
             total.rows_read, total.rows_bad, total.bad = checked.rows_read, checked.rows_bad, checked.bad
             total.notes = list(dict.fromkeys(checked.notes + total.notes))
             total.ignored_columns = checked.ignored_columns or total.ignored_columns
+            total.checks = total.checks or checked.checks
+        if self._options.get("replace") or self._options.get("dry_run"):
+            self._refuse_failed_checks()
         self._refuse_bad_rows()
         outcome = self._job.finish(total)
         self.token.link.note_write()
@@ -162,14 +165,19 @@ class LoadJob:
             outcome |= {"loaded_before": not outcome["replaced"], "warning": None}
         return self._report(outcome | {"replaced": outcome["replaced"] or self._preview}, None)
 
+    def _refuse_failed_checks(self) -> None:
+        why = _native.check_refusal(self._total.checks, bool(self._options.get("replace")))
+        if why and not self._was_completed:
+            self._report({"rows_written": 0}, (why, True))
+
     def _refuse_bad_rows(self) -> None:
         total = self._total
-        if total.rows_bad and self._options.get("on_bad") != "skip":
+        if total.rows_bad and self._options.get("on_bad") != "skip" and not self._was_completed:
             why = f"{total.rows_bad} of {total.rows_read} rows are invalid; no rows were written"
             self._report({"rows_written": 0}, (f"{why}. Fix them or use --on-bad skip", True))
 
     def _report(self, outcome: dict[str, Any], failure: tuple[str, bool] | None) -> WriteReport:
-        fields = {name: getattr(self._total, name) for name in (*_COUNTS, "notes", "ignored_columns")}
+        fields = {name: getattr(self._total, name) for name in (*_COUNTS, "notes", "ignored_columns", "checks")}
         fields |= {"loaded_before": False, "warning": None, "dry_run": bool(self._options.get("dry_run"))}
         fields["bad"] = [(bad.row, bad.reason) for bad in self._total.bad]
         return report_of((fields | outcome, failure), self._options)
@@ -196,5 +204,6 @@ def _sum(parts: Iterable[Part]) -> Part:
         for name in _COUNTS:
             setattr(total, name, getattr(total, name) + getattr(part, name))
         total.notes = list(dict.fromkeys(total.notes + part.notes))
+        total.checks = _native.sum_checks(total.checks + part.checks)
         total.ignored_columns = total.ignored_columns or part.ignored_columns
     return total

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Literal
 
 from . import _native
-from ._reports import WriteReport
+from ._reports import CheckResult, WriteReport
 from .errors import BadRows, StoaError
 
 if TYPE_CHECKING:
@@ -35,6 +35,7 @@ class Load:
     ended_us: int | None
     outcome: Literal["running", "finished", "skipped", "failed", "interrupted", "rolled_back"]
     counts: dict[str, int]
+    checks: list[CheckResult] = field(default_factory=list)
 
     @property
     def started(self) -> datetime:
@@ -55,6 +56,7 @@ class Record:
     counts: dict[str, int] = field(default_factory=dict)
     generation: int | None = None
     skipped: bool = False
+    checks: list[CheckResult] = field(default_factory=list)
 
 
 def list_loads(group: Group) -> list[Load]:
@@ -75,7 +77,7 @@ def recording(group: Group, mode: Mode, input: str, name: str = "", identity: in
     def end(outcome: str, report: WriteReport | None) -> None:
         fields = vars(report) if report else {}
         counts = {key.removeprefix("rows_"): rows or 0 for key, rows in fields.items() if key.startswith("rows_")}
-        running.end(outcome, counts | record.counts, record.generation)
+        running.end(outcome, counts | record.counts, record.generation, report.checks if report else record.checks)
 
     try:
         yield record

@@ -2,7 +2,9 @@
 
 import difflib
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
+
+from . import _native
 
 _BAD_ROWS_SHOWN = 20
 
@@ -70,6 +72,25 @@ def _describe_memory(memory: dict[str, Any]) -> str:
     return f"{line}, and {memory['free_bytes'] / 2**20:.1f} MiB of {limit} are free{verdict[memory['fits']]}"
 
 
+class CheckResult(TypedDict):
+    """How many rows have failed a check. It is "skipped" if no row was checked."""
+
+    name: str
+    checked: int
+    failed: int
+    mostly: float | None
+    on_failure: Literal["reject", "warn"]
+    outcome: Literal["passed", "warned", "failed", "skipped"]
+
+
+def describe_checks(results: list[CheckResult]) -> list[str]:
+    return _native.describe_checks([one for one in results if one["failed"] or not one["checked"]])
+
+
+def check_warnings(results: list[CheckResult]) -> str:
+    return "; ".join(describe_checks([one for one in results if one["outcome"] == "warned"]))
+
+
 def describe_bad_rows(rows: list[BadRow]) -> list[str]:
     lines = [f"row {bad.row}: {bad.reason}" for bad in rows[:_BAD_ROWS_SHOWN]]
     more = len(rows) - len(lines)
@@ -101,6 +122,7 @@ class WriteReport:
     """Keys that the changes of a Delta table removed. They also count as read and written."""
     memory: dict[str, Any] | None = field(default=None, compare=False)
     """A dry run's estimate for the fullest node: `node`, `needed_bytes`, `free_bytes`, `limited_by` and `fits`."""
+    checks: list[CheckResult] = field(default_factory=list)
 
     def __repr__(self) -> str:
         others = {
@@ -121,7 +143,7 @@ class WriteReport:
             lines.append(_describe_memory(self.memory))
         if self.rows_history_only:
             lines.append(f"{self.rows_history_only:,} rows went to history only, unless erased")
-        lines += describe_bad_rows(self.bad)
+        lines += describe_checks(self.checks) + describe_bad_rows(self.bad)
         lines += [f"note: {note}" for note in self.notes]
         if self.ignored_columns:
             lines.append(f"ignored columns: {', '.join(self.ignored_columns)}")

@@ -110,9 +110,15 @@ def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: 
     try:
         return report_of(outcome, options)
     except StoaError as error:
+        counts_again = group.has_aggregates() and not group.has_event_id()
+        if " of the batch fails check " in str(error) and not options.get("replace"):
+            # The check is newer than the handle. A repeat under it would claim to have written nothing.
+            written = outcome[0]["rows_written"]
+            if written and (counts_again or options.get("on_bad") != "skip"):
+                why = str(error).partition(" of the batch ")[2].rpartition(" (BadValue")[0]
+                raise Conflict(f"a row {why}. The check is new, and {written} other rows were written") from error
         if not (isinstance(error, NotFound) or is_offline_refusal(error)):
             raise
-        counts_again = group.has_aggregates() and not group.has_event_id()
         if counts_again and not options.get("replace") and (counted := outcome[0]["rows_written"]):
             raise Conflict(f"{error}; {counted} events were counted, and a repeat may count them again") from error
         raise
@@ -129,7 +135,7 @@ def report_of(outcome: tuple[dict[str, Any], tuple[str, bool] | None], options: 
     if not failure:
         return report
     error = _from_load(*failure)
-    raise _bad_rows(str(error), report) if failure[1] and report.bad else error
+    raise _bad_rows(str(error), report) if failure[1] and (report.bad or _is_refused(report, options)) else error
 
 
 def load_file(settings: Settings, group: str, file: str, options: WriteOptions, meter: Meter) -> WriteReport:
@@ -155,8 +161,13 @@ def run_load(options: WriteOptions, run: Callable[[list[str]], _program.Ended]) 
     told = json.loads(ended.output) | {"dry_run": bool(options.get("dry_run")), "bad": bad}
     report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport) if field.name in told})
     if ended.status not in (0, _NOTHING_READABLE):
-        raise _bad_rows(ended.message({}), report) if bad and options.get("on_bad") != "skip" else ended.error({})
+        is_invalid = (bad and options.get("on_bad") != "skip") or _is_refused(report, options)
+        raise _bad_rows(ended.message({}), report) if is_invalid else ended.error({})
     return report
+
+
+def _is_refused(report: WriteReport, options: WriteOptions) -> bool:
+    return bool(_native.check_refusal(report.checks, bool(options.get("replace"))))
 
 
 @cache

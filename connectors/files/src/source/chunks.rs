@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use stoa_protocol::batch::RowOp;
+use stoa_protocol::checks::CheckResults;
 
 use super::{CHUNK_ROWS_MAX, SourceFile};
 use crate::ahead::Ahead;
@@ -22,13 +23,23 @@ pub struct ColumnChunks<'a> {
     lines_before: u64,
     /// The last line that was read of it.
     line: u64,
+    check_results: CheckResults,
 }
 
 impl<'a> ColumnChunks<'a> {
     pub(super) fn new(source: &'a SourceFile) -> Result<Self, LoadError> {
         let (units, check) = (Arc::new(source.units.clone()), Arc::new(source.check.clone()));
         let rows = Some(source.parts[0].rows(&units, &check)?);
-        Ok(Self { source, units, check, part: 0, rows, lines_before: 0, line: 0 })
+        Ok(Self {
+            source,
+            units,
+            check,
+            part: 0,
+            rows,
+            lines_before: 0,
+            line: 0,
+            check_results: source.checker.no_results(),
+        })
     }
 
     /// What to do with the rows of the last chunk. Only the changes of a table have deletes.
@@ -48,6 +59,9 @@ impl<'a> ColumnChunks<'a> {
                     self.lines_before += std::mem::take(&mut self.line);
                     let next = self.source.parts.get(self.part);
                     self.rows = next.map(|next| next.rows(&self.units, &self.check)).transpose()?;
+                    if self.rows.is_none() {
+                        _ = self.source.check_results.set(std::mem::take(&mut self.check_results));
+                    }
                 }
             }
         }
@@ -64,6 +78,8 @@ impl<'a> ColumnChunks<'a> {
             // The clock of the table's writer may be ahead.
             let removed_us = self.source.parts[self.part].removed_us().unwrap_or(i64::MIN).min(self.check.load_time_us);
             chunk.rows.event_times.iter_mut().for_each(|time_us| *time_us = removed_us.max(*time_us));
+        } else if !self.source.checker.is_empty() {
+            self.apply_checks(&mut chunk);
         }
         if self.source.parts.len() > 1 {
             let part = &self.source.parts[self.part].file.path;
@@ -75,6 +91,23 @@ impl<'a> ColumnChunks<'a> {
             chunk.lines.iter_mut().for_each(|line| *line += self.lines_before);
         }
         chunk
+    }
+
+    fn apply_checks(&mut self, chunk: &mut ColumnChunk) {
+        let verdict = self.source.checker.check_columns(&self.source.features(), &chunk.rows);
+        self.check_results.extend(verdict.results.all);
+        if verdict.rejected.is_empty() {
+            return;
+        }
+        chunk.bad.extend(
+            verdict.rejected.iter().map(|(row, why)| BadRow { line: chunk.lines[*row], reason: why.reason.into() }),
+        );
+        chunk.bad.sort_by_key(|bad| bad.line);
+        let kept = Vec::from_iter(
+            (0..chunk.lines.len() as u32).filter(|row| !verdict.rejected.contains_key(&(*row as usize))),
+        );
+        chunk.lines = kept.iter().map(|row| chunk.lines[*row as usize]).collect();
+        chunk.rows = chunk.rows.take(&kept);
     }
 }
 

@@ -20,6 +20,7 @@ use stoa_records::{Decoder, Failure, Record, Row, Rows};
 use super::partition::Partition;
 use super::{Request, Summary};
 use crate::batches::sequence_of;
+use crate::checks::RecordChecks;
 use crate::cluster::{self, Cluster, DEADLINE};
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
 use crate::kafka::Kafka;
@@ -69,7 +70,10 @@ impl<'a> Export<'a> {
         if let Some(reason) = stopped.filter(|reason| !group.has_event_id() || reason.contains(TOPIC_RECREATED)) {
             bail!("source {name} stops when a worker runs it; correct or drop it before the rebuild: {reason}");
         }
-        let mut new = Source { group: old.group.client().group_of(group.clone()), ..old.clone() };
+        let mut new = Source {
+            group: old.group.client().group_of(group.clone()).with_checks(old.group.checker().checks()),
+            ..old.clone()
+        };
         if let Some(definition) = change.sources().find(|source| source.full_name() == name) {
             if definition.start != old.definition().start {
                 new.status.start = definition.start;
@@ -104,7 +108,10 @@ impl<'a> Export<'a> {
     pub fn read(&mut self) -> anyhow::Result<()> {
         let (source, name) = (&self.old.source, self.old.source.definition().full_name());
         let now = self.cluster.open_source(&name)?;
-        ensure!(source.matches(&now.status, &now.extensions), "source {name} changed during the rebuild; run it again");
+        ensure!(
+            source.matches(&now.status, &now.extensions) && source.has_checks_of(&now.group),
+            "source {name} changed during the rebuild; run it again"
+        );
         let topic = Topic { consumer: &self.kafka.observer, name: &source.definition().topic };
         let mut ranges = topic.ranges(&topic.partitions_after_events()?)?;
         ensure!(
@@ -155,6 +162,8 @@ impl<'a> Export<'a> {
         let (known, streams) = (LetterIndex::load(cluster, self.kafka, &source, is_read)?, self.new.source.streams());
         let mut letter_topic = DeadLetterTopic::new(self.kafka, source.definition());
         let (mut letters, mut letter_bytes, mut has_usable_letters) = (Vec::new(), 0, false);
+        let complete_from =
+            BTreeMap::from_iter(self.partitions.iter().map(|(at, of)| (*at, known.complete_from(&of.checkpoint))));
         // A new consumer has no end-of-partition events left from the last round.
         let consumer = self.kafka.consumer(cluster.id(), source.definition())?;
         scan(Topic { consumer: &consumer, name: &source.definition().topic }, ranges.clone(), |offset, record| {
@@ -162,7 +171,7 @@ impl<'a> Export<'a> {
             let (is_ahead, mut has_letter) = (partition.note(offset, record)?, known.contains(offset, record));
             if is_ahead
                 && !has_letter
-                && let Err(reason) = self.old.decode(record, cluster)?
+                && let Err(reason) = self.old.decode(record, cluster)?.and_then(|()| self.old.check())
             {
                 let letter = DeadLetter::new(source.definition(), record, offset, &reason);
                 (has_letter, letter_bytes) = (true, letter_bytes + letter.bytes());
@@ -173,7 +182,18 @@ impl<'a> Export<'a> {
                 }
             }
             partition.checkpoint.dead_letters += u64::from(is_ahead && has_letter);
-            match self.new.decode(record, cluster)? {
+            let mut decoded = self.new.decode(record, cluster)?;
+            if decoded.is_ok()
+                && let Err(reason) = self.new.check()
+            {
+                // An event that has counted stays if it fails only because the check is newer.
+                let has_counted =
+                    !has_letter && !known.was_unusable(offset, record) && offset >= complete_from[&record.partition];
+                if !(has_counted && self.old.decode(record, cluster)?.is_ok() && self.old.check().is_err()) {
+                    decoded = Err(reason);
+                }
+            }
+            match decoded {
                 Ok(()) if has_letter && !is_dry => has_usable_letters = true,
                 Ok(()) => {
                     for row in upserts(&self.new.rows) {
@@ -215,6 +235,7 @@ impl<'a> Export<'a> {
 struct Decoding {
     source: Source,
     decoder: Decoder,
+    checks: RecordChecks,
     rows: Rows,
     /// It only builds batches.
     writer: StreamWriter<QuicTransport>,
@@ -223,7 +244,18 @@ struct Decoding {
 impl Decoding {
     fn new(cluster: &Cluster, kafka: &Kafka, source: Source) -> anyhow::Result<Self> {
         let writer = source.group.stream_writer(DEADLINE).context("the feature group has no aggregates")?;
-        Ok(Self { decoder: cluster::decoder(cluster, kafka, &source)?, source, rows: Rows::default(), writer })
+        Ok(Self {
+            decoder: cluster::decoder(cluster, kafka, &source)?,
+            checks: RecordChecks::new(&source),
+            source,
+            rows: Rows::default(),
+            writer,
+        })
+    }
+
+    /// Applies the checks to the decoded record.
+    fn check(&mut self) -> Result<(), String> {
+        self.checks.rejection(&self.rows).map_or(Ok(()), |reason| Err(reason.into()))
     }
 
     /// The inner error says why the record is unusable.

@@ -16,6 +16,7 @@ use stoa_records::{Decoder, Failure, Row, Rows};
 use super::{Outcome, Position, WRITE_BYTES};
 use crate::batches::sequence_of;
 use crate::checkpoints::next_offsets;
+use crate::checks::RecordChecks;
 use crate::cluster::{self, Cluster, DEADLINE};
 use crate::dead_letters::{DeadLetter, DeadLetterTopic};
 use crate::kafka::Kafka;
@@ -73,7 +74,8 @@ pub fn rows(
     mut visit: impl FnMut(Origin, u64, &Row) -> anyhow::Result<()>,
 ) -> anyhow::Result<Outcome> {
     let checker = source.group.stream_writer(DEADLINE).context("the feature group has no aggregates")?;
-    let mut replay = Replay { cluster, kafka, source, decoder, checker, rows: Rows::default() };
+    let mut replay =
+        Replay { cluster, kafka, source, decoder, checker, checks: RecordChecks::new(source), rows: Rows::default() };
     let (mut entries, outcome) = replay.survey(is_settled)?;
     replay.defer(&entries)?;
     entries.retain(|_, entry| entry.has_events);
@@ -97,6 +99,7 @@ struct Replay<'a> {
     source: &'a Source,
     decoder: &'a mut Decoder,
     checker: StreamWriter<QuicTransport>,
+    checks: RecordChecks,
     rows: Rows,
 }
 
@@ -189,7 +192,10 @@ impl Replay<'_> {
     /// The inner error says why the letter is unusable.
     fn decode(&mut self, letter: &DeadLetter) -> anyhow::Result<Result<(), String>> {
         let decoded = letter.with_record(|record| self.decoder.decode(record, self.cluster.now_us(), &mut self.rows));
-        match decoded.and_then(|()| check_events(&self.checker, &self.rows)) {
+        match decoded
+            .and_then(|()| check_events(&self.checker, &self.rows))
+            .and_then(|()| self.checks.check(&self.rows))
+        {
             Ok(()) => Ok(Ok(())),
             Err(Failure::Unusable(reason)) => Ok(Err(reason)),
             Err(Failure::Unavailable(reason) | Failure::SchemaChanged(reason)) => bail!(reason),

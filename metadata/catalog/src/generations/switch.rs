@@ -7,6 +7,7 @@ use stoa_protocol::generation::{Activation, Cause, FILL_SCHEMA, FILLING_HORIZON_
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use super::Hidden;
+use crate::checks::set_checks;
 use crate::lineage::subject_of;
 use crate::{Around, Catalog, KnownGroup, bad, refuse};
 
@@ -118,7 +119,10 @@ impl Catalog {
                 (entry.about, entry.grants) = (given.about.clone(), given.grants.clone());
             }
             let retired = self.activate(next, fill, &entry, (now_us, sources), around)?;
-            self.extend(&entry.definition, &activation.extensions)?;
+            match fill.cause {
+                Cause::Rebuild => self.extend(&entry.definition, &activation.extensions)?,
+                _ => self.extend_restored(&entry.definition, &activation.extensions)?,
+            };
             if start.is_none() || fill.cause == Cause::Mirror {
                 self.discard(retired);
             }
@@ -126,7 +130,7 @@ impl Catalog {
         Ok(())
     }
 
-    /// Swaps the previous generation with the current one. Access rules, grants and `personal` marks stay.
+    /// Swaps the previous generation with the current one. Access rules, grants, checks and `personal` marks stay.
     ///
     /// # Errors
     /// If `id` is not a previous generation, one is staged, or a view or source does not fit its schema.
@@ -148,10 +152,12 @@ impl Catalog {
         }
         let mut fill = Fill::new(Cause::Rollback, 0, generations.retired_us().unwrap_or(now_us));
         fill.started_us = now_us;
-        let extensions = ExtensionMap::from([(subject_of(&hidden.known.group), hidden.extensions.clone())]);
+        let mut options = hidden.extensions.clone();
+        set_checks(&mut options, &self.checks(&hidden.known.group));
+        let extensions = ExtensionMap::from([(subject_of(&hidden.known.group), options)]);
         let (next, entry) = (generations.previous.clone().expect("it is retired"), entry_of(hidden));
         self.activate(next, fill, &entry, (now_us, sources), around)?;
-        self.extend(&entry.definition, &extensions).map(drop)
+        self.extend_restored(&entry.definition, &extensions).map(drop)
     }
 
     /// Deletes a staged or previous generation, if there is one with this ID.

@@ -173,7 +173,7 @@ impl Draft {
     }
 }
 
-fn free_name(wish: &str, is_free: impl Fn(&str) -> bool) -> String {
+pub(super) fn free_name(wish: &str, is_free: impl Fn(&str) -> bool) -> String {
     let mut names = std::iter::once(wish.to_owned()).chain((2..u32::MAX).map(|number| format!("{wish:.60}_{number}")));
     names.find(|name| is_free(name)).expect("there are fewer definitions than numbers")
 }

@@ -7,7 +7,7 @@ use stoa_protocol::FeatureType;
 use stoa_protocol::about::FullName;
 
 use super::draft::{Draft, Pick};
-use super::{fit, is_set, list, text};
+use super::{expectations, fit, is_set, list, text};
 
 /// Converts Hopsworks exports into definitions.
 pub fn take(exports: &[Json], project: Option<&str>) -> Draft {
@@ -88,14 +88,7 @@ impl<'a> Export<'a> {
                 Ok(())
             });
         }
-        let passed = [
-            "transformationFunctions",
-            "expectationSuite",
-            "embeddingIndex",
-            "notificationTopicName",
-            "deprecated",
-            "tags",
-        ];
+        let passed = ["transformationFunctions", "embeddingIndex", "notificationTopicName", "deprecated", "tags"];
         draft.pass_over(of, group, &passed);
         if is_external {
             draft.note(of, "an external table is not read in place; copy it with `stoa load`");
@@ -105,6 +98,7 @@ impl<'a> Export<'a> {
             "event_time": group["eventTime"].as_str().unwrap_or("none"),
             "ttl": group["ttl"].as_u64().filter(|_| group["ttlEnabled"] != false).map(|seconds| format!("{seconds}s")),
             "tags": [format!("rondb:id={}", group["id"])],
+            "checks": expectations::checks(draft, of, &group["expectationSuite"], &features),
             "features": features,
             // In Hopsworks, every feature group has an offline table to train on, whatever its time travel format.
             "history": true,

@@ -2,6 +2,7 @@
 //! and notes all that is left out or changed. Exports differ from release to release, so members are looked up, and others passed over.
 
 mod draft;
+mod expectations;
 pub mod feast;
 pub mod hopsworks;
 

@@ -74,7 +74,7 @@ def checked_frame(group: Group, frame: Any, options: WriteOptions, meter: Meter)
             check.notes.clear()
         if any(len(check.bad) < check.rows_bad for check in checks):
             header.notes.append(f"only the first {_TASK_BAD_ROWS_MAX} invalid rows of each Spark partition are listed")
-        checks.insert(0, replace(header, rows_read=0, rows_bad=0, bad=[]))
+        checks.insert(0, replace(header, rows_read=0, rows_bad=0, bad=[], checks=[]))
         sums = sum((one.checksums for one in summaries), shuffle.checksums([]))
         yield CheckedFrame(pieces, columns.signature(), checks, sums, meter)
     finally:

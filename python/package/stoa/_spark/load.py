@@ -40,11 +40,13 @@ def write_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -
 
 
 def backfill_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -> BackfillReport:
-    from ..offline._backfill import backfill_parts
+    from ..offline._backfill import backfill_parts, replaces
+
+    checking: WriteOptions = _without(options, "max_shrink") | {"replace": replaces(group)}
 
     @cache
     def check() -> WriteReport:
-        with LoadJob(group, _without(options, "replace", "max_shrink") | {"dry_run": True}, input=_INPUT) as job:
+        with LoadJob(group, checking | {"dry_run": True}, input=_INPUT) as job:
             return job.finish(rows.checks)
 
     def write(token: BackfillToken) -> list[BackfillPart]:
@@ -53,7 +55,7 @@ def backfill_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter
         variables = {} if token.storage.is_local else s3_variables()
         return rows.map_parts(partial(_backfill_part, Credentials(group._link.settings), variables, token))
 
-    with checked_frame(group, frame, options, meter) as rows:
+    with checked_frame(group, frame, checking, meter) as rows:
         # Only the check knows the positions of invalid rows in the DataFrame.
         rest, valid = _without(options, "bad_rows"), sum(one.rows_read - one.rows_bad for one in rows.checks)
         report = backfill_parts(

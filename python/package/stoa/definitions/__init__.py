@@ -3,6 +3,7 @@
 from ._kinds import (
     Access,
     Aggregate,
+    Check,
     Definition,
     Deprecated,
     Entity,
@@ -25,6 +26,7 @@ from ._yaml import to_yaml
 __all__ = [
     "Access",
     "Aggregate",
+    "Check",
     "Definition",
     "Deprecated",
     "Entity",

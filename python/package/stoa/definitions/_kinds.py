@@ -120,6 +120,18 @@ class Aggregate:
 
 
 @dataclass(frozen=True)
+class Check:
+    """A condition that written rows must meet: `Check("price_range", "price BETWEEN 0 AND 500")`."""
+
+    name: str
+    expression: str
+    _: KW_ONLY
+    mostly: float | None = None
+    """The share of a load's rows that must pass. Failing rows are then written."""
+    on_failure: Literal["reject", "warn"] | None = None
+
+
+@dataclass(frozen=True)
 class EventId:
     """The features that identify an event. A key remembers its newest `limit` IDs within the `horizon`."""
 
@@ -156,6 +168,7 @@ class FeatureGroup(_Versioned):
     entity: Entity | str
     features: Sequence[Feature]
     aggregates: Sequence[Aggregate] | None = None
+    checks: Sequence[Check] | None = None
     event_id: str | Sequence[str] | EventId | None = None
     event_time: str | EventTime | None = None
     ttl: timedelta | str | None = None

@@ -8,6 +8,7 @@
 import json
 import os
 import secrets
+import warnings
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -22,10 +23,10 @@ from .._keys import is_arrow_stream, is_spark_frame
 from .._loads import Mode, recording
 from .._program import Ended
 from .._progress import Meter, Progress
-from .._reports import BadRow, WriteReport, describe_bad_rows
+from .._reports import BadRow, CheckResult, WriteReport, check_warnings, describe_bad_rows, describe_checks
 from .._spool import load_stream
-from .._write import WriteOptions, arguments_of, check_table_options, report_of, to_batch
-from ..errors import Conflict, Forbidden, InvalidInput, StoaError
+from .._write import WriteOptions, _bad_rows, arguments_of, check_table_options, report_of, to_batch
+from ..errors import BadRows, Conflict, Forbidden, InvalidInput, StoaError
 from ._backfill_part import BackfillPart as BackfillPart
 from ._backfill_part import BackfillToken as BackfillToken
 from ._backfill_part import PartWriter, digest_of
@@ -73,6 +74,7 @@ class BackfillReport:
     ignored_columns: list[str] = field(default_factory=list)
     backfilled_before: bool = False
     dry_run: bool = False
+    checks: list[CheckResult] = field(default_factory=list)
 
     def __repr__(self) -> str:
         if self.backfilled_before:
@@ -80,7 +82,7 @@ class BackfillReport:
         lines = [f"{self.rows_read:,} rows read: {self.rows_added:,} {'can be ' * self.dry_run}added to the history"]
         others = {"rejected": self.rows_bad, "left out because their keys were erased": self.rows_erased}
         lines[0] += "".join(f", {rows:,} {what}" for what, rows in others.items() if rows)
-        lines += describe_bad_rows(self.bad)
+        lines += describe_checks(self.checks) + describe_bad_rows(self.bad)
         lines += [f"note: {note}" for note in self.notes]
         if self.ignored_columns:
             lines.append(f"ignored columns: {', '.join(self.ignored_columns)}")
@@ -98,6 +100,10 @@ class Target(Group):
         raise NotImplementedError
 
 
+def replaces(group: Group) -> bool:
+    return isinstance(group, Target) and group.mode == "replace"
+
+
 def backfill(
     group: Group,
     source: Any,
@@ -109,7 +115,10 @@ def backfill(
     """`source` and `options` are as for `Group.write`."""
     if arguments_of(options).keys() & {"replace", "max_shrink"}:
         raise InvalidInput("a backfill only adds rows, so it takes neither replace nor max_shrink; use write instead")
-    return _backfill(group, source, options, Meter(progress), Ended, before)
+    report = _backfill(group, source, options, Meter(progress), Ended, before)
+    if warned := check_warnings(report.checks):
+        warnings.warn(f"{group.name}: {warned}", stacklevel=3)
+    return report
 
 
 def run_command(client: Client, job: dict[str, Any]) -> int:
@@ -181,7 +190,7 @@ def _backfill(
         return load_stream(group._open(), source, options, lambda rows: _backfill(group, rows, options, meter, ended))
     native = group._reopen()
     timed = _with_load_time(group, native, options)
-    convert = _converter(group, native, source, timed, ended)
+    convert = _converter(group, native, source, timed | {"replace": replaces(group)}, ended)
 
     def fill(attempt: Attempt) -> BackfillPart:
         writers: list[PartWriter] = []
@@ -215,6 +224,7 @@ def run_attempts(
         report = _run_attempts(group, native, options, meter, fill)
         record.counts = {"read": report.rows_read, "bad": report.rows_bad, "unchanged": report.rows_erased}
         record.counts["history_only"], record.skipped = report.rows_added, report.backfilled_before
+        record.checks = report.checks
         return report
 
 
@@ -282,14 +292,18 @@ def combined(parts: Iterable[BackfillPart], options: WriteOptions) -> BackfillPa
         whole.files += part.files
         whole.rows_added += part.rows_added
         whole.digest += part.digest
-    details = whole.rows_bad, whole.bad, whole.notes, whole.ignored_columns
-    read = WriteReport(whole.rows_read, 0, 0, 0, 0, 0, *details, False, None, bool(options.get("dry_run")))
+    read = _unwritten(whole, options)
     message = (
         f"{read.rows_bad} of {read.rows_read} rows are invalid; no rows were written. Fix them or use --on-bad skip"
     )
     failure = (message, True) if read.rows_bad and options.get("on_bad") != "skip" else None
     report_of((vars(read) | {"bad": [(bad.row, bad.reason) for bad in whole.bad]}, failure), options)
     return whole
+
+
+def _unwritten(whole: BackfillPart, options: WriteOptions) -> WriteReport:
+    details, is_dry = (whole.rows_bad, whole.bad, whole.notes, whole.ignored_columns), bool(options.get("dry_run"))
+    return WriteReport(whole.rows_read, 0, 0, 0, 0, 0, *details, False, None, is_dry, checks=whole.checks)
 
 
 class CompletedBefore(Exception):
@@ -310,6 +324,7 @@ class Attempt:
         self.remedy: Callable[[Overlap], str] = lambda _: "Leave out that period, including both ends"
         self._checks_overlap = _checks_overlap(group, native, options)
         self._checked: tuple[Backfill, ...] | None = None
+        self._replaces = replaces(group)
         self._block = 0
         self._prefix = secrets.token_hex(8) + "-"
         self._may_have_strays = False
@@ -319,10 +334,15 @@ class Attempt:
         try:
             read = fill(self)
             self._check(self.table.state, read.rows_added)
+            self._refuse_failed_checks(_unwritten(read, self._options))
             if read.files or (self.record and not self._dry_run):
                 self._commit(read)
         except CompletedBefore:
             return BackfillReport(backfilled_before=True, dry_run=self._dry_run)
+        except BadRows as error:
+            # Its message would suggest skipping the invalid rows.
+            self._refuse_failed_checks(error.report)
+            raise
         finally:
             if self._may_have_strays:
                 self._delete_strays()
@@ -333,7 +353,9 @@ class Attempt:
             notes = [_DRY_RUN_NOTE] * bool(self._checks_overlap and self._dry_run and self.table.files)
         details = read.bad, read.notes + notes, read.ignored_columns
         erased = read.rows_read - read.rows_bad - added
-        return BackfillReport(read.rows_read, added, read.rows_bad, erased, *details, dry_run=self._dry_run)
+        return BackfillReport(
+            read.rows_read, added, read.rows_bad, erased, *details, dry_run=self._dry_run, checks=read.checks
+        )
 
     def start(self, fingerprint: str | None, rows: int | None = None, parts: int = 1, blocks: int = 1) -> BackfillToken:
         """Reserves blocks, unless the fingerprint and the number of rows already show that this is a repeat."""
@@ -349,6 +371,10 @@ class Attempt:
         # The number differs if rows that were skipped as invalid have become valid.
         same = (done for done in state.backfills if done.name == name)
         return any(self._applies_once or (done.rows == rows and _prevails(self.table, done)) for done in same)
+
+    def _refuse_failed_checks(self, read: WriteReport) -> None:
+        if why := _native.check_refusal(read.checks, self._replaces):
+            raise _bad_rows(why, read) from None
 
     def _reserve(self, blocks: int, state: State) -> State:
         self._block = state.blocks

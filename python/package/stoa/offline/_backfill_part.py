@@ -9,7 +9,7 @@ from typing import Any
 from .. import _native
 from .._link import Link
 from .._progress import Meter
-from .._reports import BadRow, WriteReport
+from .._reports import BadRow, CheckResult, WriteReport
 from .._write import WriteOptions, arguments_of, report_of, to_batch
 from ..errors import InvalidInput, StoaError
 from ._files import DataFile, FileWriter
@@ -40,12 +40,14 @@ class BackfillPart:
     """The sum over all parts identifies the input."""
     error: StoaError | None = None
     """A failure that a retry of the task would repeat."""
+    checks: list[CheckResult] = field(default_factory=list)
 
     def count(self, read: "WriteReport | BackfillPart") -> None:
         """Accounts for the rows that follow those read so far."""
         self.bad += [BadRow(self.rows_read + bad.row, bad.reason) for bad in read.bad]
         self.rows_read += read.rows_read
         self.rows_bad += read.rows_bad
+        self.checks = _native.sum_checks(self.checks + read.checks)
         self.notes = list(dict.fromkeys(self.notes + read.notes))
         self.ignored_columns = list(dict.fromkeys(self.ignored_columns + read.ignored_columns))
 

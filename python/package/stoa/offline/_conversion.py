@@ -48,12 +48,13 @@ def convert_file(
 ) -> WriteReport:
     """Like `_native.convert_frame`. An exception from `start` or `emit` ends the program."""
     path = file if isinstance(file, TrackedPath) else TrackedPath(os.path.expanduser(file), [])
+    flags = path.flags + ["--for-replacement"] * bool(options.get("replace"))
 
     def run(arguments: list[str]) -> Ended:
-        with running(settings, [*arguments, *path.flags, "--convert", "--", group, path.path], ended) as (output, end):
+        with running(settings, [*arguments, *flags, "--convert", "--", group, path.path], ended) as (output, end):
             return end(_receive(output, path, start, emit))
 
-    return run_load(options | {"dry_run": False}, run)
+    return run_load(options | {"dry_run": False, "replace": False}, run)
 
 
 @contextmanager

@@ -149,7 +149,9 @@ class RowConverter:
             chunks.extend(rows_of(self._target, chunk, "backfill") for chunk in self._eraser.convert(batch))
 
         batch, arguments = to_batch(self._native, frame, {}), {"dry_run": False, "on_bad": "skip", "at": at_us}
-        report = report_of(_native.convert_frame(self._native, batch, arguments, lambda *_: None, emit), {})
+        report = report_of(
+            _native.convert_frame(self._native, batch, arguments | {"is_copy": True}, lambda *_: None, emit), {}
+        )
         return pa.concat_tables(chunks) if chunks else pa.table({}), report
 
     def _fits(self, old: FeatureSpec, new: FeatureSpec, options: WriteOptions) -> bool:

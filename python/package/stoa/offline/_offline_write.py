@@ -20,7 +20,16 @@ from .._progress import Meter
 from .._reports import WriteReport
 from .._write import WriteOptions, arguments_of, is_direct
 from ..errors import BadRows, Conflict, InvalidInput, Unavailable
-from ._backfill import Attempt, BackfillPart, BackfillReport, CompletedBefore, Target, _backfill, run_attempts
+from ._backfill import (
+    Attempt,
+    BackfillPart,
+    BackfillReport,
+    CompletedBefore,
+    Target,
+    _backfill,
+    _unwritten,
+    run_attempts,
+)
 from ._conversion import EndedWithFlags, convert_file
 from ._files import DataFile
 from ._join_history import files_of_span, overlaps
@@ -44,6 +53,7 @@ _TIES_NOTE = (
     "Kafka records and other rows with a sequence win over these if they have the same key and event time; to correct "
     "such rows, use a later event time or replace all rows"
 )
+_SKIPPED_KEYS_NOTE = "keys that had only invalid rows were removed; `stoa rollback` undoes the replacement"
 _SKIPPED = WriteReport(0, 0, 0, 0, 0, 0, 0, [], [], [], loaded_before=True, warning=None, dry_run=False)
 
 _Fill = Callable[[Attempt], BackfillPart]
@@ -153,6 +163,7 @@ class _OfflineGroup(Target):
             rows_expired=0,
             rows_bad=done.rows_bad,
             bad=done.bad,
+            checks=done.checks,
             notes=notes + ["this load was completed before, so nothing was added"] * done.backfilled_before,
             ignored_columns=done.ignored_columns,
             loaded_before=done.backfilled_before,
@@ -166,7 +177,7 @@ class _OfflineGroup(Target):
 class _Load(Attempt):
     def __init__(self, target: _OfflineGroup, native: _native.Group, table: Table, options: WriteOptions) -> None:
         super().__init__(target, native, table, options)
-        self._target, self._replaces = target, target.mode == "replace"
+        self._target = target
         self._is_named, self._began_after_us = bool(options.get("name")), last_change_us(table.state)
         self._repeats_us: int | None = None
         if target.is_new:
@@ -180,6 +191,8 @@ class _Load(Attempt):
             if self._target.mode == "changes" and all(one.name != self.name for one in self.table.state.backfills):
                 check_reinserts(self.table, self.spec, whole.files)
             if self._replaces:
+                self._refuse_failed_checks(_unwritten(whole, self._options))
+                whole.notes += [_SKIPPED_KEYS_NOTE] * bool(whole.rows_bad and not self._dry_run)
                 self._check_shrink(whole)
             elif self._may_tie(whole):
                 whole.notes.append(_TIES_NOTE)
@@ -282,7 +295,7 @@ def _add_files(target: _OfflineGroup, files: list[str], each: list[FileReport], 
 
     The report of each file that is read replaces its entry in `each`.
     """
-    options = cast(WriteOptions, {"at": target._open().now_us(), **target.options})
+    options = cast(WriteOptions, {"at": target._open().now_us(), **target.options, "replace": target.mode == "replace"})
     skips_known = bool(attempt.spec.aggregates) and target.mode == "merge" and not attempt.name
     fingerprints: list[str] = []
     reports, listed = [], ""

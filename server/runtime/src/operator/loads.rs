@@ -7,6 +7,8 @@ use stoa_protocol::loads::{Load, Loads};
 use stoa_protocol::text::timestamp;
 use utoipa::ToSchema;
 
+use super::checks::CheckResult;
+
 /// The recent loads of a feature group.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct LoadList {
@@ -36,6 +38,7 @@ struct LoadRecord {
     outcome: &'static str,
     /// Rows that were `read`, `written`, `unchanged`, `deleted`, `expired`, `bad`, `removed` and `history_only`.
     counts: BTreeMap<String, u64>,
+    checks: Vec<CheckResult>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -69,6 +72,7 @@ impl From<&Load> for LoadRecord {
             started: timestamp(load.started_us),
             ended: load.ended_us().map(timestamp),
             outcome: load.outcome.name(),
+            checks: CheckResult::all(&load.checks()),
             counts: load.counts.named().map(|(name, count)| (name.to_owned(), count)).collect(),
         }
     }

@@ -1,6 +1,7 @@
 //! Node lifecycle, placement and revocation, as shared by the CLI and the HTTP API. Every function acts with the
 //! permissions of the client that it is given.
 
+pub mod checks;
 pub mod data_health;
 pub mod federation;
 mod json;

@@ -162,6 +162,7 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::RecordLoad => {
             canonical::<(stoa_protocol::loads::Load, u64)>(body).iter_mut().for_each(|(load, _)| load.sanitize());
         }
+AddedKind::ReportChecks => drop(canonical::<stoa_protocol::checks::CheckResults>(body)),
         AddedKind::ListLoads => drop(canonical::<stoa_protocol::loads::Loads>(body)),
         AddedKind::SetTablePosition => drop(canonical::<stoa_protocol::loads::TablePosition>(body)),
         AddedKind::ListUnserved => drop(canonical::<stoa_protocol::offline::UnservedList>(body)),

@@ -16,6 +16,7 @@ use super::named::Named;
 use super::remote::cluster_of;
 use crate::http::input::At;
 use crate::http::visitors::Asker;
+use crate::operator::checks::CheckDefinition;
 
 /// A feature group or view. Unset fields are empty.
 #[derive(Serialize, ToSchema, Default)]
@@ -52,6 +53,8 @@ pub struct Description {
     unserved: Option<String>,
     /// Whether the caller may write its rows.
     may_write: bool,
+    /// The checks of a feature group.
+    checks: Vec<CheckDefinition>,
     /// Whether the caller may change its definition.
     may_change: bool,
 }
@@ -120,6 +123,7 @@ pub(super) async fn get_group(asker: Asker, At(named): At<Named>) -> Answer<Desc
         features: shown.map(|(at, feature)| seen.feature(&feature.name, at)).collect(),
         event_id: EventId::of(&group),
         keys: Key::all(&group.entity.keys),
+        checks: CheckDefinition::all(&state.catalog.visible_checks(&asker.who, &group)),
         description: group.description,
         unserved: state.check_served(group.id).err().map(|error| error.message),
         entity: Some(group.entity.name),

@@ -19,6 +19,7 @@ use super::named::Named;
 use crate::http::input::{At, Sent, check_items, seal};
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
+use crate::operator::checks::CheckResult;
 
 /// An election ends earlier.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
@@ -62,6 +63,9 @@ pub struct Written {
     older: Vec<u32>,
     /// Pass as `at_least` in a read that must reflect this write.
     position: String,
+    /// The checks with `mostly` or `on_failure: warn` that some of the written rows failed. Absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<CheckResult>>,
 }
 
 /// Write rows
@@ -187,7 +191,11 @@ fn event_time(group: &FeatureGroup, row: usize, name: &str, json: &RawValue, now
 
 async fn send(asker: &Asker, group: &FeatureGroup, features: &[&str], rows: &[WriteRow]) -> Answer<Written> {
     let options = WriterOptions { deadline: asker.call.left(DEADLINE_DEFAULT)?, ..WriterOptions::default() };
-    let batches = asker.client.group_of(group.clone()).writer(features, options)?.write_rows(rows).await?;
+    let checks = asker.inside().state().catalog.visible_checks(&asker.who, group);
+    let writer = asker.client.group_of(group.clone()).with_checks(&checks).writer(features, options)?;
+    let mut failed = writer.check_rows(rows).await?.all;
+    failed.retain(|result| result.failed > 0);
+    let batches = writer.write_rows(rows).await?;
     let taken: usize = batches.iter().filter(|batch| batch.result.is_ok()).map(|batch| batch.rows.len()).sum();
     let (mut applied, mut older, mut position) = (0, Vec::new(), Position::new());
     for batch in batches {
@@ -205,5 +213,10 @@ async fn send(asker: &Asker, group: &FeatureGroup, features: &[&str], rows: &[Wr
         });
     }
     older.sort_unstable();
-    Ok(Json(Written { applied, older, position: seal(&position) }))
+    Ok(Json(Written {
+        applied,
+        older,
+        position: seal(&position),
+        warnings: (!failed.is_empty()).then(|| CheckResult::all(&failed)),
+    }))
 }

@@ -1,0 +1,95 @@
+//! The conditions of [checks](crate::checks).
+//!
+//! They have the syntax of filters, but compare each value exactly, in the type that it is written in. Evaluation takes
+//! 64 rows at a time, with one bit for each, and allocates nothing.
+
+mod block;
+mod compile;
+
+use std::cmp::Ordering;
+
+pub(crate) use self::block::{BLOCK_ROWS, Block, Cells, mask};
+use crate::FeatureType;
+
+/// A compiled condition.
+#[derive(Debug)]
+pub(crate) struct Predicate {
+    test: Test,
+    /// The positions of the features that it reads.
+    pub features: Vec<u16>,
+}
+
+#[derive(Debug)]
+enum Test {
+    Not(Box<Test>),
+    All(Vec<Test>),
+    Any(Vec<Test>),
+    IsNull(u16),
+    /// An inclusive range of anything that is stored as an integer.
+    Integers(u16, [i128; 2]),
+    Length(u16, [i128; 2]),
+    /// The range at both precisions, because writers keep sending `Float32` after a feature is widened.
+    Floats(u16, [f32; 2], [f64; 2]),
+    /// Sorted.
+    IntegerSet(u16, Vec<i128>),
+    /// Sorted by [`shortlex`].
+    StringSet(u16, Vec<Vec<u8>>),
+    String(u16, Ordering, Vec<u8>),
+    Pair(u16, Ordering, u16),
+}
+
+impl Predicate {
+    /// The rows where it is false, or reads a NaN or an infinity. Bits beyond the last row are arbitrary.
+    pub fn failures<'a>(&self, column: &dyn Fn(u16) -> Block<'a>) -> u64 {
+        let not_finite = |block: Block<'_>| match block.ty {
+            FeatureType::Float32 | FeatureType::Float64 => block.valid & !block.floats(f32::is_finite, f64::is_finite),
+            _ => 0,
+        };
+        self.features.iter().fold(self.test.evaluate(column).1, |failed, at| failed | not_finite(column(*at)))
+    }
+}
+
+impl Test {
+    /// The rows where it is true, and those where it is false. It is null in the others.
+    fn evaluate<'a>(&self, column: &dyn Fn(u16) -> Block<'a>) -> (u64, u64) {
+        let on = |at: &u16, test: &dyn Fn(Block<'a>) -> u64| {
+            let block = column(*at);
+            let holds = if block.valid == 0 { 0 } else { test(block) };
+            (block.valid & holds, block.valid & !holds)
+        };
+        match self {
+            Self::Not(test) => {
+                let (yes, no) = test.evaluate(column);
+                (no, yes)
+            }
+            Self::All(tests) => tests.iter().map(|of| of.evaluate(column)).fold((!0, 0), |a, b| (a.0 & b.0, a.1 | b.1)),
+            Self::Any(tests) => tests.iter().map(|of| of.evaluate(column)).fold((0, !0), |a, b| (a.0 | b.0, a.1 & b.1)),
+            Self::IsNull(at) => {
+                let valid = column(*at).valid;
+                (!valid, valid)
+            }
+            Self::Integers(at, range) => on(at, &|block| block.integers(within(*range))),
+            Self::Length(at, range) => on(at, &|block| block.lengths(within(*range))),
+            Self::Floats(at, narrow, wide) => on(at, &|block| block.floats(within(*narrow), within(*wide))),
+            Self::IntegerSet(at, set) => on(at, &|block| block.integers(|value| set.binary_search(&value).is_ok())),
+            Self::StringSet(at, set) => {
+                on(at, &|block| block.bytes(|value| set.binary_search_by(|one| shortlex(one, value)).is_ok()))
+            }
+            Self::String(at, order, text) => on(at, &|block| block.bytes(|value| value.cmp(text) == *order)),
+            Self::Pair(left, order, right) => {
+                let (left, right) = (column(*left), column(*right));
+                let (valid, holds) = (left.valid & right.valid, left.compare(right, *order));
+                (valid & holds, valid & !holds)
+            }
+        }
+    }
+}
+
+fn within<V: PartialOrd + Copy>([low, high]: [V; 2]) -> impl Fn(V) -> bool {
+    move |value| (low <= value) & (value <= high)
+}
+
+/// Orders by length first. For short strings, the loop is faster than a call of `memcmp`.
+fn shortlex(a: &[u8], b: &[u8]) -> Ordering {
+    a.len().cmp(&b.len()).then_with(|| a.iter().cmp(b))
+}
