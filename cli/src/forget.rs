@@ -2,6 +2,7 @@
 
 mod history;
 mod keys;
+mod pending;
 mod reapply;
 
 use std::io::IsTerminal;
@@ -14,6 +15,7 @@ use stoa::cli::keys::KEYS_HELP;
 use stoa_erasure::{Erasure, Lifted, ReceiptFile, Request, count};
 use stoa_files::ColumnMap;
 use stoa_protocol::erasure::ErasurePlan;
+use stoa_protocol::erasure_status::ErasureId;
 
 use crate::backup::source::Access;
 use crate::{Connect, note, say};
@@ -25,11 +27,15 @@ const MORE: &str = "Examples:
   stoa forget household household_id=7 --dry-run
   stoa forget household household_id=7 --backups s3://backups/stoa
   stoa forget household --from requests.csv --receipt receipt.json --yes
+  stoa forget household household_id=7 --purge
+  stoa forget --status --pending
+  stoa forget --purge
 
 Repeating the command is safe, and finishes an erasure that was interrupted. In a federation, run it in the home
 cluster, which reaches all members.
 
-Exit status: 0 on success; 1 on failure or if the erasure was not confirmed; 3 if the receipt lists problems.";
+Exit status: 0 on success; 1 on failure or if the erasure was not confirmed; 3 if the receipt lists problems, or
+if an erasure is not complete after --purge or with --status --id.";
 
 /// Erase keys from every feature group whose key contains them, and from history. Their old events are ignored from
 /// then on. The receipt lists what still holds their values.
@@ -38,9 +44,9 @@ Exit status: 0 on success; 1 on failure or if the erasure was not confirmed; 3 i
 #[command(mut_arg("key_file", |arg| arg.help("File with the encryption key of the backups")))]
 pub struct ForgetCommand {
     /// Entity, such as household.
-    #[arg(required_unless_present = "reapply", default_value = "", hide_default_value = true)]
+    #[arg(required_unless_present_any = ["reapply", "purge", "status", "untrack_history"], default_value = "", hide_default_value = true)]
     entity: String,
-    #[arg(value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP, required_unless_present_any = ["from", "dry_run", "reapply"])]
+    #[arg(value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP, required_unless_present_any = ["from", "dry_run", "reapply", "purge", "status", "untrack_history"])]
     keys: Vec<String>,
     /// Read the keys from a CSV or Parquet file that has the entity's key columns.
     #[arg(long, value_name = "FILE", conflicts_with = "keys")]
@@ -57,8 +63,8 @@ pub struct ForgetCommand {
     /// Leave the history tables of an entity alone, such as one that was dropped. Can be repeated.
     #[arg(long, value_name = "ENTITY")]
     exclude_history: Vec<String>,
-    /// Also erase the history tables under this destination. Those that are being archived to are found without it.
-    /// Can be repeated.
+    /// Also erase the history tables under this destination. Those that the cluster has archived to are found
+    /// without it. Can be repeated.
     #[arg(long, value_name = "DEST")]
     history: Vec<String>,
     /// Record the erasure at this backup destination, and list its backups in the receipt. Can be repeated.
@@ -74,6 +80,28 @@ pub struct ForgetCommand {
     /// destinations that it knows, and at --backups and --history.
     #[arg(long, conflicts_with_all = ["entity", "from", "include", "exclude", "exclude_history", "receipt", "lift"])]
     reapply: bool,
+    /// Remove the values from the files of all nodes now, and wait until the erasure is complete. Without an entity,
+    /// finish the pending erasures, including their history.
+    #[arg(long, conflicts_with_all = ["lift", "reapply"])]
+    purge: bool,
+    /// How long --purge waits. The purge continues afterwards.
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, requires = "purge")]
+    purge_timeout: u32,
+    /// Show the state of the newest 100 erasures.
+    #[arg(long, conflicts_with_all = ["entity", "purge", "reapply"])]
+    status: bool,
+    /// With --status or --purge: only this erasure.
+    #[arg(long, conflicts_with_all = ["entity", "reapply"])]
+    id: Option<ErasureId>,
+    /// With --status: leave out finished erasures.
+    #[arg(long, requires = "status", conflicts_with_all = ["entity", "id"])]
+    pending: bool,
+    /// With --status: only erasures older than this one.
+    #[arg(long, value_name = "ID", requires = "status", conflicts_with_all = ["entity", "id"])]
+    before: Option<ErasureId>,
+    /// Stop erasing a former history destination or table, such as one that you deleted. Can be repeated.
+    #[arg(long, value_name = "DEST", conflicts_with_all = ["entity", "reapply"])]
+    untrack_history: Vec<String>,
     /// List the affected feature groups, and change nothing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
@@ -91,6 +119,14 @@ impl ForgetCommand {
         if self.reapply {
             return self.reapply().await;
         }
+        if self.entity.is_empty() && (self.purge || self.status || !self.untrack_history.is_empty()) {
+            let has_files = self.from.is_some() || self.receipt.is_some() || !self.backups.is_empty();
+            ensure!(
+                !(has_files || self.dry_run || self.lift) && self.exclude.is_empty() && self.keys.is_empty(),
+                "keys, --from, --receipt, --backups, --exclude, --lift and --dry-run need an entity"
+            );
+            return self.run_without_keys().await;
+        }
         let erasure = Erasure::prepare(self.connect.client().await?, self.request()).await?;
         let plan = erasure.plan();
         let keys = match &self.from {
@@ -100,6 +136,7 @@ impl ForgetCommand {
         if self.dry_run {
             return self.show(plan, keys.len()).map(|()| 0);
         }
+        ensure!(!keys.is_empty(), "specify the keys to erase, or leave out the entity to purge earlier erasures");
         if !self.yes {
             erasure.check_entities().await?;
             self.confirm(plan, keys.len())?;
@@ -109,8 +146,13 @@ impl ForgetCommand {
         }
 
         let file = ReceiptFile::create(self.receipt.as_deref())?;
-        let receipt = erasure.run(&keys, |job| std::future::ready(history::erase(&self.connect, &job))).await?;
-        let saved = file.save(&receipt);
+        let mut receipt = erasure.run(&keys, |job| std::future::ready(history::erase(&self.connect, &job))).await?;
+        // It is saved before the purge too, in case the wait is interrupted.
+        let mut saved = file.save(&receipt);
+        if self.purge {
+            receipt.add_purge(self.purge(erasure.client().clone(), receipt.id).await);
+            saved = saved.and_then(|path| ReceiptFile::create(Some(&path))?.save(&receipt));
+        }
         say(&if self.access.json { serde_json::to_string(&receipt)? } else { receipt.to_string() })?;
         let path = saved?;
         if !self.access.json {

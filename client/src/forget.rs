@@ -5,23 +5,29 @@
 //! 3. The cutoff of a key that had rows dated in the future moves past them, so that they cannot be replayed either.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select;
 use futures_util::{StreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::erasure::{
     ALL_ERASURES, Erasure, ErasureChange, ErasurePlan, ErasurePlanRequest, ErasureScope, KeyHash, ListId,
     PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged, Salt,
 };
+use stoa_protocol::erasure_status::{ERASURE_LEASE_US, ErasureId, ErasureRequest, ErasureStep, ErasureUpdate};
 use stoa_protocol::key::{KeyBlock, encode_key, key_prefix, partition_hash};
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::message::Kind;
-use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, KeyValue, MapVersion, NodeId, PartitionId};
+use stoa_protocol::{
+    DecodeError, ErrorClass, ErrorCode, FeatureGroup, KeyValue, MapVersion, NodeId, PartitionId, Wire,
+};
 
 use crate::admin::failed;
 use crate::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, WriteError};
-use crate::records::upgrade_needed;
+use crate::records::{or_empty, upgrade_needed};
 use crate::writer::{Again, is_sealed};
 
 /// How long one request may take, and how long a feature group is retried. Both cover an election.
@@ -35,6 +41,8 @@ const AT_ONCE: usize = 4;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Forgotten {
+    /// The ID of its record, from [`Client::forget_recorded`].
+    pub id: Option<ErasureId>,
     /// The time of the erasure, in microseconds since 1970.
     pub erased_us: i64,
     /// For each key, in the order given, its hash in the erasure list and the newest event time that is erased.
@@ -94,17 +102,72 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]. Failures in single feature groups are in [`Forgotten::groups`].
     pub async fn forget(&self, request: &ErasurePlanRequest, keys: &[Vec<KeyValue>]) -> Result<Forgotten, AdminError> {
+        let list = self.list_for(request).await?;
+        self.erase_keys(request, list, keys, self.cluster_time_us().await, None).await
+    }
+
+    /// Like [`Self::forget`], but from cluster version 18 on it first adds a record, which the cluster finishes if the
+    /// call does not. That includes history and, from a home cluster, the members.
+    ///
+    /// # Errors
+    /// As for [`Self::forget`].
+    pub async fn forget_recorded(
+        &self,
+        request: &ErasurePlanRequest,
+        keys: &[Vec<KeyValue>],
+        mut record: ErasureRequest,
+    ) -> Result<Forgotten, AdminError> {
+        let (id, mut list) = (record.id, self.list_for(request).await?);
+        (record.keys, record.erased_us) = (keys.len() as u32, self.cluster_time_us().await);
+        loop {
+            let sorted = BTreeSet::from_iter(hashes(&list, keys)?.iter().map(Wire::to_bytes));
+            record.digest = list.salt.hash(sorted.iter().map(Vec::as_slice));
+            let begin = ErasureUpdate::Begin(Arc::new((list.clone(), record.clone())));
+            match or_empty(self.update_erasures(begin).await.map(Some))? {
+                None => return self.erase_keys(request, list, keys, record.erased_us, None).await,
+                Some(Some(salt)) => list.salt = salt,
+                Some(None) => break,
+            }
+        }
+        let renew = pin!(async {
+            loop {
+                stoa_env::sleep(Duration::from_micros(ERASURE_LEASE_US as u64 / 3)).await;
+                _ = self.advance_erasure(id, ErasureStep::Running).await;
+            }
+        });
+        let erase = Box::pin(self.erase_keys(request, list, keys, record.erased_us, Some(id)));
+        let forgotten = select(erase, renew).await.factor_first().0?;
+        if forgotten.groups.iter().all(|group| group.error.is_none() || group.is_elsewhere()) {
+            // If this fails, the cluster repeats the deletion.
+            _ = self.advance_erasure(id, ErasureStep::RowsDeleted).await;
+        }
+        Ok(forgotten)
+    }
+
+    async fn list_for(&self, request: &ErasurePlanRequest) -> Result<ListId, AdminError> {
         let scope = self.plan_erasure(request).await?.scope;
         let known = self.erasure_lists().await?.lists.into_iter().map(|list| list.id).find(|id| id.scope == scope);
-        let list =
-            known.unwrap_or_else(|| ListId { salt: Salt { bits: self.inner.shared.entropy.next_u128() }, scope });
-        let (hashes, erased_us) = (hashes(&list, keys)?, self.cluster_time_us().await);
+        Ok(known.unwrap_or_else(|| ListId { salt: Salt { bits: self.inner.shared.entropy.next_u128() }, scope }))
+    }
+
+    async fn erase_keys(
+        &self,
+        request: &ErasurePlanRequest,
+        list: ListId,
+        keys: &[Vec<KeyValue>],
+        erased_us: i64,
+        id: Option<ErasureId>,
+    ) -> Result<Forgotten, AdminError> {
+        let hashes = hashes(&list, keys)?;
         let change = |cutoffs: &BTreeMap<KeyHash, i64>| {
             let erased =
                 cutoffs.iter().map(|(hash, &until_us)| (*hash, Erasure { erased_us, until_us, lifted: false }));
             ErasureChange { list: list.clone(), erased: erased.collect(), lifted: Vec::new() }
         };
         self.change_erasures(&change(&hashes.iter().map(|hash| (*hash, erased_us)).collect())).await?;
+        if let Some(id) = id {
+            self.advance_erasure(id, ErasureStep::Listed).await?;
+        }
         let mut unconfirmed = self.unconfirmed().await;
 
         let plan = self.plan_erasure(request).await?;
@@ -121,7 +184,7 @@ impl<T: Transport> Client<T> {
             unconfirmed.extend(self.unconfirmed().await);
         }
         let keys = hashes.iter().map(|hash| (*hash, later.get(hash).copied().unwrap_or(erased_us))).collect();
-        Ok(Forgotten { erased_us, keys, plan, groups, unconfirmed })
+        Ok(Forgotten { id, erased_us, keys, plan, groups, unconfirmed })
     }
 
     /// Scans a feature group or its mirror, and deletes what an erasure list covers. Call it after

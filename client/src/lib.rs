@@ -19,7 +19,7 @@
 //! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
 //! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
 //! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
-//! | `forget.rs`, `erasures.rs` | erasing keys; the erasure lists |
+//! | `forget.rs`, `erasures.rs`, `erasure_records.rs` | erasing keys; the erasure lists; the state of erasures |
 //! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `buffered_writer.rs` | background writes with a queue for each partition |
@@ -82,6 +82,7 @@ mod data_health;
 mod definitions;
 mod distinct;
 pub mod drops;
+mod erasure_records;
 mod erasures;
 pub mod error;
 mod exchange;

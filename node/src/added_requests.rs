@@ -36,6 +36,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 let who = self.gate.who(from, &caller, &state.catalog)?;
                 if matches!(who, Who::Cluster(_))
                     && !matches!(kind, AddedKind::Failover | AddedKind::DescribeCopy | AddedKind::ListGenerations)
+                    && !matches!(kind, AddedKind::UpdateErasures | AddedKind::ListErasures)
                 {
                     return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} may not send {kind:?} requests")));
                 }
@@ -86,6 +87,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::StartPurge => self.start_purge(request!(StartPurge), attempt).await,
             AddedKind::CheckPurge => self.purge_progress(&request!(CheckPurge).0),
             AddedKind::RepeatPurge => self.repeat_purge(request!(RepeatPurge), attempt).await,
+            AddedKind::UpdateErasures => Box::pin(self.update_erasures(request!(UpdateErasures), attempt)).await,
+            AddedKind::ListErasures => Box::pin(self.list_erasures(request!(ListErasures), limit)).await,
+            AddedKind::ListHistoryWork => self.list_history_work(request!(ListHistoryWork).0, limit).await,
+            AddedKind::ListHistoryDestinations => {
+                self.list_history_destinations(request!(ListHistoryDestinations), limit).await
+            }
             AddedKind::Failover => self.failover(request!(Failover), attempt).await,
             AddedKind::DescribeCopy => self.describe_copy(request!(DescribeCopy), limit).await,
             AddedKind::MovedAfter => self.moved_after(request!(MovedAfter), limit).await,

@@ -11,6 +11,7 @@ use crate::change_position::ChangePosition;
 use crate::checks::CheckResults;
 use crate::data_health::{DataHealth, NodeFindings};
 use crate::erasure::{ErasureScope, Salt};
+use crate::erasure_status::{Destinations, ErasureQuery, ErasureStatuses, ErasureUpdate, HistoryWork};
 use crate::extension::Extended;
 use crate::failover::{FailoverCommand, ProjectCopy};
 use crate::federation::{FederationCommand, FederationOutcome};
@@ -113,6 +114,14 @@ added_operations! {
     CheckPurge = 218, Empty => PurgeProgress, Find, Freely, QUALITY_VERSION;
     /// From a node that has deleted rows of an erasure list after its purge started.
     RepeatPurge = 219, Salt => Empty, Find, Freely, QUALITY_VERSION;
+    /// Changes the records of erasures.
+    UpdateErasures = 220, ErasureUpdate => Option<Salt>, Find, Freely, QUALITY_VERSION;
+    /// The state of erasures.
+    ListErasures = 221, ErasureQuery => ErasureStatuses, Find, Freely, QUALITY_VERSION;
+    /// The history tables that have pending erasures.
+    ListHistoryWork = 222, Empty => HistoryWork, Find, Freely, QUALITY_VERSION;
+    /// The current and former history destinations that can have tables in a scope.
+    ListHistoryDestinations = 223, ErasureScope => Destinations, Find, Freely, QUALITY_VERSION;
     /// Changes the locations of projects after the loss of a cluster.
     Failover = 140, FailoverCommand => Empty, Define, Freely, GENERATIONS_VERSION;
     /// Returns a project's location, and the state of its mirrors in this cluster.

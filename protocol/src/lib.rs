@@ -25,6 +25,7 @@ pub mod columns;
 pub mod data_health;
 pub mod drops;
 pub mod erasure;
+pub mod erasure_status;
 pub mod error;
 pub mod evolution;
 pub mod expression;

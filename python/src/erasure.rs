@@ -2,17 +2,20 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
 use pyo3::prelude::*;
+use stoa_client::Client;
 use stoa_env::RealTransport;
-use stoa_erasure::{HistoryJob, HistoryResult, ReceiptFile, Request};
+use stoa_erasure::{ErasureError, HistoryJob, HistoryResult, Purge, ReceiptFile, Request, Status};
 use stoa_protocol::KeyValue;
+use stoa_protocol::erasure_status::{ErasureId, ErasureQuery};
 use tokio::sync::oneshot;
 
 use crate::connection::Connection;
 use crate::engine::{Engine, OfProcess};
-use crate::error::{invalid, of_chain, of_erasure};
+use crate::error::{invalid, of_admin, of_chain, of_erasure};
 use crate::frame::with_frame;
 
 #[pyclass]
@@ -73,7 +76,13 @@ impl Erasure {
     }
 
     /// Erases the keys that were read. `history` takes the job and yields its results. These and the receipt are JSON.
-    fn run(&self, py: Python<'_>, history: &Bound<'_, PyAny>, path: Option<PathBuf>) -> PyResult<String> {
+    fn run(
+        &self,
+        py: Python<'_>,
+        history: &Bound<'_, PyAny>,
+        path: Option<PathBuf>,
+        purge: Option<PurgeOptions<'_>>,
+    ) -> PyResult<String> {
         let file = path.map(|path| ReceiptFile::create(Some(&path))).transpose().map_err(of_chain)?;
         // `history` uses the connection, so it cannot be called from inside the runtime.
         let ((send_job, job), (send_results, results)) = (oneshot::channel(), oneshot::channel());
@@ -95,8 +104,13 @@ impl Erasure {
                 self.engine.wait(py, run)?
             }
         };
-        let receipt = receipt.map_err(of_erasure)?;
-        py.detach(|| file.map(|file| file.save(&receipt)).transpose()).map_err(of_chain)?;
+        let mut receipt = receipt.map_err(of_erasure)?;
+        let path = py.detach(|| file.map(|file| file.save(&receipt)).transpose()).map_err(of_chain)?;
+        if let Some(options) = purge {
+            receipt.add_purge(options.run(&self.engine, self.erasure.client(), receipt.id)?);
+            let save = |path: PathBuf| ReceiptFile::create(Some(&path))?.save(&receipt);
+            py.detach(|| path.map(save).transpose()).map_err(of_chain)?;
+        }
         serde_json::to_string(&receipt).map_err(invalid)
     }
 
@@ -105,6 +119,60 @@ impl Erasure {
         let lifted = self.engine.wait(py, self.erasure.lift(&self.keys))?.map_err(of_erasure)?;
         Ok((lifted.count, lifted.problems))
     }
+}
+
+/// The timeout in seconds, and a function that erases the pending history tables.
+#[derive(FromPyObject)]
+pub struct PurgeOptions<'py>(u32, Bound<'py, PyAny>);
+
+impl PurgeOptions<'_> {
+    fn run(
+        &self,
+        engine: &Engine,
+        client: &Client<RealTransport>,
+        id: Option<ErasureId>,
+    ) -> PyResult<Result<Vec<Status>, ErasureError>> {
+        let (timeout, sweep) = (Duration::from_secs(self.0.into()), &self.1);
+        let mut purge = match engine.wait(sweep.py(), Purge::start(client.clone(), id, timeout))? {
+            Ok(purge) => purge,
+            Err(error) => return Ok(Err(error)),
+        };
+        loop {
+            if let Some(result) = engine.wait(sweep.py(), purge.wait())?.transpose() {
+                return Ok(result);
+            }
+            sweep.call0()?;
+        }
+    }
+}
+
+/// Purges one erasure or all pending ones, and returns their states as JSON.
+#[pyfunction]
+pub fn purge_erasures(connection: &Connection, id: Option<&str>, options: PurgeOptions<'_>) -> PyResult<String> {
+    let statuses = options.run(&connection.engine, &connection.client, parse_id(id)?)?.map_err(of_erasure)?;
+    serde_json::to_string(&statuses).map_err(invalid)
+}
+
+/// One erasure or a page of them, as a JSON list.
+#[pyfunction]
+pub fn erasure_statuses(
+    py: Python<'_>,
+    connection: &Connection,
+    id: Option<&str>,
+    pending_only: bool,
+    before: Option<&str>,
+) -> PyResult<String> {
+    let (client, engine, mut query) = (&*connection.client, &connection.engine, ErasureQuery::default());
+    (query.pending_only, query.before) = (pending_only, parse_id(before)?);
+    let statuses = match parse_id(id)? {
+        Some(id) => vec![engine.wait(py, Status::get(client, id))?.map_err(of_erasure)?],
+        None => engine.wait(py, Status::list(client, &query))?.map_err(of_admin)?,
+    };
+    serde_json::to_string(&statuses).map_err(invalid)
+}
+
+fn parse_id(id: Option<&str>) -> PyResult<Option<ErasureId>> {
+    id.map(str::parse).transpose().map_err(invalid)
 }
 
 /// An exception becomes a problem in the receipt, unless it is meant to end the program.

@@ -72,6 +72,7 @@ pub fn of_erasure(error: ErasureError) -> PyErr {
     match error {
         ErasureError::Cluster(error) => of_admin(error),
         ErasureError::Group(error) => of_write(error),
+        ErasureError::Unknown(_) => of_class(ErrorClass::Reject, Some(ErrorCode::NotFound), error.to_string()),
         other => of_chain(other.into()),
     }
 }

@@ -30,6 +30,7 @@ mod records;
 mod refill;
 mod storage;
 mod streams;
+mod sweep;
 mod unserved;
 mod values;
 mod view;
@@ -63,7 +64,11 @@ mod _native {
     use crate::unserved::{delete_batches, finish_refill, unserved, unserved_in_view};
 
     #[pymodule_export]
+    use crate::erasure::{erasure_statuses, purge_erasures};
+    #[pymodule_export]
     use crate::lost_erasures::RecordedErasures;
+    #[pymodule_export]
+    use crate::sweep::{PendingKeys, Sweep};
 
     #[pymodule_export]
     use crate::refill::{EventWriter, StoredEvents};

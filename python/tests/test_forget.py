@@ -232,10 +232,13 @@ def test_only_admin_or_the_owner_of_every_project_may_erase(cluster):
         define(cluster, "tests", patient, project="lab")
         with pytest.raises(stoa.Forbidden, match="owner of every project"):
             app.forget("patient", patient_id=KEY)
+        assert [one.requested_by for one in app.erasures() if one.entity == "patient"] == ["app"]
         with pytest.raises(stoa.Forbidden):
             keys_in(cluster.group(wards.name), "patient_id")
         assert cluster.forget("patient", patient_id=KEY).groups == {wards.name: 1, "lab/tests@1": 0}
         assert keys_in(wards, "patient_id") == ["third"]
+        with pytest.raises(stoa.NotFound):
+            app.erasure(cluster.erasures()[0].id)
     audit = command(cluster, "audit", "export")
     assert '"patient_id"' in audit and KEY not in audit
 
@@ -315,7 +318,7 @@ def test_python_erases_without_the_cli_and_gets_the_receipt_of_the_command(clust
         assert child.exitcode == 0
     saved = json.loads((here / "receipt.json").read_text())
     for receipt in (printed, saved):
-        fields = "cluster entity erased_at key_hashes groups history recorded_in warnings remaining problems"
+        fields = "cluster entity erased_at key_hashes groups history recorded_in warnings remaining problems id status"
         assert " ".join(receipt) == fields
         assert receipt["groups"] == [{"group": group.name, "rows": 1}]
         assert [one["group"] for one in receipt["history"]] == [group.name]

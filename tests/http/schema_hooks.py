@@ -18,6 +18,7 @@ from schema_catalog import GRANT, NAME, PROJECT, SOURCE, group, row, source, vie
 
 KEY = os.environ["STOA_API_KEY"]
 DEADLINE, PATIENT_MS = "Stoa-Deadline-Ms", 30_000
+ERASURE = {"entity": "item", "keys": {"id": [99]}}
 QUERIES = {
     "read_row": {"id": "1"},
     "search": {"q": "items"},
@@ -29,6 +30,7 @@ QUERIES = {
     "list_training_sets": {"view": f"{PROJECT}/{NAME}"},
     "list_histories": {},
     "get_data_health": {"group": f"{PROJECT}/{NAME}"},
+    "list_erasures": {},
     "group_lineage": {"feature": "title"},
 }
 turns: Counter[tuple[str, bool]] = Counter()
@@ -75,6 +77,8 @@ def be_patient(case: Case) -> None:
 
 def name_real_things(case: Case) -> None:
     real = {"project": PROJECT, "name": NAME, "source": SOURCE, "to": GRANT["to"], "key": "owner", "node": 1}
+    if "id" in case.path_parameters:
+        real["id"] = make("/v1/erasures", ERASURE).json()["id"]
     case.path_parameters = {name: real[name] for name in case.path_parameters}
 
 
@@ -88,6 +92,8 @@ def give_real_data(case: Case, operation: str) -> None:
         case.body = {"rows": [row(2)]}
     elif operation == "delete_rows":
         case.body = {"keys": {"id": [2]}}
+    elif operation == "request_erasure":
+        case.body = dict(ERASURE)
     elif operation == "rewind_source":
         case.body = {"to": "earliest"}
     elif operation in ("plan", "apply"):
@@ -111,7 +117,8 @@ def spare_the_fixtures(case: Case, operation: str) -> None:
         path["name"] = f"{spare}@1"
 
 
-def make(path: str, *documents: dict[str, Any]) -> None:
+def make(path: str, *documents: dict[str, Any]) -> requests.Response:
     body, headers = "\n---\n".join(map(json.dumps, documents)), {"Authorization": f"Bearer {KEY}"}
     answer = requests.post(os.environ["STOA_URL"] + path, body, headers=headers, timeout=60)
     assert answer.ok, answer.text
+    return answer

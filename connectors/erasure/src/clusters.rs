@@ -7,6 +7,7 @@ use stoa_client::{AdminError, Client, Forgotten};
 use stoa_env::Transport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
+use stoa_protocol::erasure_status::ErasureRequest;
 use stoa_protocol::federation_status::{FederationStatus, MirrorState};
 use stoa_protocol::{DecodeError, ErrorCode, KeyValue};
 
@@ -30,8 +31,9 @@ impl<T: Transport> Erased<T> {
         client: Client<T>,
         request: &ErasurePlanRequest,
         keys: &[Vec<KeyValue>],
+        record: ErasureRequest,
     ) -> Result<Self, AdminError> {
-        let mut forgotten = client.forget(request, keys).await?;
+        let mut forgotten = client.forget_recorded(request, keys, record).await?;
         let (plan, results) = (forgotten.plan.clone(), std::mem::take(&mut forgotten.groups));
         let mut this = Self { federation: client.federation().await?, client, forgotten, plan };
         let mirrors = this.federation.mirrors.iter().filter(|mirror| mirror.state != MirrorState::Unused);
@@ -100,7 +102,7 @@ pub(super) async fn check_confirmed(
 }
 
 /// What a member cannot change.
-fn out_of_reach(federation: &FederationStatus, plan: &ErasurePlan) -> Option<String> {
+pub(super) fn out_of_reach(federation: &FederationStatus, plan: &ErasurePlan) -> Option<String> {
     let FederationStatus { name, home, .. } = federation;
     let others = Vec::from_iter(federation.clusters.iter().map(|of| of.name.as_str()).filter(|other| other != name));
     let foreign = plan.groups.iter().filter(|group| federation.primary(project_of(group)) != name);

@@ -4,13 +4,15 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::{BoxFuture, join};
 use stoa_client::{CONFIRM_LIMIT, Client};
-use stoa_env::Transport;
+use stoa_env::{Entropy, OsEntropy, Transport};
 use stoa_protocol::KeyValue;
 use stoa_protocol::erasure::{ErasurePlan, ErasurePlanRequest};
+use stoa_protocol::erasure_status::{ErasureId, ErasureRequest, ErasureStep};
 
-use crate::clusters::{Erased, check_confirmed, in_members};
+use crate::clusters::{Erased, check_confirmed, in_members, out_of_reach};
 use crate::destinations::Recorded;
-use crate::{ErasureError, HistoryJob, HistoryResult, Receipt, history, remaining};
+use crate::receipt::mismatch;
+use crate::{ErasureError, HistoryJob, HistoryResult, Receipt, Status, history, remaining};
 
 /// What to erase, and where to look for copies.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +32,8 @@ pub struct Request {
     pub backups: Vec<String>,
     /// The file with the encryption key of those backups.
     pub backup_key_file: Option<PathBuf>,
+    /// Whether nodes and archivers rewrite their files now, instead of together with later erasures.
+    pub is_urgent: bool,
 }
 
 impl Request {
@@ -47,6 +51,11 @@ impl Request {
     }
 }
 
+/// A random ID for [`Erasure::submit`].
+pub fn new_id() -> ErasureId {
+    OsEntropy.next_u64().into()
+}
+
 /// The result of [`Erasure::lift`].
 #[derive(Debug)]
 #[non_exhaustive]
@@ -59,7 +68,7 @@ pub struct Lifted {
     pub problems: Vec<String>,
 }
 
-/// A planned erasure. Only [`Self::run`] and [`Self::lift`] change anything, and both are safe to repeat. They take
+/// A planned erasure. [`Self::run`], [`Self::submit`] and [`Self::lift`] are safe to repeat. They take
 /// distinct keys, each with its values in the order of the plan's key columns.
 pub struct Erasure<T: Transport> {
     client: Client<T>,
@@ -118,32 +127,44 @@ impl<T: Transport> Erasure<T> {
         erase_history: impl FnOnce(HistoryJob) -> F + Send + 'a,
     ) -> BoxFuture<'a, Result<Receipt, ErasureError>> {
         Box::pin(async move {
-            self.check_entities().await?;
-            let Self { client, request, plan } = self;
-            let (scope, federation) = (&request.scope(), client.federation().await?);
-            let in_member = |member| async move {
-                check_confirmed(&member, scope, |of| request.includes(of) || plan.entities.contains(of)).await?;
-                Erased::run(member, scope, keys).await
-            };
-            let (own, (mut erased, problems)) =
-                join(Erased::run(client.clone(), scope, keys), in_members(client, &federation, plan, in_member)).await;
-            erased.insert(0, own.map_err(ErasureError::Interrupted)?);
+            let Self { client, request, .. } = self;
+            let (erased, problems) = self.erase_rows(new_id(), keys).await?;
             let mut receipt = Receipt::of(&request.entity, &erased);
             receipt.problems.extend(problems);
 
-            let histories = history::locate(request, &erased, &mut receipt.problems).await;
-            if let Some(job) = HistoryJob::new(request, &histories, keys, &erased) {
+            let online_problems = receipt.problems.len();
+            let (histories, former) = history::locate(request, &erased, &mut receipt.problems).await;
+            if let Some(job) = HistoryJob::new(request, &histories, former, keys, &erased) {
                 erase_history(job).await.into_iter().for_each(|result| receipt.add_history(result));
             }
+            let is_history_erased = receipt.problems.len() == online_problems;
             remaining::list(request, &erased, &mut receipt).await;
             let mut recorded = Recorded::default();
             for of in &erased {
                 recorded.add(&of.client, request, &of.plan.scope, &receipt.searched).await;
+                if let Some(id) = of.forgotten.id.filter(|_| is_history_erased) {
+                    // If this fails, the archivers repeat the work.
+                    _ = of.client.advance_erasure(id, ErasureStep::HistoryErased).await;
+                }
             }
             (receipt.recorded_in, receipt.warnings) = (Vec::from_iter(recorded.destinations), recorded.warnings);
             receipt.problems.extend(recorded.problems);
+            if let Some(id) = receipt.id {
+                receipt.status = Status::get(client, id).await.ok();
+            }
             Ok(receipt)
         })
+    }
+
+    /// Erases the keys from the online store, and leaves history and any failures to the cluster and its archivers.
+    /// It needs cluster version 18.
+    pub fn submit<'a>(&'a self, id: ErasureId, keys: &'a [Vec<KeyValue>]) -> BoxFuture<'a, Result<(), ErasureError>> {
+        Box::pin(async move { self.erase_rows(id, keys).await.map(drop) })
+    }
+
+    /// The client of the cluster that received the request.
+    pub fn client(&self) -> &Client<T> {
+        &self.client
     }
 
     /// Lets feature groups without event time accept erased keys again.
@@ -177,5 +198,30 @@ impl<T: Transport> Erasure<T> {
             let unrecorded = clusters.iter().flat_map(|(.., unrecorded)| unrecorded.clone());
             Ok(Lifted { count, warnings: behind.chain(kept).chain(unrecorded).collect(), problems })
         })
+    }
+
+    /// Returns the clusters that took part, starting with this one, and the problems of the others.
+    async fn erase_rows(
+        &self,
+        id: ErasureId,
+        keys: &[Vec<KeyValue>],
+    ) -> Result<(Vec<Erased<T>>, Vec<String>), ErasureError> {
+        self.check_entities().await?;
+        let Self { client, request, plan } = self;
+        let (scope, federation, mut record) = (&request.scope(), client.federation().await?, ErasureRequest::default());
+        (record.id, record.entity, record.is_urgent) = (id, request.entity.clone(), request.is_urgent);
+        record.included = plan.entities.iter().chain(&request.include).chain([&request.entity]).cloned().collect();
+        record.excluded_history = request.exclude_history.clone();
+        let theirs = &record.clone();
+        record.problems.extend(plan.mismatched.iter().map(|name| mismatch(name)));
+        record.problems.extend(out_of_reach(&federation, plan).filter(|_| !federation.is_home()));
+        let in_member = |member| async move {
+            check_confirmed(&member, scope, |of| theirs.included.contains(of)).await?;
+            Erased::run(member, scope, keys, theirs.clone()).await
+        };
+        let own = Erased::run(client.clone(), scope, keys, record);
+        let (own, (mut erased, problems)) = join(own, in_members(client, &federation, plan, in_member)).await;
+        erased.insert(0, own.map_err(ErasureError::Interrupted)?);
+        Ok((erased, problems))
     }
 }

@@ -10,6 +10,9 @@ pub enum ErasureError {
     /// The request or a key is invalid. Nothing was changed.
     #[error("{0}")]
     Invalid(String),
+    /// The cluster has no record with this ID that the caller may see.
+    #[error("there is no record of erasure {0} that you may see; old records are discarded, and a restore has none")]
+    Unknown(stoa_protocol::erasure_status::ErasureId),
     /// The keys cannot be read. Nothing was changed.
     #[error(transparent)]
     Keys(Box<LoadError>),

@@ -68,6 +68,9 @@ pub enum HistoryResult {
         searched: String,
         /// The directories of the named training sets under it.
         training_sets: Vec<String>,
+        /// Those whose labels have the key columns, whatever their view.
+        #[serde(default)]
+        keyed_sets: Vec<String>,
     },
 }
 
@@ -83,12 +86,13 @@ impl HistoryJob {
     pub(crate) fn new(
         request: &Request,
         histories: &[HistoryStatus],
+        former: Vec<String>,
         keys: &[Vec<KeyValue>],
         clusters: &[Erased<impl Transport>],
     ) -> Option<Self> {
         // An archiver reports a table before it reads rows, so one that has not reported yet will see the erasure.
         let archived = || histories.iter().filter(|history| !history.report.location.is_empty());
-        if archived().next().is_none() && request.history.is_empty() {
+        if archived().next().is_none() && former.is_empty() && request.history.is_empty() {
             return None;
         }
         let (plan, groups) = (&clusters[0].plan, BTreeSet::from_iter(clusters.iter().flat_map(|of| &of.plan.groups)));
@@ -109,22 +113,24 @@ impl HistoryJob {
             clusters: clusters.iter().map(|of| of.client.map().cluster.to_string()).collect(),
             flush: affected().filter(is_running).map(|history| history.group.to_string()).collect(),
             tables: affected().map(|history| history.report.location.clone()).collect(),
-            known_destinations: stoa_backup::history_destinations(histories),
+            known_destinations: stoa_backup::history_destinations(histories).into_iter().chain(former).collect(),
             destinations: request.history.clone(),
         })
     }
 }
 
-/// The histories of all clusters. An affected one whose table cannot be found is a problem.
+/// The histories of all clusters, and the destinations that they remember. An affected history whose
+/// table cannot be found is a problem.
 pub(crate) async fn locate(
     request: &Request,
     clusters: &[Erased<impl Transport>],
     problems: &mut Vec<String>,
-) -> Vec<HistoryStatus> {
-    let mut histories = Vec::new();
+) -> (Vec<HistoryStatus>, Vec<String>) {
+    let (mut histories, mut former) = (Vec::new(), Vec::new());
     for of in clusters {
         let listed = async {
             histories.extend(of.client.histories(DEADLINE).await?);
+            former.extend(of.client.history_destinations(&of.plan.scope).await?);
             let groups = Vec::from_iter(of.plan.groups.iter().filter(|name| of.is_primary(name)).cloned());
             if request.history.is_empty() { unlocated(&of.client, &histories, &groups).await } else { Ok(Vec::new()) }
         };
@@ -138,7 +144,7 @@ pub(crate) async fn locate(
             Err(error) => problems.push(of.label(failed(error))),
         }
     }
-    histories
+    (histories, former)
 }
 
 /// Those of `groups` that have history at an unknown location. `histories` omits groups that are being restored.

@@ -12,7 +12,7 @@ use crate::ErasureError::Invalid;
 use crate::{Erasure, ErasureError};
 
 /// Keys in one run. They are held in memory, and each has a line in the receipt.
-const KEYS_MAX: usize = 100_000;
+pub const KEYS_MAX: usize = 100_000;
 
 impl<T: Transport> Erasure<T> {
     /// The distinct keys in a CSV or Parquet file. Fails if a row is invalid, or unless there are 1 to 100,000 keys.

@@ -2,12 +2,13 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use stoa_env::Transport;
+use stoa_protocol::erasure_status::ErasureId;
 use stoa_protocol::text::timestamp;
 
 use crate::clusters::Erased;
-use crate::{HistoryResult, Remaining};
+use crate::{ErasureError, HistoryResult, Remaining, Status};
 
 /// Items of one kind that the text lists. The file has all.
 const LISTED_MAX: usize = 20;
@@ -34,14 +35,22 @@ pub struct Receipt {
     pub warnings: Vec<String>,
     /// What may still hold the keys or values.
     pub remaining: Vec<Remaining>,
-    /// What failed or was out of reach. The erasure is complete if this is empty.
+    /// What failed or was out of reach.
     pub problems: Vec<String>,
+    /// The ID of the cluster's record, from cluster version 18 on.
+    #[serde(serialize_with = "as_text")]
+    pub id: Option<ErasureId>,
+    /// The state of that record when the receipt was written.
+    pub status: Option<Status>,
     /// The history destinations that were searched.
     #[serde(skip)]
     pub(crate) searched: Vec<String>,
     /// The directories of named training sets under them.
     #[serde(skip)]
     pub(crate) saved_sets: Vec<String>,
+    /// Those whose labels have the key columns.
+    #[serde(skip)]
+    pub(crate) keyed_sets: Vec<String>,
 }
 
 /// The erasure in one feature group of one cluster.
@@ -77,6 +86,26 @@ pub struct TableRows {
 }
 
 impl Receipt {
+    /// Adds the result of a [`Purge`](crate::Purge) of this erasure.
+    pub fn add_purge(&mut self, result: Result<Vec<Status>, ErasureError>) {
+        let status = match result.map(|all| all.into_iter().find(|of| of.id.parse().ok() == self.id)) {
+            Ok(Some(status)) => self.status.insert(status),
+            Ok(None) => return self.problems.push("the cluster has no record of this erasure to purge".to_owned()),
+            Err(error) => return self.problems.push(format!("the purge was not confirmed: {error}")),
+        };
+        let new = Vec::from_iter(status.problems.iter().filter(|of| !self.problems.contains(of)).cloned());
+        self.problems.extend(new);
+        if status.is_complete() {
+            self.remaining.retain(|remaining| remaining.kind != "nodes");
+        } else if status.finished_at.is_none() {
+            self.problems.push(format!(
+                "the purge timed out, and continues; wait for it with `stoa forget --purge --id {}`",
+                status.id
+            ));
+            self.problems.extend(status.waiting_for.iter().map(|wait| format!("still waiting for {wait}")));
+        }
+    }
+
     /// The part about the online store. The first cluster is the one that received the request.
     pub(crate) fn of(entity: &str, clusters: &[Erased<impl Transport>]) -> Self {
         let (Erased { client, forgotten, .. }, mut groups, mut problems) = (&clusters[0], Vec::new(), Vec::new());
@@ -94,12 +123,7 @@ impl Receipt {
             }));
         }
         let mismatched = std::collections::BTreeSet::from_iter(clusters.iter().flat_map(|of| &of.plan.mismatched));
-        let mismatched = mismatched.iter().map(|name| {
-            format!(
-                "entity {name} has these key columns with another type, and was not erased; run `stoa forget {name}` \
-                 if it identifies the same people, and pass --exclude {name} here"
-            )
-        });
+        let mismatched = mismatched.iter().map(|name| mismatch(name));
         Self {
             cluster: client.map().cluster.to_string(),
             entity: entity.to_owned(),
@@ -112,6 +136,9 @@ impl Receipt {
             remaining: Vec::new(),
             searched: Vec::new(),
             saved_sets: Vec::new(),
+            keyed_sets: Vec::new(),
+            id: forgotten.id,
+            status: None,
             problems: problems.into_iter().chain(mismatched).collect(),
         }
     }
@@ -120,9 +147,10 @@ impl Receipt {
         match result {
             HistoryResult::Erased(table) => self.history.push(table),
             HistoryResult::Failed { problem } => self.problems.push(problem),
-            HistoryResult::Searched { searched, training_sets } => {
+            HistoryResult::Searched { searched, training_sets, keyed_sets } => {
                 self.searched.push(searched);
                 self.saved_sets.extend(training_sets);
+                self.keyed_sets.extend(keyed_sets);
             }
         }
     }
@@ -151,6 +179,12 @@ impl fmt::Display for Receipt {
         for remaining in &self.remaining {
             section(f, &format!("- {}", remaining.note), remaining.items.iter().map(ToString::to_string).collect())?;
         }
+        if let Some(status) = &self.status {
+            write!(f, "\n\n{status}")?;
+        }
+        if let Some(id) = self.id.filter(|_| self.status.as_ref().is_none_or(|status| status.finished_at.is_none())) {
+            write!(f, "\nCheck it with `stoa forget --status --id {id}`.")?;
+        }
         if !self.problems.is_empty() {
             section(
                 f,
@@ -160,6 +194,17 @@ impl fmt::Display for Receipt {
         }
         Ok(())
     }
+}
+
+pub(crate) fn mismatch(name: &str) -> String {
+    format!(
+        "entity {name} has these key columns with another type, and was not erased; run `stoa forget {name}` \
+         if it identifies the same people, and pass --exclude {name} here"
+    )
+}
+
+fn as_text<S: Serializer>(id: &Option<ErasureId>, serializer: S) -> Result<S::Ok, S::Error> {
+    id.map(|id| id.to_string()).serialize(serializer)
 }
 
 fn section(f: &mut fmt::Formatter<'_>, title: &str, lines: Vec<String>) -> fmt::Result {

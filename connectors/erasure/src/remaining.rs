@@ -25,11 +25,14 @@ type Items = Vec<RemainingItem>;
 /// It covers an election.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-const NODES: &str = "Node logs and snapshots, until further writes make the nodes compact them. There is no deadline.";
+const NODES: &str = "Node logs and snapshots, until the next purge. `stoa forget --purge` runs it now.";
+const OLDER_NODES: &str =
+    "Node logs and snapshots. A cluster before version 18 does not purge them until you upgrade it.";
 const TOMBSTONES: &str = "Tombstones, which hold only the keys, until the late horizon.";
 const VERSIONS: &str = "Old object versions and file system snapshots of the history tables, until they expire.";
 const BACKUPS: &str = "Backups, and later ones that share their files. Take one with --full, then prune the others.";
-const SETS: &str = "The labels and profiles of named training sets, until you drop them and delete these directories.";
+const SETS: &str = "The saved labels of named training sets, and exact minimums, maximums and quantiles in profiles \
+    from older releases, until you drop the sets and delete these directories.";
 const ELSEWHERE: &str = "History tables under other destinations, and copies of tables. Name them with --history DEST.";
 const EXPORTS: &str = "Exported training sets, until you delete them or export them again.";
 const CONSUMERS: &str = "Whatever these change stream consumers have stored. They receive the deletes.";
@@ -40,13 +43,14 @@ pub(super) async fn list(request: &Request, clusters: &[Erased<impl Transport>],
     let mirrors = Vec::from_iter(clusters.iter().filter_map(Erased::cluster).map(mirror_consumer));
     let tables =
         Items::from_iter(receipt.history.iter().map(|of| Holder::StorageVersions { table: of.table.clone() }.into()));
+    let nodes_note = if clusters.iter().all(|of| of.forgotten.id.is_some()) { NODES } else { OLDER_NODES };
     let found = [
-        ("nodes", NODES, of_each(clusters, |client, of| std::future::ready(Ok(nodes(client, of)))).await),
+        ("nodes", nodes_note, of_each(clusters, |client, of| std::future::ready(Ok(nodes(client, of)))).await),
         ("tombstones", TOMBSTONES, of_each(clusters, tombstones).await),
         ("storage_versions", VERSIONS, Ok(tables)),
         ("other_history", ELSEWHERE, Ok(vec![Holder::OtherHistory { searched: receipt.searched.clone() }.into()])),
         ("backups", BACKUPS, Ok(backups(request, &clusters[0].plan, &mut receipt.problems).await)),
-        ("training_sets", SETS, training_sets(clusters, &receipt.saved_sets, &mut receipt.problems).await),
+        ("training_sets", SETS, training_sets(clusters, receipt).await),
         ("exports", EXPORTS, of_each(clusters, exports).await),
         ("consumers", CONSUMERS, of_each(clusters, |client, of| consumers(client, of, &mirrors)).await),
         ("kafka_topics", TOPICS, of_each(clusters, topics).await),
@@ -128,11 +132,8 @@ pub(crate) fn open_backups(request: &Request, destination: &str) -> anyhow::Resu
     Ok(Repository::new(Storage::open(destination)?, key, Arc::new(Silent)))
 }
 
-async fn training_sets(
-    clusters: &[Erased<impl Transport>],
-    directories: &[String],
-    problems: &mut Vec<String>,
-) -> anyhow::Result<Items> {
+async fn training_sets(clusters: &[Erased<impl Transport>], receipt: &mut Receipt) -> anyhow::Result<Items> {
+    let Receipt { saved_sets: directories, keyed_sets, problems, .. } = receipt;
     let Erased { client, forgotten, .. } = &clusters[0];
     let mut hidden = BTreeSet::from_iter(&forgotten.plan.views);
     if hidden.is_empty() && directories.is_empty() {
@@ -160,7 +161,10 @@ async fn training_sets(
         .iter()
         .filter(|path| !sets.iter().any(|set| set.location == **path))
         .map(|path| Holder::TrainingSet { name: None, view: None, location: path.clone() }.into());
-    let affected = sets.iter().filter(|set| forgotten.plan.views.contains(&set.view.to_string())).map(|set| {
+    let affected = sets
+        .iter()
+        .filter(|set| forgotten.plan.views.contains(&set.view.to_string()) || keyed_sets.contains(&set.location));
+    let affected = affected.map(|set| {
         let (name, view) = (Some(set.name.clone()), Some(set.view.to_string()));
         Holder::TrainingSet { name, view, location: set.location.clone() }.into()
     });

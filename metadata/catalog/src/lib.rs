@@ -13,6 +13,7 @@
 //! - `sources.rs`: Kafka sources; `source_progress.rs`: their checkpoints.
 //! - `extensions.rs`: options that are stored beside their definitions.
 //! - `generations.rs`: the staged and previous generations of feature groups.
+//! - `erasure_log.rs`: the state of each erasure, and the history tables to erase.
 //! - `erasures.rs`: the hashes of erased keys; `revocations.rs`: the access that was taken away.
 //! - `histories.rs`: the feature groups that are archived; `records.rs`: their status, training sets and exports.
 //! - `loads.rs`: recent loads; `offline.rs`: offline-only feature groups.
@@ -28,6 +29,7 @@ pub mod changes;
 mod checks;
 mod define;
 mod drops;
+mod erasure_log;
 mod erasures;
 mod extensions;
 pub mod federation;
@@ -59,6 +61,7 @@ pub use catalog::{Catalog, KnownGroup, KnownView};
 pub use change::Changed;
 pub use changes::{Change, Item, ItemId};
 pub use define::{CATALOG_ITEMS_MAX, CATALOG_ITEMS_MAX_BEFORE_6};
+pub use erasure_log::{ErasureLog, ErasureProgress, ErasureRecord, KnownTable};
 pub use erasures::{ErasureList, Erasures};
 pub use generations::{Hidden, KnownGenerations};
 pub use histories::KnownHistory;

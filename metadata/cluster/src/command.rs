@@ -214,6 +214,7 @@ impl RootCommand {
             Self::Federate(_) | Self::Record(Record { change: RecordChange::Federation(_), .. }) => FEDERATION_VERSION,
             Self::Record(Record { change: RecordChange::Load(_) | RecordChange::Table(_), .. }) => LOADS_VERSION,
             Self::EmptyGroup(_) | Self::FinishRefill(_) => LOADS_VERSION,
+            Self::Record(Record { change: RecordChange::Erasure(_), .. }) => stoa_protocol::versions::QUALITY_VERSION,
             Self::Extended(_) => EXTENSIONS_VERSION,
             Self::Purge(_) => stoa_protocol::versions::QUALITY_VERSION,
             Self::Record(_) | Self::MarkLogs(_) => HISTORY_VERSION,

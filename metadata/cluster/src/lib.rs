@@ -8,6 +8,7 @@ pub mod backups;
 pub mod capacity;
 pub mod command;
 pub mod difference;
+pub mod erasures;
 pub mod extended;
 pub mod federation;
 pub mod followers;

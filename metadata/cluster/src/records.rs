@@ -35,9 +35,11 @@ pub enum RecordChange {
     Load(std::sync::Arc<Load>),
     /// Sets the position in a Delta table.
     Table(TablePosition),
+    /// Changes the records of erasures.
+    Erasure(std::sync::Arc<crate::erasures::ErasureCommand>),
 }
 stoa_protocol::wire_enum!(RecordChange {
-    1 => Report(x), 2 => Flush(x), 3 => Training(x), 4 => Federation(x), 5 => Load(x), 6 => Table(x)
+    1 => Report(x), 2 => Flush(x), 3 => Training(x), 4 => Federation(x), 5 => Load(x), 6 => Table(x), 116 => Erasure(x)
 });
 
 impl RootState {
@@ -50,6 +52,7 @@ impl RootState {
                 if !is_handover || self.catalog.history(*group).is_none() {
                     self.need_history(*group)?;
                 }
+                self.track_table(*group, &report.location)?;
                 self.records.report(*group, report, *now_us);
                 if !report.archiver.is_empty() {
                     self.end_handover(*group);
@@ -59,6 +62,7 @@ impl RootState {
                 self.need_history(*group)?;
                 return Ok(self.records.request_flush(*group, *now_us).to_bytes());
             }
+            RecordChange::Erasure(command) => return Ok(self.update_erasures(command, *now_us)?.to_bytes()),
             RecordChange::Federation(request) => self.record_federation(request)?,
             RecordChange::Load(load) => self.loads.record(load, &self.catalog)?,
             RecordChange::Table(position) => self.loads.set_table(position, &self.catalog)?,

@@ -34,6 +34,7 @@ impl RootState {
             progress: SourceProgress::default(),
             records: Records::default(),
             loads: Default::default(),
+            erasure_log: Default::default(),
             mirroring: Default::default(),
             ..self.clone()
         }

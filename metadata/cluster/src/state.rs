@@ -4,7 +4,7 @@ mod encoding;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_catalog::{Around, Catalog, Changed, Erasures, LoadRecords, Records, SourceProgress};
+use stoa_catalog::{Around, Catalog, Changed, ErasureLog, Erasures, LoadRecords, Records, SourceProgress};
 use stoa_protocol::change::ChangeAnswer;
 use stoa_protocol::change_stream::Follower;
 use stoa_protocol::codec::{Wire, check_name};
@@ -73,6 +73,8 @@ pub struct RootState {
     pub mirroring: FederationProgress,
     /// The hashes of erased keys.
     pub erasures: Erasures,
+    /// The state of each erasure, which is not versioned or copied.
+    pub erasure_log: ErasureLog,
     /// Optional fields. New metadata goes here and needs no new format number.
     pub fields: TaggedFields,
 }
@@ -95,6 +97,7 @@ impl RootState {
             loads: LoadRecords::default(),
             mirroring: FederationProgress::default(),
             erasures: Erasures::default(),
+            erasure_log: ErasureLog::default(),
             seeds: vec![],
             next_id: ROOT_PARTITION.0 + 1,
             moves: vec![],
@@ -162,7 +165,7 @@ impl RootState {
                 Ok(Vec::new())
             }
             RootCommand::Erase(change) => {
-                let changed = self.erasures.apply(change)?;
+                let changed = self.erase(change)?;
                 let version = MapVersion(self.map.version.0 + u64::from(changed > 0));
                 Ok(ErasureChanged { version, changed }.to_bytes())
             }
@@ -486,8 +489,8 @@ impl RootState {
         if self.cluster_version == FIRST_VERSION && version >= PLACEMENT_VERSION {
             self.update_placement(|placement| placement.splits_by_default = true);
         }
-        self.cluster_version = version;
-        Ok(())
+        let is_raised = std::mem::replace(&mut self.cluster_version, version) < version;
+        if is_raised { self.track_reported_tables() } else { Ok(()) }
     }
 
     /// The seed of a partition's index: equal on all its replicas, and of another partition's it says nothing.

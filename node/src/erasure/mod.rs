@@ -2,6 +2,7 @@
 
 pub(crate) mod filter;
 mod purge;
+mod records;
 
 use std::collections::BTreeSet;
 

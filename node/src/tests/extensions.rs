@@ -218,6 +218,12 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::FenceGeneration => (stoa_protocol::PartitionId(1), group.id).to_bytes(),
             AddedKind::RecordLoad => (Load::new(&group, LoadMode::Merge, ""), 0_u64).to_bytes(),
             AddedKind::ReportChecks => ((group.id, 0_u64), stoa_protocol::checks::CheckResults::default()).to_bytes(),
+            // These leave out what the caller may not see.
+            AddedKind::ListErasures | AddedKind::ListHistoryWork => continue,
+            AddedKind::UpdateErasures => stoa_protocol::erasure_status::ErasureUpdate::Settle.to_bytes(),
+            AddedKind::ListHistoryDestinations => {
+                stoa_protocol::erasure::ErasureScope { columns: group.entity.keys.clone(), excluded: vec![] }.to_bytes()
+            }
             AddedKind::ListLoads => name.to_bytes(),
             AddedKind::SetTablePosition => TablePosition::new(group.id, "", "").to_bytes(),
             AddedKind::ListUnserved => Some(stoa_protocol::about::Subject::Group(name.clone())).to_bytes(),

@@ -13,7 +13,7 @@ from ._group import Group
 from ._loads import Load
 from ._local import LocalClient, local
 from ._positions import without_timeline
-from ._reports import Applied, BadRow, Change, Loss, Plan, Receipt, WriteReport
+from ._reports import Applied, BadRow, Change, ErasureStatus, Loss, Plan, Receipt, WriteReport
 from ._rollback import RollbackReport
 from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
@@ -65,6 +65,7 @@ __all__ = [
     "Conflict",
     "Deprecated",
     "Entity",
+    "ErasureStatus",
     "EventId",
     "EventTime",
     "Feature",

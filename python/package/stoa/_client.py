@@ -13,7 +13,7 @@ from ._catalog import Definitions
 from ._group import Group
 from ._link import Link
 from ._progress import Progress
-from ._reports import Applied, Plan, Receipt
+from ._reports import Applied, ErasureStatus, Plan, Receipt
 from ._settings import DEV_DIRECTORY, Settings, of_dev
 from ._view import View
 from .definitions import FeatureGroup, FeatureView
@@ -124,6 +124,8 @@ class Client:
         backups: _erasure.Paths = (),
         receipt: str | os.PathLike[str] | None = None,
         dry_run: bool = False,
+        purge: bool = False,
+        purge_timeout: float = 600,
         **keys: Any,
     ) -> Receipt:
         """Erases keys from every feature group whose key contains them, and from history. This cannot be undone.
@@ -131,10 +133,40 @@ class Client:
         Pass the keys by name, as in `forget("customer", customer_id=[7, 8])`, or as `people`: the path of a CSV or
         Parquet file, or keys as for `View.get`. The options are those of `stoa forget`. Raises `IncompleteErasure` if
         something was out of reach; repeating the call is safe.
+
+        Nodes purge the values from their files within a day by default. With `purge`, they do it now, and the call
+        waits for up to `purge_timeout` seconds.
         """
         lists = {"include": include, "exclude": exclude, "history": history or self._idle_history()}
         lists |= {"backups": backups, "exclude_history": exclude_history}
-        return _erasure.forget(self._link, entity, _erasure.keys_of(people, keys), lists, receipt, dry_run)
+        timeout = purge_timeout if purge else None
+        return _erasure.forget(self._link, entity, _erasure.keys_of(people, keys), lists, receipt, dry_run, timeout)
+
+    def erasure(self, id: str) -> ErasureStatus:
+        """The state of the erasure with this `Receipt.id`."""
+        if not isinstance(id, str):
+            raise TypeError(f"the erasure ID is {id!r}; expected a string")
+        return _erasure.statuses(self._link, id, False, None)[0]
+
+    def erasures(self, *, pending: bool = False, before: str | None = None) -> list[ErasureStatus]:
+        """Up to 100 erasures, newest first. For the next page, pass the last one's ID as `before`."""
+        return _erasure.statuses(self._link, None, pending, before)
+
+    def purge_erasures(
+        self,
+        id: str | None = None,
+        *,
+        timeout: float = 600,
+        include: str | Sequence[str] = (),
+        exclude_history: str | Sequence[str] = (),
+        history: _erasure.Paths = (),
+    ) -> list[ErasureStatus]:
+        """Finishes one erasure, or all pending ones, now. It needs no keys.
+
+        Raises `IncompleteErasure`, which names what is missing, after `timeout` seconds. The purge then continues.
+        """
+        lists = {"include": include, "exclude_history": exclude_history, "history": history}
+        return _erasure.purge(self._link, id, lists, timeout)
 
     def lift_erasure(
         self,

@@ -1,10 +1,12 @@
 """`Client.forget` and `Client.lift_erasure`."""
 
 import json
+import math
 import os
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -14,7 +16,7 @@ from . import _native
 from ._keys import key_lists
 from ._link import Link
 from ._native import normalized_name
-from ._reports import Receipt
+from ._reports import ErasureStatus, Receipt
 from .errors import IncompleteErasure, InvalidInput, Unavailable, _in_python_terms
 
 Paths = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
@@ -29,13 +31,16 @@ def forget(
     lists: Mapping[str, Paths],
     receipt: str | os.PathLike[str] | None,
     dry_run: bool,
+    purge_timeout: float | None,
 ) -> Receipt:
-    """`lists` has the repeatable options by name."""
+    """`lists` has the repeatable options by name. Without a timeout, it does not purge."""
+    options = None if purge_timeout is None else _purge_options(link, lists, purge_timeout)
     with _keyword_hints():
         erasure = _prepare(link, entity, keys, lists)
         if dry_run:
             return Receipt(entity, None, [], dict.fromkeys(erasure.groups(), 0), [], {}, [])
-        found = json.loads(erasure.run(partial(_erase_history, link), Path(receipt).expanduser() if receipt else None))
+        path = Path(receipt).expanduser() if receipt else None
+        found = json.loads(erasure.run(partial(_erase_history, link), path, options))
     link.note_write()
     done = Receipt(
         entity,
@@ -47,10 +52,32 @@ def forget(
         found["problems"],
         found["recorded_in"],
         found["warnings"],
+        found["id"],
+        found["status"] and ErasureStatus(**found["status"]),
     )
     if done.problems:
         error = IncompleteErasure("the erasure is incomplete:\n  " + "\n  ".join(done.problems))
         error.receipt = done
+        raise error
+    return done
+
+
+def statuses(link: Link, id: str | None, pending: bool, before: str | None) -> list[ErasureStatus]:
+    found = _native.erasure_statuses(link.connection(), id, pending, before)
+    return [ErasureStatus(**one) for one in json.loads(found)]
+
+
+def purge(link: Link, id: str | None, lists: Mapping[str, Paths], timeout: float) -> list[ErasureStatus]:
+    found = _native.purge_erasures(link.connection(), id, _purge_options(link, lists, timeout))
+    done = [ErasureStatus(**one) for one in json.loads(found)]
+    if unfinished := [one for one in done if one.state != "complete"]:
+        first = unfinished[0]
+        problems = [problem for one in unfinished for problem in (*one.problems, *map(_waiting, one.waiting_for))]
+        problems = list(dict.fromkeys(problems))
+        error = IncompleteErasure(
+            "\n  ".join([f"{len(unfinished)} of {len(done)} erasures are not complete:", *problems])
+        )
+        error.receipt = Receipt(first.entity or "", None, [], {}, [], {}, problems, id=first.id, status=first)
         raise error
     return done
 
@@ -91,10 +118,33 @@ def _to_batch(entity: str, keys: Any, types: Mapping[str, str]) -> Any:
     return to_record_batch(dict(zip(types, columns, strict=True)), types, {}, types)
 
 
+def _waiting(wait: Mapping[str, Any]) -> str:
+    place = f" in cluster {wait['cluster']}" if wait["cluster"] and wait["part"] != "member" else ""
+    return f"still waiting for {wait['name']}{place}: {wait['reason']}"
+
+
+def _purge_options(link: Link, lists: Mapping[str, Paths], timeout: float) -> tuple[int, Callable[[], None]]:
+    if not timeout >= 0:
+        raise InvalidInput(f"the timeout is {timeout}; expected a number of seconds")
+
+    def sweep() -> None:
+        job = {"command": "sweep", **{name: _strings(values) for name, values in lists.items()}}
+        # An archiver may still do the work.
+        if messages := _run_offline(link, job, "").stderr.decode(errors="replace").strip():
+            warnings.warn(messages.removeprefix("warning: "), stacklevel=4)
+
+    return math.ceil(min(timeout, 2**32 - 1)), sweep
+
+
+def _run_offline(link: Link, job: Mapping[str, Any], given: str) -> "subprocess.CompletedProcess[bytes]":
+    """The job has its own process, because deltalake does not work across a fork."""
+    environment = link.settings.environment() | {"STOA_OFFLINE_JOB": json.dumps(job), "PYTHONSAFEPATH": "1"}
+    return subprocess.run(_HISTORY_COMMAND, input=given.encode(), env=environment, capture_output=True, check=False)
+
+
 def _erase_history(link: Link, job: str) -> Iterator[str]:
-    """Yields JSON results. The job has its own process, because deltalake does not work across a fork."""
-    environment = link.settings.environment() | {"STOA_OFFLINE_JOB": '{"command": "forget"}', "PYTHONSAFEPATH": "1"}
-    done = subprocess.run(_HISTORY_COMMAND, input=job.encode(), env=environment, capture_output=True, check=False)
+    """Yields JSON results."""
+    done = _run_offline(link, {"command": "forget"}, job)
     yield from done.stdout.decode().splitlines()
     if done.returncode:
         raise RuntimeError(done.stderr.decode(errors="replace").strip() or f"exit status {done.returncode}")

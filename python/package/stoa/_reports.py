@@ -153,6 +153,26 @@ class WriteReport:
 
 
 @dataclass(frozen=True)
+class ErasureStatus:
+    """The state of an erasure in the online store, history tables and node files. Times are in RFC 3339 format."""
+
+    id: str
+    state: str
+    """`pending`, `complete`, or `incomplete` if it has finished with `problems`."""
+    entity: str | None
+    """None if the keys came from a restore, another cluster or an older client."""
+    keys: int | None
+    requested_by: str | None
+    requested_at: str
+    deadline: str
+    finished_at: str | None
+    overdue: bool
+    waiting_for: list[dict[str, Any]]
+    """Each has a `part` (`online`, `history`, `nodes` or `member`), a `cluster`, a `name` and a `reason`."""
+    problems: list[str]
+
+
+@dataclass(frozen=True)
 class Receipt:
     """The result of `Client.forget`. It has no keys or values. After a dry run, it only names the feature groups."""
 
@@ -170,3 +190,7 @@ class Receipt:
     """The backup and history destinations where a restore will find the erasure, even if the cluster is lost."""
     warnings: list[str] = field(default_factory=list)
     """Why it could not be recorded at other backup destinations of the cluster."""
+    id: str | None = None
+    """For `Client.erasure`, from cluster version 18 on."""
+    status: ErasureStatus | None = None
+    """The state when the call returned."""

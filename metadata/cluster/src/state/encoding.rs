@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use stoa_catalog::{Catalog, Erasures, LoadRecords, Records, SourceProgress};
+use stoa_catalog::{Catalog, ErasureLog, Erasures, LoadRecords, Records, SourceProgress};
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::tagged::TaggedFields;
 use stoa_protocol::versions::{CATALOG_VERSION, MOVES_VERSION};
@@ -27,6 +27,8 @@ const FORMAT_WITHOUT_FOLLOWERS: u16 = 3;
 const FORMAT_WITHOUT_ABOUTS: u16 = 2;
 /// Bytes of this version have no moves.
 pub(super) const FORMAT_WITHOUT_MOVES: u16 = 1;
+/// Set in the format number if the records of erasures directly precede the catalog.
+const HAS_ERASURE_LOG: u16 = 1 << 7;
 /// Set in the format number if the erasure lists come before the catalog.
 const HAS_ERASURES: u16 = 1 << 8;
 /// Set in the format number if the state of the federation follows the catalog.
@@ -67,7 +69,8 @@ impl RootState {
         let catalog = catalog.chain(extensions.into_iter().flatten()).chain(generations.into_iter().flatten());
         let catalog = catalog.chain((!self.loads.is_empty()).then(|| self.loads.pieces()).into_iter().flatten());
         let erasures = (!self.erasures.is_empty()).then(|| self.erasures.pieces()).into_iter().flatten();
-        std::iter::once(head).chain(erasures).chain(catalog).chain(std::iter::once(tail))
+        let log = (self.erasure_log != ErasureLog::default()).then(|| self.erasure_log.pieces()).into_iter().flatten();
+        std::iter::once(head).chain(erasures).chain(log).chain(catalog).chain(std::iter::once(tail))
     }
 
     /// A program of an earlier version reads the format that it knows for as long as the cluster has it.
@@ -98,6 +101,7 @@ impl RootState {
             | loads
             | federation
             | revocations
+            | if self.erasure_log == ErasureLog::default() { 0 } else { HAS_ERASURE_LOG }
             | extensions
             | generations
             | if self.erasures.is_empty() { 0 } else { HAS_ERASURES })
@@ -138,12 +142,14 @@ impl Wire for RootState {
         let (format, has_extensions) = (format & !HAS_EXTENSIONS, format & HAS_EXTENSIONS != 0);
         let (format, has_federation) = (format & !HAS_FEDERATION, format & HAS_FEDERATION != 0);
         let (format, has_erasures) = (format & !HAS_ERASURES, format & HAS_ERASURES != 0);
+        let (format, has_erasure_log) = (format & !HAS_ERASURE_LOG, format & HAS_ERASURE_LOG != 0);
         let (format, has_revocations) = (format & !HAS_REVOCATIONS, format & HAS_REVOCATIONS != 0);
         if !(FORMAT_WITHOUT_MOVES..=FORMAT).contains(&format) {
             return Err(DecodeError::invalid("the cluster metadata format", format, format_args!("up to {FORMAT}")));
         }
         let (map, cluster_version, versions) = (Wire::get(input)?, Wire::get(input)?, get_list(input, "versions")?);
         let erasures = if has_erasures { Erasures::read(input)? } else { Erasures::default() };
+        let erasure_log = if has_erasure_log { ErasureLog::read(input)? } else { ErasureLog::default() };
         let mut catalog = Catalog::read(input, format > FORMAT_WITHOUT_ABOUTS)?;
         if has_revocations {
             catalog.read_revocations(input)?;
@@ -183,6 +189,7 @@ impl Wire for RootState {
             loads,
             mirroring,
             erasures,
+            erasure_log,
             seeds: get_list(input, "seeds")?,
             next_id: Wire::get(input)?,
             moves: vec![],

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from .._client import Client
 from .._link import Link
 from ..errors import Forbidden, InvalidInput, StoaError, Unavailable
+from ._sweeper import Sweeper
 
 if TYPE_CHECKING:
     from ._group_archiver import GroupArchiver
@@ -54,11 +55,15 @@ class Archiver:
     def run(self) -> list[str]:
         """Runs until `stopping` is set or, with `once`, until all is archived. Returns what is not, and why."""
         threading.Thread(target=self._watch_backlog, name="backlog", daemon=True).start()
+        sweeper = Sweeper(self._link, self._options.name, self._options.interval)
+        if not self._options.once:
+            threading.Thread(target=sweeper.run, args=(self.stopping,), name="erasures", daemon=True).start()
         self._poll()
         while not self.stopping.wait(_POLL_S if self._workers else _IDLE_POLL_S):
             if not self._options.once:
                 self._poll()
             elif not any(worker.is_alive() for worker in self._workers.values()):
+                sweeper.sweep(due_only=False)
                 break
         self.stopping.set()
         end = time.monotonic() + _STOP_WAIT_S

@@ -2,19 +2,22 @@
 
 import json
 import re
+import shlex
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
 
 from .._arrow import type_of
 from .._client import Client
+from .._native import normalized_name
 from ..errors import NotFound, StoaError
 from ._files import DataFile
 from ._locate import open_tables
@@ -25,10 +28,19 @@ from ._table import STATE_DIRECTORY, CommitConflict, Table
 
 _ATTEMPTS_MAX = 50
 # The sequence number of the deletes that an erasure writes, as history stores it.
-_ERASURE_SEQUENCE = -1
+ERASURE_SEQUENCE = -1
+ROW_COLUMNS = ("_event_time", "_arrival_time", "_deleted", "_sequence")
 # A destination has tables at PROJECT/NAME. A table can be given instead.
 _STATE_FILE = re.compile(rf"(?:([^/]+/[^/]+)/)?{STATE_DIRECTORY}/\d+\.json")
 _SET_FILE = re.compile(rf"({DIRECTORY}/[^/]+/[^/]+)/.+")
+
+
+class Matcher(Protocol):
+    columns: list[str]
+    """The columns that `matches` needs."""
+
+    def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
+        """For each row, whether it is erased."""
 
 
 class Erasure:
@@ -48,8 +60,7 @@ class Erasure:
             for name, values in zip(columns, keys, strict=True)
         }
         self._keys = pa.table({**arrays, "_until": pa.array(until_us, TIME)})
-        self.columns = [*columns, "_event_time", "_arrival_time", "_deleted", "_sequence"]
-        """The columns that `matches` needs."""
+        self.columns = [*columns, *ROW_COLUMNS]
 
     def covers(self, spec: GroupSpec) -> bool:
         types = {name: _compared_as(kind) for name, kind in spec.keys.items()}
@@ -66,7 +77,7 @@ class Erasure:
             rows = rows.join(self._keys, list(self._types), join_type="inner", use_threads=False)
             if spec.definition["event_time"] is not None:
                 is_old = (pc.field("_event_time") <= pc.field("_until")) | pc.field("_arrival_time").is_null()
-                is_ours = pc.field("_deleted") & (pc.field("_sequence") == _ERASURE_SEQUENCE)
+                is_ours = pc.field("_deleted") & (pc.field("_sequence") == ERASURE_SEQUENCE)
                 rows = rows.filter(is_old | (pc.field("_arrival_time") <= self._erased_at) | is_ours)
             erased[rows["_row"].to_numpy()] = True
         return erased
@@ -85,7 +96,7 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
     return 0
 
 
-def erase(table: Table, erasure: Erasure) -> dict[str, int]:
+def erase(table: Table, erasure: Matcher) -> dict[str, int]:
     """Rewrites the files that hold the keys, then deletes every data file that the table no longer uses."""
     examined: dict[str, tuple[int, list[DataFile]]] = {}
     for _ in range(_ATTEMPTS_MAX):
@@ -118,7 +129,7 @@ def erase(table: Table, erasure: Erasure) -> dict[str, int]:
     raise CommitConflict(f"other writers keep changing {table.storage}")
 
 
-def _rewrite(table: Table, file: DataFile, erasure: Erasure) -> tuple[int, list[DataFile]]:
+def _rewrite(table: Table, file: DataFile, erasure: Matcher) -> tuple[int, list[DataFile]]:
     """The number of erased rows in a file, and the new files that hold its other rows."""
     count = 0
     with table.writer() as writer:
@@ -136,13 +147,13 @@ def _erase_all(cluster: str, erasure: Erasure, job: Mapping[str, Any]) -> Iterat
     for destination in dict.fromkeys([*job["known_destinations"], *job["destinations"]]):
         is_named = destination in job["destinations"]
         try:
-            tables, sets = _search(Storage(destination))
-            if not tables:
-                raise NotFound("it holds no history tables that this machine can see")
+            tables, sets = search(Storage(destination))
             found |= dict.fromkeys(tables, is_named)
-            yield {"searched": destination, "training_sets": sorted(sets)}
+            keyed = [one for one in sets if _labels_have(Storage(one), [name for name, _ in job["columns"]])]
+            yield {"searched": destination, "training_sets": sorted(sets), "keyed_sets": keyed}
         except (StoaError, OSError) as error:
-            yield {"problem": f"history under {destination} was not searched: {error}"}
+            hint = "" if is_named else untrack_hint(error, destination)
+            yield {"problem": f"history under {destination} was not searched: {error}{hint}"}
     for location, is_named in sorted(found.items()):
         try:
             table = Table(Storage(location))
@@ -161,7 +172,7 @@ def _erase_all(cluster: str, erasure: Erasure, job: Mapping[str, Any]) -> Iterat
             yield {"problem": f"the history table {location} was not erased: {error}"}
 
 
-def _search(destination: Storage) -> tuple[set[str], set[str]]:
+def search(destination: Storage) -> tuple[set[str], set[str]]:
     """The locations of the tables and of the named training sets under a destination."""
     paths = {entry.path for entry in destination.list()}
     if destination.is_local:
@@ -171,8 +182,25 @@ def _search(destination: Storage) -> tuple[set[str], set[str]]:
     # A table whose creation was interrupted has a state, but neither a log nor rows.
     with_log = {path.partition("_delta_log/")[0].rstrip("/") for path in paths if "_delta_log/" in path}
     with_state = {match[1] or "" for match in map(_STATE_FILE.fullmatch, paths) if match}
+    if not with_state & with_log:
+        raise NotFound("it holds no history tables that this machine can see")
     sets = {match[1] for match in map(_SET_FILE.fullmatch, paths) if match}
     return set(map(destination.uri_of, with_state & with_log)), set(map(destination.uri_of, sets))
+
+
+def untrack_hint(error: Exception, destination: str) -> str:
+    hint = f"; if the destination was deleted, run `stoa forget --untrack-history {shlex.quote(destination)}`"
+    return hint if isinstance(error, NotFound) else ""
+
+
+def _labels_have(training_set: Storage, columns: Sequence[str]) -> bool:
+    """Labels can identify people although their view does not. Unreadable ones are assumed to."""
+    with suppress(StoaError, OSError, pa.ArrowException):
+        for entry in training_set.list("labels"):
+            if entry.path.endswith(".parquet"):
+                with training_set.open(entry.path) as file:
+                    return {*map(normalized_name, columns)} <= {*map(normalized_name, pq.read_schema(file).names)}
+    return True
 
 
 def _compared_as(kind: str) -> pa.DataType:

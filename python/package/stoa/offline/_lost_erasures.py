@@ -1,11 +1,12 @@
-"""Keeps an archiver from copying rows whose erasure the cluster has lost, as in a volume rollback."""
+"""The erasure lists at a destination. They keep an archiver from copying rows whose erasure the cluster has lost."""
 
 import re
 import shlex
 import threading
+from contextlib import suppress
 
 from .._link import Link
-from .._native import Connection, RecordedErasures
+from .._native import Connection, RecordedErasures, Sweep
 from ..errors import Unavailable
 from ._archiver import log
 from ._storage import Storage
@@ -30,6 +31,22 @@ def reapply_lost_erasures(link: Link, destination: Storage, group: str) -> None:
         if not _DENIED.search(str(error)):
             raise
         log.warning("%s: %s; after a volume rollback, run `stoa forget --reapply` yourself", group, error)
+
+
+def record_erasures(sweep: Sweep, destination: Storage) -> None:
+    """Concurrent writers lose nothing: each adds a file, and then deletes only those that it has merged."""
+    old = {}
+    for entry in destination.list(f"_erasures/{sweep.clusters()[0]}"):
+        if "/." not in entry.path:
+            with suppress(FileNotFoundError):
+                old[entry.path] = destination.read(entry.path)
+    new = dict(sweep.record(list(old.items())))
+    for path in new.keys() - old.keys():
+        destination.write(path, new[path])
+    for path in old.keys() - new.keys():
+        # A bucket may forbid deletes, and a file that stays does no harm.
+        with suppress(Unavailable):
+            destination.delete(path)
 
 
 def _reapply(connection: Connection, destination: Storage, paths: set[str], group: str) -> None:

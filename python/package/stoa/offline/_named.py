@@ -116,7 +116,8 @@ class Recipe:
             cause = f"retention has removed rows of {', '.join(cutoffs)}" if cutoffs else "its history has changed"
             raise Conflict(f"{name} cannot be reproduced: {cause}; build a new training set")
         if erased:
-            effect = "its rows are not affected" if checksum == self.checksum else "their features are now null"
+            # The checksum is a sum, so an equal one does not prove that no value was erased.
+            effect = "if its labels have those keys, their features are now null, but the saved labels still hold them"
             if checksum != self.checksum and cutoffs:
                 effect += f". Retention of {', '.join(cutoffs)} may also have removed values that it used"
             message = f"keys were erased from {', '.join(erased)} after {name} was saved; {effect}"

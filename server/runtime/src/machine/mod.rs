@@ -4,6 +4,7 @@
 //! - [`data_dir`]: one process at a time has a data directory.
 //! - [`certificates`]: who this node is, and how it stays that when its certificates are renewed.
 //! - [`issuer`]: the keys by which tokens are checked.
+//! - [`erasures`]: finishes pending erasures.
 //! - [`federation`]: other clusters, and the federation agent.
 //! - [`names`]: where this node and its neighbours are.
 //! - [`memory`]: what the process has, and may have.
@@ -18,6 +19,7 @@ mod code;
 mod collector;
 mod coverage;
 mod data_dir;
+mod erasures;
 mod federation;
 mod heap;
 mod issuer;
@@ -110,6 +112,7 @@ impl RealNode {
         upkeep.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
         upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone()));
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
+        upkeep.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
         upkeep.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
         upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));

@@ -162,7 +162,11 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::RecordLoad => {
             canonical::<(stoa_protocol::loads::Load, u64)>(body).iter_mut().for_each(|(load, _)| load.sanitize());
         }
-AddedKind::ReportChecks => drop(canonical::<stoa_protocol::checks::CheckResults>(body)),
+        AddedKind::ReportChecks => drop(canonical::<stoa_protocol::checks::CheckResults>(body)),
+        AddedKind::UpdateErasures => drop(canonical::<stoa_protocol::erasure_status::ErasureUpdate>(body)),
+        AddedKind::ListErasures => drop(canonical::<stoa_protocol::erasure_status::ErasureStatuses>(body)),
+        AddedKind::ListHistoryWork => drop(canonical::<stoa_protocol::erasure_status::HistoryWork>(body)),
+        AddedKind::ListHistoryDestinations => drop(canonical::<stoa_protocol::erasure_status::Destinations>(body)),
         AddedKind::ListLoads => drop(canonical::<stoa_protocol::loads::Loads>(body)),
         AddedKind::SetTablePosition => drop(canonical::<stoa_protocol::loads::TablePosition>(body)),
         AddedKind::ListUnserved => drop(canonical::<stoa_protocol::offline::UnservedList>(body)),

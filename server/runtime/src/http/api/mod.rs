@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `named.rs` | groups and views by their names |
 //! | `read.rs`, `write.rs` | rows |
+//! | `erasures.rs` | erasure requests and their state |
 //! | `given.rs`, `json.rs`, `arrow.rs` | keys and values that come as JSON; answers as JSON, and as Arrow |
 //! | `find.rs`, `describe.rs`, `aggregates.rs`, `facts.rs` | lists, search, lineage; one group or view; what is so of it now |
 //! | `overview.rs`, `statistics.rs`, `records.rs` | projects and views; feature statistics; training sets and history status |
@@ -24,6 +25,7 @@ mod cluster;
 mod confirm;
 mod data_health;
 mod describe;
+mod erasures;
 mod facts;
 mod federation;
 mod find;
@@ -60,6 +62,8 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Door>> {
         routes!(read::read_group),
         routes!(write::write_rows),
         routes!(write::delete_rows),
+        routes!(erasures::list_erasures, erasures::request_erasure),
+        routes!(erasures::get_erasure),
         routes!(find::list_catalog),
         routes!(overview::get_overview),
         routes!(data_health::get_data_health),

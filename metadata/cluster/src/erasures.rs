@@ -1,0 +1,260 @@
+//! The commands that change the [records of erasures](stoa_catalog::ErasureLog).
+//!
+//! A record is added before its keys enter the list, so that an interruption at any point leaves it pending. Keys that
+//! arrive without a record, from a restore or an older client, get one when the list changes.
+
+mod status;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use stoa_catalog::{ErasureProgress, ErasureRecord};
+use stoa_protocol::erasure::{ALL_ERASURES, ErasureChange, ListId, Salt};
+use stoa_protocol::erasure_status::{
+    ERASURE_LEASE_US, ErasureId, ErasureRequest, ErasureStatus, ErasureStep, ErasureUpdate, TableUpdate, destination_of,
+};
+use stoa_protocol::versions::QUALITY_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
+
+pub use self::status::ErasureView;
+use crate::{RootState, refuse};
+
+const ABANDONED: &str = "the request stopped before all its keys were recorded; repeat it with the same keys";
+
+/// An update, with what the leader adds to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ErasureCommand {
+    /// The update.
+    pub update: ErasureUpdate,
+    /// Who sent it.
+    pub by: String,
+    /// The time that an erasure may take, in microseconds.
+    pub period_us: i64,
+}
+stoa_protocol::wire_struct!(ErasureCommand { update, by, period_us });
+
+impl RootState {
+    /// The pending erasures that have missed their deadline, oldest first.
+    pub fn overdue_erasures(&self, now_us: i64) -> impl Iterator<Item = ErasureStatus> {
+        let view = ErasureView::new(self, now_us);
+        self.erasure_log
+            .pending()
+            .filter(move |record| status::is_overdue(record, now_us))
+            .map(move |record| view.status(record))
+    }
+
+    /// Whether [`ErasureUpdate::Settle`] has anything to do.
+    pub fn has_unsettled_erasures(&self) -> bool {
+        let log = &self.erasure_log;
+        (self.cluster_version >= QUALITY_VERSION && !log.covers_lists && !self.erasures.is_empty())
+            || log.pending().any(|record| record.progress.requested_us == 0)
+            || !self.erasures_to_finish().is_empty()
+    }
+
+    pub(crate) fn update_erasures(&mut self, command: &ErasureCommand, now_us: i64) -> Result<Option<Salt>, ErrorBody> {
+        match &command.update {
+            ErasureUpdate::Begin(new) => {
+                if let Some(salt) = self.other_salt(&new.0) {
+                    return Ok(Some(salt));
+                }
+                self.begin_erasure(new, command, now_us)?;
+            }
+            ErasureUpdate::Adopt(new) => self.begin_erasure(new, command, now_us)?,
+            ErasureUpdate::Step((id, step)) => self.advance_erasure(*id, step, now_us),
+            ErasureUpdate::Expedite(salt) => {
+                self.erasure_log.update_all(|of| of.list.salt == *salt, |of| of.request.is_urgent = true);
+            }
+            ErasureUpdate::Table((location, update)) => self.update_table(location, update)?,
+            _ => {
+                for id in self.erasures_to_finish() {
+                    self.erasure_log.update(id, |record| record.progress.finished_us = Some(now_us));
+                }
+            }
+        }
+        if !std::mem::replace(&mut self.erasure_log.covers_lists, true) {
+            self.erasures.clone().lists().for_each(|list| self.record_unrequested(list.id(), ALL_ERASURES));
+        }
+        let times = (now_us, now_us.saturating_add(command.period_us));
+        let date = |of: &mut ErasureRecord| (of.progress.requested_us, of.progress.deadline_us) = times;
+        self.erasure_log.update_all(|of| of.progress.requested_us == 0, date);
+        Ok(None)
+    }
+
+    /// Changes a list, and makes sure that a pending record covers each erasure that is new to it.
+    pub(crate) fn erase(&mut self, change: &ErasureChange) -> Result<u32, ErrorBody> {
+        let list = self.erasures.list(change.list.salt).ok();
+        let new = change.erased.iter().filter(|(hash, new)| {
+            let known = list.and_then(|list| list.get(*hash));
+            known.is_none_or(|known| known.erased_us < new.erased_us || known.until_us < new.until_us)
+        });
+        let mut times = BTreeSet::from_iter(new.map(|(_, erasure)| erasure.erased_us));
+        let is_first = self.erasures.is_empty() && !times.is_empty();
+        self.erasure_log.covers_lists |= is_first && self.cluster_version >= QUALITY_VERSION;
+        let changed = self.erasures.apply(change)?;
+        if self.erasure_log.covers_lists {
+            let records = self.erasure_log.pending().filter(|of| of.list.salt == change.list.salt);
+            for record in Vec::from_iter(records.filter(|of| times.contains(&of.request.erased_us)).cloned()) {
+                times.remove(&record.request.erased_us);
+                if record.progress.revision.is_some() {
+                    self.mark_listed(record.request.id, record.list.salt);
+                }
+            }
+            times.first().into_iter().for_each(|since_us| self.record_unrequested(&change.list, *since_us));
+        }
+        Ok(changed)
+    }
+
+    /// Remembers the table that an archiver reports.
+    pub(crate) fn track_table(&mut self, group: FeatureGroupId, location: &str) -> Result<(), ErrorBody> {
+        match self.catalog.group(group).filter(|_| self.cluster_version >= QUALITY_VERSION && !location.is_empty()) {
+            Some(known) => self.erasure_log.track(location, &known.group.project, &known.group.entity),
+            None => Ok(()),
+        }
+    }
+
+    /// Remembers the tables that were reported before an upgrade.
+    pub(crate) fn track_reported_tables(&mut self) -> Result<(), ErrorBody> {
+        let statuses = Vec::from_iter(self.catalog.histories().map(|history| self.records.status(history, 0)));
+        statuses.iter().try_for_each(|status| self.track_table(status.group_id, &status.report.location))
+    }
+
+    fn erasures_to_finish(&self) -> Vec<ErasureId> {
+        let purges = self.purges();
+        let mut purged = self.erasure_log.pending().filter(|record| status::is_purged(&purges, record)).peekable();
+        if purged.peek().is_none() {
+            return Vec::new();
+        }
+        let view = ErasureView::new(self, 0);
+        purged.filter(|record| view.waits(record).next().is_none()).map(|record| record.request.id).collect()
+    }
+
+    /// Concurrent first erasures of a scope would otherwise create a list each.
+    fn other_salt(&self, new: &ListId) -> Option<Salt> {
+        let lists = self.erasures.lists().map(|list| list.id());
+        let first = lists.chain(self.erasure_log.pending().map(|of| &of.list)).find(|of| of.scope == new.scope)?;
+        (first.salt != new.salt && self.erasures.list(new.salt).is_err()).then_some(first.salt)
+    }
+
+    fn begin_erasure(
+        &mut self,
+        (list, request): &(ListId, ErasureRequest),
+        command: &ErasureCommand,
+        now_us: i64,
+    ) -> Result<(), ErrorBody> {
+        let is_adopted = matches!(command.update, ErasureUpdate::Adopt(_));
+        if let Some(known) = self.erasure_log.get(request.id) {
+            return match is_adopted || (known.list == *list && known.request.erased_us == request.erased_us) {
+                true => Ok(()),
+                false => refuse(ErrorCode::Conflict, format!("erasure {} has already started", request.id)),
+            };
+        }
+        let home = self.catalog.federation().filter(|federation| federation.is_home());
+        let members = home.iter().flat_map(|home| home.clusters.iter().filter(|of| of.name != home.name));
+        let progress = ErasureProgress {
+            requested_by: command.by.clone(),
+            lease_us: if is_adopted { 0 } else { now_us + ERASURE_LEASE_US },
+            is_adopted,
+            members: members.map(|member| member.name.clone()).collect(),
+            ..ErasureProgress::default()
+        };
+        // A recovery resets the counter, and a ticket from before it must not cover new records.
+        let counter = self.erasure_log.counter.max(now_us.try_into().unwrap_or(0));
+        self.erasure_log.add(ErasureRecord { list: list.clone(), request: request.clone(), progress })?;
+        self.erasure_log.counter = counter + 1;
+        Ok(())
+    }
+
+    fn record_unrequested(&mut self, list: &ListId, since_us: i64) {
+        let seed = (self.map.cluster, (self.map.version, self.erasure_log.counter)).to_bytes();
+        let (id, mut request) = (xxhash_rust::xxh3::xxh3_64(&seed).into(), ErasureRequest::default());
+        (request.id, request.erased_us) = (id, since_us);
+        let entities = self.catalog.groups_in(&list.scope).map(|group| group.entity.name.clone());
+        let unconfirmed = Vec::from_iter(BTreeSet::from_iter(entities));
+        // Whoever brought the keys decides which rows to delete: a restore leaves other feature groups alone.
+        let progress = ErasureProgress { rows_deleted: true, unconfirmed, ..ErasureProgress::default() };
+        match self.erasure_log.add(ErasureRecord { list: list.clone(), request, progress }) {
+            Ok(()) => self.mark_listed(id, list.salt),
+            Err(_) => self.erasure_log.covers_lists = false,
+        }
+    }
+
+    fn mark_listed(&mut self, id: ErasureId, salt: Salt) {
+        self.erasure_log.counter += 1;
+        let listed = (Some(self.erasures.list(salt).map_or(0, |list| list.revision())), self.erasure_log.counter);
+        self.erasure_log.update(id, |of| (of.progress.revision, of.progress.ticket) = listed);
+    }
+
+    fn advance_erasure(&mut self, id: ErasureId, step: &ErasureStep, now_us: i64) {
+        let log = &mut self.erasure_log;
+        let Some(record) = log.get(id).cloned() else { return };
+        // A repeated request also does the work of the earlier ones.
+        let is_covered = |of: &ErasureRecord| {
+            let is_repeated = of.request.digest == record.request.digest && of.request.digest != Default::default();
+            of.request.id == id
+                || (is_repeated && of.list == record.list && of.request.erased_us < record.request.erased_us)
+        };
+        match step {
+            ErasureStep::Running => log.update(id, |of| of.progress.lease_us = now_us + ERASURE_LEASE_US),
+            ErasureStep::Listed => {
+                log.update(id, |of| {
+                    of.request.problems.retain(|problem| problem != ABANDONED);
+                    (of.progress.rows_deleted, of.progress.failure) = (false, String::new());
+                });
+                self.mark_listed(id, record.list.salt);
+            }
+            ErasureStep::Abandoned if record.progress.revision.is_none() => {
+                let why = if record.progress.is_adopted { &record.progress.failure } else { ABANDONED };
+                log.update(id, |of| of.request.problems.push(why.to_owned()));
+                self.mark_listed(id, record.list.salt);
+            }
+            ErasureStep::RowsDeleted => {
+                // Deletes during a purge raise the revision, so that another purge follows.
+                let revision = self.erasures.list(record.list.salt).map_or(0, |list| list.revision());
+                log.update_all(
+                    |of| is_covered(of) && !of.progress.rows_deleted,
+                    |of| {
+                        (of.progress.rows_deleted, of.progress.revision) = (true, Some(revision));
+                        of.progress.ticket = record.progress.ticket;
+                    },
+                );
+            }
+            ErasureStep::Failed(why) => log.update(id, |of| of.progress.failure.clone_from(why)),
+            ErasureStep::HistoryErased => log.update_all(is_covered, |of| of.progress.history_erased = true),
+            ErasureStep::MemberFinished((name, problem)) if record.progress.members.contains(name) => {
+                log.update(id, |of| {
+                    of.progress.members.retain(|member| member != name);
+                    of.request.problems.extend(problem.iter().map(|problem| format!("cluster {name}: {problem}")));
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn update_table(&mut self, location: &str, update: &TableUpdate) -> Result<(), ErrorBody> {
+        let log = &mut self.erasure_log;
+        match (update, log.tables.get_mut(location).map(Arc::make_mut)) {
+            (TableUpdate::Found(found), None) => log.track(location, &found.0, &found.1)?,
+            (TableUpdate::Searched, _) => log.destinations.get_mut(location).into_iter().for_each(|of| *of = true),
+            (TableUpdate::Erased(ticket), Some(table)) if *ticket <= log.counter => {
+                (table.ticket, table.failure) = (table.ticket.max(*ticket), String::new());
+            }
+            (TableUpdate::Failed(why), Some(table)) => table.failure.clone_from(why),
+            (TableUpdate::Untrack, _) => {
+                let is_named = |table: &str| table == location || destination_of(table) == Some(location);
+                let primaries =
+                    self.catalog.histories().filter(|of| self.catalog.is_primary(&of.definition.group.project));
+                let mut statuses = primaries.map(|history| self.records.status(history, 0));
+                if let Some(status) = statuses.find(|status| is_named(&status.report.location)) {
+                    let message = format!("{} still has its history at {}", status.group, status.report.location);
+                    return refuse(ErrorCode::Conflict, message);
+                }
+                for table in Vec::from_iter(log.tables.keys().filter(|table| is_named(table)).cloned()) {
+                    log.tables.remove(&table);
+                }
+                log.destinations.remove(location);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

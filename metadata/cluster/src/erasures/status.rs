@@ -1,0 +1,176 @@
+//! What pending erasures wait for, and the history work that follows from it.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use stoa_catalog::{ErasureRecord, KnownTable};
+use stoa_protocol::erasure::Salt;
+use stoa_protocol::erasure_status::{ErasureStatus, HistoryWork, Part, TableWork, Wait, destination_of};
+use stoa_protocol::history::{HistoryState, HistoryStatus};
+use stoa_protocol::purge::Purges;
+use stoa_protocol::text::timestamp;
+
+use crate::RootState;
+
+/// History tables that one status names, so that a page of statuses fits a frame.
+const TABLE_WAITS_MAX: usize = 20;
+const REMEDY: &str = "run `stoa forget --purge` with access to it";
+
+/// The erasures of a cluster at one time.
+#[derive(Debug)]
+pub struct ErasureView<'a> {
+    state: &'a RootState,
+    now_us: i64,
+    purges: Purges,
+    /// The tables in the scope of each list that has pending erasures.
+    tables: BTreeMap<Salt, Vec<(&'a String, &'a KnownTable)>>,
+    /// The tables that are in use, each with its archiver or an empty name.
+    archivers: BTreeMap<String, String>,
+    /// The histories without a known table.
+    unlocated: Vec<HistoryStatus>,
+}
+
+impl<'a> ErasureView<'a> {
+    /// `state` must be that of a metadata replica, since other copies have no records.
+    pub fn new(state: &'a RootState, now_us: i64) -> Self {
+        let (log, catalog, mut tables) = (&state.erasure_log, &state.catalog, BTreeMap::new());
+        for record in log.pending() {
+            tables.entry(record.list.salt).or_insert_with(|| {
+                let all = log.tables.iter().map(|(location, table)| (location, table.as_ref()));
+                all.filter(|(_, table)| record.list.scope.positions(&table.entity).is_some()).collect()
+            });
+        }
+        let (mut archivers, mut unlocated) = (BTreeMap::new(), Vec::new());
+        let histories = catalog.histories().take_while(|_| !tables.is_empty());
+        for history in histories.filter(|of| catalog.is_primary(&of.definition.group.project)) {
+            let status = state.records.status(history, now_us);
+            match status.state() {
+                _ if status.report.location.is_empty() => unlocated.push(status),
+                HistoryState::NoArchiver => _ = archivers.insert(status.report.location, String::new()),
+                _ => _ = archivers.insert(status.report.location, status.report.archiver),
+            }
+        }
+        Self { state, now_us, purges: state.purges(), tables, archivers, unlocated }
+    }
+
+    /// The status of a record.
+    pub fn status(&self, record: &ErasureRecord) -> ErasureStatus {
+        let (of, mut status) = (&record.progress, ErasureStatus::new(record.request.clone(), record.list.salt));
+        (status.revision, status.requested_by) = (of.revision, of.requested_by.clone());
+        (status.requested_us, status.deadline_us, status.finished_us) =
+            (of.requested_us, of.deadline_us, of.finished_us);
+        if of.finished_us.is_none() {
+            (status.is_overdue, status.waits) = (is_overdue(record, self.now_us), self.waits(record).collect());
+        }
+        status
+    }
+
+    /// The work on the tables that `is_allowed` accepts, and on their destinations.
+    pub fn history_work(&self, is_allowed: impl Fn(&KnownTable) -> bool) -> HistoryWork {
+        let (log, mut all) = (&self.state.erasure_log, HistoryWork::default());
+        let records = Vec::from_iter(log.pending().filter(|of| !of.progress.history_erased && of.progress.ticket > 0));
+        let Some(first_us) = records.iter().map(|record| record.request.erased_us).min() else { return all };
+        let entities = BTreeSet::from_iter(self.state.catalog.groups().map(|known| &known.group.entity.name));
+        let excluding = log.before(None).map(|record| &record.request);
+        let excluding =
+            Vec::from_iter(excluding.filter(|of| !of.excluded_history.is_empty() && of.erased_us >= first_us));
+        let mut tables = BTreeMap::<_, TableWork>::new();
+        for (salt, (location, table)) in self.tables.iter().flat_map(|(salt, of)| of.iter().map(move |of| (salt, *of)))
+        {
+            let pending = || records.iter().filter(|of| of.list.salt == *salt && may_hold(table, of));
+            let Some(since_us) = pending().map(|of| of.request.erased_us).min().filter(|_| is_allowed(table)) else {
+                continue;
+            };
+            let (work, entity) = (tables.entry(location).or_default(), &table.entity.name);
+            let was_included = LazyCell::new(|| {
+                log.before(None).any(|of| of.list.salt == *salt && of.request.included.contains(entity))
+            });
+            let is_confirmed = |of: &&Arc<ErasureRecord>| {
+                of.request.included.contains(entity)
+                    || (entities.contains(entity) && (!of.progress.unconfirmed.contains(entity) || *was_included))
+            };
+            work.is_confirmed = (work.is_confirmed || work.lists.is_empty()) && pending().all(is_confirmed);
+            work.is_due |= pending().any(|record| rewrite_us(record) <= self.now_us);
+            work.lists.push((*salt, since_us));
+            (work.location, work.archiver) = (location.clone(), self.archivers.get(location).cloned());
+            let skipped = excluding.iter().filter(|of| of.excluded_history.contains(entity));
+            work.skipped_us = skipped.map(|of| of.erased_us).collect();
+        }
+        let is_theirs = |destination: &&String| {
+            let mut under = log.tables.iter().filter(|of| destination_of(of.0) == Some(destination)).peekable();
+            under.peek().is_none() || under.any(|(_, table)| is_allowed(table))
+        };
+        all.unsearched = self.unsearched().filter(is_theirs).cloned().collect();
+        (all.ticket, all.tables) = (log.counter, tables.into_values().collect());
+        all
+    }
+
+    /// What a pending erasure waits for.
+    pub(super) fn waits(&self, record: &ErasureRecord) -> impl Iterator<Item = Wait> {
+        let (of, is_purged) = (&record.progress, is_purged(&self.purges, record));
+        let reason = if of.failure.is_empty() { "they are being deleted" } else { &of.failure };
+        let online = (!of.rows_deleted && !is_purged).then(|| Wait::new(Part::Online, "online rows", reason));
+        let history = (!of.history_erased).then(|| self.history_waits(record).take(TABLE_WAITS_MAX));
+        let nodes = (!is_purged).then(|| Wait::new(Part::Nodes, "nodes", "logs and snapshots are not purged yet"));
+        let members = of.members.iter().map(|name| Wait::new(Part::Member, name, "the member has not finished"));
+        online.into_iter().chain(history.into_iter().flatten()).chain(nodes).chain(members)
+    }
+
+    fn history_waits(&self, record: &ErasureRecord) -> impl Iterator<Item = Wait> {
+        let unlocated = self.unlocated.iter().filter_map(|status| {
+            record.list.scope.positions(&self.state.catalog.group(status.group_id)?.group.entity)?;
+            let reason = "no archiver has reported its table; run `stoa archive`";
+            Some(Wait::new(Part::History, status.group.to_string(), reason))
+        });
+        let tables = self.tables.get(&record.list.salt).into_iter().flatten();
+        let tables = tables.filter(|(_, table)| may_hold(table, record)).map(|(location, table)| {
+            let start_us = rewrite_us(record);
+            let when = if start_us > self.now_us { format!("at {}", timestamp(start_us)) } else { "now".to_owned() };
+            let reason = match self.archivers.get(*location) {
+                _ if !table.failure.is_empty() => table.failure.clone(),
+                Some(name) if name.is_empty() => format!("no archiver is running; start `stoa archive`, or {REMEDY}"),
+                Some(name) => format!("archiver {name} is due to rewrite it {when}; or {REMEDY}"),
+                None => {
+                    format!("it has no archiver of its own; any that runs is due to rewrite it {when}; or {REMEDY}")
+                }
+            };
+            Wait::new(Part::History, *location, reason)
+        });
+        let unsearched = self.unsearched().map(|destination| {
+            let reason = format!("no archiver has searched it for old tables; {REMEDY}");
+            Wait::new(Part::History, destination, reason)
+        });
+        unlocated.chain(tables).chain(unsearched)
+    }
+
+    fn unsearched(&self) -> impl Iterator<Item = &String> {
+        self.state.erasure_log.destinations.iter().filter(|(_, is_searched)| !**is_searched).map(|(name, _)| name)
+    }
+}
+
+pub(super) fn is_overdue(record: &ErasureRecord, now_us: i64) -> bool {
+    (1..now_us).contains(&record.progress.deadline_us)
+}
+
+pub(super) fn is_purged(purges: &Purges, record: &ErasureRecord) -> bool {
+    let ErasureRecord { list, progress, .. } = record;
+    // At revision 0, no key has reached the list.
+    progress.revision.is_some_and(|at| at == 0 || (progress.rows_deleted && purges.has_purged(list.salt, at)))
+}
+
+/// For a table in the record's scope.
+fn may_hold(table: &KnownTable, record: &ErasureRecord) -> bool {
+    let is_behind =
+        record.progress.revision.is_none_or(|revision| revision > 0 && table.ticket < record.progress.ticket);
+    is_behind && !record.request.excluded_history.contains(&table.entity.name)
+}
+
+/// A rewrite reads all keys of a table and restarts its backfills, so erasures are batched for a quarter of the period.
+fn rewrite_us(ErasureRecord { request, progress, .. }: &ErasureRecord) -> i64 {
+    match progress.requested_us {
+        _ if request.is_urgent => 0,
+        0 => i64::MAX,
+        requested_us => requested_us + (progress.deadline_us - requested_us) / 4,
+    }
+}

@@ -1,0 +1,175 @@
+//! The pending erasures of history tables, for `offline/_sweep.py`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+use stoa_client::Client;
+use stoa_env::RealTransport;
+use stoa_protocol::erasure_status::{ErasureUpdate, HistoryWork, TableUpdate};
+use stoa_protocol::{Entity, KeyColumn, KeyType, KeyValue};
+
+use crate::connection::Connection;
+use crate::engine::{Engine, OfProcess};
+use crate::error::{invalid, of_admin, of_chain};
+
+const MEMBER_LIMIT: Duration = Duration::from_secs(5);
+
+/// The work of one cluster.
+#[pyclass]
+pub struct Sweep {
+    client: OfProcess<Client<RealTransport>>,
+    engine: OfProcess<Arc<Engine>>,
+    work: HistoryWork,
+    lists: Option<stoa_erasure::Sweep>,
+}
+
+#[derive(IntoPyObject)]
+struct Table {
+    location: String,
+    archiver: Option<String>,
+    is_due: bool,
+    is_confirmed: bool,
+}
+
+#[pymethods]
+impl Sweep {
+    /// It has no work until `refresh`.
+    #[new]
+    fn new(connection: &Connection) -> Self {
+        Self::of((*connection.client).clone(), &connection.engine)
+    }
+
+    /// Those of the reachable members, if this is a home cluster.
+    fn members(&self, py: Python<'_>) -> PyResult<Vec<Self>> {
+        let federation = self.engine.wait(py, self.client.federation())?.map_err(of_admin)?;
+        let is_member = |name: &str| federation.is_home() && name != federation.name;
+        let members = self.client.ask_clusters(&federation, is_member, MEMBER_LIMIT, |client| async { Ok(client) });
+        Ok(self
+            .engine
+            .wait(py, members)?
+            .into_iter()
+            .filter_map(|of| Some(Self::of(of.1.ok()?, &self.engine)))
+            .collect())
+    }
+
+    /// The ID of this cluster, followed by those of the others in its federation.
+    fn clusters(&self, py: Python<'_>) -> PyResult<Vec<String>> {
+        let (own, all) =
+            (self.client.map().cluster, self.engine.wait(py, self.client.federation())?.map_err(of_admin)?);
+        let others = all.clusters.iter().map(|cluster| cluster.id).filter(|id| *id != own);
+        Ok([own].into_iter().chain(others).map(|id| id.to_string()).collect())
+    }
+
+    /// Fetches the work, and returns its ticket.
+    fn refresh(&mut self, py: Python<'_>) -> PyResult<u64> {
+        (self.work, self.lists) = (self.engine.wait(py, self.client.history_work())?.map_err(of_admin)?, None);
+        Ok(self.work.ticket)
+    }
+
+    fn unsearched(&self) -> Vec<String> {
+        self.work.unsearched.clone()
+    }
+
+    fn tables(&self) -> Vec<Table> {
+        Vec::from_iter(self.work.tables.iter().cloned().map(|of| Table {
+            location: of.location,
+            archiver: of.archiver,
+            is_due: of.is_due,
+            is_confirmed: of.is_confirmed,
+        }))
+    }
+
+    fn keys(&mut self, py: Python<'_>, location: &str) -> PyResult<Vec<PendingKeys>> {
+        let table = self.work.tables.iter().find(|table| table.location == location).cloned();
+        let table = table.ok_or_else(|| invalid(format!("{location} has no pending erasures")))?;
+        Ok(self.lists(py)?.keys(&table).map_err(of_chain)?.into_iter().map(PendingKeys).collect())
+    }
+
+    fn record(&mut self, py: Python<'_>, files: Vec<(String, PyBackedBytes)>) -> PyResult<Vec<(String, Vec<u8>)>> {
+        let files = files.into_iter().map(|(path, content)| (path, content.to_vec())).collect();
+        let engine = Arc::clone(&self.engine);
+        engine.wait(py, self.lists(py)?.record(files))?.map_err(of_chain)
+    }
+
+    fn found(
+        &self,
+        py: Python<'_>,
+        location: String,
+        project: String,
+        entity: String,
+        keys: Vec<(String, String)>,
+    ) -> PyResult<()> {
+        let keys = keys.into_iter().map(|(name, ty)| KeyType::parse(&ty).map(|ty| KeyColumn { name, ty }));
+        let keys = keys.collect::<Result<_, _>>().map_err(invalid)?;
+        let entity = Entity { name: entity, keys, partition_by: 1, description: String::new() };
+        self.report(py, location, TableUpdate::Found(Arc::new((project, entity))))
+    }
+
+    fn searched(&self, py: Python<'_>, destination: String) -> PyResult<()> {
+        self.report(py, destination, TableUpdate::Searched)
+    }
+
+    fn erased(&self, py: Python<'_>, location: String) -> PyResult<()> {
+        self.report(py, location, TableUpdate::Erased(self.work.ticket))
+    }
+
+    fn failed(&self, py: Python<'_>, location: String, reason: String) -> PyResult<()> {
+        self.report(py, location, TableUpdate::Failed(reason))
+    }
+}
+
+impl Sweep {
+    fn of(client: Client<RealTransport>, engine: &Arc<Engine>) -> Self {
+        Self { client: client.into(), engine: Arc::clone(engine).into(), work: HistoryWork::default(), lists: None }
+    }
+
+    fn lists(&mut self, py: Python<'_>) -> PyResult<&stoa_erasure::Sweep> {
+        let lists = match self.lists.take() {
+            Some(lists) => lists,
+            None => self.engine.wait(py, stoa_erasure::Sweep::new(&*self.client, &self.work))?.map_err(of_admin)?,
+        };
+        Ok(self.lists.insert(lists))
+    }
+
+    fn report(&self, py: Python<'_>, location: String, update: TableUpdate) -> PyResult<()> {
+        let update = self.client.update_erasures(ErasureUpdate::Table((location, update)));
+        self.engine.wait(py, update)?.map(drop).map_err(of_admin)
+    }
+}
+
+#[pyclass(frozen)]
+pub struct PendingKeys(stoa_erasure::PendingKeys);
+
+#[pymethods]
+impl PendingKeys {
+    fn columns(&self) -> Vec<(String, String)> {
+        self.0.columns().iter().map(|column| (column.name.clone(), column.ty.to_string())).collect()
+    }
+
+    /// Takes a list for each column, with dates and times as integers. Returns the position, cutoff and erasure time of
+    /// each pending key.
+    fn find(
+        &self,
+        py: Python<'_>,
+        columns: Vec<Vec<Bound<'_, PyAny>>>,
+        has_event_time: bool,
+    ) -> PyResult<Vec<(usize, i64, i64)>> {
+        let mut keys = vec![Vec::new(); columns.first().map_or(0, Vec::len)];
+        for (column, values) in self.0.columns().iter().zip(&columns) {
+            for (key, value) in keys.iter_mut().zip(values) {
+                key.push(match column.ty {
+                    KeyType::Bool => KeyValue::Bool(value.extract()?),
+                    KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => KeyValue::Int(value.extract()?),
+                    KeyType::String => KeyValue::String(value.extract()?),
+                    KeyType::Date => KeyValue::Date(value.extract()?),
+                    KeyType::Timestamp => KeyValue::Timestamp(value.extract()?),
+                    KeyType::Binary => KeyValue::Binary(value.extract()?),
+                });
+            }
+        }
+        let found = py.detach(|| self.0.find(keys.into_iter()));
+        Ok(found.into_iter().map(|(row, of)| (row, of.cutoff_us(has_event_time), of.erased_us)).collect())
+    }
+}
