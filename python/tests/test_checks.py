@@ -68,7 +68,7 @@ def refused(write, source, why, **options):
 @pytest.fixture(params=["frame", "file", pytest.param("stream", marks=full), pytest.param("spark", marks=full)])
 def source(request):
     if request.param == "spark":
-        spark = request.getfixturevalue("spark")
+        spark = request.getfixturevalue("spark_cluster")
         return lambda table: spark.read.parquet(
             str(Path(parquet(table, f"{uuid4()}.parquet")).absolute())
         ).repartitionByRange(2, "id")

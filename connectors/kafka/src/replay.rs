@@ -69,7 +69,7 @@ pub struct Outcome {
 impl Outcome {
     /// `decoded` says whether the letter has rows, or why it is unusable.
     fn count(&mut self, (partition, offset): Position, decoded: Result<bool, String>) {
-        match decoded.and_then(|()| checks.check(&rows)) {
+        match decoded {
             Ok(true) => self.written += 1,
             Ok(false) => self.skipped += 1,
             Err(reason) => {
@@ -132,7 +132,7 @@ fn replay_rows(cluster: &Cluster, kafka: &Kafka, source: &Source, truncates: Tru
             true => Err("the record was too large for the dead-letter topic; rewind the source instead".into()),
             false => letter.with_record(|record| decoder.decode(record, cluster.now_us(), &mut rows)),
         };
-        match decoded {
+        match decoded.and_then(|()| checks.check(&rows)) {
             Ok(()) => {
                 let kept = || rows.iter().filter(|(action, _)| !matches!(action, Action::Skip(_)));
                 if kept().any(|(_, row)| row.change.is_some()) {
