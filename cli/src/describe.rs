@@ -10,10 +10,12 @@ use stoa::operator::source_counts::CountedSource;
 use stoa_client::{AdminError, Client, Facts, View, WriteError};
 use stoa_definitions::{write_aggregate_as, write_definition, write_event_id, write_extensions};
 use stoa_env::{Clock, QuicTransport, RealClock};
-use stoa_protocol::about::FullName;
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::checks::Checks;
+use stoa_protocol::drift::{DriftInterval, IgnoreDrift};
 use stoa_protocol::expression::Program;
+use stoa_protocol::extension::Extension;
 use stoa_protocol::facts::RowFacts;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, OnExpired, Storage, Value};
 
@@ -100,6 +102,8 @@ impl DescribeCommand {
             as_text += &facts::line("history", &history::status::summary(found));
             as_json["history"] = history::status::json(found);
         }
+        let subject = Subject::Group(FullName::parse("a feature group", &group.full_name())?);
+        add_drift_options(client, subject, &mut as_text, &mut as_json).await;
         self.print(client, as_text, as_json).await
     }
 
@@ -149,7 +153,23 @@ impl DescribeCommand {
             as_text += &(facts::about(&found, None) + &facts::readers(&found));
             facts::add_json(&mut as_json, &found);
         }
+        add_drift_options(client, Subject::View(FullName::parse("a view", &view.name)?), &mut as_text, &mut as_json)
+            .await;
         self.print(client, as_text, as_json).await
+    }
+}
+
+async fn add_drift_options(
+    client: &Client<QuicTransport>,
+    of: Subject,
+    as_text: &mut String,
+    as_json: &mut serde_json::Value,
+) {
+    let found = client.definitions_extended(&[DefinitionId::Of(of)]).await.unwrap_or_default();
+    let options = found.extensions.values().flat_map(|all| all.fields());
+    for (name, value) in options.filter(|(name, _)| [IgnoreDrift::NAME, DriftInterval::NAME].contains(&name.as_str())) {
+        *as_text += &facts::line(&name, &value.replace(['[', ']', '"'], ""));
+        as_json[name] = serde_json::from_str(&value).unwrap_or_default();
     }
 }
 

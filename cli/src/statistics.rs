@@ -4,7 +4,7 @@ use anyhow::bail;
 use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
-use stoa::statistics::{Drift, DriftLevel, FeatureStatistics, Measure, Statistics, Target, statistics};
+use stoa::statistics::{Drift, DriftLevel, FeatureReport, FeatureStatistics, Measure, Report, Target};
 use stoa_client::WriteError;
 use stoa_protocol::{ErrorCode, text};
 
@@ -56,7 +56,7 @@ impl StatisticsCommand {
                 Target::View(view.plan())
             }
         };
-        let found = statistics(&client, target, &self.features, self.against.as_deref()).await?;
+        let found = stoa::statistics::report(&client, target, &self.features, self.against.as_deref()).await?;
         self.options.print(&found, &report(&found))?;
         Ok(0)
     }
@@ -66,12 +66,13 @@ fn is_not_found(error: &WriteError) -> bool {
     matches!(error, WriteError::Group { error, .. } if error.code == ErrorCode::NotFound)
 }
 
-fn report(found: &Statistics) -> String {
+fn report(found: &Report) -> String {
     let drift_header = found.training_set.as_ref().map(|_| "drift (PSI)");
     let header = ["feature", "sample", "nulls", "min", "median", "mean", "max", "distribution"];
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_header(header.into_iter().chain(drift_header));
-    for feature in &found.features {
+    for reported in &found.features {
+        let feature = &reported.statistics;
         let live = &feature.live;
         let numbers = [live.min, live.quantiles.get(live.quantiles.len() / 2).copied(), live.mean, live.max];
         let mut row = vec![
@@ -84,12 +85,13 @@ fn report(found: &Statistics) -> String {
         ];
         row.extend(numbers.map(|value| value.map(|value| number(feature.kind, value)).unwrap_or_default()));
         row.push(distribution(feature));
-        row.extend(drift_header.map(|_| drift(feature.drift.as_ref())));
+        row.extend(drift_header.map(|_| drift(reported)));
         table.add_row(row);
     }
     let against = found.training_set.as_ref().map(|name| format!(" against training set {name}"));
     let mut lines = vec![format!("{}{}", found.name, against.unwrap_or_default()), table.to_string()];
-    if found.features.iter().any(|feature| feature.expired > 0) {
+    lines.extend(causes(found).chain(found.notes.iter().cloned()));
+    if found.features.iter().any(|feature| feature.statistics.expired > 0) {
         lines.push("expired rows are not in the sample".into());
     }
     if !found.complete {
@@ -115,15 +117,29 @@ fn distribution(feature: &FeatureStatistics) -> String {
     Vec::from_iter(parts.chain((other > 0).then(|| format!("other {}", percent(other, total))))).join("\n")
 }
 
-fn drift(drift: Option<&Drift>) -> String {
+/// One line per cause, with the features that have it.
+fn causes(found: &Report) -> impl Iterator<Item = String> {
+    let mut names = std::collections::BTreeMap::<&str, Vec<&str>>::new();
+    for feature in &found.features {
+        if let Some(cause) = feature.drift_cause.as_ref().filter(|cause| cause.code != "too_few_rows") {
+            names.entry(&cause.message).or_default().push(&feature.statistics.name);
+        }
+    }
+    names.into_iter().map(|(message, names)| format!("{}: {message}", names.join(", ")))
+}
+
+fn drift(feature: &FeatureReport) -> String {
+    let (drift, cause) = (&feature.statistics.drift, feature.drift_cause.as_ref());
     let Some(Drift { psi, level }) = drift else { return "not in the profile".into() };
     let level = match level {
         DriftLevel::None => "none",
         DriftLevel::Moderate => "moderate",
         DriftLevel::Major => "major",
+        DriftLevel::Inconclusive if cause.is_some_and(|cause| cause.code != "too_few_rows") => "not compared",
         DriftLevel::Inconclusive => "too few rows",
     };
-    psi.map_or_else(|| level.into(), |psi| format!("{level} ({psi:.2})"))
+    let ignored = if cause.is_some_and(|cause| cause.ignored) { ", ignored" } else { "" };
+    psi.map_or_else(|| level.into(), |psi| format!("{level} ({psi:.2})")) + ignored
 }
 
 fn percent(part: u64, all: u64) -> String {

@@ -7,7 +7,8 @@ use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::Kind;
-use stoa_protocol::sample::{SampleAnswer, SampleRequest};
+use stoa_protocol::sample::{DETAILS, SampleAnswer, SampleDetails, SampleRequest, WANTED_DETAILS, WantedDetails};
+use stoa_protocol::tagged::{Tagged, TaggedFields};
 use stoa_protocol::{ErrorCode, FeatureGroup, NodeId, PartitionId};
 
 use crate::client::Client;
@@ -25,6 +26,8 @@ pub struct Sample {
     pub parts: Vec<SampleAnswer>,
     /// Partitions that no replica could sample.
     pub partitions_missing: BTreeSet<PartitionId>,
+    /// The details of the parts, if requested. Parts from nodes before cluster version 18 have none.
+    pub details: Vec<SampleDetails>,
 }
 
 impl<T: Transport> Client<T> {
@@ -34,6 +37,33 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`] if no node responds, or if the caller may read none of the features or has exceeded its quota.
     pub async fn sample(&self, group: &FeatureGroup, features: &[u16], rows: u32) -> Result<Sample, AdminError> {
+        self.sample_with(group, features, rows, &TaggedFields::default()).await
+    }
+
+    /// [`Self::sample`] with the details of the features in `detailed`.
+    ///
+    /// # Errors
+    /// As for [`Self::sample`].
+    pub async fn sample_in_detail(
+        &self,
+        group: &FeatureGroup,
+        features: &[u16],
+        rows: u32,
+        detailed: Vec<u16>,
+    ) -> Result<Sample, AdminError> {
+        let (mut fields, mut wanted) = (TaggedFields::default(), WantedDetails::default());
+        wanted.features = detailed;
+        fields.set(WANTED_DETAILS, Some(&wanted));
+        self.sample_with(group, features, rows, &fields).await
+    }
+
+    async fn sample_with(
+        &self,
+        group: &FeatureGroup,
+        features: &[u16],
+        rows: u32,
+        fields: &TaggedFields,
+    ) -> Result<Sample, AdminError> {
         let map = self.map();
         let partitions = map.set(group.set).map_or(&[][..], |set| &set.partitions);
         let ends = partitions.iter().skip(1).map(|next| next.first_hash).chain([u64::MAX]);
@@ -41,7 +71,7 @@ impl<T: Transport> Client<T> {
             (partition.id, end.saturating_sub(partition.first_hash) as f64 / u64::MAX as f64)
         };
         let shares: BTreeMap<PartitionId, f64> = partitions.iter().zip(ends).map(share).collect();
-        let mut sample = Sample { parts: Vec::new(), partitions_missing: shares.keys().copied().collect() };
+        let mut sample = Sample { partitions_missing: shares.keys().copied().collect(), ..Sample::default() };
         let (mut tried, mut failed) = (BTreeSet::new(), BTreeMap::new());
         loop {
             let mut asked: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
@@ -60,12 +90,14 @@ impl<T: Transport> Client<T> {
             let ask = |(node, partitions): (NodeId, Vec<PartitionId>)| {
                 let share: f64 = partitions.iter().map(|partition| shares[partition]).sum();
                 let rows = ((share * f64::from(rows)).round() as u32).max(1).min(rows);
-                let request = SampleRequest { group: group.id, features: features.to_vec(), partitions, rows };
+                let message = SampleRequest { group: group.id, features: features.to_vec(), partitions, rows };
+                let request = Tagged { message, fields: fields.clone() };
                 async move { (node, self.sample_at(node, &request).await) }
             };
             for (node, answer) in join_all(asked.into_iter().map(ask)).await {
                 match answer {
-                    Ok(part) => {
+                    Ok(Tagged { message: part, fields }) => {
+                        sample.details.extend(fields.value(DETAILS)?);
                         part.partitions.iter().for_each(|partition| _ = sample.partitions_missing.remove(partition));
                         sample.parts.push(part);
                     }
@@ -82,7 +114,11 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    async fn sample_at(&self, node: NodeId, request: &SampleRequest) -> Result<SampleAnswer, AdminError> {
+    async fn sample_at(
+        &self,
+        node: NodeId,
+        request: &Tagged<SampleRequest>,
+    ) -> Result<Tagged<SampleAnswer>, AdminError> {
         self.ask("request for feature statistics", self.peer(node)?, Kind::Sample, request, NODE_LIMIT).await
     }
 }

@@ -520,7 +520,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             ControlKind::Sample => {
                 let (caller, request) = decode_control::<of::Sample>(&body)?;
-                Box::pin(self.sample((from, caller), &request.message, &state)).await
+                Box::pin(self.sample((from, caller), &request, &state)).await
             }
             ControlKind::Examples => {
                 let (who, request) = asked!(Examples);

@@ -23,6 +23,7 @@ pub mod checks;
 pub mod codec;
 pub mod columns;
 pub mod data_health;
+pub mod drift;
 pub mod drops;
 pub mod erasure;
 pub mod erasure_status;

@@ -25,6 +25,7 @@ mod load_records;
 mod lost_erasures;
 mod mailbox;
 mod on_demand;
+mod profile;
 mod rebuild;
 mod records;
 mod refill;
@@ -69,6 +70,9 @@ mod _native {
     use crate::lost_erasures::RecordedErasures;
     #[pymodule_export]
     use crate::sweep::{PendingKeys, Sweep};
+
+    #[pymodule_export]
+    use crate::profile::{category_hashes, online_rows};
 
     #[pymodule_export]
     use crate::refill::{EventWriter, StoredEvents};

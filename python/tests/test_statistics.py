@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 import stoa
-from stoa.offline import _statistics
+from stoa.offline import _named, _statistics
 from support import command, eventually
 
 PERCENTILES = [1, 5, 25, 50, 75, 95, 99]
@@ -99,10 +99,11 @@ def write(client, group, table):
     eventually(lambda: next(iter(statistics(client, group.name).values()))["stored"] == len(table))
 
 
-def save(client, view, table):
+def save(client, view, table, load=None, profile=None):
     """Saves a table as a training set of the view, and returns its name."""
     name = f"p/statistics_{next(_numbers)}"
-    profile = _statistics.profile(duckdb.connect().from_arrow(table), view._open().definition())
+    definition, data = view._open().definition(), (load or duckdb.connect().from_arrow)(table)
+    profile = profile or _statistics.profile(data, definition, _named.online_rows(client._link, definition))
     record = {"name": name, "view": view.name, "location": "/none", "rows": len(table), "as_served": False}
     client._link.connection().save_training_set(record | {"profile": profile})
     return name
@@ -172,7 +173,17 @@ def test_describe_and_profile_equal_numpy(load):
     frame = _statistics.describe(data, view)
     entries = {entry["name"]: entry for entry in json.loads(_statistics.profile(data, view))["features"]}
     for name, values in numbers.items():
-        assert expected(values) == found(entries[name]), name
+        entry, ordered = entries[name], np.sort(values)
+        # A limit is the value at its rank if that is frequent, or else in an adjacent gap.
+        for limit, exact in zip(
+            [entry["min"], entry["max"], *entry["quantiles"]],
+            [ordered[9], ordered[-10], *expected(values)[3:]],
+            strict=True,
+        ):
+            between = values[(values >= min(limit, exact)) & (values <= max(limit, exact))]
+            assert (set(between), limit == exact) == ({exact}, len(between) >= 10), name
+        mean = np.clip(values, entry["min"], entry["max"]).mean()
+        assert entry["mean"] == pytest.approx(mean, abs=(entry["max"] - entry["min"]) / 2_000), name
         for value, below, at_most in entries[name]["points"]:
             assert [below, at_most] == pytest.approx([np.mean(values < value), np.mean(values <= value)], abs=0.002)
         if name not in ("day", "seen"):

@@ -166,13 +166,16 @@ function overall(features, against) {
   const [least, most] = [Math.min(...sizes), Math.max(...sizes)];
   const sample = `Sample of ${least < most ? `${whole(least)} to ` : ""}${count(most, "online row")} per feature.`;
   const compared = features.filter(({ drift }) => drift && drift.level !== "inconclusive");
-  const drifted = compared.filter(({ drift }) => drift?.level !== "none");
+  const drifted = compared.filter(({ drift, drift_cause }) => drift?.level !== "none" && !drift_cause?.ignored);
   if (!compared.length) return sample;
   return `${sample} Drift from ${against} (outlined) in ${whole(drifted.length)} of ${count(compared.length, "compared feature")}.`;
 }
 
 /** @param {Statistics} statistics */
-const incomplete = ({ complete }) => !complete && note("Some partitions are unavailable and are not in the sample.");
+const incomplete = ({ complete, notes = [] }) => [
+  !complete && note("Some partitions are unavailable and are not in the sample."),
+  notes.map((text) => note(text)),
+];
 
 /** The cells of a table row. @param {FeatureStatistics} feature @returns {Child[]} */
 function brief(feature) {
@@ -184,14 +187,19 @@ function brief(feature) {
     live.sampled ? sparkline(feature) : note("No rows"),
     typical ? [kind === "length" && h("span", "muted", "length "), typical] : "–",
     live.sampled ? percent(live.nulls / live.sampled) : "–",
-    driftBadge(feature.drift) ?? "–",
+    [driftBadge(feature) ?? "–", driftCause(feature)],
   ];
 }
 
-/** @param {Drift | null} drift */
-function driftBadge(drift) {
+/** @param {FeatureStatistics} feature */
+const driftCause = ({ drift_cause: cause }) => cause && cause.code !== "too_few_rows" && h("p", "muted cause", cause.message);
+
+/** @param {FeatureStatistics} feature */
+function driftBadge({ drift, drift_cause: cause }) {
   if (!drift) return null;
-  const [text, tone] = LEVELS[drift.level];
+  let [text, tone] = LEVELS[drift.level];
+  if (drift.level === "inconclusive" && cause && cause.code !== "too_few_rows") text = "not compared";
+  if (cause?.ignored) [text, tone] = [`${text}, ignored`, ""];
   return h("span", "drift", badge(text, tone), drift.psi != null && h("small", "muted", ` PSI ${drift.psi.toFixed(2)}`));
 }
 
@@ -209,7 +217,8 @@ function details(feature, against) {
   const plot = h(
     "div",
     "card padded stack",
-    h("div", "row apart", h("h3", "", title[/** @type {"category"} */ (kind)] ?? "Histogram"), driftBadge(feature.drift)),
+    h("div", "row apart", h("h3", "", title[/** @type {"category"} */ (kind)] ?? "Histogram"), driftBadge(feature)),
+    driftCause(feature),
     hasValues ? (kind === "category" ? frequencies : histogram)(feature) : note("The sample has no values to plot."),
     h(
       "small",

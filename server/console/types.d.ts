@@ -150,8 +150,9 @@ type FeatureStatistics = {
   histogram: Bin[];
   values: Frequency[];
   drift: Drift | null;
+  drift_cause?: { code: string; message: string; ignored: boolean } | null;
 };
-type Statistics = { complete: boolean; features: FeatureStatistics[] };
+type Statistics = { complete: boolean; features: FeatureStatistics[]; notes?: string[] };
 type TrainingSet = { name: string; rows: number; as_served: boolean; created_us: number; created_by: string; may_read: boolean };
 type GroupHistory = {
   group: string;

@@ -277,6 +277,7 @@ def test_a_training_set_is_selected_and_its_values_are_shown_as_text(page: Page,
         (title,) = report["features"]
         level = "major" if "march" in route.request.url else "none"
         title |= {"training": title["live"], "drift": {"psi": 0.5, "level": level}}
+        title["drift_cause"] = {"code": "renamed", "message": MARKUP, "ignored": False} if level == "major" else None
         title["values"] = [{"value": MARKUP, "count": 3, "training_share": 0.25}]
         route.fulfill(json=report)
 
@@ -286,7 +287,7 @@ def test_a_training_set_is_selected_and_its_values_are_shown_as_text(page: Page,
     row = region(page, "Features").get_by_role("row").filter(has=page.get_by_role("link", name="title"))
     expect(row).to_contain_text(f"{MARKUP}0 %no drift")
     page.get_by_label("Compare with").select_option("shop/march")
-    expect(row).to_contain_text("major drift PSI 0.50")
+    expect(row).to_contain_text(f"major drift PSI 0.50{MARKUP}")
     row.get_by_role("link", name="title").click()
     expect(region(page, "Distribution")).to_contain_text(re.compile(f"major drift.*{re.escape(MARKUP)}100 %25 %"))
     page.get_by_label("Compare with").select_option("Nothing")

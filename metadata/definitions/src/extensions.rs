@@ -1,8 +1,10 @@
 //! Parses the fields of a document that are stored as [extensions](stoa_protocol::extension).
 
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::drift::{DriftInterval, IgnoreDrift};
 use stoa_protocol::extension::options::{AllowOverlap, Documentation, OfflineOnly, StreamName};
 use stoa_protocol::extension::{Extension, Extensions};
+use stoa_protocol::limits::VIEW_FEATURES_MAX;
 use stoa_protocol::source_shape::{AbsentIsNull, Explode, SourceFilter};
 
 use super::fields::{Fields, Notes};
@@ -18,6 +20,8 @@ pub(super) fn extensions(notes: &mut Notes<'_>, node: &Node, definition: &Defini
     if let Some(targets) = super::freshness::of_features(&mut parser.fields, definition) {
         parser.found.set(&targets);
     }
+    parser.option(|fields, name| fields.texts(name, VIEW_FEATURES_MAX, |_| Ok(())).map(IgnoreDrift::new));
+    parser.option(drift_interval);
     parser.option(|fields, name| fields.text(name, "a name").map(StreamName::new));
     parser.option(|fields, name| fields.flag(name)?.then(AllowOverlap::default));
     parser.option(|fields, name| (!fields.flag(name)?).then(OfflineOnly::default));
@@ -49,4 +53,15 @@ impl Parser<'_, '_, '_> {
             self.found.set(&value);
         }
     }
+}
+
+fn drift_interval(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<DriftInterval> {
+    let right = "never, or a positive integer followed by s, m, h or d, such as 1h";
+    let text = fields.text(name, right)?;
+    let seconds = super::kinds::parse_duration_us(text).and_then(|us| u32::try_from(us / 1_000_000).ok());
+    let seconds = seconds.filter(|seconds| *seconds > 0).or((text == "never").then_some(0));
+    if seconds.is_none() {
+        fields.wrong(name, format!("found the string {text:?}"), format!("expected {right}"));
+    }
+    seconds.map(DriftInterval::new).filter(|interval| *interval != DriftInterval::DEFAULT)
 }

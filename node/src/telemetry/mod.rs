@@ -3,6 +3,7 @@
 pub(crate) mod facts;
 mod federation;
 mod histories;
+mod measures;
 pub(crate) mod memory;
 pub mod metrics;
 pub(crate) mod project_memory;

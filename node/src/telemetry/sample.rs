@@ -1,24 +1,27 @@
 //! Samples of feature values for statistics. They have the permissions and audit records of reads. Like change streams,
 //! they are charged to a separate copy of the quota, so that they never throttle a model's reads.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use stoa_catalog::Who;
 use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::codec::put_list;
+use stoa_protocol::drift::IgnoreDrift;
 use stoa_protocol::key::KeyBlock;
 use stoa_protocol::message::Caller;
 use stoa_protocol::read::{Projection, ReadBody, ReadLevel, ReadRequest, RowStatus, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
 use stoa_protocol::sample::{
-    CATEGORY_CHARS_MAX, Category, FeatureSample, SAMPLE_FEATURES_MAX, SAMPLE_ROWS_MAX, SampleAnswer, SampleRequest,
-    category_hash,
+    DETAILED_FEATURES_MAX, DETAILS, SAMPLE_FEATURES_MAX, SAMPLE_ROWS_MAX, SampleAnswer, SampleDetails, SampleRequest,
+    WANTED_DETAILS,
 };
-use stoa_protocol::value::array_items;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, LogIndex, OnExpired, Value, Width, Wire};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex, OnExpired, Width, Wire};
 use stoa_raft::root::RootState;
 use stoa_store::{SectionSource, read_sections};
 
+use super::measures::{DetailTally, Tally};
 use crate::Node;
 use crate::changes::known_group;
 
@@ -28,18 +31,22 @@ const STEP_BYTES_MAX: usize = stoa_protocol::limits::FRAME_BYTES_MAX / 2;
 const STEP_ROWS_MAX: usize = 32;
 /// Bytes of values that one request may read. Beyond this, the sample is smaller than requested.
 const SAMPLE_BYTES_MAX: usize = 128 << 20;
-/// Categories of a feature whose text is returned.
-const TEXTS_MAX: usize = 64;
 
 impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn sample(
         &self,
         (from, caller): (&PeerIdentity, Caller),
-        request: &SampleRequest,
+        Tagged { message: request, fields }: &Tagged<SampleRequest>,
         state: &RootState,
     ) -> Result<Vec<u8>, ErrorBody> {
         if request.rows > SAMPLE_ROWS_MAX || request.features.len() > SAMPLE_FEATURES_MAX {
             let message = format!("a sample is limited to {SAMPLE_ROWS_MAX} rows and {SAMPLE_FEATURES_MAX} features");
+            return Err(ErrorBody::new(ErrorCode::TooLarge, message));
+        }
+        let wanted = fields.value(WANTED_DETAILS)?;
+        let detailed = wanted.as_ref().map_or(&[][..], |wanted| &wanted.features);
+        if detailed.len() > DETAILED_FEATURES_MAX {
+            let message = format!("a sample is limited to {DETAILED_FEATURES_MAX} features with details");
             return Err(ErrorBody::new(ErrorCode::TooLarge, message));
         }
         let who = self.gate.who(from, &caller, &state.catalog)?;
@@ -60,15 +67,35 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let read =
             ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: Vec::new() };
         let read = ReadBody { caller, request: read, claim: [&of_caller, &of_projections], bytes: 0 };
-        let admitted = self.gate.admit_rows(from, &read, state, request.rows as usize)?;
-        self.audit_read(&admitted, request.rows as usize);
+        // The cluster's own drift monitoring is not a reader, and uses no project's quota.
+        let admitted = if matches!(who, Who::Node) {
+            state.catalog.check_readable(group.id, &projection.features)?;
+            None
+        } else {
+            Some(self.gate.admit_rows(from, &read, state, request.rows as usize)?)
+        };
+        admitted.iter().for_each(|admitted| self.audit_read(admitted, request.rows as usize));
 
-        let answer = self.draw(group, &projection, request).await.to_bytes();
-        admitted.answered(answer.len());
+        let mut collector = Collector::new(&projection.features, detailed);
+        let drawn = self.draw(group, &projection, request, &mut collector).await;
+        let (answer, mut details) = collector.finish(drawn);
+        details.ignored = ignored(state, group, &projection.features);
+        let mut answer = Tagged::from(answer);
+        answer.fields.set(DETAILS, wanted.map(|_| &details));
+        let answer = answer.to_bytes();
+        if let Some(admitted) = admitted {
+            admitted.answered(answer.len());
+        }
         Ok(answer)
     }
 
-    async fn draw(&self, group: &FeatureGroup, projection: &Projection, request: &SampleRequest) -> SampleAnswer {
+    async fn draw(
+        &self,
+        group: &FeatureGroup,
+        projection: &Projection,
+        request: &SampleRequest,
+        collector: &mut Collector,
+    ) -> SampleAnswer {
         let mut sources = Vec::new();
         for partition in request.partitions.iter().collect::<BTreeSet<_>>() {
             let Some(hosted) = self.hosted(*partition) else { continue };
@@ -81,7 +108,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let stored: u64 = sources.iter().map(|(_, rows, ..)| rows).sum();
         let wanted = u64::from(request.rows).min(stored);
-        let (mut answer, mut collector) = (SampleAnswer::default(), Collector::new(&projection.features));
+        let mut answer = SampleAnswer::default();
         let (step, mut before) = (rows_per_step(group, projection), 0);
         'partitions: for (partition, rows, time_us, reader) in sources {
             // Rounding the running total makes the shares add up exactly.
@@ -108,8 +135,20 @@ impl<D: Disk, T: Transport> Node<D, T> {
             answer.partitions.push(partition);
             answer.stored += rows;
         }
-        collector.finish(answer)
+        answer
     }
+}
+
+/// Those of `features` that are in the feature group's `ignore_drift`.
+fn ignored(state: &RootState, group: &FeatureGroup, features: &[u16]) -> Vec<u16> {
+    let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
+    let option = state.catalog.extensions(&Subject::Group(name)).and_then(|all| all.value::<IgnoreDrift>().ok()?);
+    let names = option.unwrap_or_default().features;
+    let is_listed = |at: &u16| {
+        let feature = &group.features[usize::from(*at)];
+        feature.aliases.iter().chain([&feature.name]).any(|name| names.contains(name))
+    };
+    features.iter().copied().filter(is_listed).collect()
 }
 
 fn rows_per_step(group: &FeatureGroup, projection: &Projection) -> usize {
@@ -128,15 +167,15 @@ fn read(projection: &Projection, source: SectionSource<'_>) -> Option<SectionRow
 
 /// Turns rows into one sample per feature.
 struct Collector {
-    features: Vec<(FeatureSample, BTreeMap<String, u32>)>,
+    features: Vec<(u16, Tally, Option<DetailTally>)>,
     sampled: u32,
     expired: u32,
     bytes: usize,
 }
 
 impl Collector {
-    fn new(features: &[u16]) -> Self {
-        let empty = |&feature| (FeatureSample { feature, ..FeatureSample::default() }, BTreeMap::new());
+    fn new(features: &[u16], detailed: &[u16]) -> Self {
+        let empty = |at: &u16| (*at, Tally::default(), detailed.contains(at).then(DetailTally::default));
         Self { features: features.iter().map(empty).collect(), sampled: 0, expired: 0, bytes: 0 }
     }
 
@@ -151,65 +190,23 @@ impl Collector {
                 }
                 RowStatus::Found | RowStatus::Expired => self.sampled += 1,
             }
-            for (column, ((sample, counts), ty)) in self.features.iter_mut().zip(&types).enumerate() {
+            for (column, ((_, tally, details), ty)) in self.features.iter_mut().zip(&types).enumerate() {
                 let value = rows.value(column, row);
                 self.bytes += value.map_or(0, <[u8]>::len);
-                match value.and_then(|bytes| measure(*ty, bytes)) {
-                    None => sample.nulls += 1,
-                    Some(Measure::Number(number)) if number.is_finite() => sample.numbers.push(number),
-                    Some(Measure::Number(_)) => sample.non_finite += 1,
-                    Some(Measure::Category(text)) => *counts.entry(text).or_default() += 1,
+                tally.add(*ty, value);
+                if let Some((details, bytes)) = details.as_mut().zip(value) {
+                    details.add(*ty, bytes);
                 }
             }
         }
     }
 
-    fn finish(self, answer: SampleAnswer) -> SampleAnswer {
-        let finish = |(mut sample, counts): (FeatureSample, BTreeMap<String, u32>)| {
-            sample.numbers.sort_unstable_by(f64::total_cmp);
-            let mut counts: Vec<_> =
-                counts.into_iter().map(|(text, count)| (count, category_hash(&text), text)).collect();
-            counts.sort_unstable_by_key(|(count, hash, _)| (Reverse(*count), *hash));
-            // A string that only one row has, such as an email address, may identify that row.
-            let category = |(rank, (count, hash, text))| Category {
-                hash,
-                count,
-                text: (rank < TEXTS_MAX && count > 1).then_some(text),
-            };
-            FeatureSample { categories: counts.into_iter().enumerate().map(category).collect(), ..sample }
-        };
-        let features = self.features.into_iter().map(finish).collect();
-        SampleAnswer { sampled: self.sampled, expired: self.expired, features, ..answer }
-    }
-}
-
-enum Measure {
-    Number(f64),
-    Category(String),
-}
-
-fn measure(ty: FeatureType, bytes: &[u8]) -> Option<Measure> {
-    let number = match ty {
-        FeatureType::String => {
-            return Some(Measure::Category(
-                std::str::from_utf8(bytes).ok()?.chars().take(CATEGORY_CHARS_MAX).collect(),
-            ));
+    fn finish(self, mut answer: SampleAnswer) -> (SampleAnswer, SampleDetails) {
+        let mut all = SampleDetails::default();
+        for (feature, tally, details) in self.features {
+            answer.features.push(tally.finish(feature));
+            all.features.extend(details.map(|details| details.finish(feature)));
         }
-        FeatureType::Binary | FeatureType::Json => bytes.len() as f64,
-        FeatureType::Array(item) => array_items(item, bytes).count() as f64,
-        FeatureType::FixedArray { items } => items.into(),
-        _ => match (ty, Value::decode(ty, bytes).ok()?) {
-            (_, Value::Bool(value)) => return Some(Measure::Category(value.to_string())),
-            (_, Value::Int(value) | Value::Timestamp(value)) => value as f64,
-            (_, Value::Float32(value)) => value.into(),
-            (_, Value::Float64(value)) => value,
-            (_, Value::Date(days)) => days.into(),
-            // Parsing rounds correctly, as the engines that profile training sets do.
-            (FeatureType::Decimal128 { scale }, Value::Decimal128(unscaled)) => {
-                format!("{unscaled}e-{scale}").parse().ok()?
-            }
-            _ => return None,
-        },
-    };
-    Some(Measure::Number(number))
+        (SampleAnswer { sampled: self.sampled, expired: self.expired, ..answer }, all)
+    }
 }

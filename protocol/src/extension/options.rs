@@ -25,6 +25,8 @@ pub(super) const KNOWN: &[Known] = &[
     Known::of::<crate::checks::Checks>(),
     Known::of::<FreshnessShare>(),
     Known::of::<FeatureFreshness>(),
+    Known::of::<crate::drift::IgnoreDrift>(),
+    Known::of::<crate::drift::DriftInterval>(),
 ];
 
 /// A link to a definition's documentation or runbook.

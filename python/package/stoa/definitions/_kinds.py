@@ -154,6 +154,8 @@ class _Versioned(_Named):
     project: Project | str
     version: int = 1
     documentation: str | None = None
+    ignore_drift: Sequence[str] | None = None
+    """Features whose drift is not reported as a problem."""
 
     @property
     def full_name(self) -> str:
@@ -230,6 +232,8 @@ class FeatureView(_Versioned):
     models: Sequence[str] | None = None
     inputs: Mapping[str, FeatureType] | None = None
     on_demand: Sequence[OnDemandFeature] | None = None
+    drift_interval: timedelta | str | None = None
+    """How often it is compared with its newest named training set, or `"never"`. The default is 10 minutes."""
 
 
 @dataclass(frozen=True, kw_only=True)

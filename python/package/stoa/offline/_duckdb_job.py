@@ -57,8 +57,8 @@ class DuckDBJob:
     def count_labels(self, after_us: int, before_us: int) -> int:
         return self.table.count_between(self._engine, after_us, before_us)
 
-    def profile(self) -> str:
-        return _statistics.profile(self._engine.connection.sql(self._with_keys()), self._view)
+    def profile(self, online_rows: Mapping[int, Sequence[int]]) -> str:
+        return _statistics.profile(self._engine.connection.sql(self._with_keys()), self._view, online_rows)
 
     def save_labels(self, storage: Storage, stem: str) -> list[str]:
         with (local := self._write_labels()).open("rb") as file:

@@ -17,7 +17,7 @@ class Job(Protocol):
 
     def count_labels(self, after_us: int, before_us: int) -> int: ...
 
-    def profile(self) -> str:
+    def profile(self, online_rows: Mapping[int, Sequence[int]]) -> str:
         """The statistics of the joined features, as the cluster stores them."""
 
     def save_labels(self, storage: Storage, stem: str) -> list[str]:

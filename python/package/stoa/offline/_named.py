@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta, timezone
 from typing import Any
 
+from .. import _native
 from .._link import Link
 from ..errors import Conflict, InvalidInput, NotFound, StoaError
 from ._job import Job
@@ -178,7 +179,7 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
         if json.loads(storage.read(_RECIPE))["cluster"] != recipe.cluster:
             raise Conflict(f"{storage} holds a training set of another cluster; choose another name")
     record = {"name": name, "view": recipe.view["name"], "location": storage.uri, "rows": recipe.rows}
-    record |= {"as_served": recipe.as_served, "profile": job.profile()}
+    record |= {"as_served": recipe.as_served, "profile": job.profile(online_rows(link, recipe.view))}
     is_registered = False
     try:
         recipe = replace(recipe, labels=job.save_labels(storage, stem))
@@ -193,6 +194,17 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
         raise
     # Those of an attempt that was killed, or of a set that was dropped without its files.
     _delete(storage, [entry.path for entry in storage.list("labels") if not entry.path.startswith(stem)])
+
+
+def online_rows(link: Link, view: Mapping[str, Any]) -> dict[int, tuple[int, int, int]]:
+    """The row counts of a view's feature groups by ID. A drift report says so if one is missing."""
+    counts, readable = {}, {column["group"]: column["feature"] for column in view["columns"]}
+    for group in view["groups"]:
+        with suppress(StoaError):
+            found = _native.online_rows(link.for_project(view["name"]).group(group["name"]), readable[group["id"]])
+            if found and found[0]:
+                counts[group["id"]] = found
+    return counts
 
 
 def drop(link: Link, name: str) -> None:

@@ -48,11 +48,11 @@ class SparkJob:
     def count_labels(self, after_us: int, before_us: int) -> int:
         return self.table.count_between(self._engine, after_us, before_us)
 
-    def profile(self) -> str:
+    def profile(self, online_rows: Mapping[int, Sequence[int]]) -> str:
         keys = [f"l._key_{at} AS {self._engine.quote(name)}" for at, (name, _) in enumerate(self._view["keys"])]
         joined = f"{self.table.relation} l JOIN {self._joined.relation} r ON l._row = r._row"
         relation = self._engine.store(f"SELECT {', '.join(keys)}, r.* FROM {joined}")
-        return _statistics.profile(self._engine.session.table(relation), self._view)
+        return _statistics.profile(self._engine.session.table(relation), self._view, online_rows)
 
     def save_labels(self, storage: Storage, stem: str) -> list[str]:
         # The row numbers rise with the partitions, and so do the names of their files.

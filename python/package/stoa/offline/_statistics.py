@@ -1,4 +1,4 @@
-"""Statistics of a training set, computed with aggregate SQL on DuckDB or Spark.
+"""Statistics of a training set, computed on DuckDB or Spark.
 
 `describe` covers every row. `profile` takes one row per entity key, because it is compared with the online store, which
 has one row per key however many labels the key has. docs/internals/profiles.md specifies the profile's format.
@@ -8,30 +8,25 @@ from __future__ import annotations
 
 import json
 import math
-from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from . import _profile
 from ._on_demand import outputs_of
+from ._profile import DETAIL, TEXT_CHARS_MAX, VECTOR_ITEMS_MAX
+from ._sketches import CATEGORY_CHARS_MAX, COUNT_MIN, PERCENTILES, Entry
 
 if TYPE_CHECKING:
     import pandas as pd
 
 PROFILE_VERSION = 1
+PROFILE_REVISION = 2
 PROFILE_BYTES_MAX = 256 << 10
-PERCENTILES = (1, 5, 25, 50, 75, 95, 99)
 # A profile of about this many keys has far less sampling error than the live sample that it is compared with.
 PROFILE_KEYS = 20_000
-# Rarer values could identify a person.
-COUNT_MIN = 10
-# Must equal CATEGORY_CHARS_MAX in protocol/src/sample.rs.
-CATEGORY_CHARS_MAX = 64
+PROFILE_VECTORS = 2_000
 CATEGORIES_MAX = 20
-# Evenly spaced quantiles that are fetched for a profile. They give the cumulative distribution to within 0.1%.
-GRID = 1_000
-# The points and categories per feature, in the order in which they are tried until the profile fits.
-DETAIL = ((100, CATEGORIES_MAX), (50, CATEGORIES_MAX), (20, 10), (10, 5), (4, 3))
 FEATURES_PER_QUERY = 64
 # DuckDB keeps every value in memory to compute quantiles.
 VALUES_PER_QUERY = 20_000_000
@@ -46,14 +41,14 @@ def describe(data: Any, view: Mapping[str, Any]) -> pd.DataFrame:
     ((rows,),) = engine.query(["1 AS one"], "SELECT count(*) FROM {data}")
     size = max(1, min(FEATURES_PER_QUERY, VALUES_PER_QUERY // max(rows, 1)))
     fractions = [percentile / 100 for percentile in PERCENTILES]
-    summaries = [s for batch in _batches(features, size) for s in _summarize(engine, batch, "{data}", fractions)]
+    summaries = [s for batch in _batches(features, size) for s in _summarize(engine, batch, fractions)]
 
     def record(summary: _Summary) -> list[Any]:
         unit = {"date": "D", "timestamp": "us"}.get(summary.feature.kind)
         quantiles: Sequence[float | None] = summary.quantiles or [None for _ in PERCENTILES]
         numbers = [summary.min, summary.max, summary.mean, *quantiles]
         shown = [math.nan if n is None else _time(n, unit) if unit else n for n in numbers]
-        values = {value: count for value, count, _ in summary.categories}
+        values = dict(summary.categories)
         frequent = values if summary.feature.kind == "category" else None
         return [summary.feature.type, summary.rows, summary.nulls, summary.non_finite, *shown, frequent]
 
@@ -62,8 +57,11 @@ def describe(data: Any, view: Mapping[str, Any]) -> pd.DataFrame:
     return pd.DataFrame([record(summary) for summary in summaries], index=index, columns=columns)
 
 
-def profile(data: Any, view: Mapping[str, Any]) -> str:
-    """Returns the JSON profile of `data`, a DuckDB relation or a Spark DataFrame with the view's keys and features."""
+def profile(data: Any, view: Mapping[str, Any], online_rows: Mapping[int, Sequence[int]] | None = None) -> str:
+    """Returns the JSON profile of `data`, a DuckDB relation or a Spark DataFrame with the view's keys and features.
+
+    `online_rows` has the row counts of feature groups by ID.
+    """
     engine, features = _engine(data), _features(view)
     sources: dict[tuple[int, tuple[str, ...]], list[_Feature]] = {}
     for feature in features:
@@ -73,19 +71,12 @@ def profile(data: Any, view: Mapping[str, Any]) -> str:
     counts = ", ".join(f"approx_count_distinct(k{n})" for n in range(len(entities)))
     distinct = dict(zip(entities, engine.query(hashes, f"SELECT {counts} FROM {{data}}")[0], strict=True))
 
-    fractions = [step / GRID for step in range(1, GRID + 1)]
-    entries: dict[str, list[dict[str, Any]]] = {}
-    for (_, keys), members in sources.items():
-        one_in = max(1, distinct[keys] // PROFILE_KEYS)
-        rows = f"""(
-            SELECT * FROM (
-                SELECT *, row_number() OVER (PARTITION BY key_hash ORDER BY draw) AS choice
-                FROM (SELECT *, {engine.random} AS draw FROM {{data}} WHERE key_hash % {one_in} = 0) AS drawn
-            ) AS ranked WHERE choice = 1
-        ) AS chosen"""
+    entries: dict[str, list[Entry]] = {}
+    for (group, keys), members in sources.items():
+        online = {"online_rows": online_rows[group]} if online_rows and group in online_rows else {}
         for batch in _batches(members, FEATURES_PER_QUERY):
-            for summary in _summarize(engine, batch, rows, fractions, [f"{engine.hash(keys)} AS key_hash"]):
-                entries[summary.feature.name] = [_entry(summary, *detail) for detail in DETAIL]
+            for levels in _entries(engine, batch, max(1, distinct[keys] // PROFILE_KEYS)):
+                entries[levels[0]["name"]] = [entry | online for entry in levels]
     return _encode([entries[feature.name] for feature in features])
 
 
@@ -95,6 +86,11 @@ class _Feature:
     type: str
     group: int
     keys: tuple[str, ...]
+
+    @property
+    def item_type(self) -> str | None:
+        """The type of a list's items."""
+        return self.type.removeprefix("Array<")[:-1] if self.type.startswith("Array<") else None
 
     @property
     def kind(self) -> str:
@@ -109,20 +105,19 @@ class _Feature:
 class _Summary:
     feature: _Feature
     rows: int
-    # Rows in which all features of the query are null. Their key may have had no row at all.
-    missing: int
     nulls: int
     non_finite: int = 0
     min: float | None = None
     max: float | None = None
     mean: float | None = None
     quantiles: Sequence[float] | None = None
-    # Each value with its count and its share of the non-null values, most frequent first.
-    categories: list[tuple[str, int, float]] = field(default_factory=list)
+    # Each value with its count, most frequent first.
+    categories: list[tuple[str, int]] = field(default_factory=list)
 
 
 class _DuckDB:
     random = "random()"
+    item, slice = "list_extract", "list_slice"
     measures: Mapping[str, str] = {
         "Date": "{} - DATE '1970-01-01'",
         "Timestamp": "epoch_us({})",
@@ -146,11 +141,7 @@ class _DuckDB:
         return "hash(" + " || '/' || ".join(f"CAST(hash({self.quote(key)}) AS VARCHAR)" for key in keys) + ")"
 
     def quantiles(self, value: str, fractions: Sequence[float]) -> str:
-        if len(fractions) < GRID:
-            return f"quantile_disc({value}, {list(fractions)})"
-        # quantile_disc takes one pass per quantile.
-        ranks = f"list_transform(range(1, {GRID + 1}), lambda i: (i * count({value}) + {GRID - 1}) // {GRID})"
-        return f"list_select(list_sort(list({value})), {ranks})"
+        return f"quantile_disc({value}, {list(fractions)})"
 
     def unpivot(self, columns: Sequence[str]) -> str:
         return f"unnest(range({len(columns)})) AS feature, unnest([{', '.join(columns)}]) AS category"
@@ -158,6 +149,7 @@ class _DuckDB:
 
 class _Spark:
     random = "rand(1)"
+    item, slice = "try_element_at", "slice"
     measures: Mapping[str, str] = {
         "Date": "unix_date({})",
         "Timestamp": "unix_micros({})",
@@ -201,39 +193,34 @@ def _batches(features: Sequence[_Feature], size: int) -> Iterator[Sequence[_Feat
     return (features[start : start + size] for start in range(0, len(features), size))
 
 
-def _measure(engine: _DuckDB | _Spark, feature: _Feature) -> str:
-    """The SQL for what is summarized of a feature: a string for categories, otherwise a double."""
-    column = engine.quote(feature.name)
-    if feature.kind == "category":
-        return f"substr(CAST({column} AS STRING), 1, {CATEGORY_CHARS_MAX})"
-    template = engine.measures.get("Array" if "Array" in feature.type else feature.type, "{}")
+def _measure(engine: _DuckDB | _Spark, column: str, kind: str, characters: int = CATEGORY_CHARS_MAX) -> str:
+    """The SQL for what is summarized of a value of a type: a string for categories, otherwise a double."""
+    if kind in ("Bool", "String"):
+        return f"substr(CAST({column} AS STRING), 1, {characters})"
+    if kind.startswith("Decimal"):
+        # Unlike DuckDB's direct cast, parsing rounds correctly, as nodes do.
+        column = f"CAST({column} AS STRING)"
+    template = engine.measures.get("Array" if "Array" in kind else kind, "{}")
     return f"CAST({template.format(column)} AS DOUBLE)"
 
 
-def _summarize(
-    engine: _DuckDB | _Spark,
-    features: Sequence[_Feature],
-    rows: str,
-    fractions: Sequence[float],
-    helpers: Sequence[str] = (),
-) -> list[_Summary]:
-    """Aggregates over `rows`, a table expression that reads `{data}` and may use the `helpers` columns."""
-    columns = [*(f"{_measure(engine, feature)} AS v{n}" for n, feature in enumerate(features)), *helpers]
-    present = ", ".join(f"CAST(v{n} IS NOT NULL AS INT)" for n in range(len(features)))
-    aggregates = ["count(*)", f"count(CASE WHEN greatest(0, {present}) = 0 THEN 1 END)"]
+def _summarize(engine: _DuckDB | _Spark, features: Sequence[_Feature], fractions: Sequence[float]) -> list[_Summary]:
+    columns = [f"{_measure(engine, engine.quote(one.name), one.type)} AS v{n}" for n, one in enumerate(features)]
+    aggregates = ["count(*)"]
     for n, feature in enumerate(features):
         aggregates.append(f"count(v{n})")
         if feature.kind != "category":
-            # Both engines order NaN above infinity. Scaling by a power of two keeps the sum from overflowing.
+            # Both engines order NaN above infinity. Large values are scaled down, so that their sum does not overflow.
             finite = f"CASE WHEN abs(v{n}) < CAST('Infinity' AS DOUBLE) THEN v{n} END"
-            mean = f"avg({finite} / {2**40}) * {2**40}"
+            large, small = (f"{finite} * CAST(abs(v{n}) {test} 1 AS INT)" for test in (">", "<="))
+            mean = f"avg({large} / {2**40}) * {2**40} + avg({small})"
             aggregates += [f"count({finite})", f"min({finite})", f"max({finite})", mean]
             aggregates.append(engine.quantiles(finite, fractions))
-    results = iter(engine.query(columns, f"SELECT {', '.join(aggregates)} FROM {rows}")[0])
-    total, missing = next(results), next(results)
+    results = iter(engine.query(columns, f"SELECT {', '.join(aggregates)} FROM {{data}}")[0])
+    total = next(results)
     summaries = []
     for feature in features:
-        summary = _Summary(feature, total, missing, nulls=total - next(results))
+        summary = _Summary(feature, total, nulls=total - next(results))
         if feature.kind != "category":
             finite_count, *numbers = (next(results) for _ in range(5))
             summary.non_finite = total - summary.nulls - finite_count
@@ -245,39 +232,62 @@ def _summarize(
     categorical = [n for n, feature in enumerate(features) if feature.kind == "category"]
     if categorical:
         sql = f"""
-            SELECT feature, category, occurrences, total FROM (
-                SELECT *, sum(occurrences) OVER (PARTITION BY feature) AS total,
-                    row_number() OVER (PARTITION BY feature ORDER BY occurrences DESC, category) AS place
+            SELECT feature, category, occurrences FROM (
+                SELECT *, row_number() OVER (PARTITION BY feature ORDER BY occurrences DESC, category) AS place
                 FROM (
                     SELECT feature, category, count(*) AS occurrences
-                    FROM (SELECT {engine.unpivot([f"v{n}" for n in categorical])} FROM {rows}) AS unpivoted
+                    FROM (SELECT {engine.unpivot([f"v{n}" for n in categorical])} FROM {{data}}) AS unpivoted
                     WHERE category IS NOT NULL GROUP BY feature, category
                 ) AS counted
             ) AS placed WHERE place <= {CATEGORIES_MAX} AND occurrences >= {COUNT_MIN} ORDER BY feature, place"""
-        for index, category, count, values in engine.query(columns, sql):
-            summaries[categorical[index]].categories.append((category, count, count / values))
+        for index, category, count in engine.query(columns, sql):
+            summaries[categorical[index]].categories.append((category, count))
     return summaries
 
 
-def _entry(summary: _Summary, points_max: int, categories_max: int) -> dict[str, Any]:
-    """A feature's entry in the profile."""
-    entry: dict[str, Any] = {"name": summary.feature.name, "keys": summary.rows}
-    counts = {"nulls": summary.nulls, "missing": summary.missing, "non_finite": summary.non_finite}
-    entry |= {name: count for name, count in counts.items() if count}
-    if summary.categories:
-        entry["values"] = [[value, round(share, 4)] for value, _, share in summary.categories[:categories_max]]
-    if grid := summary.quantiles:
-        entry |= {"min": summary.min, "max": summary.max, "mean": summary.mean}
-        entry["quantiles"] = [grid[percentile * GRID // 100 - 1] for percentile in PERCENTILES]
-        count = max(1, min(points_max, (summary.rows - summary.nulls - summary.non_finite) // COUNT_MIN))
-        values = sorted({grid[step * GRID // count - 1] for step in range(1, count + 1)})
-        entry["points"] = [[v, bisect_left(grid, v) / GRID, bisect_right(grid, v) / GRID] for v in values]
-    return entry
+def _sample(engine: _DuckDB | _Spark, keys: Sequence[str], values: Sequence[str], one_in: int) -> list[Any]:
+    """The values of one random row per key, for one key in `one_in`."""
+    columns = [*(f"{value} AS v{n}" for n, value in enumerate(values)), f"{engine.hash(keys)} AS key_hash"]
+    sql = f"""
+        SELECT {", ".join(f"v{n}" for n in range(len(values)))} FROM (
+            SELECT *, row_number() OVER (PARTITION BY key_hash ORDER BY draw) AS choice
+            FROM (SELECT *, {engine.random} AS draw FROM {{data}} WHERE key_hash % {one_in} = 0) AS drawn
+        ) AS ranked WHERE choice = 1"""
+    return engine.query(columns, sql)
+
+
+def _entries(engine: _DuckDB | _Spark, features: Sequence[_Feature], one_in: int) -> Iterator[list[Entry]]:
+    """The profile's entries for features with the same feature group and keys, at each level of detail."""
+    keys, selected = features[0].keys, []
+    for feature in features:
+        selected.append((column := engine.quote(feature.name), feature.type))
+        if feature.item_type:
+            # This hash is independent of the one that selects keys.
+            position = f"abs({engine.hash(keys * 2)} % nullif({engine.measures['Array'].format(column)}, 0))"
+            selected.append((f"{engine.item}({column}, CAST({position} + 1 AS INT))", feature.item_type))
+    measures = [of if kind.startswith("Int") else _measure(engine, of, kind, TEXT_CHARS_MAX) for of, kind in selected]
+    rows = _sample(engine, keys, measures, one_in)
+    # A key whose features are all null may have had no row at all.
+    missing = sum(all(value is None for value in row) for row in rows)
+    columns = ([value for value in column if value is not None] for column in zip(*rows, strict=True))
+    for feature in features:
+        values = next(columns, [])
+        entries = _profile.of_values(feature.name, feature.type, values)
+        if feature.item_type:
+            items = next(columns, [])
+            parts = _profile.of_values(feature.name, feature.item_type, items)
+            entries = _profile.nest(entries, "items", len(items), parts)
+        if "Array<Float" in feature.type and (filled := sum(length > 0 for length in values)):
+            head = f"{engine.slice}({engine.quote(feature.name)}, 1, {VECTOR_ITEMS_MAX})"
+            vectors = _sample(engine, keys, [head], one_in * max(1, round(filled / PROFILE_VECTORS)))
+            entries = _profile.with_vectors(entries, [vector for (vector,) in vectors if vector])
+        counts = {name: count for name, count in (("nulls", len(rows) - len(values)), ("missing", missing)) if count}
+        yield [{"name": feature.name, "keys": len(rows), **counts, **entry} for entry in entries]
 
 
 def _encode(features: Sequence[Sequence[Mapping[str, Any]]]) -> str:
     """Uses the most detailed entries that fit. If none do, the last features are left out."""
-    head, tail = f'{{"version":{PROFILE_VERSION},"features":[', "]}"
+    head, tail = f'{{"version":{PROFILE_VERSION},"revision":{PROFILE_REVISION},"features":[', "]}"
     for level in range(len(DETAIL)):
         kept: list[str] = []
         size = len(head) + len(tail)

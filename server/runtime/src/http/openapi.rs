@@ -59,6 +59,7 @@ fn describe(api: &OpenApi) -> Value {
     all["components"]["securitySchemes"]["bearer"] = bearer;
     all["components"]["schemas"]["Problem"] = json!(Told::schema());
     flatten(&mut all["components"]["schemas"]["SourceSummary"]);
+    flatten(&mut all["components"]["schemas"]["FeatureStatistics"]);
     let deadline = json!({
         "name": "Stoa-Deadline-Ms", "in": "header", "schema": {"type": "integer", "minimum": 1, "maximum": DEADLINE_US_MAX / 1_000},
         "description": "Request timeout. Default: 1 s for reads, 10 s for writes, 30 s otherwise.",

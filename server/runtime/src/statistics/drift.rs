@@ -1,37 +1,31 @@
-//! Drift: the population stability index (PSI) of a live sample over a training set's bins.
-//!
-//! PSI is the sum of (p − q) ln(p / q) over the bins, where p and q are the two shares. Without drift, it is distributed
-//! as χ² × (1/n + 1/m), where n and m are the sample sizes (Yurdakul, "Statistical Properties of Population Stability
-//! Index", 2018). That tells drift from the noise of small samples.
+//! Chooses the comparisons that suit a feature's type, and reports the most severe finding.
 
 use serde::Serialize;
-use stoa_protocol::sample::category_hash;
+use stoa_protocol::{FeatureType, Storage};
 use utoipa::ToSchema;
 
-use super::Measure;
-use super::live::{COUNT_MIN, Live};
-use super::profile::{Baseline, tolerance};
+use super::cause::{DriftCause, Finding, MODERATE};
+use super::distribution::{self, Bins, Slack};
+use super::live::{Live, Sampled};
+use super::profile::Baseline;
+use super::{codes, rows};
 
-const MODERATE: f64 = 0.1;
-const MAJOR: f64 = 0.25;
-/// Rows that each side needs for a comparison.
-const SAMPLE_MIN: u64 = 30;
-/// Numbers are compared by deciles, or by fewer bins if those would have less than `ROWS_PER_BIN`.
-const BINS_MAX: u64 = 10;
-const ROWS_PER_BIN: u64 = 20;
-/// The standard normal quantile for 99.9%. At most one in 1,000 features without drift exceeds the noise limit.
-const Z: f64 = 3.09;
+/// Covers quantization, and the rounding of vectors that were normalized to one length.
+const NORM_SLACK: f64 = 0.02;
+/// The precision of `float16`, and its smallest positive value.
+const FLOAT16_EPSILON: f64 = 1.0 / 1_024.0;
+const FLOAT16_MIN: f64 = 6e-8;
 
 /// How far the live sample is from the training set.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Drift {
-    /// The population stability index. Null if either sample has fewer than 30 rows.
+    /// The population stability index. Null if either sample has fewer than 30 rows, or if another test set the level.
     pub psi: Option<f64>,
     /// The assessment.
     pub level: DriftLevel,
 }
 
-/// `none`: PSI below 0.1. `moderate`: from 0.1. `major`: from 0.25. `inconclusive`: the samples are too small to tell.
+/// For PSI, `none` is below 0.1, `moderate` from 0.1 and `major` from 0.25. `inconclusive`: drift cannot be ruled out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "OpenAPI shows only the type's comment")]
@@ -42,84 +36,99 @@ pub enum DriftLevel {
     Inconclusive,
 }
 
-impl Drift {
-    pub(super) fn new(kind: Measure, live: &Live, baseline: &Baseline) -> Self {
-        let training = &baseline.summary;
-        let present = training.sampled - baseline.missing;
-        if live.sampled.min(present) < SAMPLE_MIN {
-            return Self { psi: None, level: DriftLevel::Inconclusive };
-        }
-        let (n, m) = (live.sampled as f64, present as f64);
-        // The live sample has no missing rows, and a training set cannot tell them from rows with only nulls. Of the
-        // null rates that the training set's stored rows may have had, use the one closest to the live rate.
-        let live_nulls = live.nulls as f64 / n;
-        let lowest = (training.nulls - baseline.missing) as f64 / m;
-        let nulls = live_nulls.min(training.nulls as f64 / training.sampled as f64).max(lowest);
-        let per_value = (1.0 - nulls) / (training.sampled - training.nulls).max(1) as f64;
-
-        let values = match kind {
-            _ if baseline.count() == 0 => vec![(live.values(), 0.0)],
-            Measure::Category => category_bins(live, baseline),
-            _ => number_bins(live, baseline),
-        };
-        let values = values.into_iter().map(|(count, share)| (count, share * baseline.count() as f64 * per_value));
-        let bins = values.chain([(live.nulls, nulls), (live.non_finite, training.non_finite as f64 * per_value)]);
-        let bins: Vec<_> = bins.map(|(count, q)| (count as f64 / n, q)).filter(|(p, q)| p.max(*q) > 1e-9).collect();
-
-        // An empty bin counts as half a row of the smaller sample.
-        let floor = 0.5 / n.min(m);
-        let psi: f64 =
-            bins.iter().map(|(p, q)| (p.max(floor), q.max(floor))).map(|(p, q)| (p - q) * (p / q).ln()).sum();
-        let level = match psi {
-            ..MODERATE => DriftLevel::None,
-            _ if psi < chi_squared_limit(bins.len()) * (1.0 / n + 1.0 / m) => DriftLevel::Inconclusive,
-            ..MAJOR => DriftLevel::Moderate,
-            _ => DriftLevel::Major,
-        };
-        Self { psi: Some(psi), level }
+pub(super) fn assess(ty: FeatureType, sampled: &Sampled, baseline: &Baseline) -> (Drift, Option<DriftCause>) {
+    let values = compare_values("values", ty, &sampled.live, sampled, baseline);
+    let psi = values.last().and_then(|finding| finding.psi);
+    let mut findings = Vec::from_iter(rows::compare(&sampled.live, baseline));
+    findings.extend(unrecorded(ty, baseline).map(Finding::older_profile));
+    if sampled.lacks_details && baseline.has_details() {
+        let message = "A node is too old to sample this feature in detail; upgrade all nodes.";
+        findings.push(Finding::new(DriftLevel::Inconclusive, "older_node", message));
+    }
+    findings.extend(values);
+    findings.extend(compare_arrays(ty, sampled, baseline));
+    // Of equally severe findings, this takes the first.
+    match findings.into_iter().rev().max_by_key(Finding::rank).filter(|worst| worst.level != DriftLevel::None) {
+        Some(Finding { level, psi, cause }) => (Drift { psi, level }, Some(cause)),
+        None => (Drift { psi, level: DriftLevel::None }, None),
     }
 }
 
-/// The live count and the training share of bins with about equal training shares. A frequent value is a bin by itself.
-fn number_bins(live: &Live, baseline: &Baseline) -> Vec<(u64, f64)> {
-    let target = 1.0 / (live.values().min(baseline.count()) / ROWS_PER_BIN).clamp(2, BINS_MAX) as f64;
-    let mut cumulative = vec![(0, 0.0)];
-    for point in &baseline.points {
-        let is_frequent = point.at_most - point.below >= target / 2.0;
-        if is_frequent {
-            cumulative.push((live.count_below(point.value - tolerance(point.value)), point.below));
-        }
-        let is_full = point.at_most - cumulative[cumulative.len() - 1].1 >= target * 0.99;
-        if is_frequent || (is_full && 1.0 - point.at_most >= target / 2.0) {
-            cumulative.push((live.count_below(point.value + tolerance(point.value)), point.at_most));
-        }
+/// What an older profile would need for this feature.
+fn unrecorded(ty: FeatureType, baseline: &Baseline) -> Option<&'static str> {
+    match ty {
+        _ if !baseline.is_older || baseline.count() == 0 => None,
+        FeatureType::Array(_) | FeatureType::FixedArray { .. } => Some("the items of arrays"),
+        FeatureType::String if baseline.other_share() >= MODERATE => Some("infrequent strings"),
+        _ => None,
     }
-    cumulative.push((live.values(), 1.0));
-    cumulative.windows(2).map(|pair| (pair[1].0.saturating_sub(pair[0].0), pair[1].1 - pair[0].1)).collect()
 }
 
-/// The same for the training set's categories, new frequent ones, and the rest.
-fn category_bins(live: &Live, baseline: &Baseline) -> Vec<(u64, f64)> {
-    let mut bins: Vec<_> =
-        baseline.values.iter().map(|(text, share)| (live.count_of(category_hash(text)), *share)).collect();
-    // A category that the profile does not list had at most this share.
-    let least_listed = baseline.values.last().map_or(0.0, |(_, share)| *share);
-    let unlisted_max = least_listed.max(COUNT_MIN as f64 / baseline.count() as f64);
-    let mut other = baseline.other_share();
-    for (text, count) in live.frequent() {
-        let share = unlisted_max.min(other);
-        if count as f64 > share * live.values() as f64 && baseline.values.iter().all(|(listed, _)| listed != text) {
-            bins.push((count, share));
-            other -= share;
+/// Compares a feature's values, or the items of its lists. The last finding is about their distribution.
+fn compare_values(what: &str, ty: FeatureType, live: &Live, sampled: &Sampled, baseline: &Baseline) -> Vec<Finding> {
+    let details = &sampled.details;
+    let (what, bins) = match ty {
+        FeatureType::Bool | FeatureType::String => (what, Bins::Categories),
+        FeatureType::Array(_) | FeatureType::FixedArray { .. } | FeatureType::Json | FeatureType::Binary => {
+            ("lengths", Bins::Numbers(Slack::default()))
+        }
+        // New IDs are expected to lie outside the range of the old ones.
+        _ if baseline.is_id && baseline.codes.as_ref().is_some_and(|codes| codes.is_unique()) => (what, Bins::Single),
+        _ => (what, Bins::Numbers(slack(ty, sampled, baseline))),
+    };
+    let mut overall = distribution::compare(what, bins, live, baseline);
+    let mut findings = Vec::new();
+    let is_explained = overall.level == DriftLevel::Major && overall.cause.code != "distribution";
+    if !is_explained && !sampled.lacks_details {
+        match &baseline.codes {
+            Some(of) => {
+                findings = codes::compare(what, &details.codes, details, of);
+                findings.push(distribution::compare(what, Bins::Categories, &details.codes, of));
+            }
+            None => findings = codes::compare(what, live, details, baseline),
         }
     }
-    bins.push((live.values().saturating_sub(bins.iter().map(|(count, _)| count).sum()), other));
-    bins
+    let grows = sampled.is_total || matches!(ty, FeatureType::Date | FeatureType::Timestamp);
+    // New keys start low, so the upper quartile is compared with the training set's median.
+    if grows && live.summary().quantiles.get(4) >= baseline.summary.quantiles.get(3) {
+        overall.cause.ignored = matches!(overall.cause.code, "distribution" | "rescaled" | "constant");
+        findings.extend(overall.cause.ignored.then(|| distribution::compare(what, Bins::Single, live, baseline)));
+    }
+    findings.push(overall);
+    findings
 }
 
-/// The 99.9% quantile of χ² for this many bins, by the Wilson–Hilferty approximation.
-fn chi_squared_limit(bins: usize) -> f64 {
-    let freedom = bins.saturating_sub(1).max(1) as f64;
-    let variance = 2.0 / (9.0 * freedom);
-    freedom * (1.0 - variance + Z * variance.sqrt()).powi(3)
+fn compare_arrays(ty: FeatureType, sampled: &Sampled, baseline: &Baseline) -> Vec<Finding> {
+    let (details, mut findings) = (&sampled.details, Vec::new());
+    if sampled.lacks_details {
+        return findings;
+    }
+    if let Some(norms) = &baseline.norms {
+        let slack = Slack { relative: NORM_SLACK, ..slack(ty, sampled, norms) };
+        findings.extend(baseline.directions.as_ref().map(|directions| directions.compare(&details.directions)));
+        findings.push(distribution::compare("vector norms", Bins::Numbers(slack), &details.norms, norms));
+    }
+    if let (FeatureType::Array(item), Some(items)) = (ty, &baseline.items) {
+        findings.extend(compare_values("list items", item.as_feature_type(), &details.items, sampled, items));
+    }
+    findings
+}
+
+/// The rounding error that a number of this feature may have.
+fn slack(ty: FeatureType, sampled: &Sampled, baseline: &Baseline) -> Slack {
+    let relative = match ty {
+        _ if sampled.storage == Some(Storage::Float16) => {
+            return Slack { relative: FLOAT16_EPSILON, down: FLOAT16_MIN, up: FLOAT16_MIN };
+        }
+        // DuckDB's own conversion of decimals, which older profiles used, is not correctly rounded.
+        FeatureType::Decimal128 { .. } if baseline.is_older => 4.0 * f64::EPSILON,
+        FeatureType::Float64 if baseline.is_float32 => f32::EPSILON.into(),
+        // A sum depends on the order of its terms. In a narrow range, however, the last bits are all that varies.
+        FeatureType::Float64 => {
+            let range = baseline.summary.min.zip(baseline.summary.max).filter(|(min, max)| min < max);
+            range.map_or(1.0, |(min, max)| (1.0 - min / max).abs() / 100.0).min(4.0 * f64::EPSILON)
+        }
+        _ => 0.0,
+    };
+    Slack { relative, ..Slack::default() }
 }

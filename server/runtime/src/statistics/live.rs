@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use stoa_protocol::sample::{FeatureSample, SampleAnswer};
+use stoa_protocol::Storage;
+use stoa_protocol::sample::{FeatureDetails, FeatureSample, SampleAnswer};
 
 use super::{PERCENTILES, Summary};
 
@@ -11,8 +12,46 @@ use super::{PERCENTILES, Summary};
 pub(super) const COUNT_MIN: u64 = 10;
 const FREQUENT_MAX: usize = 20;
 
+/// All that is known of a feature's online values.
+#[derive(Debug, Default)]
+pub(super) struct Sampled {
+    pub live: Live,
+    pub details: Details,
+    /// Whether a node did not send the details that it was asked for.
+    pub lacks_details: bool,
+    pub storage: Option<Storage>,
+    /// Whether it is a lifetime count, sum or maximum.
+    pub is_total: bool,
+    /// Whether it is in its feature group's `ignore_drift`.
+    pub is_ignored: bool,
+}
+
+/// The merged [`FeatureDetails`].
+#[derive(Debug, Default)]
+pub(super) struct Details {
+    pub items: Live,
+    pub codes: Live,
+    pub lengths: Live,
+    pub shapes: Live,
+    pub norms: Live,
+    pub directions: Vec<u8>,
+}
+
+impl Details {
+    pub fn add(&mut self, part: &FeatureDetails) {
+        self.items.add_values(&part.items);
+        self.codes.add_values(&part.codes);
+        self.lengths.add_values(&part.lengths);
+        self.shapes.add_values(&part.shapes);
+        self.norms.add_values(&part.norms);
+        self.directions.extend(&part.directions);
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Live {
+    /// Whether partitions are missing.
+    pub is_partial: bool,
     pub stored: u64,
     pub expired: u64,
     pub sampled: u64,
@@ -28,13 +67,18 @@ impl Live {
     pub fn add(&mut self, part: &SampleAnswer, feature: &FeatureSample) {
         self.stored += part.stored;
         self.expired += u64::from(part.expired);
-        self.sampled += u64::from(part.sampled);
+        self.add_values(feature);
+    }
+
+    fn add_values(&mut self, feature: &FeatureSample) {
+        self.sampled += u64::from(feature.nulls) + u64::from(feature.non_finite) + feature.numbers.len() as u64;
         self.nulls += u64::from(feature.nulls);
         self.non_finite += u64::from(feature.non_finite);
         self.numbers.extend(&feature.numbers);
         self.numbers.sort_by(f64::total_cmp);
         for category in &feature.categories {
             let (count, text) = self.categories.entry(category.hash).or_default();
+            self.sampled += u64::from(category.count);
             *count += u64::from(category.count);
             *text = text.take().or_else(|| category.text.clone());
         }
@@ -64,6 +108,10 @@ impl Live {
 
     pub fn count_below(&self, limit: f64) -> u64 {
         self.numbers.partition_point(|number| *number < limit) as u64
+    }
+
+    pub fn count_at_most(&self, limit: f64) -> u64 {
+        self.numbers.partition_point(|number| *number <= limit) as u64
     }
 
     pub fn count_of(&self, hash: u32) -> u64 {

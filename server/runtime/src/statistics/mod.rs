@@ -5,12 +5,20 @@
 //! | `live.rs` | Merges the nodes' samples of a feature |
 //! | `profile.rs` | Reads a training set's profile |
 //! | `histogram.rs` | Chooses the bins that are displayed |
-//! | `drift.rs` | The population stability index |
+//! | `drift.rs` | Chooses the comparisons for a feature |
+//! | `cause.rs` | The outcome of a comparison |
+//! | `distribution.rs` | The population stability index |
+//! | `codes.rs`, `vectors.rs`, `rows.rs` | Compare strings and IDs, directions, and row counts |
 
+mod cause;
+mod codes;
+mod distribution;
 mod drift;
 mod histogram;
 mod live;
 mod profile;
+mod rows;
+mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,13 +27,17 @@ use serde::Serialize;
 use stoa_client::plan::ViewPlan;
 use stoa_client::{AdminError, Client, ReadError, Sample, WriteError};
 use stoa_env::Transport;
-use stoa_protocol::sample::{SAMPLE_FEATURES_MAX, SAMPLE_ROWS_MAX, category_hash};
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
+use stoa_protocol::aggregate::Function;
+use stoa_protocol::drift::IgnoreDrift;
+use stoa_protocol::sample::{DETAILED_FEATURES_MAX, SAMPLE_FEATURES_MAX, SAMPLE_ROWS_MAX, category_hash};
 use stoa_protocol::{ErrorCode, FeatureGroup, FeatureGroupId, FeatureType};
 use utoipa::ToSchema;
 
+pub use self::cause::DriftCause;
 pub use self::drift::{Drift, DriftLevel};
 pub use self::histogram::Bin;
-use self::live::Live;
+use self::live::{Live, Sampled};
 use self::profile::Baseline;
 
 /// The quantiles in a [`Summary`], in percent.
@@ -33,8 +45,43 @@ pub const PERCENTILES: [usize; 7] = [1, 5, 25, 50, 75, 95, 99];
 /// Values that are sampled for one report. With more than 512 features, each gets fewer rows.
 const VALUES_MAX: usize = 2 << 20;
 const TRAINING_SET_LIMIT: Duration = Duration::from_secs(10);
+const NO_ROW_COUNT: &str = "Lost rows may go unnoticed, because the training set's profile lacks a count of online rows; \
+                            save a new training set.";
 
-/// The statistics of a feature group's or view's features.
+/// The statistics of a feature group's or view's features, with the causes of drift.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Statistics)]
+#[non_exhaustive]
+pub struct Report {
+    /// The feature group or view.
+    pub name: String,
+    /// The training set that the features are compared with.
+    pub training_set: Option<String>,
+    /// Whether all partitions were sampled.
+    pub complete: bool,
+    /// The requested features that the caller may read.
+    pub features: Vec<FeatureReport>,
+    /// The names of the other requested features.
+    pub withheld: Vec<String>,
+    /// Comparisons that the training set's profile does not allow.
+    #[schema(required = false)]
+    pub notes: Vec<String>,
+}
+
+/// The statistics of one feature, with the cause of its drift.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = FeatureStatistics)]
+#[non_exhaustive]
+pub struct FeatureReport {
+    /// The statistics.
+    #[serde(flatten)]
+    #[schema(inline)]
+    pub statistics: FeatureStatistics,
+    /// Null if `drift` is null or its level is `none`.
+    pub drift_cause: Option<DriftCause>,
+}
+
+/// A [`Report`] without causes and notes.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Statistics {
     /// The feature group or view.
@@ -143,16 +190,32 @@ pub enum StatisticsError {
     Invalid(String),
 }
 
-/// Samples the features with these names, or all if there are none, and compares them with the training set `against`.
+/// [`report`] without causes and notes.
 ///
 /// # Errors
-/// [`StatisticsError`], in particular if the caller may read none of the features.
+/// As for [`report`].
 pub async fn statistics<T: Transport>(
     client: &Client<T>,
     target: Target<'_>,
     names: &[String],
     against: Option<&str>,
 ) -> Result<Statistics, StatisticsError> {
+    let Report { name, training_set, complete, features, withheld, .. } =
+        report(client, target, names, against).await?;
+    let features = features.into_iter().map(|feature| feature.statistics).collect();
+    Ok(Statistics { name, training_set, complete, features, withheld })
+}
+
+/// Samples the features with these names, or all if there are none, and compares them with the training set `against`.
+///
+/// # Errors
+/// [`StatisticsError`], in particular if the caller may read none of the features.
+pub async fn report<T: Transport>(
+    client: &Client<T>,
+    target: Target<'_>,
+    names: &[String],
+    against: Option<&str>,
+) -> Result<Report, StatisticsError> {
     let (name, mut columns) = match target {
         Target::Group(group) => (group.full_name(), Column::of_group(group)),
         Target::View(view) => (view.name.clone(), Column::of_view(view)),
@@ -169,15 +232,35 @@ pub async fn statistics<T: Transport>(
             return Err(StatisticsError::Invalid(format!("{name} has no feature {unknown:?}")));
         }
     }
-    let (samples, complete) = sample(client, target, &columns).await?;
-    let (mut features, mut withheld) = (Vec::new(), Vec::new());
+    let ignored = match (target, against) {
+        (Target::View(_), Some(_)) => ignored_by_view(client, &name).await?,
+        _ => Vec::new(),
+    };
+    let (samples, complete) = sample(client, target, &columns, &baselines).await?;
+    let (mut features, mut withheld, mut lacks_counts) = (Vec::new(), Vec::new(), false);
     for column in columns {
-        match samples.get(&column.source) {
-            Some(live) => features.push(FeatureStatistics::new(&column, live, baselines.get(&column.name))),
-            None => withheld.push(column.name),
-        }
+        let Some(sampled) = samples.get(&column.source) else {
+            withheld.push(column.name);
+            continue;
+        };
+        let baseline = baselines.get(&column.name);
+        lacks_counts |= baseline.is_some_and(|baseline| baseline.online_rows.is_none());
+        let (drift, cause) = baseline.map(|baseline| drift::assess(column.ty, sampled, baseline)).unzip();
+        let is_ignored = sampled.is_ignored || ignored.contains(&column.name);
+        features.push(FeatureReport {
+            statistics: FeatureStatistics::new(&column, &sampled.live, baseline, drift),
+            drift_cause: cause.flatten().map(|cause| DriftCause { ignored: cause.ignored || is_ignored, ..cause }),
+        });
+        tokio::task::yield_now().await;
     }
-    Ok(Statistics { name, training_set: against.map(Into::into), complete, features, withheld })
+    let notes = Vec::from_iter(lacks_counts.then(|| NO_ROW_COUNT.to_owned()));
+    Ok(Report { name, training_set: against.map(Into::into), complete, features, withheld, notes })
+}
+
+async fn ignored_by_view<T: Transport>(client: &Client<T>, view: &str) -> Result<Vec<String>, AdminError> {
+    let subject = Subject::View(FullName::parse("a view", view)?);
+    let mut found = client.definitions_extended(&[DefinitionId::Of(subject.clone())]).await?;
+    Ok(found.extensions.remove(&subject).unwrap_or_default().value::<IgnoreDrift>()?.unwrap_or_default().features)
 }
 
 /// A feature group and a position in it.
@@ -241,10 +324,14 @@ async fn sample<T: Transport>(
     client: &Client<T>,
     target: Target<'_>,
     columns: &[Column],
-) -> Result<(BTreeMap<Source, Live>, bool), StatisticsError> {
+    baselines: &BTreeMap<String, Baseline>,
+) -> Result<(BTreeMap<Source, Sampled>, bool), StatisticsError> {
     let rows = (VALUES_MAX / columns.len().max(1)).min(SAMPLE_ROWS_MAX as usize) as u32;
     let sources: Vec<Source> = BTreeSet::from_iter(columns.iter().map(|column| column.source)).into_iter().collect();
-    let (mut samples, mut complete, mut denial) = (BTreeMap::<Source, Live>::new(), true, None);
+    let (mut samples, mut complete, mut denial) = (BTreeMap::<Source, Sampled>::new(), true, None);
+    let detailed = columns.iter().filter(|column| baselines.get(&column.name).is_some_and(Baseline::has_details));
+    let detailed: BTreeSet<Source> = detailed.map(|column| column.source).collect();
+    let batch_size = if detailed.len() > DETAILED_FEATURES_MAX { DETAILED_FEATURES_MAX } else { SAMPLE_FEATURES_MAX };
     for sources in sources.chunk_by(|one, other| one.0 == other.0) {
         let group = match target {
             Target::Group(group) => group.clone(),
@@ -254,14 +341,13 @@ async fn sample<T: Transport>(
                 client.group(&plan.name).await?.definition().clone()
             }
         };
-        for batch in sources.chunks(SAMPLE_FEATURES_MAX) {
+        for batch in sources.chunks(batch_size) {
             let positions: Vec<u16> = batch.iter().map(|(_, position)| *position).collect();
-            match client.sample(&group, &positions, rows).await {
-                Ok(Sample { parts, partitions_missing, .. }) => {
-                    complete &= partitions_missing.is_empty();
-                    for (part, feature) in parts.iter().flat_map(|part| part.features.iter().map(move |f| (part, f))) {
-                        samples.entry((group.id, feature.feature)).or_default().add(part, feature);
-                    }
+            let wanted = positions.iter().copied().filter(|at| detailed.contains(&(group.id, *at))).collect();
+            match client.sample_in_detail(&group, &positions, rows, wanted).await {
+                Ok(sample) => {
+                    complete &= sample.partitions_missing.is_empty();
+                    merge(&mut samples, &group, &sample);
                 }
                 Err(error) if is_denial(&error) => denial = Some(error),
                 Err(error) => return Err(error.into()),
@@ -274,12 +360,33 @@ async fn sample<T: Transport>(
     }
 }
 
+fn merge(samples: &mut BTreeMap<Source, Sampled>, group: &FeatureGroup, sample: &Sample) {
+    let grows = |function| matches!(function, Function::Count | Function::Sum | Function::Max);
+    let totals = group.aggregates().filter(|(_, of)| of.is_lifetime() && grows(of.function));
+    let totals: Vec<u16> = totals.map(|(at, _)| at).collect();
+    for (part, feature) in sample.parts.iter().flat_map(|part| part.features.iter().map(move |of| (part, of))) {
+        let at = feature.feature;
+        let sampled = samples.entry((group.id, at)).or_insert_with(|| Sampled {
+            live: Live { is_partial: !sample.partitions_missing.is_empty(), ..Live::default() },
+            lacks_details: sample.details.len() < sample.parts.len(),
+            storage: group.features.get(usize::from(at)).and_then(|of| of.storage),
+            is_total: totals.contains(&at),
+            is_ignored: sample.details.iter().any(|details| details.ignored.contains(&at)),
+            ..Sampled::default()
+        });
+        sampled.live.add(part, feature);
+    }
+    for details in sample.details.iter().flat_map(|part| &part.features) {
+        samples.entry((group.id, details.feature)).and_modify(|sampled| sampled.details.add(details));
+    }
+}
+
 fn is_denial(error: &AdminError) -> bool {
     matches!(error, AdminError::Rejected { error, .. } if error.to_body().code == ErrorCode::Forbidden)
 }
 
 impl FeatureStatistics {
-    fn new(column: &Column, live: &Live, baseline: Option<&Baseline>) -> Self {
+    fn new(column: &Column, live: &Live, baseline: Option<&Baseline>, drift: Option<Drift>) -> Self {
         let kind = match column.ty {
             FeatureType::Bool | FeatureType::String => Measure::Category,
             FeatureType::Date => Measure::Date,
@@ -299,7 +406,7 @@ impl FeatureStatistics {
             training: baseline.map(|baseline| baseline.summary.clone()),
             histogram: histogram::bins(column.ty, live, baseline),
             values: if kind == Measure::Category { frequencies(live, baseline) } else { Vec::new() },
-            drift: baseline.map(|baseline| Drift::new(kind, live, baseline)),
+            drift,
         }
     }
 }

@@ -96,7 +96,10 @@ pub fn run(data: &[u8]) {
         Kind::Progress => drop(canonical::<Option<stoa_protocol::federation::MirrorCheckpoint>>(body)),
         Kind::Replace => drop(canonical::<stoa_protocol::message::Empty>(body)),
         Kind::Fence => drop(canonical::<stoa_protocol::LogIndex>(body)),
-        Kind::Sample => drop(canonical::<stoa_protocol::sample::SampleAnswer>(body)),
+        Kind::Sample => drop((
+            canonical::<stoa_protocol::sample::SampleAnswer>(body),
+            canonical::<stoa_protocol::sample::SampleDetails>(body),
+        )),
         Kind::Erase => drop(canonical::<stoa_protocol::erasure::ErasureChanged>(body)),
         Kind::ErasureLists => drop(canonical::<stoa_protocol::erasure::ListsAnswer>(body)),
         Kind::ErasurePage => drop(canonical::<stoa_protocol::erasure::ListPage>(body)),

@@ -6,6 +6,7 @@ use axum::Json;
 use serde::Serialize;
 use stoa_catalog::{Catalog, Sight, Who};
 use stoa_protocol::about::{About, AboutFeature, FullName, Subject};
+use stoa_protocol::drift::{DriftInterval, IgnoreDrift};
 use stoa_protocol::expression::Program;
 use stoa_protocol::{FeatureGroup, KeyColumn};
 use utoipa::ToSchema;
@@ -32,6 +33,12 @@ pub struct Description {
     on_demand: Vec<OnDemandFeature>,
     owner: String,
     tags: Vec<String>,
+    /// The features whose drift is not reported as a problem.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ignore_drift: Option<Vec<String>>,
+    /// The seconds between comparisons with the view's newest training set, unless it is the default. 0 for never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    drift_interval_s: Option<u32>,
     /// The deprecation notice.
     deprecated: String,
     /// In a federation, the cluster of its project.
@@ -159,11 +166,16 @@ pub(super) async fn get_view(asker: Asker, At(named): At<Named>) -> Answer<Descr
 fn said(catalog: &Catalog, who: &Who, of: Subject) -> Description {
     let may_change = of.project().is_some_and(|project| catalog.may_define(who, project).is_ok());
     let cluster = of.project().and_then(|project| cluster_of(catalog, project));
+    // A grant does not reveal the names of other features.
+    let has_role = who.is_administrator() || of.project().is_some_and(|project| catalog.role(who, project).is_some());
+    let options = catalog.extensions(&of).filter(|_| has_role);
     let About { owner, tags, deprecated, .. } = catalog.about(&of).cloned().unwrap_or_else(|| About::nothing(of));
     Description {
         owner,
         tags,
         deprecated: deprecated.map(|end| end.to_string()).unwrap_or_default(),
+        ignore_drift: options.and_then(|all| Some(all.value::<IgnoreDrift>().ok()??.features)),
+        drift_interval_s: options.and_then(|all| Some(all.value::<DriftInterval>().ok()??.seconds)),
         may_change,
         cluster,
         ..Default::default()

@@ -11,7 +11,7 @@ use crate::http::host::Way;
 use crate::http::input::{At, With};
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
-use crate::statistics::{Statistics, StatisticsError, Target, statistics};
+use crate::statistics::{Report, StatisticsError, Target, report};
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -27,12 +27,12 @@ pub struct Selection {
 ///
 /// They come from a random sample of up to 4,096 online rows, and cover the features that the caller may read.
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}/statistics", tag = "statistics", params(Named, Selection),
-    responses((status = 200, description = "Statistics per feature", body = Statistics)))]
+    responses((status = 200, description = "Statistics per feature", body = Report)))]
 pub(super) async fn group_statistics(
     asker: Asker,
     At(named): At<Named>,
     With(selection): With<Selection>,
-) -> Answer<Statistics> {
+) -> Answer<Report> {
     let (client, group) = asker.locate_group(&named).await?;
     compute(&client, Target::Group(&group), selection).await
 }
@@ -41,12 +41,12 @@ pub(super) async fn group_statistics(
 ///
 /// Each feature group is sampled separately, with up to 4,096 online rows.
 #[utoipa::path(get, path = "/v1/views/{project}/{name}/statistics", tag = "statistics", params(Named, Selection),
-    responses((status = 200, description = "Statistics per feature", body = Statistics)))]
+    responses((status = 200, description = "Statistics per feature", body = Report)))]
 pub(super) async fn view_statistics(
     asker: Asker,
     At(named): At<Named>,
     With(selection): With<Selection>,
-) -> Answer<Statistics> {
+) -> Answer<Report> {
     let (client, view) = asker.locate_view(&named).await?;
     compute(&client, Target::View(client.view_of(&view)?.plan()), selection).await
 }
@@ -55,10 +55,10 @@ async fn compute(
     client: &Client<Way>,
     target: Target<'_>,
     Selection { features, against }: Selection,
-) -> Answer<Statistics> {
+) -> Answer<Report> {
     let names: Vec<String> = features.iter().flat_map(|names| names.split_terminator(',')).map(Into::into).collect();
     let against = against.filter(|name| !name.is_empty());
-    match Box::pin(statistics(client, target, &names, against.as_deref())).await {
+    match Box::pin(report(client, target, &names, against.as_deref())).await {
         Ok(found) => Ok(Json(found)),
         Err(StatisticsError::Request(error)) => Err(error.into()),
         Err(StatisticsError::Group(error)) => Err(error.into()),
