@@ -2,9 +2,12 @@
 
 import json
 import re
+import subprocess
+from dataclasses import replace
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 
+import duckdb
 import numpy as np
 import pyarrow as pa
 import pytest
@@ -143,7 +146,7 @@ def compare(client, name, training, live, engine=None):
     entity = stoa.Entity(name, keys={"id": "Int64"})
     features = [stoa.Feature(one, kind, storage=QUANTIZED.get(one)) for one, (kind, _) in live.items()]
     group = stoa.FeatureGroup(name, project="p", entity=entity, features=features)
-    view = stoa.FeatureView(f"{name}_view", project="p", entities=[entity], features=[group])
+    view = stoa.FeatureView(f"{name}_view", project="p", entities=[entity], features=[group], drift_interval="never")
     client.apply(entity, group, view)
     write(client, client.group(group), table(live))
     opened = client.view(view)
@@ -248,3 +251,50 @@ def test_listed_features_and_advancing_times_are_ignored(client, define):
     assert json.loads(command(client, "describe", group.name, "--json"))["ignore_drift"] == ["listed"]
     with pytest.raises(stoa.StoaError, match=r"ignore_drift.*typo"):
         define(types, ignore_drift=["typo"])
+
+
+@pytest.fixture
+def own_cluster(tmp_path):
+    """In a shared cluster, a comparison would wait for those of all other tests' views."""
+    client = stoa.local(tmp_path / "cluster")
+    yield client
+    client.stop()
+
+
+def test_the_cluster_reports_drift_until_a_remedy_is_followed(own_cluster):
+    client = own_cluster
+    entity = stoa.Entity("watched", keys={"id": "Int64"})
+    features = [stoa.Feature("price", "Float64"), stoa.Feature("age", "Int64"), stoa.Feature("day", "Date")]
+    stored = stoa.FeatureGroup("watched", project="p", entity=entity, features=features)
+    served = stoa.FeatureView("watching", project="p", entities=[entity], features=[stored], drift_interval="1s")
+    client.apply(stoa.Project("p"), entity, stored, served)
+    group, view = client.group(stored), client.view(served)
+
+    def rows(factor, days):
+        ids = np.arange(300, dtype="int32")
+        return pa.table({"id": ids, "price": ids * factor, "age": ids + days, "day": pa.array(ids + days, pa.date32())})
+
+    def reports(*wanted, views=1):
+        try:
+            report = json.loads(command(client, "health", "--view", view.name, "--json"))
+        except subprocess.CalledProcessError as unhealthy:
+            report = json.loads(unhealthy.output)
+        found = [(one["reason"], one.get("feature")) for one in report["problems"] if one["kind"] == "drifting"]
+        return (report["evaluated"]["drifting"], report["unknown"], found) == (views, [], list(wanted))
+
+    group.write(rows(1.0, 0))
+    # Counting the rows would make this client a reader.
+    profile = _statistics.profile(duckdb.connect().from_arrow(rows(1.0, 0)), view._open().definition())
+    save(client, view, rows(1.0, 0), profile=profile)
+    eventually(reports)
+    group.write(rows(100.0, 1_000))
+    eventually(lambda: reports(("rescaled", "price"), ("distribution", "age")))
+    assert json.loads(command(client, "describe", group.name, "--json"))["readers"] == []
+    client.apply(replace(served, ignore_drift=["age"]))
+    eventually(lambda: reports(("rescaled", "price")))
+    save(client, view, rows(100.0, 1_000))
+    eventually(reports)
+    group.delete({"id": range(50, 300)})
+    eventually(lambda: reports(("rows_lost", None)))
+    client.apply(replace(served, drift_interval="never"))
+    eventually(lambda: reports(views=0))

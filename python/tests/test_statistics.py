@@ -327,3 +327,7 @@ def test_a_named_training_set_has_statistics_and_a_profile(client, define):
     eventually(lambda: level() == "none")
     group.write({"id": range(200), "at": [MARCH + timedelta(2)] * 200, "x": range(100, 300)})
     eventually(lambda: level() == "major")
+    group.delete({"id": range(40, 200)})
+    eventually(
+        lambda: "80% of the rows are gone" in command(client, "statistics", view.name, "--against", "p/statistics")
+    )

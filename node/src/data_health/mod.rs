@@ -3,6 +3,7 @@
 
 mod baseline;
 pub(crate) mod coverage;
+mod drift;
 mod findings;
 mod freshness;
 mod local;
@@ -43,6 +44,7 @@ const EXPORTED_AGE_MAX: Duration = Duration::from_secs(180);
 #[derive(Default)]
 pub(crate) struct Monitor {
     pub coverage: coverage::CoverageTable,
+    drift: Mutex<drift::Comparisons>,
     /// Held while the whole cluster is evaluated.
     evaluating: tokio::sync::Mutex<()>,
     /// The last such evaluation, and when it began.
@@ -105,6 +107,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let groups = Vec::from_iter(groups.filter(|group| scope.has_group(&name_of(group))));
         self.evaluate_rows(state, &groups, responsive, &mut findings).await;
         self.evaluate_pipelines(state, &groups, &mut findings).await;
+        self.evaluate_drift(state, &mut findings);
         findings.finish(&state.catalog);
         findings
     }

@@ -6,6 +6,7 @@
 //! - [`issuer`]: the keys by which tokens are checked.
 //! - [`erasures`]: finishes pending erasures.
 //! - [`federation`]: other clusters, and the federation agent.
+//! - [`drift`]: periodic comparisons with training sets.
 //! - [`names`]: where this node and its neighbours are.
 //! - [`memory`]: what the process has, and may have.
 //! - [`load`]: its traffic and CPU use.
@@ -19,6 +20,7 @@ mod code;
 mod collector;
 mod coverage;
 mod data_dir;
+mod drift;
 mod erasures;
 mod federation;
 mod heap;
@@ -114,6 +116,7 @@ impl RealNode {
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
         upkeep.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
         upkeep.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
+        upkeep.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
         upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
         upkeep.spawn("look up names", names::watch(Arc::downgrade(&node), config.clone()));
