@@ -194,8 +194,10 @@ pub struct Coverage {
     pub usual_share: Option<f64>,
     /// Whether the share has risen.
     pub has_risen: bool,
+    /// The microseconds for which a node has observed the rise or, without one, the usual share.
+    pub observed_us: i64,
 }
-crate::wire_struct!(Coverage { view, group, recent, age_us, usual_share, has_risen });
+crate::wire_struct!(Coverage { view, group, recent, age_us, usual_share, has_risen, observed_us });
 
 /// What one node contributes to a report.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -38,6 +38,7 @@ STORED, READ = 140, 200
 class Shop:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
+        self.read_node = 1
         self._job_rows = STORED
         self._done = threading.Event()
         self._pool = ThreadPoolExecutor(1)
@@ -117,4 +118,6 @@ class Shop:
             # Tests restart nodes.
             with suppress(requests.RequestException):
                 self.cluster.ask("POST", f"/v1/groups/{STOCK}/write", self.keys["shop"], json={"rows": rows})
-                self.cluster.ask("POST", f"/v1/views/{RANK}/read", self.keys["shop"], json={"keys": keys})
+                self.cluster.ask(
+                    "POST", f"/v1/views/{RANK}/read", self.keys["shop"], self.read_node, json={"keys": keys}
+                )

@@ -11,7 +11,7 @@ import requests
 import yaml
 
 from cluster import NODES, REPOSITORY, Cluster, until
-from data_faults import Shop
+from data_faults import BRANDS, READ, Shop
 from ports import free_ports
 
 RULES = (REPOSITORY / "deploy/prometheus/alerts.yml").read_text()
@@ -78,6 +78,12 @@ def test_each_fault_fires_its_alert_and_a_healthy_run_fires_none(tmp_path):
             cluster.start(node)
         problems = {alert: shop.wait_for(fields) for alert, fields in faults.items()}
         assert problems["StoaRowsMissing"]["figures"] == pytest.approx({"share": 0.88, "usual_share": 0.3}, abs=0.05)
+
+        # Nor does a node that has seen nothing else.
+        shop.read_node = 2
+        rows = f'stoa_read_rows_total{{instance="127.0.0.1:{cluster.ports[2]}", group="{BRANDS}"}}'
+        until("a minute of reads", lambda: query(url, f"sum({rows}) > {60 * READ}"), 300)
+        assert shop.wait_for(faults["StoaRowsMissing"])["figures"]["usual_share"] == pytest.approx(0.3, abs=0.05)
 
         shop.repair()
         cluster.apply("{kind: project, name: lab, quota: {memory_mib: 100}}")

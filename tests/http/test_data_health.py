@@ -128,6 +128,21 @@ def test_a_share_must_be_a_fraction_next_to_a_target(cluster, key, options):
             Group(cluster, key, "invalid", **wrong)
 
 
+def test_a_check_fails_until_a_load_passes_it_and_direct_writes_count_too(cluster, key):
+    group = Group(cluster, key, "checked", checks=[{"name": "large", "expression": "a > 5"}])
+    with pytest.raises(AssertionError, match="large"):
+        group.load(range(10))
+    group.expect("failing/check", "empty/unused")
+    group.load(range(10), features="b")
+    assert group.expect("failing/check")[0]["figures"] == {"rows_failed": 10, "rows_checked": 10}
+    group.define(checks=[{"name": "large", "expression": "a > 0", "on_failure": "warn"}])
+    group.load(range(10))
+    group.expect()
+    rows = [{"id": 1, "at": datetime.now(UTC).isoformat(), "a": 0}]
+    cluster.ask("POST", f"/v1/groups/{group.name}/write", key, json={"rows": rows}).raise_for_status()
+    assert group.expect("failing/check")[0]["severity"] == "warning"
+
+
 def test_a_grant_shows_only_the_state_of_the_granted_data(cluster, key):
     group = Group(cluster, key, "shared", history=True, features=[A | {"freshness": "1h"}, B | {"freshness": "1h"}])
     group.load(range(10), OLD)
@@ -150,10 +165,11 @@ def test_a_grant_shows_only_the_state_of_the_granted_data(cluster, key):
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_rows_are_counted_once_by_status(cluster, key, level):
-    group = Group(cluster, key, level, ttl="1d", on_expired="serve_last")
+    group = Group(cluster, key, level, ttl="30d", on_expired="serve_last")
     unwritten = Group(cluster, key, f"{level}_unwritten")
     group.load(range(11))
     group.load(range(11, 16), OLD)
+    group.define(ttl="71h")
     cluster.apply(
         f"{{kind: feature_view, project: crm, name: {level}, version: 1, entities: [person],"
         f" features: [{{group: {group.name}, feature: a}}, {{group: {unwritten.name}, feature: b}}]}}"

@@ -46,6 +46,11 @@ impl Baseline {
         (self.observed_us >= OBSERVED_US_MIN).then_some(self.share.clamp(0.0, 1.0))
     }
 
+    /// How long the rise or, without one, the usual share has been observed.
+    pub fn observed_us(&self) -> i64 {
+        if self.has_risen() { self.risen_us } else { self.observed_us }
+    }
+
     pub fn has_risen(&self) -> bool {
         self.risen_us > 0
     }

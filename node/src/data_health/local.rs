@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use stoa_env::{Disk, Transport};
-use stoa_protocol::about::Subject;
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::checks::CheckResult;
 use stoa_protocol::data_health::{NodeFindings, Problem, kind};
 use stoa_protocol::memory_quota::ProjectMemory;
 use stoa_raft::root::RootState;
@@ -18,6 +19,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) fn local_findings(&self, subject: Option<&Subject>) -> NodeFindings {
         let mut findings = NodeFindings::default();
         findings.problems.extend(self.project_memory().iter().filter_map(of_memory));
+        let checks = self.failing_checks().into_iter();
+        findings.problems.extend(checks.map(|(group, result)| of_check(group, &result, "recent writes")));
         self.data_health.coverage.report(subject, &mut findings);
         findings
     }
@@ -33,6 +36,17 @@ pub(super) fn merge(mut problems: Vec<Problem>, state: &RootState, findings: &mu
     for (project, _) in state.catalog.memory_quotas() {
         findings.add_evaluated(kind::QUOTA, Some(Subject::Project(project.into())), None);
     }
+}
+
+pub(super) fn of_check(group: FullName, result: &CheckResult, writes: &str) -> Problem {
+    let mut problem =
+        Problem::new(kind::FAILING, "check", Some(Subject::Group(group)), format!("In {writes}, {result}."));
+    problem.is_warning = result.warns;
+    problem
+        .with_remedy("Correct the data or the check, and write the rows again.")
+        .with_label("check", &result.name)
+        .with_figure("rows_failed", result.failed as f64)
+        .with_figure("rows_checked", result.checked as f64)
 }
 
 fn of_memory(memory: &ProjectMemory) -> Option<Problem> {

@@ -3,6 +3,7 @@
 use stoa_env::{Disk, Transport};
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::about::Subject;
+use stoa_protocol::checks::CheckOutcome;
 use stoa_protocol::data_health::{Problem, kind};
 use stoa_protocol::federation_status::MirrorStatus;
 use stoa_protocol::history::{HistoryState, HistoryStatus};
@@ -11,6 +12,7 @@ use stoa_protocol::source_status::{SourceState, SourceStatus};
 use stoa_raft::root::RootState;
 
 use super::findings::Findings;
+use super::local::of_check;
 use super::{duration, subject_of};
 use crate::Node;
 
@@ -30,12 +32,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         for page in groups.chunks(64) {
             for group in page.iter().filter(|group| catalog.is_primary(&group.project)) {
                 findings.add_evaluated(kind::FAILING, Some(subject_of(group)), None);
-                let loads = state.loads.list(group, catalog, now_us).loads;
-                let ended = loads.iter().filter(|load| load.outcome != LoadOutcome::Running);
-                let last = ended.max_by_key(|load| load.updated_us);
-                if let Some(load) = last.filter(|load| now_us - load.updated_us < FAILED_LOAD_US_MAX) {
-                    findings.problems.extend(of_load(load, now_us));
-                }
+                evaluate_loads(state, group, findings);
                 let history = catalog.history(group.id).filter(|_| !state.is_restoring(group.id));
                 findings.problems.extend(history.and_then(|of| of_history(&state.records.status(of, now_us))));
             }
@@ -47,6 +44,31 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         findings.problems.extend(self.status_of(state, &stoa_catalog::Who::Node).mirrors.iter().filter_map(of_mirror));
     }
+}
+
+/// Each check is judged by the last load that it applied to, so that one job cannot hide the failure of another.
+fn evaluate_loads(state: &RootState, group: &FeatureGroup, findings: &mut Findings) {
+    let now_us = findings.now_us;
+    let mut loads = state.loads.list(group, &state.catalog, now_us).loads;
+    loads.retain(|load| load.outcome != LoadOutcome::Running && now_us - load.updated_us < FAILED_LOAD_US_MAX);
+    loads.sort_by_key(|load| std::cmp::Reverse(load.updated_us));
+    let mut failure = loads.first().and_then(|load| of_load(load, now_us));
+    let mut unjudged = state.catalog.checks(group).all;
+    for (at, load) in loads.iter().enumerate().filter(|(_, load)| load.outcome != LoadOutcome::RolledBack) {
+        for result in load.checks().iter().filter(|result| result.outcome() != CheckOutcome::Skipped) {
+            let is_last = unjudged.extract_if(.., |check| check.name == result.name).count() > 0;
+            if !is_last || result.outcome() == CheckOutcome::Passed {
+                continue;
+            }
+            // The check says why the load was refused.
+            failure.take_if(|_| at == 0 && !result.warns && load.counts.written == 0);
+            let writes = format!("the load of {} {} ago", load.input, duration(now_us - load.updated_us));
+            let problem = of_check(load.group.clone(), result, &writes);
+            findings.problems.retain(|other| (&other.subject, &other.labels) != (&problem.subject, &problem.labels));
+            findings.problems.push(problem);
+        }
+    }
+    findings.problems.extend(failure);
 }
 
 fn of_load(load: &Load, now_us: i64) -> Option<Problem> {
