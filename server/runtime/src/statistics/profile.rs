@@ -192,7 +192,7 @@ impl Baseline {
 
 /// A histogram treats numbers this close as equal, so that rounding errors do not cross its round limits.
 pub(super) fn tolerance(number: f64) -> f64 {
-    (number.abs() * 4.0 * f64::EPSILON).max(f64::MIN_POSITIVE)
+    (number.abs() * f64::EPSILON * 4.0).max(f64::MIN_POSITIVE)
 }
 
 #[cfg(test)]
