@@ -18,6 +18,9 @@ def test_a_running_worker_follows_the_checks_and_a_replay_does_too(pipeline):
     pipeline.send(price(2), price(3, 3000), price(4))
     assert pipeline.drain()["dead_letters"] == 1
     assert pipeline.reasons() == {2: "fails check price_range: price BETWEEN 0 AND 500"}
+    pipeline.wait(
+        "the report", lambda: "price_range" in pipeline.store.run("health", "--group", pipeline.group).stdout or None
+    )
     assert "price_range" in pipeline.command("replay").stdout
     assert pipeline.prices() == {1: 1000, 2: 2, 4: 4}
     pipeline.define()
@@ -35,5 +38,5 @@ def test_a_rebuild_keeps_accepted_events_and_leaves_out_rejected_ones(pipeline):
     pipeline.send(price(1, 2000), {"product_id": 1, "stock": 1}, price(1, 1))
     assert pipeline.drain()["dead_letters"] == 2
     assert pipeline.rows()[1]["total"] == 1001
-    pipeline.store.stoa("rebuild", pipeline.group, "--brokers", pipeline.broker.address)
+    pipeline.store.stoa("rebuild", pipeline.group, "--kafka-only", "--brokers", pipeline.broker.address)
     assert pipeline.rows()[1]["total"] == 1001
