@@ -75,6 +75,8 @@ impl RootState {
             }
             PurgeCommand::Repeat(salt) if purges.has_started(salt, self.erasures.list(salt)?.revision()) => {
                 self.erasures.raise_revision(salt);
+                // These erasures were due already, and must not wait for another period.
+                purges.is_requested = true;
             }
             _ => {}
         }
@@ -127,7 +129,7 @@ mod tests {
         apply(state, Start((50, 100)));
         let before = state.erasures.clone();
         assert!(!state.needs_purge());
-        apply(state, Repeat(SALT));
+        assert!(apply(state, Repeat(SALT)).is_requested);
         assert!(state.needs_purge());
         assert_eq!(before.clone().with(state.erasures.since(&before)), state.erasures);
         assert_eq!(apply(state, Start((60, 200))).deadline_us(SALT, 2), Some(100));

@@ -149,15 +149,20 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Returns once every write that passed the filter before this node had the erasure has been applied, or never
     /// will be.
     pub(crate) async fn settle_writes(&self, hosted: &Hosted<D>, end: BootTime) -> Result<(), ErrorBody> {
-        // Such writes are with Raft once they have released the lock, and so before the next entry.
-        let busy = |_| ErrorBody::new(ErrorCode::NotReady, "earlier writes to the partition have not finished");
-        drop(stoa_env::timeout(end.since(self.now()) / 2, hosted.filtered_writes.write()).await.map_err(busy)?);
+        self.await_filtered_writes(hosted, end).await?;
         let stamp = self.first_stamp(hosted, end.since(self.now())).await;
         self.commit(hosted, Command::Stamp { stamp_us: stamp.us }, end).await?;
         if !hosted.is_open(&hosted.view.reader()) {
             return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));
         }
         hosted.check_whole()
+    }
+
+    /// Such writes are with Raft once they have released the lock, and so before the next entry.
+    pub(crate) async fn await_filtered_writes(&self, hosted: &Hosted<D>, end: BootTime) -> Result<(), ErrorBody> {
+        let busy = |_| ErrorBody::new(ErrorCode::NotReady, "earlier writes to the partition have not finished");
+        drop(stoa_env::timeout(end.since(self.now()) / 2, hosted.filtered_writes.write()).await.map_err(busy)?);
+        Ok(())
     }
 
     pub(crate) async fn commit(&self, hosted: &Hosted<D>, command: Command, end: BootTime) -> Result<(), ErrorBody> {

@@ -32,7 +32,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         // The first check keeps a long wait from filling the log.
         check_dropped()?;
-        self.settle_writes(hosted, end).await.map_err(|error| error.message)?;
+        self.await_filtered_writes(hosted, end).await.map_err(|error| error.message)?;
+        // It has no timestamp, so that a purge under wrong clocks does not move the partition's time.
+        self.commit(hosted, Command::Noop, end).await.map_err(|error| error.message)?;
         check_dropped()?;
 
         // The log can hold a rejected write to a feature group that the partition does not know.
