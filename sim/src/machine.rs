@@ -47,6 +47,8 @@ pub struct Machine {
     chance: Chance,
     /// Its disk.
     pub disk: SimDisk,
+    /// The same, for clients that must notice when it is replaced.
+    pub current_disk: tokio::sync::watch::Sender<SimDisk>,
     clock: Arc<SimClock>,
     lives: u64,
     counted: Vec<Bounds>,
@@ -205,6 +207,7 @@ impl Machine {
             trace: trace.clone(),
             chance,
             disk: SimDisk::watched(Arc::new(watch)),
+            current_disk: tokio::sync::watch::Sender::default(),
             clock,
             lives: 0,
             counted: Vec::new(),
@@ -449,6 +452,7 @@ impl Machine {
 
     /// Starts a process of the node, unless the machine [is off](Self::is_off).
     pub fn start(&mut self) {
+        self.current_disk.send_replace(self.disk.clone());
         if self.is_off() {
             return;
         }
@@ -478,6 +482,7 @@ impl Machine {
             let why: String = match Node::start(options, world).await {
                 Ok(node) => {
                     trace.note(format_args!("serves n{id}"));
+                    node.set_purge_period(crate::workload::eraser::PURGE_PERIOD);
                     if let Some(placement) = placement {
                         node.start_placement(placement);
                     }

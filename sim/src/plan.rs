@@ -40,6 +40,8 @@ pub struct Work {
     pub repartitions: bool,
     /// Whether streams are ingested into aggregates.
     pub aggregates: bool,
+    /// Whether keys are erased and purged. It is never drawn, because purges keep logs too short for some faults.
+    pub erasures: bool,
 }
 
 impl Work {
@@ -55,6 +57,7 @@ impl Work {
             follower: Chance::new(seed, "a follower").hits(400_000),
             repartitions: Chance::new(seed, "splits and merges").hits(400_000),
             aggregates: Chance::new(seed, "aggregates").hits(300_000),
+            erasures: false,
         }
     }
 
@@ -76,9 +79,10 @@ impl Work {
                 "follower" => work.follower = true,
                 "repartitions" => work.repartitions = true,
                 "aggregates" => work.aggregates = true,
+                "erasures" => work.erasures = true,
                 _ => {
-                    let known =
-                        "partial, mortal, catalog, loads, aging, teams, follower, repartitions, aggregates or none";
+                    let known = "partial, mortal, catalog, loads, aging, teams, follower, repartitions, aggregates, \
+                                 erasures or none";
                     return Err(format!("there is no work named {name:?}: {known}"));
                 }
             }
@@ -87,7 +91,7 @@ impl Work {
     }
 
     /// Each kind by name, and whether it is in the plan.
-    pub fn kinds(&self) -> [(&'static str, bool); 9] {
+    pub fn kinds(&self) -> [(&'static str, bool); 10] {
         [
             ("partial rows", self.partial_per_million > 0),
             ("mortal clients", self.mortal),
@@ -98,20 +102,21 @@ impl Work {
             ("a follower", self.follower),
             ("splits and merges", self.repartitions),
             ("aggregates", self.aggregates),
+            ("erasures", self.erasures),
         ]
     }
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { partial_per_million, mortal, definitions, loads, aging, teams, follower, repartitions, aggregates } =
-            self;
+        let Self { partial_per_million, mortal, definitions, loads, aging, teams, follower, repartitions, .. } = self;
+        let Self { aggregates, erasures, .. } = self;
         let percent = partial_per_million / 10_000;
         write!(
             f,
             "partial rows {percent} %, mortal clients {mortal}, catalog changes {definitions}, bulk loads {loads}, \
              rows that expire {aging}, teams {teams}, a follower {follower}, splits and merges {repartitions}, \
-             aggregates {aggregates}"
+             aggregates {aggregates}, erasures {erasures}"
         )
     }
 }

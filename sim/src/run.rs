@@ -33,6 +33,7 @@ use crate::plan::Plan;
 use crate::revive::{LIVENESS_LIMIT, revive};
 use crate::trace::Trace;
 use crate::workload::definer::Definer;
+use crate::workload::eraser::Eraser;
 use crate::workload::follower::Follower;
 use crate::workload::ingester::Ingester;
 use crate::workload::lives::work_in_lives;
@@ -199,6 +200,7 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
     let others = Others::begin(world, shared, &stop).await?;
     let follower = begin_follower(world, shared, &stop).await?;
     let ingester = begin_ingester(world, shared, &stop).await?;
+    let eraser = begin_eraser(world, shared, &stop).await?;
     // While teams keep each other out, nobody else may.
     let operator_client = world.client_as(world.plan.clients, ADMINISTRATOR).await.map_err(|e| e.to_string())?;
     let operator = Operator::new(operator_client.clone(), &world.plan, world.desk.clone(), world.trace.clone());
@@ -247,6 +249,13 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
         let ingester = world.pass_while(ingester).await.map_err(|error| format!("the ingester panicked: {error}"))?;
         world.pass_while(ingester.finish(LIVENESS_LIMIT)).await?;
     }
+    if let Some(eraser) = eraser {
+        let eraser = world.pass_while(eraser).await.map_err(|error| format!("the eraser panicked: {error}"))?;
+        // A purge waits for a lost node until an administrator removes it.
+        if !world.machines.iter().any(|machine| machine.is_lost()) {
+            world.pass_while(eraser.finish()).await?;
+        }
+    }
     if let Some(mut definer) = definer {
         world.pass_while(definer.finish(LIVENESS_LIMIT)).await?;
         for (number, client) in clients.iter().enumerate() {
@@ -291,6 +300,21 @@ async fn begin_ingester(
         refresh_map(client.clone());
     }
     Ok(Some(spawn_unwatched(Ingester::new(client, shared.clone(), world.plan.seed).work(stop.clone()))))
+}
+
+async fn begin_eraser(
+    world: &mut World,
+    shared: &Shared,
+    stop: &Arc<AtomicBool>,
+) -> Result<Option<JoinHandle<Eraser>>, String> {
+    if !world.plan.work.erasures {
+        return Ok(None);
+    }
+    let client = connect_as(world, world.plan.clients + 10, ADMINISTRATOR).await?;
+    if world.plan.placement {
+        refresh_map(client.clone());
+    }
+    Ok(Some(spawn_unwatched(Eraser::new(client, shared.clone(), world).work(stop.clone()))))
 }
 
 async fn begin_repartitioner(

@@ -52,6 +52,7 @@ fn a_run_tells_the_most_that_there_was_of_everything_that_the_product_bounds() {
         nodes: 6,
         work: Work {
             aggregates: false,
+            erasures: false,
             partial_per_million: 300_000,
             mortal: true,
             definitions: true,

@@ -10,6 +10,7 @@ mod moves;
 mod observer;
 mod placement_runs;
 mod planted;
+mod purges;
 #[path = "replicas/main.rs"]
 mod replicas;
 mod scenarios;

@@ -30,7 +30,7 @@ pub struct Overrides {
     #[arg(long)]
     pub no_placement: bool,
     /// Comma-separated workloads to run in addition to full-row writes and reads: partial, mortal, catalog, loads,
-    /// aging, teams, follower, repartitions, aggregates; or "none".
+    /// aging, teams, follower, repartitions, aggregates, erasures; or "none".
     #[arg(long)]
     pub work: Option<String>,
 }

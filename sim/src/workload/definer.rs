@@ -134,7 +134,7 @@ impl Definer {
         // What expires is defined by those who write it, and what some may not read by those who own it.
         let mut there: BTreeMap<String, Definition> = all.map(|what| (name_of(&what), what)).collect();
         there.retain(|name, _| !name.ends_with(super::ager::GROUP) && !name.contains(whole_changes::PROJECT));
-        there.retain(|name, _| !name.ends_with(super::ingester::GROUP));
+        there.retain(|name, _| !name.ends_with(super::ingester::GROUP) && !name.contains(super::eraser::ENTITY));
         if let Some(name) = there.keys().find(|name| !self.stands.contains_key(*name)) {
             return Some(format!("node {node} has {name}, and nobody was told that it was taken"));
         }

@@ -45,6 +45,8 @@ pub struct ExtraCounts {
     pub given_up: u64,
     /// Events that aggregates skipped because they had counted them.
     pub repeated_events: u64,
+    /// Purges that finished.
+    pub purges: u64,
 }
 
 impl ExtraCounts {
@@ -59,6 +61,7 @@ impl ExtraCounts {
             "a follower" => self.followed > 0,
             "splits and merges" => self.splits + self.merges > 0,
             "aggregates" => self.repeated_events > 0,
+            "erasures" => self.purges > 0,
             _ => self.loaded_rows > 0,
         }
     }
@@ -86,6 +89,7 @@ impl std::ops::AddAssign for ExtraCounts {
         self.merges += other.merges;
         self.given_up += other.given_up;
         self.repeated_events += other.repeated_events;
+        self.purges += other.purges;
     }
 }
 
@@ -99,8 +103,8 @@ impl fmt::Display for ExtraCounts {
             "{partial_rows} partial rows; {deaths} clients died with {orphaned} rows under way; {definitions} definitions \
              taken, {refused_definitions} refused; {loaded_rows} rows loaded in {loads} runs of loads, {loads_failed} failed, \
              {loads_cut} cut; {aging_rows} rows that expire, read {aging_reads} times, {expired_reads} when they had; {rights_changed} changes of rights, {rights_judged} reads judged by them; \
-             {followed} batches followed, {gaps} gaps; {splits} splits, {merges} merges, {given_up} given up; {} repeated events",
-            self.repeated_events
+             {followed} batches followed, {gaps} gaps; {splits} splits, {merges} merges, {given_up} given up; {} repeated events; {} purges",
+            self.repeated_events, self.purges
         )
     }
 }

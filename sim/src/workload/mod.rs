@@ -3,6 +3,7 @@
 
 mod ager;
 pub mod definer;
+pub mod eraser;
 mod extra;
 pub mod follower;
 pub mod ingester;
