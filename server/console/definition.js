@@ -2,11 +2,13 @@
 
 import { aggregateOfFeature, aggregateTable } from "./aggregates.js";
 import { ask, Problem, query } from "./api.js";
+import { reportSections } from "./causes.js";
 import { definitionActions } from "./changes.js";
 import { h } from "./dom.js";
 import { example } from "./example.js";
 import { filterLink } from "./find.js";
 import { ago, short, span, whole } from "./format.js";
+import { ownProblems } from "./health.js";
 import { historyOfGroup } from "./history.js";
 import { lineagePicture } from "./lineage.js";
 import { later, live, renew } from "./loading.js";
@@ -29,6 +31,7 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
     ? ["Feature of ", link("group", name)]
     : [kind === "group" ? "Feature group in " : "Feature view in ", link("project", project)];
   const lineage = () => ask(`${path}/lineage?${query({ feature: featureName })}`);
+  const causes = reportSections(described, featureName);
   return [
     h(
       "div",
@@ -39,14 +42,16 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
       summary(described, feature),
       definitionActions(kind, described, feature),
     ),
+    ownProblems({ [kind]: name }, featureName, causes.show),
     feature && aggregateOfFeature(described, feature),
     feature ? distribution(path, feature, compared) : featureTable(kind, described, compared),
     !feature && aggregateTable(described),
     described.on_demand.length > 0 && onDemandFeatures(described),
     section("Statistics", liveFacts(kind, path, featureName)),
+    causes.places,
+    kind === "group" && !feature && loadsOfGroup(name),
     kind === "view" && trainingSets(name, compared),
     kind === "group" && !feature && historyOfGroup(described),
-    kind === "group" && !feature && loadsOfGroup(name),
     kind === "group" && sourcesOfGroup(name),
     section(
       "Lineage",
@@ -108,7 +113,7 @@ function rowFacts(facts, feature) {
     Rows: whole(facts.rows),
     "Newest event": ago(facts.newest_event_us),
     "Last write": ago(facts.last_write_us),
-    "Freshness target": facts.freshness_us && [span(facts.freshness_us), " ", verdict],
+    "Freshness target": !feature && facts.freshness_us && [span(facts.freshness_us), " ", verdict],
     "Null rate (sampled)": Object.hasOwn(facts.null_shares, feature) && `${short(facts.null_shares[feature] * 100)} %`,
   };
 }

@@ -82,7 +82,8 @@ export function findPage(parameters) {
     changed();
   });
   const page = h("div", "stack", h("div", { role: "search" }, input), h("div", "row apart", kinds, total), list);
-  page.addEventListener("keydown", (event) => walk(event, [input, ...list.querySelectorAll("a")]));
+  const links = () => [...list.querySelectorAll("a")].filter((one) => !one.closest(".health"));
+  page.addEventListener("keydown", (event) => walk(event, [input, ...links()]));
   return [heading("Overview", "Find projects, views and features"), page];
 }
 

@@ -12,7 +12,10 @@ export const whole = (value) => value?.toLocaleString("en") ?? "–";
 export const count = (value, noun) => `${whole(value)} ${noun}${value === 1 ? "" : "s"}`;
 
 /** @param {number} value */
-export const bytes = (value) => (value < 2 ** 30 ? `${Math.round(value / 2 ** 20)} MiB` : `${(value / 2 ** 30).toFixed(1)} GiB`);
+export function bytes(value) {
+  if (value >= 2 ** 30) return `${(value / 2 ** 30).toFixed(1)} GiB`;
+  return value < 2 ** 20 ? `${Math.ceil(value / 1024)} KiB` : `${Number((value / 2 ** 20).toFixed(value < 2 ** 24 ? 1 : 0))} MiB`;
+}
 
 /** @param {number} us */
 export function span(us) {

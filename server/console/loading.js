@@ -87,3 +87,19 @@ export function renew(place, ...children) {
   fill(place, [...next.childNodes]);
   stops()[at]?.focus({ preventScroll: true });
 }
+
+/** Marks a section, and keeps it in view while the page around it loads, until the visitor acts or leaves.
+ * @param {HTMLElement} page @param {string} title In lower case. */
+export function reveal(page, title) {
+  const target = [...page.querySelectorAll("section")].find((one) => one.ariaLabel?.toLowerCase() === title);
+  if (!target) return;
+  target.classList.add("revealed");
+  target.tabIndex = -1;
+  const observer = new ResizeObserver(() => {
+    target.scrollIntoView();
+    target.focus({ preventScroll: true });
+  });
+  observer.observe(page);
+  for (const event of ["wheel", "pointerdown", "keydown", "hashchange"])
+    addEventListener(event, () => observer.disconnect(), { once: true });
+}

@@ -1,6 +1,7 @@
 // The recent loads of a feature group.
 
 import { ask, Problem } from "./api.js";
+import { checkResults } from "./checks.js";
 import { h } from "./dom.js";
 import { span, whole } from "./format.js";
 import { later } from "./loading.js";
@@ -26,7 +27,10 @@ export function loadsOfGroup(name) {
       /** @type {{loads: Load[]}} */
       const { loads } = await ask(`groups/${name}/loads`);
       if (loads.length === 0) return note("No loads have been recorded.");
-      return table(["Started", "Outcome", "Mode", "Principal", "Input", "Rows"], loads.map(row));
+      const head = ["Started", "Outcome", "Mode", "Principal", "Input", "Rows"];
+      if (!loads.some(({ checks }) => checks?.length)) return table(head, loads.map(row));
+      const rows = loads.map((load) => row(load).toSpliced(2, 0, load.checks?.length ? checkResults(load.checks) : "–"));
+      return table(head.toSpliced(2, 0, "Checks"), rows);
     } catch (error) {
       if (error instanceof Problem && error.status === 403) return note("Only members of its project see the loads.");
       throw error;
@@ -35,7 +39,7 @@ export function loadsOfGroup(name) {
   return section("Loads", later(list));
 }
 
-/** @param {Load} load */
+/** @param {Load} load @returns {Child[]} */
 function row({ started, ended, outcome, mode, principal, input, name, counts }) {
   const shown = Object.entries(COUNTS).filter(([key]) => counts[key] > 0 || key === "read");
   return [

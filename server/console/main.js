@@ -7,7 +7,7 @@ import { docsPage } from "./docs.js";
 import { byId, fill } from "./dom.js";
 import { federationPage } from "./federation.js";
 import { findPage } from "./find.js";
-import { failure, skeleton } from "./loading.js";
+import { failure, reveal, skeleton } from "./loading.js";
 import { heading } from "./parts.js";
 import { changePage, entityPage, projectPage } from "./projects.js";
 import { signInPage, visitor } from "./sign-in.js";
@@ -57,6 +57,7 @@ async function visit() {
   fill(main, content);
   document.title = `${main.querySelector("h1")?.textContent} · Stoa`;
   (document.getElementById("search") ?? main).focus({ preventScroll: true });
+  reveal(main, new URLSearchParams(parameters).get("show") ?? "");
 }
 
 /** @param {string} path */

@@ -1,11 +1,12 @@
-// The landing page's projects, views and history problems. The node counts and pages them.
+// The landing page's data health, projects and views. The node counts and pages them.
 
 import { ask, mayDefine, query, ROOT, session } from "./api.js";
 import { h } from "./dom.js";
 import { count, whole } from "./format.js";
+import { healthPanel } from "./health.js";
 import { assess } from "./history.js";
 import { later } from "./loading.js";
-import { badge, button, code, link, missingClusters, note, pairs, prose } from "./parts.js";
+import { badge, button, code, link, missingClusters, note, pairs } from "./parts.js";
 
 const MODELS_MAX = 2;
 
@@ -22,10 +23,10 @@ export async function overview() {
     "Training sets": training_sets,
   };
   return [
+    healthPanel(),
     pairs(Object.fromEntries(Object.entries(figures).map(([name, value]) => [name, whole(value)])), "card figures"),
     !first.complete && note("Training sets and history status are unavailable at the moment."),
     missingClusters(first),
-    first.problems.length > 0 && problems(first),
     page(first),
   ];
 }
@@ -41,21 +42,6 @@ function page({ projects, next }) {
     more.replaceWith(rest);
   });
   return [projects.map(project), next && more];
-}
-
-/** @param {Overview} overview */
-function problems({ problems, totals }) {
-  const rest = totals.problems - problems.length;
-  return h(
-    "div",
-    { class: "notice troubled stack attention", role: "group", "aria-label": "History problems" },
-    h("strong", "", `History needs attention in ${count(totals.problems, "feature group")}`),
-    problems.map((one) => {
-      const { label, tone, advice } = assess(one);
-      return h("div", "", link("group", one.group), badge(label, tone), h("p", "muted clamp", advice));
-    }),
-    rest > 0 && note(prose(`And ${whole(rest)} more. \`stoa history status\` lists them all.`)),
-  );
 }
 
 /** @param {ProjectOverview} one */

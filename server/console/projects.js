@@ -1,9 +1,11 @@
 // Projects with their keys and grants, entities, and the page where changes begin.
 
 import { ask, exported, mayDefine, ownedProjects, post, query, session } from "./api.js";
+import { memoryOfProject } from "./causes.js";
 import { fill, h } from "./dom.js";
 import { filterLink, results } from "./find.js";
 import { action, area, field, form, NAME, select } from "./forms.js";
+import { healthPanel } from "./health.js";
 import { later, refresh } from "./loading.js";
 import { newView } from "./new-view.js";
 import { badge, button, code, empty, heading, link, longTable, note, section, table } from "./parts.js";
@@ -46,7 +48,9 @@ export async function projectPage(name) {
   const cluster = finds?.found[0]?.cluster;
   return [
     heading(cluster ? `Project in cluster ${cluster}` : "Project", name),
+    healthPanel({ project: name }),
     section("Feature groups and views", contents("project", name)),
+    memoryOfProject(name),
     section(
       "Definition",
       later(() => exported(which).then(code)),

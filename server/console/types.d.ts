@@ -28,6 +28,7 @@ type Description = About & {
   inputs: Key[];
   on_demand: (Key & { expression: string; description: string })[];
   event_id: { columns: string[]; horizon_us: Maybe; limit: number } | null;
+  checks: Check[];
   ttl_us: Maybe;
   history: boolean;
   unserved: string | null;
@@ -185,8 +186,7 @@ type ProjectOverview = {
 };
 type Overview = Gathered & {
   complete: boolean;
-  totals: Record<"projects" | "views" | "groups" | "features" | "training_sets" | "problems", number>;
-  problems: GroupHistory[];
+  totals: Record<"projects" | "views" | "groups" | "features" | "training_sets", number>;
   projects: ProjectOverview[];
   next: string | null;
 };
@@ -199,5 +199,31 @@ interface Load {
   principal: string;
   input: string;
   name: string | null;
+  checks: CheckResult[];
   counts: Record<string, number>;
 }
+type Check = { name: string; expression: string; mostly: Maybe; on_failure: "reject" | "warn" };
+type CheckResult = { name: string; checked: number; failed: number; outcome: "passed" | "warned" | "failed" | "skipped" };
+type DataProblem = Record<"kind" | "reason" | "severity" | "subject" | "project" | "owner" | "cause" | "remedy", string> &
+  Partial<Record<"group" | "feature" | "view" | "check" | "source" | "training_set" | "cluster", string>>;
+type OfGroup = { group: string; cluster?: string };
+type Freshness = OfGroup & { feature: string | null; freshness_us: number; share: number; as_of_us: Maybe; fresh: boolean };
+type Coverage = OfGroup & Record<"found" | "missing" | "expired", number> & { view: string; usual_share: Maybe; risen: boolean };
+type DataHealth = {
+  status: "healthy" | "unhealthy" | "unknown";
+  evaluated_us: number;
+  problems: DataProblem[];
+  totals: Record<string, number>;
+  evaluated: Record<string, number>;
+  unknown: { kind: string; subject: string; reason: string }[];
+  freshness?: Freshness[];
+  coverage?: Coverage[];
+};
+type ProjectMemory = {
+  limit_bytes: Maybe;
+  used_bytes: number;
+  node: Maybe;
+  blocked: boolean;
+  complete: boolean;
+  groups: { group: string; bytes: number; hidden_bytes: number; mirror: boolean }[];
+};

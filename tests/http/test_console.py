@@ -113,6 +113,13 @@ def change(page: Page, action: str, fields: dict[str, str], difference: str) -> 
     expect(page.get_by_role("dialog")).to_have_count(0)
 
 
+def check_accessibility(page: Page) -> None:
+    expect(page.locator(".skeleton")).to_have_count(0)
+    found = page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(all => all.violations)")
+    assert not [(one["id"], one["nodes"][0]["html"]) for one in found if one["impact"] in ("serious", "critical")]
+    assert page.evaluate("document.documentElement.scrollWidth") <= page.viewport_size["width"], page.url
+
+
 def test_the_program_has_every_file(cluster: Cluster) -> None:
     if "STOA_CONSOLE_DIR" in os.environ:
         pytest.skip("the files come from a directory")
@@ -307,7 +314,8 @@ def test_history_is_configured_and_survives_other_edits(page: Page, cluster: Clu
     change(page, "Edit details", {"Owner": "archivists"}, "archivists")
     assert "history: 90d" in cluster.ask("GET", "/v1/definitions?project=shop").text
     page.goto("/#/")
-    page.get_by_role("group", name="History problems").get_by_role("link", name="shop/products@1").click()
+    region(page, "Data health").get_by_role("listitem").filter(has_text="archiver").get_by_role("link").click()
+    expect(region(page, "History")).to_be_focused()
     press(page, "Configure history")
     expect(page.get_by_label("Retention")).to_have_value("90d")
     page.get_by_label("Keep history").uncheck()
@@ -336,12 +344,6 @@ def test_pages_fit_and_axe_finds_no_serious_fault(page: Page, theme: str, width:
     page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
     page.add_init_script(path=AXE)
 
-    def check() -> None:
-        expect(page.locator(".skeleton")).to_have_count(0)
-        found = page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(all => all.violations)")
-        assert not [(one["id"], one["nodes"][0]["html"]) for one in found if one["impact"] in ("serious", "critical")]
-        assert page.evaluate("document.documentElement.scrollWidth") <= width, page.url
-
     titles = {"docs": "Try", "#/": "Find", "#/sign-in": "Sign", "#/cluster": "Cluster", "#/change": "Projects"}
     titles |= {"#/sources": "Sources", "#/source/shop/feed": "feed"}
     if os.environ.get("STOA_TEST_FULL"):
@@ -349,9 +351,9 @@ def test_pages_fit_and_axe_finds_no_serious_fault(page: Page, theme: str, width:
     for address, title in {**titles, "#/view/shop/rank@1": "rank"}.items():
         page.goto(f"/{address}")
         expect(page.locator("h1")).to_contain_text(title)
-        check()
+        check_accessibility(page)
     press(page, "Drop")
-    check()
+    check_accessibility(page)
 
 
 def test_a_killed_node_is_shown_as_down_and_comes_back(page: Page, cluster: Cluster) -> None:
@@ -423,7 +425,7 @@ project: crm
 name: orders
 version: 1
 entity: person
-event_id: {{columns: [order_id], horizon: 49h, limit: 3000}}
+event_id: {{columns: [order_id], horizon: 49h, limit: 2000}}
 features: [{{name: order_id, type: Int64}}, {{name: amount, type: Float64}}, {{name: label, type: String}}]
 aggregates:
   - {{name: spread, function: stddev, of: amount, window: 90m, hop: 90s, filter: {json.dumps(f"label = '{MARKUP}'")}}}
@@ -463,7 +465,7 @@ def test_aggregates_show_their_definition_only_to_their_project(page: Page, clus
     for name in ("label", "amount"):
         cells += [f"{name}s", "last limit 5, aligned as recent", name, "1d", "1h", "none"]
     expect(table.get_by_role("cell")).to_have_text(cells)
-    expect(table).to_contain_text("event ID: order_id. Each key remembers its newest 3,000 IDs for 2d 1h.")
+    expect(table).to_contain_text("event ID: order_id. Each key remembers its newest 2,000 IDs for 2d 1h.")
     table.get_by_role("link", name="spread").click()
     expect(region(page, "Aggregate").locator("dd")).to_have_text(spread)
     assert ("feature crm/orders@1.amount", "feature crm/orders@1.spread") in clear_edges(region(page, "Lineage"))
