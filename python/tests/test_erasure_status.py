@@ -3,6 +3,7 @@
 import json
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import date, datetime, timezone
 from pathlib import Path
@@ -214,3 +215,15 @@ def test_statements_about_saved_training_sets_are_true(client):
     with pytest.warns(UserWarning, match="now null, but the saved labels still hold them"):
         rows = client.training_set("p/borrower").to_arrow()
     assert rows.select(["borrower", "x"]).to_pylist() == [{"borrower": 7, "x": None}]
+
+
+def test_concurrent_first_requests_share_one_list(cluster):
+    group = define(cluster, "crowd", Entity("fan", keys={"fan": "Int64"}))
+    write(group, ago(days=1), fan=list(range(9)))
+    with ThreadPoolExecutor(8) as pool:
+        responses = list(pool.map(lambda key: http(cluster, entity="fan", keys={"fan": key}), range(8)))
+    assert {status for status, _ in responses} == {202}
+    eventually(lambda: keys_in(group, "fan") == [8])
+    # A lift counts one record per list, and these keys go to a single list.
+    http(cluster, entity="fan", keys={"fan": list(range(8))})
+    assert cluster.lift_erasure("fan", fan=list(range(8))) == 8

@@ -361,6 +361,8 @@ def test_history_whose_location_a_restore_has_lost_is_a_problem(cluster, history
     archive(cluster, history)
     command(cluster, "backup", "backups", "--project=inn")
     cluster.drop("group", group.name)
+    # A new cluster would not remember the destination either.
+    command(cluster, "forget", "--untrack-history", str(history))
     command(cluster, "restore", "backups", "--merge")
     with pytest.raises(stoa.IncompleteErasure, match="inn/stays@1 has history, but no archiver has reported"):
         cluster.forget("lodger", lodger=KEY)

@@ -69,6 +69,12 @@ impl<'a> ErasureView<'a> {
     /// The work on the tables that `is_allowed` accepts, and on their destinations.
     pub fn history_work(&self, is_allowed: impl Fn(&KnownTable) -> bool) -> HistoryWork {
         let (log, mut all) = (&self.state.erasure_log, HistoryWork::default());
+        let is_theirs = |destination: &&String| {
+            let mut under = log.tables.iter().filter(|of| destination_of(of.0) == Some(destination)).peekable();
+            under.peek().is_none() || under.any(|(_, table)| is_allowed(table))
+        };
+        // Even without erasures, since a destination that is deleted unsearched holds up those of every entity.
+        all.unsearched = self.unsearched().filter(is_theirs).cloned().collect();
         let records = Vec::from_iter(log.pending().filter(|of| !of.progress.history_erased && of.progress.ticket > 0));
         let Some(first_us) = records.iter().map(|record| record.request.erased_us).min() else { return all };
         let entities = BTreeSet::from_iter(self.state.catalog.groups().map(|known| &known.group.entity.name));
@@ -97,11 +103,6 @@ impl<'a> ErasureView<'a> {
             let skipped = excluding.iter().filter(|of| of.excluded_history.contains(entity));
             work.skipped_us = skipped.map(|of| of.erased_us).collect();
         }
-        let is_theirs = |destination: &&String| {
-            let mut under = log.tables.iter().filter(|of| destination_of(of.0) == Some(destination)).peekable();
-            under.peek().is_none() || under.any(|(_, table)| is_allowed(table))
-        };
-        all.unsearched = self.unsearched().filter(is_theirs).cloned().collect();
         (all.ticket, all.tables) = (log.counter, tables.into_values().collect());
         all
     }
