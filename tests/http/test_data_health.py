@@ -230,3 +230,17 @@ def test_freshness_follows_replacements_rollbacks_restores_splits_and_restarts(c
         cluster.stoa("status", "--wait", "90")
         fresh.expect()
         stale.expect("stale/group")
+
+
+@pytest.mark.full
+def test_an_erasure_is_overdue_while_a_node_is_down(tmp_path):
+    with Cluster(tmp_path, config="erasure: {purge_within_s: 10}") as cluster:
+        cluster.apply(CATALOG)
+        Group(cluster, "", "people").load(range(10))
+        cluster.kill(3)
+        cluster.run("forget", "person", "id=1", "--yes", "--receipt", tmp_path / "receipt.json")
+        until("the problem", lambda: total(scrape(cluster), "stoa_data_problems", kind="erasure") == 1)
+        assert "`stoa forget --purge`" in cluster.run("health").stdout
+        cluster.start(3)
+        cluster.stoa("forget", "--purge")
+        until("a healthy report", lambda: cluster.run("health").returncode == 0)

@@ -18,6 +18,8 @@ use crate::Node;
 
 /// A failed load is reported until the next one ends, or for this long: a weekend.
 const FAILED_LOAD_US_MAX: i64 = 3 * 86_400_000_000;
+/// The overdue erasures that are counted. Their states are costly to compute.
+const ERASURES_MAX: usize = 100;
 /// The threshold of the alert `StoaMirrorLagging`.
 const MIRROR_LAG_US_MAX: i64 = 30_000_000;
 
@@ -43,6 +45,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             findings.problems.extend(of_source(&state.progress.status(source, now_us), mismatches));
         }
         findings.problems.extend(self.status_of(state, &stoa_catalog::Who::Node).mirrors.iter().filter_map(of_mirror));
+        if !state.erasures.is_empty() {
+            findings.add_evaluated(kind::ERASURE, None, None);
+        }
+        findings.problems.extend(of_erasures(state, now_us));
     }
 }
 
@@ -117,6 +123,19 @@ fn of_source(source: &SourceStatus, mismatches: usize) -> Option<Problem> {
             .with_label("group", &source.definition.group.to_string())
             .with_figure("lag_records", source.lag() as f64),
     )
+}
+
+/// Every caller sees this, so it names no erasure, entity or table.
+fn of_erasures(state: &RootState, now_us: i64) -> Option<Problem> {
+    let deadlines = Vec::from_iter(state.overdue_erasures(now_us).take(ERASURES_MAX).map(|of| of.deadline_us));
+    let late_us = now_us.saturating_sub(*deadlines.iter().min()?);
+    let cause = match deadlines.len() {
+        1 => format!("An erasure is {} past its deadline.", duration(late_us)),
+        count => format!("At least {count} erasures are up to {} past their deadlines.", duration(late_us)),
+    };
+    let problem = Problem::new(kind::ERASURE, "overdue", None, cause)
+        .with_remedy("Run `stoa forget --purge`, which names what it is waiting for.");
+    Some(problem.with_figure("erasures", deadlines.len() as f64).with_figure("overdue_seconds", late_us as f64 / 1e6))
 }
 
 fn of_mirror(mirror: &MirrorStatus) -> Option<Problem> {
