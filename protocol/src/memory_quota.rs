@@ -142,9 +142,22 @@ impl ProjectMemory {
     /// The error for an upsert while the project is blocked.
     pub fn refusal(&self) -> ErrorBody {
         let (summary, remedy) = (self.summary(), self.remedy());
-        let message = format!("{REFUSAL}{summary}. {remedy}. Reads and deletes continue; see `stoa quotas`");
-        ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..ErrorBody::new(ErrorCode::MemoryFull, message) }
+        refusal(format!("{summary}. {remedy}. Reads and deletes continue; see `stoa quotas`"))
     }
+
+    /// The error for deletes of keys without a row, whose tombstones would far exceed the quota.
+    pub fn tombstone_refusal(&self, keys: usize, bytes: u64) -> ErrorBody {
+        refusal(format!(
+            "{}. {keys} of the deleted keys have no row, and their tombstones would add {} until late_horizon has \
+             passed. Delete only keys that have rows, or have admin raise quota.memory_mib",
+            self.summary(),
+            mib(bytes)
+        ))
+    }
+}
+
+fn refusal(why: String) -> ErrorBody {
+    ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..ErrorBody::new(ErrorCode::MemoryFull, format!("{REFUSAL}{why}")) }
 }
 
 /// Whether an error is a [`ProjectMemory::refusal`].

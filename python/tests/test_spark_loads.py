@@ -167,3 +167,15 @@ def test_an_offline_only_group_is_written_and_replaced(define, frame):
     assert newest() == [1, 1, 1]
     group.write(frame(2, "id", "2 AS x"), replace=True)
     assert newest() == [2, 2, None]
+
+
+def test_a_replacement_beyond_the_memory_quota_is_estimated_and_discarded(client, frame):
+    entity, features = stoa.Entity("limited", keys={"id": "Int64"}), [stoa.Feature("x", "String")]
+    definition = stoa.FeatureGroup("rows", project="limited", entity=entity, features=features)
+    client.apply(stoa.Project("limited", quota=stoa.Quota(memory_mib=1)), entity, definition)
+    group, rows = client.group(definition), frame(2500, "id", "lpad(string(id), 4000, 'x') AS x")
+    assert group.write(rows, dry_run=True).memory["fits"] is False
+    with pytest.raises(stoa.StoaError, match="memory quota reached: project limited"):
+        group.write(rows, replace=True, rows_per_batch=25)
+    group.write({"id": [1], "x": ["fits"]})
+    assert stored(group) == {1: "fits"}

@@ -148,11 +148,13 @@ impl<T: Transport> Agent<T> {
                 self.control.federate(&FederationCommand::Diverge(revision)).await?;
             }
             self.exchange_terms(&home, &self.current_catalog().await?, &share.catalog).await?;
-            if reconciled != Some((self.state().catalog.clone(), share.catalog.clone())) {
+            // A step that has failed may succeed after an upgrade.
+            let version = self.state().cluster_version;
+            if reconciled != Some((self.state().catalog.clone(), share.catalog.clone(), version)) {
                 let local;
                 (local, failures) = self.reconcile(&share, replacing).await?;
                 self.copy_revocations(&share).await?;
-                (reconciled, is_confirmed) = (Some((local, share.catalog.clone())), false);
+                (reconciled, is_confirmed) = (Some((local, share.catalog.clone(), version)), false);
             }
             if !is_confirmed {
                 unconfirmed = match self.control.unconfirmed_nodes(CONFIRM_LIMIT).await {

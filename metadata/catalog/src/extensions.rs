@@ -33,6 +33,16 @@ impl Catalog {
         self.extensions.values().filter_map(|entry| entry.0.project().zip(MemoryQuota::bytes_of(&entry.1)))
     }
 
+    /// The catalog for a release that predates memory quotas. It would skip their projects, and all that needs them.
+    #[must_use]
+    pub fn without_memory_quotas(mut self) -> Self {
+        for mut entry in Vec::from_iter(self.extensions.values().filter(|of| of.1.has::<MemoryQuota>()).cloned()) {
+            Arc::make_mut(&mut entry).1.remove::<MemoryQuota>();
+            self.put_extensions(entry);
+        }
+        self
+    }
+
     /// Whether any definition has extensions.
     pub fn has_extensions(&self) -> bool {
         !self.extensions.is_empty()

@@ -22,6 +22,7 @@ use crate::erasure::filter::Filter;
 use crate::federation::mirror_epoch;
 use crate::generations::replaced;
 use crate::replicas::upkeep::teach;
+use crate::write::memory_quota::count_unknown;
 
 impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn restore_rows(
@@ -62,7 +63,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         check(&rows, group, hashes, stamp.events_until_us)?;
         self.check_room_for_rows(&hosted)?;
         // A restore may exceed the quota: the backup of a full project must be usable.
-        let mirrored = || (if epoch.is_some() { count_rows(&rows) as usize } else { 0 }, rows.bytes().len());
+        let mirrored = || {
+            let deleted = rows.iter().flat_map(RowHeader::parse).filter(|row| row.deleted_us.is_some());
+            let count = |_| count_rows(&rows) as usize + count_unknown(&hosted, group, deleted.map(|row| row.key));
+            (epoch.map_or(0, count), rows.bytes().len())
+        };
         let _reserved = self.reserve_memory(&hosted, group, mirrored, end).await?;
         let reader = hosted.view.reader();
         if let Some(max) = reader.logical_bytes_max().filter(|max| reader.memory().logical_bytes > *max) {

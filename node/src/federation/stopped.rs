@@ -2,7 +2,7 @@
 //! node can report their real staleness to readers.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use stoa_env::{Disk, Transport};
@@ -30,9 +30,13 @@ stoa_protocol::wire_struct!(StoppedList { mirrors: list });
 
 #[derive(Default)]
 pub(super) struct Stopped {
-    /// Spares reads the lock.
-    has_any: AtomicBool,
+    /// The [`bit`] of each listed mirror, which spares most reads of other feature groups the lock.
+    bits: AtomicU64,
     list: Mutex<StoppedList>,
+}
+
+fn bit(group: FeatureGroupId) -> u64 {
+    1 << (group.0 % 64)
 }
 
 impl StoppedList {
@@ -59,14 +63,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     pub(crate) fn note_stopped_mirrors(&self, list: Option<StoppedList>) {
-        self.federated.stopped.has_any.store(list.is_some(), Relaxed);
-        *lock(&self.federated.stopped.list) = list.unwrap_or_default();
+        let mut known = lock(&self.federated.stopped.list);
+        *known = list.unwrap_or_default();
+        self.federated.stopped.bits.store(known.mirrors.iter().fold(0, |bits, (id, _)| bits | bit(*id)), Relaxed);
     }
 
     #[inline]
     pub(crate) fn reads_stopped_mirror(&self, request: &ReadRequest) -> bool {
-        let Stopped { has_any, list } = &self.federated.stopped;
-        has_any.load(Relaxed) && request.projections.iter().any(|of| lock(list).find(of.group).is_some())
+        let Stopped { bits, list } = &self.federated.stopped;
+        let bits = bits.load(Relaxed);
+        bits != 0
+            && request.projections.iter().any(|of| bits & bit(of.group) != 0 && lock(list).find(of.group).is_some())
     }
 
     /// Gives the sections of stopped mirrors the age of their rows, and applies the read's staleness bound to it.

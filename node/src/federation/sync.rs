@@ -7,7 +7,7 @@ use stoa_cluster::member_checks::MemberCheck;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::federation::{FederationCommand, MemberReport, SyncPage, SyncRequest};
 use stoa_protocol::versions::{
-    EXTENSIONS_VERSION, FEDERATION_VERSION, GENERATIONS_VERSION, LOADS_VERSION, SPOKEN_VERSIONS,
+    EXTENSIONS_VERSION, FEDERATION_VERSION, GENERATIONS_VERSION, LOADS_VERSION, QUALITY_VERSION, SPOKEN_VERSIONS,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion, Wire};
 use stoa_raft::root::{RootCommand, RootState};
@@ -111,6 +111,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     true => share(catalog).without_revocations(),
                     false => share(catalog),
                 };
+                let share = |catalog| match member.is_some() && client_version < Some(QUALITY_VERSION) {
+                    true => share(catalog).without_memory_quotas(),
+                    false => share(catalog),
+                };
                 fill(&mut page, &share(&before), &share(&after.catalog), skip);
             }
             Ok(page.to_bytes())
@@ -162,6 +166,14 @@ fn problems_of(state: &RootState, member: &str, version: Option<u32>) -> Vec<Str
     if version < Some(EXTENSIONS_VERSION) && state.catalog.has_extensions() {
         problems
             .push(format!("options that need cluster version {EXTENSIONS_VERSION} are not synchronized; upgrade it"));
+    }
+    if version < Some(QUALITY_VERSION) {
+        let catalog = &state.catalog;
+        let is_stored = |group: &FeatureGroup| !catalog.features_at(member, group).is_empty();
+        let unlimited = catalog.memory_quotas().find(|(project, _)| catalog.groups_of_project(project).any(is_stored));
+        problems.extend(unlimited.map(|(project, _)| {
+            format!("its release does not enforce memory quotas, such as that of project {project}; upgrade it")
+        }));
     }
     problems.extend(withheld(&state.catalog, member, version).take(PROBLEMS_MAX / 2).map(|group| {
         format!(

@@ -35,6 +35,8 @@ pub(crate) struct Meter {
 
 pub(crate) struct Measurement {
     pub projects: BTreeMap<String, ProjectMemory>,
+    /// The part of each project's usage that its tombstones take.
+    pub tombstones: BTreeMap<String, u64>,
     pub valid_until: BootTime,
     version: MapVersion,
 }
@@ -44,6 +46,7 @@ struct Totals {
     groups: BTreeMap<FeatureGroupId, GroupUsage>,
     /// For each project, an upper bound on the rows that are still in snapshot files.
     unloaded: BTreeMap<String, u64>,
+    tombstones: BTreeMap<String, u64>,
     /// As in `RoomAnswer::rows`.
     rows: u64,
 }
@@ -99,7 +102,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if let Some(last) = last.as_ref().filter(|last| began < last.valid_until && last.version == version) {
             return last.clone();
         }
-        let Totals { groups, unloaded, rows } = self.sum_replicas(&state);
+        let Totals { groups, unloaded, tombstones, rows } = self.sum_replicas(&state);
         let mut projects: BTreeMap<_, _> =
             catalog.memory_quotas().map(|(name, _)| (name.to_owned(), ProjectMemory::default())).collect();
         for (known, usage) in groups.into_iter().filter_map(|(id, usage)| Some((catalog.group(id)?, usage))) {
@@ -122,7 +125,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
         }
         let valid_until = began.plus((self.now().since(began) * REUSE_FACTOR).min(Duration::from_millis(200)));
-        last.insert(Arc::new(Measurement { projects, valid_until, version })).clone()
+        last.insert(Arc::new(Measurement { projects, tombstones, valid_until, version })).clone()
     }
 
     /// Free slots do not count, because a project cannot release them. Nor do dropped generations, or the second copy
@@ -130,18 +133,20 @@ impl<D: Disk, T: Transport> Node<D, T> {
     fn sum_replicas(&self, state: &RootState) -> Totals {
         let (catalog, mut totals) = (&state.catalog, Totals::default());
         let in_use: BTreeSet<_> = state.map.partitions_in_use().map(|of| of.id).collect();
-        let mut generations = BTreeMap::<FeatureGroupId, (u64, u64)>::new();
+        let mut generations = BTreeMap::<FeatureGroupId, (u64, u64, u64)>::new();
         for hosted in self.all_hosted() {
             let reader = hosted.view.reader();
             let (whole, by_group) = reader.memory_by_group();
             totals.rows += whole.total;
             for (id, used) in by_group.into_iter().filter(|_| in_use.contains(&hosted.replica.partition())) {
-                let (bytes, unloaded) = generations.entry(id).or_default();
+                let (bytes, unloaded, tombstones) = generations.entry(id).or_default();
                 *bytes += used.total - used.dead - used.overhead;
+                *tombstones +=
+                    (used.keys + used.lanes + used.index) / (used.rows + used.tombstones).max(1) * used.tombstones;
                 *unloaded += if reader.is_cold(id) { used.logical_bytes / 2 * 3 } else { 0 };
             }
         }
-        for (id, (bytes, unloaded)) in generations {
+        for (id, (bytes, unloaded, tombstones)) in generations {
             let Some(group) = catalog.stored_group(id).map(|known| &known.group) else { continue };
             let current = catalog.generations(id).map_or(id, |of| of.current.id);
             let usage = totals.groups.entry(current).or_default();
@@ -151,6 +156,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             if id != current {
                 usage.hidden_bytes += bytes;
                 usage.staged_bytes += if catalog.is_retired(id) { 0 } else { bytes };
+            }
+            if tombstones > 0 {
+                *totals.tombstones.entry(group.project.clone()).or_default() += tombstones;
             }
             if unloaded > 0 {
                 *totals.unloaded.entry(group.project.clone()).or_default() += unloaded;

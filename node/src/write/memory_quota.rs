@@ -15,7 +15,8 @@ use stoa_protocol::memory_quota::{ProjectMemory, USAGE, WANTS_USAGE};
 use stoa_protocol::message::{Caller, Empty, Kind, RoomAnswer, encode_request};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::QUALITY_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion, NodeId, Width, Wire};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, MapVersion, NodeId, RowBatch, RowOp, Width, Wire};
+use stoa_store::Fate;
 
 use super::room::{ASK_LIMIT, REMEMBERED, nodes_of};
 use crate::health::lock;
@@ -33,6 +34,8 @@ const ADMISSION_AGE_MAX: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(5);
 /// The index entry and header of a row.
 const ROW_OVERHEAD_BYTES: usize = 32;
+/// Tombstones of keys without a row may exceed a quota by this percentage, so that ordinary deletes continue.
+const TOMBSTONE_PERCENT: u64 = 25;
 
 #[derive(Default)]
 pub(crate) struct Admission(Mutex<Ledger>);
@@ -101,7 +104,42 @@ impl Ledger {
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// Admits upserts to a feature group. `size` returns their number and encoded bytes.
+    /// Admits a write. A delete of a key without a row adds a tombstone, which is as wide as a row.
+    pub(crate) async fn reserve_for_batch(
+        &self,
+        hosted: &Hosted<D>,
+        group: &FeatureGroup,
+        batch: &RowBatch,
+        end: BootTime,
+    ) -> Result<Option<Reservation>, ErrorBody> {
+        let only_deletes = (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete);
+        let new_rows = || match only_deletes {
+            true => count_unknown(hosted, group, (0..batch.rows()).map(|row| batch.key(row))),
+            false => batch.rows(),
+        };
+        // A mirror needs no allowance, because it repeats the refused deletes for the rows that it has.
+        if only_deletes && self.state().catalog.is_primary(&group.project) {
+            return self.check_tombstones(group, new_rows).map(|()| None);
+        }
+        self.reserve_memory(hosted, group, || (new_rows(), batch.bytes().len()), end).await
+    }
+
+    /// Decides by this node's usage, so that a delete never waits for another node.
+    fn check_tombstones(&self, group: &FeatureGroup, count: impl FnOnce() -> usize) -> Result<(), ErrorBody> {
+        let Some(quota) = self.state().catalog.memory_quota(&group.project) else { return Ok(()) };
+        let keys @ 1.. = count() else { return Ok(()) };
+        let (measured, allowance) = (self.measure_projects(), quota / 100 * TOMBSTONE_PERCENT);
+        let growth = (keys * fixed_bytes(group)) as u64;
+        let tombstones = measured.tombstones.get(&group.project).unwrap_or(&0) + growth;
+        match measured.projects.get(&group.project) {
+            Some(of) if tombstones > allowance && of.used + growth > quota + allowance => {
+                Err(of.tombstone_refusal(keys, growth))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Admits rows to a feature group. `size` returns their number and encoded bytes.
     pub(crate) async fn reserve_memory(
         &self,
         hosted: &Hosted<D>,
@@ -196,9 +234,22 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
+/// The number of keys that have neither a row nor a tombstone.
+pub(crate) fn count_unknown<'k, D: Disk>(
+    hosted: &Hosted<D>,
+    group: &FeatureGroup,
+    keys: impl Iterator<Item = &'k [u8]>,
+) -> usize {
+    let reader = hosted.view.reader();
+    keys.filter(|key| reader.fate(group.id, key) == Fate::None).count()
+}
+
 /// What a new row takes besides its encoding: features that it omits have their full width.
 fn row_bytes(group: &FeatureGroup) -> usize {
+    fixed_bytes(group) + Layout::new(&group.features).ok().flatten().map_or(0, |layout| layout.event_bytes_max())
+}
+
+fn fixed_bytes(group: &FeatureGroup) -> usize {
     let widths = group.features.iter().map(|of| if let Width::Fixed(bytes) = of.stored_width() { bytes } else { 8 });
-    let state = Layout::new(&group.features).ok().flatten().map_or(0, |layout| layout.event_bytes_max());
-    ROW_OVERHEAD_BYTES + widths.sum::<usize>() + state
+    ROW_OVERHEAD_BYTES + widths.sum::<usize>()
 }

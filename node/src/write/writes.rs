@@ -139,8 +139,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             self.check_room(&hosted, &batch)?;
         }
-        let upserts = || (0..batch.rows()).filter(|row| !has_left && batch.op(*row) != RowOp::Delete).count();
-        let _reserved = self.reserve_memory(&hosted, group, || (upserts(), batch.bytes().len()), end).await?;
+        let _reserved = if has_left { None } else { self.reserve_for_batch(&hosted, group, &batch, end).await? };
         let mut span = Span::begin(SpanKind::Internal, || "replicate and apply".into());
         span.iter_mut().for_each(|span| span.attributes.push(("stoa.partition", request.partition.to_string())));
         let rows = batch.rows();

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
@@ -23,6 +24,7 @@ REFUSED = "memory quota reached"
 # With this text, a row takes about 4 KiB.
 WIDTH = 4000
 ROWS_PER_MIB = 250
+VECTOR = {"name": "vector", "type": "FixedArray<Float32, 1000>"}
 _numbers = count()
 
 
@@ -103,6 +105,21 @@ def test_deletes_reopen_a_project_below_95_percent(shared: Cluster) -> None:
     accepts(shared, rows)
 
 
+def test_deletes_of_keys_without_rows_cannot_fill_the_node(shared: Cluster) -> None:
+    name, rows = define(shared, 4)
+    shared.apply(group(rows, [*WIDE, VECTOR]))
+    assert shared.load(rows, range(500), 2).code == 0
+    shared.apply(project(name, quota={"memory_mib": 1}))
+    until(lambda: verdict(shared, rows) == 429)
+    delete(shared, rows, range(490, 510))
+    with pytest.raises(stoa.StoaError, match="Delete only keys that have rows"):
+        for first in range(1000, 3000, 20):
+            delete(shared, rows, range(first, first + 20))
+    assert usage(shared, name)["used_bytes"] < 5 * MIB
+    delete(shared, rows, range(500))
+    assert shared.read(rows, [0, 499]) == ["not_found"] * 2
+
+
 def test_a_kept_generation_counts_until_it_is_discarded(shared: Cluster) -> None:
     name, rows = define(shared, 3)
     for options in [], ["--replace"]:
@@ -151,7 +168,9 @@ SHAPES: dict[str, tuple[str, int, Callable[[int], Any]]] = {
 }
 
 
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize(
+    "shape", [pytest.param(one, marks=() if one == "text" else pytest.mark.full) for one in SHAPES]
+)
 def test_a_dry_run_estimates_the_measured_usage(shared: Cluster, shape: str) -> None:
     (kind, columns, value), rows, now = SHAPES[shape], range(6000), datetime.now(timezone.utc)
     names = ["n", *(f"n{column}" for column in range(1, columns))]
@@ -204,10 +223,18 @@ def test_a_full_project_stays_full_through_maintenance(cluster: Cluster, backups
     cluster.must("backup", backups)
     cluster.apply(project("shop", quota={"memory_mib": 9}))
     until(lambda: verdict(cluster, "shop/rows") == 429)
-    cluster.kill()
-    cluster.launch()
-    assert verdict(cluster, "shop/rows") == 429
+    for by in signal.SIGKILL, signal.SIGTERM:
+        cluster.kill(by=by)
+        cluster.launch()
+        assert verdict(cluster, "shop/rows") == 429
+        cluster.wait_until_healthy()
+
+    cluster.lose(3)
+    cluster.start(3)
+    until(lambda: cluster.log("node-3").count("node is serving") == 4)
+    cluster.must("replica", "replace", "--node", 3, "--wait", 200)
     cluster.wait_until_healthy()
+    until(lambda: 'stoa_project_memory_blocked{project="shop"} 1' in cluster.http("/metrics", node=3).body)
 
     cluster.must("partition", "split", cluster.first_partition())
     until(lambda: len(cluster.partition_rows()) == 3)
@@ -251,10 +278,53 @@ def test_a_mirror_stops_before_it_fills_a_member(testbed: Testbed) -> None:
     until(status, lambda body: '"n":"stale"' in body)
     assert '"n":2' not in status(refuse_stale=True)
     assert [member.try_write("shop/scores", {key: 2}).status for key in range(5)] == [200] * 5
-    home.forget(0)
+    assert home.forget(0).code == 0
     delete(home, "crm/people", range(1, 2))
     member.reads("shop/copy", {0: "not_found", 1: "not_found", 29999: "not_found"})
 
     delete(home, "crm/people", range(3, 29000))
     member.reads("shop/copy", {1: "not_found", 2: 2, 28999: "not_found", 29999: 29999})
     until(status, lambda body: '"n":"present"' in body)
+
+
+@pytest.mark.full
+def test_a_stopped_mirror_deletes_without_growing_until_a_remedy_is_followed(testbed: Testbed) -> None:
+    home, member = testbed.federation(memory={"max_mib": 128})
+    wide = [*WIDE, VECTOR]
+    people = group("crm/people", wide), grant("crm/people", "shop", "n", "vector"), view("shop/copy", "crm/people.n")
+    sums = group("crm/sums", aggregates=SUMS), grant("crm/sums", "shop", "total"), view("shop/sums", "crm/sums.total")
+    own = table("shop/own", features=wide)
+    home.apply(project("shop", cluster="ranking"), project("crm"), CUSTOMER, *own, *people, *sums)
+    for name, copy in ("crm/people", "shop/copy"), ("crm/sums", "shop/sums"):
+        home.write(name, {key: 1 for key in range(-20, 0)}, 60)
+        member.reads(copy, {key: 1 for key in range(-20, 0)})
+
+    def fill(first: int) -> int:
+        while not usage(member, "crm")["blocked"]:
+            assert home.load("crm/people", range(first, first + 2000), 2).code == 0
+            first += 2000
+        assert home.load("crm/people", range(first, first + 2000), 2).code == 0
+        return first + 2000
+
+    end = fill(0)
+    until(lambda: REFUSED in home.run("federation", "status").output)
+    used = usage(member, "crm")["used_bytes"]
+    for first in range(-6010, -10, 500):
+        delete(home, "crm/people", range(first, first + 500))
+    member.reads("shop/copy", {key: "not_found" for key in range(-20, -10)})
+    assert usage(member, "crm")["used_bytes"] < used + 16 * MIB
+
+    home.write("crm/sums", {-1: 6})
+    member.kill()
+    member.up(memory={"max_mib": 192})
+    member.reads("shop/copy", {-11: "not_found", -10: 1, end - 1: end - 1})
+    member.reads("shop/sums", {-1: 7})
+
+    fill(end)
+    home.write("crm/sums", {-2: 7})
+    home.must("drop", "view", "shop/copy@1")
+    home.must("drop", "grant", "crm/people@1", "--to", "shop")
+    member.reads("shop/sums", {-2: 8})
+    # More than the reserve, so it needs the memory that the mirror had.
+    assert member.load("shop/own", range(50 * ROWS_PER_MIB), 2, "--rows-per-batch=250").code == 0
+    assert member.try_write("shop/own", {1: 2}).status == 200

@@ -86,6 +86,26 @@ def test_an_old_member_keeps_synchronizing_without_a_group_that_has_event_ids(te
 
 
 @pytest.mark.full
+def test_an_old_member_gets_a_memory_quota_only_with_its_upgrade(testbed: Testbed) -> None:
+    member = testbed.cluster("ranking", start=False)
+    with running(member, 15):
+        member.up()
+    home = testbed.cluster()
+    until(lambda: member.join(home), lambda result: result.code == 0)
+    home.apply(shop(cluster="ranking", quota={"memory_mib": 5}), CUSTOMER, *table(SCORES))
+    leaked = home.key("leaked", "shop", "owner")
+    member.write(SCORES, {1: 1}, key=leaked)
+    until(lambda: "does not enforce memory quotas" in home.run("federation", "status").output)
+    home.must("key", "delete", "leaked", "--project", "shop")
+    refuses(member, leaked)
+
+    member.kill()
+    member.up()
+    until(lambda: str(5 << 20) in member.run("quotas", "--json").output)
+    home.until_ok("federation", "status")
+
+
+@pytest.mark.full
 def test_an_old_cli_restores_no_revoked_access(cluster: Cluster, backups: str) -> None:
     cluster.apply(shop("former"), project("ads"), CUSTOMER, *table(SCORES))
     cluster.apply(grant(SCORES, "ads"), view("ads/copy", f"{SCORES}.n"))
