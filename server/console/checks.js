@@ -10,7 +10,7 @@ export function checkTable({ name: group, checks }, report) {
   const isKnown = report?.unknown.every(({ kind }) => kind !== "failing" && kind !== "all");
   const rows = checks.map((check) => {
     const problems = report?.problems.filter((one) => one.group === group && one.check === check.name) ?? [];
-    const failing = problems.length > 0 && [badge("failing", severityTone(problems)), problems.map(({ cause }) => note(prose(cause)))];
+    const failing = problems.length > 0 && [badge("failing", severityTone(problems)), problems.map(({ cause }) => h("p", "muted problem", prose(cause)))];
     const state = failing || (isKnown ? badge("no recent failures", "serves") : badge("unknown"));
     return [check.name, state, h("code", "expression", check.expression), policy(check)];
   });
@@ -33,7 +33,7 @@ export function checkResults(results) {
   return [
     results.map(
       ({ name, outcome, failed, checked }) =>
-        failed > 0 && h("div", "", badge(outcome, tones[outcome]), " ", name, note(`${whole(failed)} of ${count(checked, "row")} failed`)),
+        failed > 0 && h("div", "nowrap", badge(outcome, tones[outcome]), " ", name, note(`${whole(failed)} of ${count(checked, "row")} failed`)),
     ),
     [...clean].map(([outcome, { length }]) => [badge(`${length} ${outcome}`, tones[outcome]), " "]),
   ];

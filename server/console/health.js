@@ -104,8 +104,9 @@ function headline(report) {
 /** @param {DataHealth} report @param {string} kind @param {string} chosen @param {(kind: string) => void} choose */
 function counter({ problems, totals, evaluated, unknown }, kind, chosen, choose) {
   const isUnknown = unknown.some((one) => one.kind === kind || one.kind === "all");
+  const name = kind === "quota" ? "At or near quota" : kindName(kind);
   /** @type {(figure: string, detail: string) => Child} */
-  const content = (figure, detail) => [h("span", "", kindName(kind)), " ", h("b", "", figure), " ", h("small", "muted", detail)];
+  const content = (figure, detail) => [h("span", "", name), " ", h("b", "", figure), " ", h("small", "muted", detail)];
   const checked = isUnknown ? "not fully checked" : `${whole(evaluated[kind])} checked`;
   if (totals[kind]) {
     const tone = severityTone(problems.filter((one) => one.kind === kind));

@@ -43,11 +43,11 @@ export function loadsOfGroup(name) {
 function row({ started, ended, outcome, mode, principal, input, name, counts }) {
   const shown = Object.entries(COUNTS).filter(([key]) => counts[key] > 0 || key === "read");
   return [
-    [h("code", "", started), ended && note(`took ${span((Date.parse(ended) - Date.parse(started)) * 1000)}`)],
+    [h("code", "nowrap", started), ended && note(`took ${span((Date.parse(ended) - Date.parse(started)) * 1000)}`)],
     badge(outcome.replace("_", " "), TONES[outcome]),
     mode,
     principal,
-    [h("code", "value", input), name && note(name)],
+    [h("code", "expression", input), name && note(name)],
     shown.map(([key, label]) => `${whole(counts[key])} ${label}`).join(", "),
   ];
 }
