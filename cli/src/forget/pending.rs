@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use serde_json::json;
+use stoa_client::AdminError;
 use stoa_erasure::{ErasureError, Purge, Status};
+use stoa_protocol::ErrorCode;
 use stoa_protocol::erasure_status::{ErasureId, ErasureQuery, ErasureUpdate, TableUpdate};
 
 use super::{ForgetCommand, INCOMPLETE};
@@ -16,8 +18,14 @@ impl ForgetCommand {
         let client = self.connect.client().await?;
         for location in &self.untrack_history {
             let location = location.trim_end_matches('/');
-            client.update_erasures(ErasureUpdate::Table((location.to_owned(), TableUpdate::Untrack))).await?;
-            note(&format!("erasures no longer wait for {location}"));
+            match client.update_erasures(ErasureUpdate::Table((location.to_owned(), TableUpdate::Untrack))).await {
+                Ok(_) => note(&format!("erasures no longer wait for {location}")),
+                // A request that was retried finds it gone.
+                Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::NotFound => {
+                    note(&format!("{location} is not tracked; `stoa forget --status --pending` shows exact locations"));
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
         let statuses = match self.id {
             _ if self.purge => self.purge(client, self.id).await?,
