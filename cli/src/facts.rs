@@ -85,7 +85,8 @@ pub(super) fn add_json(to: &mut Value, facts: &Facts) {
 
 /// Adds the rows to the JSON of a group.
 pub(super) fn add_rows_json(to: &mut Value, facts: &Facts, targets: Option<&[Freshness]>, now_us: i64) {
-    let (promised, is_kept) = promise(facts, targets, now_us).unzip();
+    // `fresh` is about the newest event alone.
+    let (promised, is_kept) = promise(facts, None, now_us).unzip();
     to["rows"] = facts.rows.rows.into();
     to["rows_sampled"] = facts.rows.sampled.into();
     to["last_write_us"] = facts.rows.written_us.into();

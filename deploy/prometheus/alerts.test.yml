@@ -936,3 +936,20 @@ tests:
               summary: Some freshness targets cannot be evaluated.
               description: Their alerts cannot fire. Run `stoa health` for the reason.
               runbook: docs/operations/runbook.md#stoafreshnessunknown
+
+  # A new metadata leader takes 20 minutes to reach the view, and finds it repaired. Another view stays pending.
+  - interval: 1m
+    input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="drifting", project="shop", owner="ranking", view="shop/rank@1"}', values: 1x40 stale}
+      - {series: 'stoa_data_unknown{job="stoa", instance="new", kind="drifting", view="shop/rank@1"}', values: _x42 1x20 stale}
+      - {series: 'stoa_data_unknown{job="stoa", instance="new", kind="drifting", view="shop/search@1"}', values: _x42 1x60}
+    alert_rule_test:
+      - {alertname: StoaViewDrifting, eval_time: 66m, exp_alerts: []}
+      - alertname: StoaViewDrifting
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: ranking, view: shop/rank@1}
+            exp_annotations:
+              summary: Features of shop/rank@1 differ from its training set.
+              description: Run `stoa health` for the features. Repair their pipeline, or train on newer data.
+              runbook: docs/operations/runbook.md#stoaviewdrifting

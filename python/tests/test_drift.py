@@ -253,6 +253,23 @@ def test_listed_features_and_advancing_times_are_ignored(client, define):
         define(types, ignore_drift=["typo"])
 
 
+def test_many_strings_are_collected_a_few_at_a_time(define, load, monkeypatch):  # noqa: F811
+    texts = {f"s{n}": ["a", None, None] for n in range(_statistics.TEXTS_PER_QUERY + 2)}
+    _, view = define({"x": "Int64"} | dict.fromkeys(texts, "String"))
+    sample, collected = _statistics._sample, []
+
+    def count_texts(*arguments):
+        rows = sample(*arguments)
+        collected.append(sum(value == "a" for row in rows for value in row))
+        return rows
+
+    monkeypatch.setattr(_statistics, "_sample", count_texts)
+    data = load(pa.table({"id": range(3), "x": [1, 1, None], **texts}))
+    entries = json.loads(_statistics.profile(data, view._open().definition()))["features"]
+    assert collected == [_statistics.TEXTS_PER_QUERY, 2]
+    assert [(entry["nulls"], entry["missing"]) for entry in entries] == [(1, 1)] + [(2, 1)] * len(texts)
+
+
 @pytest.fixture
 def own_cluster(tmp_path):
     """In a shared cluster, a comparison would wait for those of all other tests' views."""
@@ -274,11 +291,14 @@ def test_the_cluster_reports_drift_until_a_remedy_is_followed(own_cluster):
         ids = np.arange(300, dtype="int32")
         return pa.table({"id": ids, "price": ids * factor, "age": ids + days, "day": pa.array(ids + days, pa.date32())})
 
-    def reports(*wanted, views=1):
+    def health():
         try:
-            report = json.loads(command(client, "health", "--view", view.name, "--json"))
+            return json.loads(command(client, "health", "--view", view.name, "--json"))
         except subprocess.CalledProcessError as unhealthy:
-            report = json.loads(unhealthy.output)
+            return json.loads(unhealthy.output)
+
+    def reports(*wanted, views=1):
+        report = health()
         found = [(one["reason"], one.get("feature")) for one in report["problems"] if one["kind"] == "drifting"]
         return (report["evaluated"]["drifting"], report["unknown"], found) == (views, [], list(wanted))
 
@@ -296,5 +316,15 @@ def test_the_cluster_reports_drift_until_a_remedy_is_followed(own_cluster):
     eventually(reports)
     group.delete({"id": range(50, 300)})
     eventually(lambda: reports(("rows_lost", None)))
+
+    # This profile has no row count, and lacks two features.
+    [price, *_] = json.loads(profile)["features"]
+    group.write(rows(6.0, 0).slice(0, 50))
+    save(client, view, rows(1.0, 0), profile=json.dumps({"version": 1, "features": [price]}))
+    eventually(lambda: re.search("price, day: .*current Python package.*`ignore_drift`", str(health()["unknown"])))
+    client.apply(replace(served, ignore_drift=["age", "price"]))
+    eventually(lambda: "day: Not in the training set's profile" in str(health()["unknown"]))
+    client.apply(replace(served, ignore_drift=["age", "price", "day"]))
+    eventually(reports)
     client.apply(replace(served, drift_interval="never"))
     eventually(lambda: reports(views=0))

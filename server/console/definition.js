@@ -108,7 +108,9 @@ function liveFacts(kind, path, feature) {
 
 /** @param {Facts} facts @param {string} feature */
 function rowFacts(facts, feature) {
-  const verdict = facts.fresh != null && (facts.fresh ? badge("met", "serves") : badge("missed", "troubled"));
+  // An old newest event misses the target, but a recent one need not meet it.
+  const isMet = facts.fresh && facts.freshness?.find((target) => !target.feature)?.fresh;
+  const verdict = isMet != null && (isMet ? badge("met", "serves") : badge("missed", "troubled"));
   return {
     Rows: whole(facts.rows),
     "Newest event": ago(facts.newest_event_us),

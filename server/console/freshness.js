@@ -55,6 +55,10 @@ async function load(group) {
 /** @param {Facts | null} facts */
 function inWords(facts) {
   if (facts?.newest_event_us == null) return facts?.complete ? "no rows" : "unknown";
-  if (facts.fresh === false) return h("span", "state troubled", `late: ${ago(facts.newest_event_us)}`);
-  return h("span", facts.fresh ? "state serves" : "", ago(facts.newest_event_us));
+  const missed = facts.freshness?.find(({ fresh }) => !fresh);
+  if (missed || facts.fresh === false) {
+    const time = missed ? missed.as_of_us : facts.newest_event_us;
+    return h("span", "state troubled", time == null ? "late" : `late: ${ago(time)}`);
+  }
+  return h("span", facts.freshness?.length ? "state serves" : "", ago(facts.newest_event_us));
 }

@@ -40,6 +40,7 @@ type Facts = {
   complete: boolean;
   rows: Maybe;
   fresh: boolean | null;
+  freshness?: Freshness[];
   freshness_us: Maybe;
   last_write_us: Maybe;
   newest_event_us: Maybe;

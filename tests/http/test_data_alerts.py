@@ -16,7 +16,7 @@ from ports import free_ports
 
 RULES = (REPOSITORY / "deploy/prometheus/alerts.yml").read_text()
 # The others judge the machine, which may be slow, and has no backup.
-DATA_ALERTS = "|".join(re.findall(r"alert: (\w+)\n.*(?:stoa_data_|MemoryFull)", RULES))
+DATA_ALERTS = "|".join(re.findall(r"alert: (\w+)\n(?:.*>-\n)?.*(?:stoa_data_|MemoryFull)", RULES))
 
 
 @contextmanager

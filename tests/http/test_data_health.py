@@ -71,7 +71,9 @@ def test_one_recent_or_future_row_does_not_hide_a_stopped_job(cluster, key):
     [problem] = group.expect("stale/group")
     assert problem["owner"] == "sales"
     assert problem["figures"]["age_seconds"] == pytest.approx(OLD.total_seconds(), rel=0.01)
-    assert cluster.ask("GET", f"/v1/groups/{group.name}/facts", key).json()["fresh"] is False
+    facts = cluster.ask("GET", f"/v1/groups/{group.name}/facts", key).json()
+    for found in (facts, json.loads(cluster.stoa("describe", group.name, "--json"))):
+        assert (found["fresh"], found["freshness"][0]["fresh"]) == (True, False)
     assert "not met" in cluster.stoa("describe", group.name)
     done = cluster.run("health", "--group", group.name)
     assert done.returncode == 3
@@ -189,6 +191,17 @@ def test_rows_are_counted_once_by_status(cluster, key, level):
     # A hedged read counts at two nodes. A wrong count is wrong in every round.
     until("a round with exact counts", lambda: counted() == [11, 3, 5, 0, 19, 0])
     unwritten.expect("empty/no_rows")
+
+
+@pytest.mark.full
+def test_a_new_leader_exports_problems_while_it_waits_for_the_old_one(tmp_path):
+    with Cluster(tmp_path) as cluster:
+        cluster.apply(CATALOG)
+        Group(cluster, "", "late", freshness="1h").load(range(10), OLD)
+        old = until("a leader", lambda: next((n for n in NODES if "stoa_data_unknown{" in scrape(cluster, n)), None))
+        cluster.kill(old)
+        until("a new leader", lambda: cluster.run("health", "--group", "crm/late@1").returncode == 3)
+        assert total(scrape(cluster, *set(NODES) - {old}), "stoa_data_problems", kind="stale") == 1
 
 
 @pytest.mark.full

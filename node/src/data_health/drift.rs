@@ -9,6 +9,7 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::data_health::{Problem, kind};
 use stoa_protocol::drift::DriftInterval;
 use stoa_protocol::training::TrainingSet;
+use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_raft::root::{RootMachine, RootState};
 
 use super::findings::Findings;
@@ -19,6 +20,9 @@ use crate::health::lock;
 const POLL_EVERY: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
+/// The reason of a view that this leader has no result for. Its alert, if any, must stay.
+pub(super) const PENDING: &str = "pending";
+
 /// The last comparison of each view.
 pub(super) type Comparisons = BTreeMap<FullName, Comparison>;
 
@@ -27,14 +31,17 @@ pub(super) struct Comparison {
     created_us: i64,
     at: BootTime,
     has_failed: bool,
-    problems: Vec<Problem>,
+    /// Of the last comparison that succeeded.
+    problems: Option<Vec<Problem>>,
     unknown: Option<String>,
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// The training sets, without profiles, whose views are due for a comparison, and when to ask again.
     pub async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
-        let state = match self.root_replica().filter(|root| root.leads()) {
+        // Older nodes would audit the samples, and list this node as a reader.
+        let is_supported = self.state().cluster_version >= QUALITY_VERSION;
+        let state = match self.root_replica().filter(|root| is_supported && root.leads()) {
             Some(root) => root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok(),
             None => None,
         };
@@ -56,8 +63,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
         let (mut all, has_failed) = (lock(&self.data_health.drift), outcome.is_err());
         // A failure must not resolve an alert.
-        let (problems, unknown) = outcome.unwrap_or_else(|why| {
-            let previous = all.remove(&set.view).map(|last| last.problems).unwrap_or_default();
+        let (problems, unknown) = outcome.map(|(found, unknown)| (Some(found), unknown)).unwrap_or_else(|why| {
+            let previous = all.remove(&set.view).and_then(|last| last.problems);
             (previous, Some(format!("The comparison with training set {} failed: {why}.", set.name)))
         });
         let comparison = Comparison { created_us: set.created_us, at: self.now(), has_failed, problems, unknown };
@@ -68,17 +75,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let all = lock(&self.data_health.drift);
         for (set, _) in monitored(state) {
             let view = Some(Subject::View(set.view.clone()));
-            let unknown = match all.get(&set.view).filter(|last| last.created_us == set.created_us) {
-                None => Some(format!("The view has not been compared with training set {} yet.", set.name)),
-                Some(last) => {
-                    findings.add_evaluated(kind::DRIFTING, view.clone(), None);
-                    findings.problems.extend_from_slice(&last.problems);
-                    last.unknown.clone()
-                }
+            let last = all.get(&set.view).filter(|last| last.created_us == set.created_us);
+            let (problems, unknown) = match last {
+                Some(last) => (last.problems.as_ref(), last.unknown.clone()),
+                None => (None, Some(format!("The view has not been compared with training set {} yet.", set.name))),
             };
-            if let Some(cause) = unknown {
-                findings.add_unknown(kind::DRIFTING, view, cause);
+            if let Some(problems) = problems {
+                findings.add_evaluated(kind::DRIFTING, view.clone(), None);
+                findings.problems.extend_from_slice(problems);
             }
+            let reason = if problems.is_none() { PENDING } else { "" };
+            findings.unknown.extend(unknown.map(|cause| Problem::new(kind::DRIFTING, reason, view, cause)));
         }
     }
 }

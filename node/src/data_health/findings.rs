@@ -4,6 +4,7 @@ use stoa_catalog::{Catalog, Sight, Who};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::data_health::{Coverage, DataHealth, Freshness, LISTED_MAX, Problem, kind};
 
+use super::pace;
 use super::scope::Scope;
 
 #[derive(Default)]
@@ -42,13 +43,18 @@ impl Findings {
         self.freshness.sort_by_key(|target| target.is_met);
     }
 
-    pub fn report(&self, catalog: &Catalog, who: &Who, scope: &Scope) -> DataHealth {
-        let is_shown = |finding: &&Problem| match &finding.subject {
+    pub async fn report(&self, catalog: &Catalog, who: &Who, scope: &Scope) -> DataHealth {
+        let is_shown = |finding: &Problem| match &finding.subject {
             None => scope.subject.is_none(),
             Some(subject) => scope.includes(subject, finding.label("group").as_deref()) && sees(catalog, who, finding),
         };
-        let [problems, evaluated] =
-            [&self.problems, &self.evaluated].map(|all| Vec::from_iter(all.iter().filter(is_shown)));
+        let (mut problems, mut evaluated) = (Vec::new(), Vec::new());
+        for (all, shown) in [(&self.problems, &mut problems), (&self.evaluated, &mut evaluated)] {
+            for (at, finding) in all.iter().enumerate() {
+                shown.extend(is_shown(finding).then_some(finding));
+                pace(at).await;
+            }
+        }
         let count = |all: &[&Problem], kind: &str| all.iter().filter(|finding| finding.kind == kind).count() as u64;
         let mut report = DataHealth::default();
         report.evaluated_us = self.now_us;

@@ -13,7 +13,7 @@ use stoa_protocol::{FeatureGroup, NodeId};
 use stoa_raft::root::RootState;
 
 use super::findings::Findings;
-use super::{duration, name_of, percent, subject_of};
+use super::{duration, name_of, pace, percent, subject_of};
 use crate::Node;
 
 /// Low enough for incremental jobs, and too high for a few manual corrections.
@@ -37,12 +37,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         findings: &mut Findings,
     ) {
         let (catalog, mut online) = (&state.catalog, Vec::new());
-        for &group in groups {
+        let streamed = BTreeSet::from_iter(catalog.sources().map(|source| source.group));
+        for (at, &group) in groups.iter().enumerate() {
+            pace(at).await;
             let is_primary = catalog.is_primary(&group.project);
             if !is_primary && (catalog.is_offline(group) || !catalog.wants_mirror(group)) {
                 continue;
             }
-            let targets = targets(catalog, group);
+            let targets = targets(catalog, group, streamed.contains(&group.id));
             if catalog.is_offline(group) {
                 judge_offline(state, group, targets, findings);
             } else if state.is_restoring(group.id) || catalog.check_readable(group.id, &[]).is_err() {
@@ -78,13 +80,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
-fn targets(catalog: &Catalog, group: &FeatureGroup) -> Vec<Target> {
+fn targets(catalog: &Catalog, group: &FeatureGroup, has_source: bool) -> Vec<Target> {
     let (subject, mut targets) = (subject_of(group), Vec::new());
     let options = catalog.extensions(&subject);
     if let Some(target_us) = catalog.about(&subject).and_then(|about| about.fresh_us) {
         // A member that only has a grant does not know the sources. The project's own cluster is stricter.
         let may_stream = group.has_aggregates()
-            || catalog.sources_of(group.id).next().is_some()
+            || has_source
             || catalog.federation().is_some_and(|of| !of.is_home() && !catalog.hosts(&of.name, &group.project));
         let share = options.and_then(|options| options.value::<FreshnessShare>().ok()?);
         let share = share.map_or(if may_stream { 0.0 } else { SHARE_DEFAULT }, FreshnessShare::value);

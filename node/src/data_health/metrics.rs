@@ -6,6 +6,7 @@ use stoa_catalog::Catalog;
 use stoa_protocol::about::Subject;
 use stoa_protocol::data_health::kind;
 
+use super::drift::PENDING;
 use super::findings::{Findings, owner};
 use crate::telemetry::metrics::{OTHER, register};
 
@@ -34,9 +35,19 @@ pub(super) fn export(findings: &Findings, catalog: &Catalog) -> Vec<MetricFamily
         problems.with_label_values(&labels).inc();
     }
 
-    let unknown = gauge("stoa_data_unknown", "Number of things that `stoa health` could not evaluate.", &["kind"]);
-    kind::ALL.iter().for_each(|kind| unknown.with_label_values(&[kind]).set(0.0));
-    findings.unknown.iter().for_each(|finding| unknown.with_label_values(&[&finding.kind]).inc());
+    let unknown = gauge(
+        "stoa_data_unknown",
+        "Number of things that `stoa health` could not evaluate. `view` names up to 2,000 views that await their \
+         first drift comparison.",
+        &["kind", "view"],
+    );
+    kind::ALL.iter().for_each(|kind| unknown.with_label_values(&[*kind, ""]).set(0.0));
+    let mut named = 0;
+    for finding in &findings.unknown {
+        let view = finding.label("view").filter(|_| finding.reason == PENDING && named < NAMED_MAX);
+        named += usize::from(view.is_some());
+        unknown.with_label_values(&[finding.kind.as_str(), view.as_deref().unwrap_or_default()]).inc();
+    }
 
     let labels = ["project", "owner", "group", "feature"];
     let timestamps = gauge(

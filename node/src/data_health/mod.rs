@@ -22,6 +22,7 @@ use stoa_env::{BootTime, Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::data_health::{DataHealth, NodeFindings};
+use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroup, NodeId};
 use stoa_raft::root::RootState;
 
@@ -34,6 +35,10 @@ use scope::Scope;
 const NODE_LIMIT: Duration = Duration::from_secs(2);
 /// How long a scrape waits for an evaluation before it uses the previous one.
 const SCRAPE_LIMIT: Duration = Duration::from_secs(1);
+/// The same without a previous one. A new leader usually waits `NODE_LIMIT` for the node that it replaced.
+const FIRST_SCRAPE_LIMIT: Duration = Duration::from_secs(4);
+/// The feature groups or findings that are handled before reads get a turn.
+const STEP_ITEMS: usize = 256;
 /// An evaluation is reused for this long per freshness target, which keeps sampling to a few percent of a core.
 const REUSE_PER_TARGET: Duration = Duration::from_millis(50);
 const REUSE_PER_GROUP: Duration = Duration::from_millis(2);
@@ -54,7 +59,8 @@ pub(crate) struct Monitor {
 impl<D: Disk, T: Transport> Node<D, T> {
     /// The data health metrics if this node leads the metadata group, and none otherwise.
     pub async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
-        if !self.root_replica().is_some_and(|root| root.leads()) {
+        // Before that version, other nodes cannot be asked, and the remedies of the alerts are refused.
+        if !self.root_replica().is_some_and(|root| root.leads()) || self.state().cluster_version < QUALITY_VERSION {
             return Vec::new();
         }
         let (node, (done, finished)) = (self.clone(), tokio::sync::oneshot::channel());
@@ -62,10 +68,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
         stoa_env::spawn("evaluate data health", async move {
             _ = done.send(node.evaluate_all(NODE_LIMIT).await);
         });
-        _ = stoa_env::timeout(SCRAPE_LIMIT, finished).await;
-        let last = lock(&self.data_health.last).clone();
-        let recent = last.filter(|(_, began)| self.now().since(*began) < EXPORTED_AGE_MAX);
-        recent.map(|(findings, _)| metrics::export(&findings, &self.state().catalog)).unwrap_or_default()
+        let previous = self.recent_findings();
+        _ = stoa_env::timeout(if previous.is_some() { SCRAPE_LIMIT } else { FIRST_SCRAPE_LIMIT }, finished).await;
+        let findings = self.recent_findings().or(previous);
+        findings.map(|findings| metrics::export(&findings, &self.state().catalog)).unwrap_or_default()
+    }
+
+    fn recent_findings(&self) -> Option<Arc<Findings>> {
+        let (findings, began) = lock(&self.data_health.last).clone()?;
+        (self.now().since(began) < EXPORTED_AGE_MAX).then_some(findings)
     }
 
     pub(crate) async fn report_data_health(
@@ -79,7 +90,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             true => Arc::new(self.evaluate(&state, &scope).await),
             false => self.evaluate_all(limit).await?,
         };
-        Ok(findings.report(&state.catalog, &who, &scope))
+        Ok(findings.report(&state.catalog, &who, &scope).await)
     }
 
     async fn evaluate_all(&self, limit: Duration) -> Result<Arc<Findings>, ErrorBody> {
@@ -103,8 +114,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     async fn evaluate(&self, state: &RootState, scope: &Scope) -> Findings {
         let mut findings = Findings::new(self.cluster_time_us());
         let responsive = self.survey_nodes(state, scope, &mut findings).await;
-        let groups = state.catalog.groups().map(|known| &known.group);
-        let groups = Vec::from_iter(groups.filter(|group| scope.has_group(&name_of(group))));
+        let groups = scope.evaluated_groups(&state.catalog);
         self.evaluate_rows(state, &groups, responsive, &mut findings).await;
         self.evaluate_pipelines(state, &groups, &mut findings).await;
         self.evaluate_drift(state, &mut findings);
@@ -135,6 +145,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         local::merge(problems, state, findings);
         coverage::evaluate(reads, findings);
         responsive
+    }
+}
+
+/// Lets other tasks run at regular positions of a long loop.
+async fn pace(position: usize) {
+    if (position + 1).is_multiple_of(STEP_ITEMS) {
+        tokio::task::yield_now().await;
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use stoa_catalog::{Catalog, Who};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::message::{GroupRequest, ViewRequest};
-use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
 use super::name_of;
 
@@ -45,12 +45,13 @@ impl Scope {
         matches!(self.subject, Some(Subject::Group(_) | Subject::View(_)))
     }
 
-    pub fn has_group(&self, group: &FullName) -> bool {
-        match &self.subject {
-            None => true,
-            Some(Subject::Project(project)) => group.project == *project,
-            Some(_) => self.groups.contains(group),
+    /// The report on a project is taken from the evaluation of all feature groups.
+    pub fn evaluated_groups<'a>(&self, catalog: &'a Catalog) -> Vec<&'a FeatureGroup> {
+        if !self.is_narrow() {
+            return catalog.groups().map(|known| &known.group).collect();
         }
+        let named = self.groups.iter().filter_map(|of| catalog.group_named(&of.project, &of.name, of.version));
+        named.map(|known| &known.group).collect()
     }
 
     /// Whether it includes a finding about `subject`, which may also concern a feature group.

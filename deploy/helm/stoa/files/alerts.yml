@@ -458,8 +458,12 @@ groups:
           description: See `stoa loads` and the output of the job, then run it again.
           runbook: docs/operations/runbook.md#stoaloadfailed
 
+      # The second part keeps the alert until a new metadata leader has compared the view.
       - alert: StoaViewDrifting
-        expr: max without (instance, kind, reason, group, feature) (max_over_time(stoa_data_problems{kind="drifting"}[2m])) > 0
+        expr: >-
+          max without (instance, kind, reason, group, feature) (max_over_time(stoa_data_problems{kind="drifting"}[2m])) > 0
+          or max without (instance, kind, reason, group, feature) (max_over_time(stoa_data_problems{kind="drifting"}[1h]))
+          and ignoring (project, owner) max without (instance, kind) (max_over_time(stoa_data_unknown{kind="drifting"}[2m]))
         for: 30m
         labels: {severity: warning}
         annotations:

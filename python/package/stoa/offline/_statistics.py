@@ -28,6 +28,8 @@ PROFILE_KEYS = 20_000
 PROFILE_VECTORS = 2_000
 CATEGORIES_MAX = 20
 FEATURES_PER_QUERY = 64
+# Spark's driver then receives about 80 million characters at most.
+TEXTS_PER_QUERY = 8
 # DuckDB keeps every value in memory to compute quantiles.
 VALUES_PER_QUERY = 20_000_000
 
@@ -75,8 +77,11 @@ def profile(data: Any, view: Mapping[str, Any], online_rows: Mapping[int, Sequen
     for (group, keys), members in sources.items():
         online = {"online_rows": online_rows[group]} if online_rows and group in online_rows else {}
         for batch in _batches(members, FEATURES_PER_QUERY):
-            for levels in _entries(engine, batch, max(1, distinct[keys] // PROFILE_KEYS)):
-                entries[levels[0]["name"]] = [entry | online for entry in levels]
+            # A key whose features are all null may have had no row at all.
+            is_missing = " AND ".join(f"{engine.quote(feature.name)} IS NULL" for feature in batch)
+            for part in _limit_texts(batch):
+                for levels in _entries(engine, part, is_missing, max(1, distinct[keys] // PROFILE_KEYS)):
+                    entries[levels[0]["name"]] = [entry | online for entry in levels]
     return _encode([entries[feature.name] for feature in features])
 
 
@@ -193,6 +198,12 @@ def _batches(features: Sequence[_Feature], size: int) -> Iterator[Sequence[_Feat
     return (features[start : start + size] for start in range(0, len(features), size))
 
 
+def _limit_texts(features: Sequence[_Feature]) -> list[Sequence[_Feature]]:
+    """Splits features into parts with at most `TEXTS_PER_QUERY` strings or lists of strings."""
+    excess = [feature for feature in features if "String" in (feature.type, feature.item_type)][TEXTS_PER_QUERY:]
+    return [[feature for feature in features if feature not in excess], *_batches(excess, TEXTS_PER_QUERY)]
+
+
 def _measure(engine: _DuckDB | _Spark, column: str, kind: str, characters: int = CATEGORY_CHARS_MAX) -> str:
     """The SQL for what is summarized of a value of a type: a string for categories, otherwise a double."""
     if kind in ("Bool", "String"):
@@ -256,7 +267,9 @@ def _sample(engine: _DuckDB | _Spark, keys: Sequence[str], values: Sequence[str]
     return engine.query(columns, sql)
 
 
-def _entries(engine: _DuckDB | _Spark, features: Sequence[_Feature], one_in: int) -> Iterator[list[Entry]]:
+def _entries(
+    engine: _DuckDB | _Spark, features: Sequence[_Feature], is_missing: str, one_in: int
+) -> Iterator[list[Entry]]:
     """The profile's entries for features with the same feature group and keys, at each level of detail."""
     keys, selected = features[0].keys, []
     for feature in features:
@@ -266,9 +279,8 @@ def _entries(engine: _DuckDB | _Spark, features: Sequence[_Feature], one_in: int
             position = f"abs({engine.hash(keys * 2)} % nullif({engine.measures['Array'].format(column)}, 0))"
             selected.append((f"{engine.item}({column}, CAST({position} + 1 AS INT))", feature.item_type))
     measures = [of if kind.startswith("Int") else _measure(engine, of, kind, TEXT_CHARS_MAX) for of, kind in selected]
-    rows = _sample(engine, keys, measures, one_in)
-    # A key whose features are all null may have had no row at all.
-    missing = sum(all(value is None for value in row) for row in rows)
+    rows = _sample(engine, keys, [*measures, f"({is_missing})"], one_in)
+    missing = sum(row[-1] for row in rows)
     columns = ([value for value in column if value is not None] for column in zip(*rows, strict=True))
     for feature in features:
         values = next(columns, [])

@@ -26,7 +26,7 @@ use crate::node::Node;
 /// How long an answer waits until this node's copy of the catalog has a change.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
 /// A busy node must not cost a scrape its other metrics.
-const HEALTH_LIMIT: Duration = Duration::from_secs(2);
+const HEALTH_LIMIT: Duration = Duration::from_millis(4_500);
 
 pub(super) trait Host: Send + Sync {
     fn info(&self) -> &NodeInfo;

@@ -24,6 +24,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const PROBLEMS_MAX: usize = 20;
 const REMEDY: &str = "Repair the pipeline. If the change is intended, save a new training set or add the affected \
                       features to the view's `ignore_drift`.";
+const NOT_PROFILED: &str = "Not in the training set's profile, which has room for several hundred features.";
+const OPT_OUT: &str =
+    "To leave them unmonitored, add them to the view's `ignore_drift`, or set `drift_interval: never`.";
 
 pub(super) async fn watch<T: Transport>(node: Weak<Node<RealDisk, T>>, credentials: watch::Receiver<Credentials>) {
     while let Some(strong) = node.upgrade() {
@@ -71,12 +74,12 @@ async fn compare(client: &Client<RealTransport>, set: &TrainingSet) -> anyhow::R
     let view = client.view_of(&definition)?;
     let found = report(client, Target::View(view.plan()), &[], Some(&set.name)).await?;
     ensure!(found.complete, "some partitions are unavailable");
-    Ok((problems(set, &definition, &found), found.features.iter().find_map(unjudged)))
+    Ok((problems(set, &definition, &found), unjudged(&found)))
 }
 
 fn problems(set: &TrainingSet, definition: &ViewAnswer, found: &Report) -> Vec<Problem> {
     let mut reported = BTreeSet::new();
-    let problem = |FeatureReport { statistics: feature, drift_cause }: &FeatureReport| {
+    let problem = |FeatureReport { statistics: feature, drift_cause, .. }: &FeatureReport| {
         let level = feature.drift.as_ref()?.level;
         let cause = drift_cause.as_ref().filter(|cause| !cause.ignored && level == DriftLevel::Major)?;
         let source = definition.view.features.iter().find(|of| of.name == feature.name)?;
@@ -96,8 +99,20 @@ fn problems(set: &TrainingSet, definition: &ViewAnswer, found: &Report) -> Vec<P
     found.features.iter().filter_map(problem).take(PROBLEMS_MAX).collect()
 }
 
-/// Why a feature was not compared, if somebody can change that.
-fn unjudged(feature: &FeatureReport) -> Option<String> {
-    let cause = feature.drift_cause.as_ref().filter(|cause| !cause.ignored && cause.code.starts_with("older_"))?;
-    Some(format!("{}: {}", feature.statistics.name, cause.message))
+/// The features that were not fully compared, if somebody can change that, and why the first one was not.
+fn unjudged(found: &Report) -> Option<String> {
+    let (mut names, mut first) = (Vec::new(), None);
+    for feature in found.features.iter().filter(|feature| !feature.is_ignored) {
+        let why = match &feature.drift_cause {
+            Some(cause) if cause.code.starts_with("older_") => cause.message.as_str(),
+            None if feature.statistics.drift.is_none() => NOT_PROFILED,
+            _ => continue,
+        };
+        first = first.or(Some(why));
+        names.push(feature.statistics.name.as_str());
+    }
+    let more = names.len().saturating_sub(PROBLEMS_MAX);
+    names.truncate(PROBLEMS_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    Some(format!("{}{more}: {} {OPT_OUT}", names.join(", "), first?))
 }

@@ -54,7 +54,8 @@ impl Finding {
     }
 
     pub fn older_profile(lacks: &str) -> Self {
-        let message = format!("The training set's profile does not record {lacks}; save a new training set.");
+        let message =
+            format!("The profile does not record {lacks}; save a new training set with the current Python package.");
         Self::new(DriftLevel::Inconclusive, "older_profile", message)
     }
 

@@ -46,7 +46,7 @@ pub const PERCENTILES: [usize; 7] = [1, 5, 25, 50, 75, 95, 99];
 const VALUES_MAX: usize = 2 << 20;
 const TRAINING_SET_LIMIT: Duration = Duration::from_secs(10);
 const NO_ROW_COUNT: &str = "Lost rows may go unnoticed, because the training set's profile lacks a count of online rows; \
-                            save a new training set.";
+                            save a new training set with the current Python package.";
 
 /// The statistics of a feature group's or view's features, with the causes of drift.
 #[derive(Debug, Serialize, ToSchema)]
@@ -79,6 +79,9 @@ pub struct FeatureReport {
     pub statistics: FeatureStatistics,
     /// Null if `drift` is null or its level is `none`.
     pub drift_cause: Option<DriftCause>,
+    /// Whether it is listed in `ignore_drift`.
+    #[serde(skip)]
+    pub(crate) is_ignored: bool,
 }
 
 /// A [`Report`] without causes and notes.
@@ -250,6 +253,7 @@ pub async fn report<T: Transport>(
         features.push(FeatureReport {
             statistics: FeatureStatistics::new(&column, &sampled.live, baseline, drift),
             drift_cause: cause.flatten().map(|cause| DriftCause { ignored: cause.ignored || is_ignored, ..cause }),
+            is_ignored,
         });
         tokio::task::yield_now().await;
     }

@@ -31,9 +31,10 @@ pub struct Facts {
     newest_event_us: Option<i64>,
     /// The freshness target set by the owner.
     freshness_us: Option<i64>,
-    /// Whether the freshness target is met. Null if there is none, or it cannot be evaluated now.
+    /// Whether the newest event is within that target. Alerts use `freshness`, which may require more than one row.
     fresh: Option<bool>,
     /// The targets of the feature group and its features that can be evaluated now.
+    #[schema(required = false)]
     freshness: Vec<FreshnessStatus>,
     /// Sampled fraction of nulls (0 to 1) for each feature that the caller may read.
     null_shares: BTreeMap<String, f64>,
@@ -94,12 +95,8 @@ pub(super) async fn group_facts(asker: Asker, At(named): At<Named>) -> Answer<Fa
     let shares = group
         .live_features()
         .filter_map(|(at, feature)| Some((feature.name.clone(), facts.rows.null_share(at.into())?)));
-    let mut facts = Facts { rows: Some(facts.rows.rows), null_shares: shares.collect(), ..facts.into() };
-    if let Some(targets) = targets {
-        facts.fresh = targets.iter().find(|target| target.feature.is_none()).map(|target| target.is_met);
-        facts.freshness = targets.iter().map(Into::into).collect();
-    }
-    Ok(Json(facts))
+    let freshness = targets.iter().flatten().map(Into::into).collect();
+    Ok(Json(Facts { rows: Some(facts.rows.rows), null_shares: shares.collect(), freshness, ..facts.into() }))
 }
 
 /// Get a view's reader statistics
