@@ -325,7 +325,7 @@ fn call_root<'a, T: Transport>(
             tagged.fields.set(REQUEST_ID, Some(&id));
             let states_version = matches!(
                 kind,
-                AnyKind::Base(Kind::Sync | Kind::Backup)
+                AnyKind::Base(Kind::Sync | Kind::Backup | Kind::Histories)
                     | AnyKind::Added(AddedKind::BackupExtended | AddedKind::HoldGroups | AddedKind::ListGenerations)
                     | AnyKind::Added(AddedKind::RecordLoad)
             );

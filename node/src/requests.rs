@@ -627,7 +627,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 Box::pin(self.report_sources(asked!(ReportSources), &fields, limit)).await
             }
             ControlKind::ControlSource => Box::pin(self.control_source(asked!(ControlSource), attempt)).await,
-            ControlKind::Histories => Box::pin(self.histories(&asked!(Histories).0, limit)).await,
+            ControlKind::Histories => {
+                Box::pin(self.histories(&asked!(Histories).0, client_version!(Histories), limit)).await
+            }
             ControlKind::ReportHistory => Box::pin(self.report_history(asked!(ReportHistory), attempt)).await,
             ControlKind::FlushHistory => Box::pin(self.flush_history(asked!(FlushHistory), attempt)).await,
             ControlKind::TrainingSets => Box::pin(self.training_sets(asked!(TrainingSets), limit)).await,

@@ -91,6 +91,10 @@ impl Group {
         Ok(all.iter().filter(|of| of.group == self.group.definition().id).map(|of| of.definition.full_name()).collect())
     }
 
+    fn checks_fingerprint(&self) -> u64 {
+        self.group.checker().checks().fingerprint()
+    }
+
     fn has_event_id(&self) -> bool {
         self.group.definition().has_event_id()
     }
@@ -137,7 +141,17 @@ impl Group {
         let names: Vec<&str> = features.iter().map(String::as_str).collect();
         let writer = self.group.writer(&names, options).map_err(of_write)?;
         let rows = self.rows(&names, &keys, events)?;
-        let batches = self.engine.wait(py, writer.write_rows(&rows))?.map_err(of_write)?;
+        let group = &*self.group;
+        let write = async {
+            // Leaders would reject only their own batches. They still decide if this handle's checks are outdated.
+            if let Err(error) = writer.check_rows(&rows).await
+                && group.reopen().await?.checker().checks() == group.checker().checks()
+            {
+                return Err(error);
+            }
+            writer.write_rows(&rows).await
+        };
+        let batches = self.engine.wait(py, write)?.map_err(of_write)?;
         batches.into_iter().map(|batch| Ok(batch.result.map_err(of_write)?.older.len())).sum()
     }
 }

@@ -13,7 +13,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 import stoa
-from stoa._load_job import LoadJob
+from stoa._load_job import LoadJob, Part
 from stoa._program import PROGRAM
 from stoa.errors import BadRows, Conflict, InvalidInput
 from support import another, command, eventually, variables
@@ -157,6 +157,43 @@ def test_a_check_that_is_added_during_a_replacement_stops_the_switch(shop):
         with pytest.raises(Conflict, match="has not applied the current checks"):
             job.finish([part])
     assert not stored(group)
+
+
+@full
+def test_a_check_that_is_added_during_an_offline_replacement_stops_the_commit(shop, monkeypatch):
+    group = shop(**OFFLINE)
+    with monkeypatch.context() as patch, pytest.raises(Conflict, match="nothing was replaced"):
+        patch.setattr("stoa.offline._offline_write._Load._check_shrink", lambda *_: shop(RANGE, **OFFLINE))
+        group.write(rows(10, 1), replace=True)
+    assert group.write(rows(3), replace=True).replaced == {"rows_before": 0, "rows_after": 3}
+
+
+def test_a_replacement_needs_the_results_of_its_checks(shop):
+    group = shop(BRAND)
+    with LoadJob(group, {"replace": True}, input="rows") as job:
+        job.token.write([rows(10, 0, 10)], 0)
+        with pytest.raises(InvalidInput, match="results of its checks are missing"):
+            job.finish([Part.of_rows(10)])
+    assert not stored(group)
+
+
+def test_a_partial_write_fails_a_check_that_its_own_features_make_false(shop):
+    both = stoa.Check("both", "price < 100 AND brand IS NOT NULL")
+    either = stoa.Check("either", "price < 0 OR brand IS NOT NULL")
+    negated = stoa.Check("negated", "NOT (price > 100 OR brand IS NULL)")
+    report = shop(both, either, negated).write(rows(3, 1).drop(["brand"]), on_bad="skip")
+    assert results(report) == [(3, 1, "failed"), (0, 0, "skipped"), (3, 1, "failed")]
+
+
+def test_the_write_call_of_feast_writes_no_row_if_one_fails(shop):
+    group = shop(RANGE)
+    native, write = group._open(), (["price"], [list(range(50))], [(1, 0, [1.0])] * 49 + [(1, 0, [4321.0])])
+    with pytest.raises(InvalidInput, match="row 49, feature price: fails check price_range"):
+        native.put(*write)
+    assert not stored(group)
+    shop()
+    native.put(*write)
+    assert len(stored(group)) == 50
 
 
 def test_an_open_handle_follows_changes_of_the_checks(client, shop):

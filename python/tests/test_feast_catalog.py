@@ -122,6 +122,7 @@ def test_apply_keeps_what_was_edited_in_stoa(project: Project) -> None:
     ]
     more = {"sources": [f"feast:{project.name}/sales"], "owner": "007", "event_time": stoa.EventTime("at", "ms")}
     more |= {"late_horizon": "9d", "ttl": "1d", "on_expired": "serve_last", "history": True}
+    more |= {"checks": [stoa.Check("positive", "n > 0", mostly=0.9)], "freshness": "1h", "freshness_share": 0.5}
     entity = stoa.Entity(project.name, keys={"shop_id": "Int64"})
     group = stoa.FeatureGroup("sales", project=project.name, entity=entity, features=features, **more)
     project.client.apply(stoa.Project(project.name), entity, group)

@@ -68,7 +68,7 @@ def test_expectations_become_checks_or_are_reported(cluster):
         ("values_to_be_between", {"column": "price", "min_value": 0, "max_value": 99.5, "strict_min": True}),
         ("values_to_be_in_set", {"column": "end", "value_set": ["it's", None, "b"]}),
         ("values_to_not_be_null", {"column": "price", "mostly": 0.95}),
-        ("value_lengths_to_be_between", {"column": "end", "min_value": None, "max_value": 4}),
+        ("value_lengths_to_be_between", {"column": "end", "min_value": None, "max_value": 4, "mostly": 0.9}),
         ("mean_to_be_between", {"column": "price", "min_value": 1}),
         ("values_to_be_null", {"column": "price", "row_condition": "id > 1"}),
         ("values_to_be_between", {"column": "id", "min_value": 0}),
@@ -90,8 +90,9 @@ def test_expectations_become_checks_or_are_reported(cluster):
         ("price_range", "price > 0 AND price <= 99.5", None),
         ("end_in_set", "\"end\" IN ('it''s', 'b')", None),
         ("price_not_null", "price IS NOT NULL", 0.95),
-        ("end_length", 'length("end") <= 4', None),
+        ("end_length", 'length("end") <= 4', 0.9),
     ]
+    assert done.stderr.count("nulls now count as passing") == 1
     assert len(left_out(done)) == 3 and "warn" not in done.stdout
     assert imported(validationIngestionPolicy="ALWAYS").stdout.count('"warn"') == 4
     assert "checks:" not in imported(runValidation=False).stdout

@@ -65,6 +65,8 @@ pub struct Job<T: Transport> {
     /// [`details::ROW_FILTER`], or 0.
     pub(super) row_filter: u64,
     pub(super) checks: CheckResults,
+    /// Whether checks can refuse it.
+    needs_checks: bool,
     max_shrink: f64,
     changes: Option<TableRead>,
     pub(super) record: RunningLoad<T>,
@@ -116,6 +118,7 @@ impl<T: Transport> Job<T> {
                 .map(|on_bad| identity_of(&LoadRequest { on_bad, ..request.clone() }, content, options)),
             row_filter,
             checks: CheckResults::default(),
+            needs_checks: options.as_of_us.is_none() && checks.fingerprint() != 0,
             max_shrink,
             changes: options.changes,
             record,
@@ -274,6 +277,10 @@ impl<T: Transport> Job<T> {
             .map_or(Ok(()), Err)?;
         if total.rows_bad > 0 && self.request.on_bad == OnBad::Abort && replacement.staged.is_some() {
             return Err(LoadFailure::BadRows(Box::new(total.clone())));
+        }
+        if self.needs_checks && self.checks.all.is_empty() && total.rows_read > 0 && replacement.staged.is_some() {
+            let why = "nothing was replaced: the results of its checks are missing; pass them to `Job::set_checks`";
+            return Err(refused(self.group.definition(), why.into()));
         }
         let (valid, received) = (total.rows_read - total.rows_bad, total.rows_acknowledged);
         if valid != received {

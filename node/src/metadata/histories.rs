@@ -10,9 +10,11 @@ use stoa_protocol::about::Subject;
 use stoa_protocol::history::{HistoriesAnswer, HistoryReport, HistoryStatus, check_location};
 use stoa_protocol::message::GroupRequest;
 use stoa_protocol::source_status::{PROBLEM_BYTES_MAX, WORKER_NAME_BYTES_MAX};
+use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, Wire};
 use stoa_raft::root::{RootCommand, RootMachine};
 
+use super::older_clients::refuse_unchecked_load;
 use super::propose::Attempt;
 use super::sources::truncate;
 use crate::Node;
@@ -66,9 +68,21 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Some(recorded.histories(&Who::Node, self.cluster_time_us()))
     }
 
-    pub(crate) async fn histories(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
-        let recorded = self.read_metadata(limit, Recorded::of).await?;
-        let histories = recorded.histories(who, self.cluster_time_us());
+    pub(crate) async fn histories(
+        &self,
+        who: &Who,
+        client_version: Option<u32>,
+        limit: Duration,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let (recorded, loads) = self.read_metadata(limit, |of| (Recorded::of(of), of.state().loads.clone())).await?;
+        let (catalog, now_us) = (&recorded.catalog, self.cluster_time_us());
+        let histories = recorded.histories(who, now_us);
+        if client_version < Some(QUALITY_VERSION) {
+            let groups = histories.iter().filter_map(|status| recorded.group(status.group_id).ok());
+            for group in groups.filter(|group| catalog.checks(group).fingerprint() != 0) {
+                refuse_unchecked_load(&loads.list(group, catalog, now_us).loads, who, now_us)?;
+            }
+        }
         Ok(HistoriesAnswer { version: recorded.version, histories }.to_bytes())
     }
 

@@ -13,6 +13,7 @@ use stoa_protocol::message::GroupRequest;
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
+use super::older_clients::mark_unchecked;
 use super::propose::Attempt;
 use crate::Node;
 
@@ -46,7 +47,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
         // Leaders cannot judge a whole load, and never see the rows that go straight to history.
         let is_offline = load.mode == LoadMode::Backfill || state.catalog.is_offline(&group);
         let mut unchecked = CheckResults::default();
-        if client_version < Some(QUALITY_VERSION) && elapsed_us > 0 && (is_offline || load.mode != LoadMode::Replace) {
+        // This is how older clients name the deletes of an offline-only feature group.
+        let skips_checks =
+            client_version < Some(QUALITY_VERSION) && (load.mode, &*load.input) != (LoadMode::Merge, "deletes");
+        if skips_checks
+            && is_offline
+            && load.outcome == LoadOutcome::Running
+            && state.catalog.checks(&group).fingerprint() != 0
+        {
+            mark_unchecked(&mut load);
+        }
+        if skips_checks && elapsed_us > 0 && (is_offline || load.mode != LoadMode::Replace) {
             let checks = state.catalog.checks(&group).all;
             unchecked.extend(checks.iter().filter(|check| is_offline || !check.rejects_rows()).map(CheckResult::new));
         }

@@ -7,15 +7,19 @@ use stoa_protocol::change::DefinitionsAnswer;
 use stoa_protocol::checks::GROUP_CHECKS;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::listing::{ItemKind, ListAnswer};
+use stoa_protocol::loads::{INTERRUPTED_AFTER_US, Load, LoadOutcome};
 use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::on_demand::ON_DEMAND;
 use stoa_protocol::requirements::version_of;
 use stoa_protocol::search::{FoundKind, SearchAnswer};
-use stoa_protocol::tagged::Tagged;
+use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
 use stoa_protocol::versions::{
     AGGREGATES_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, QUALITY_VERSION, SOURCES_VERSION, SPOKEN_VERSIONS,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
+
+/// Set in the details of a running load that writes straight to history and knows no checks.
+const UNCHECKED: Tag<bool> = Tag::new(90);
 
 /// Encodes the response to `View`. An older client would return only the stored features, so it gets an error.
 pub(crate) fn encode_view(
@@ -47,6 +51,27 @@ pub(crate) fn encode_group(group: FeatureGroup, catalog: &Catalog, who: &Who, cl
     let is_sent = client_version >= Some(QUALITY_VERSION) && !checks.all.is_empty();
     response.fields.set(GROUP_CHECKS, is_sent.then_some(&checks));
     response.to_bytes()
+}
+
+/// Marks an older client's backfill or offline-only write for [`refuse_unchecked_load`].
+pub(crate) fn mark_unchecked(load: &mut Load) {
+    let mut fields = TaggedFields::from_bytes(&load.details).unwrap_or_default();
+    fields.set(UNCHECKED, Some(&true));
+    load.details = fields.to_bytes();
+}
+
+/// Such a load ignores an error from its first record, but not from the `Histories` request that follows. Only the
+/// principal links the two, so its other older clients get this error too until the load has ended.
+pub(crate) fn refuse_unchecked_load(loads: &[Load], who: &Who, now_us: i64) -> Result<(), ErrorBody> {
+    let is_starting = |load: &&Load| {
+        load.outcome == LoadOutcome::Running
+            && now_us - load.started_us < INTERRUPTED_AFTER_US
+            && load.principal == who.to_string()
+            && TaggedFields::from_bytes(&load.details).is_ok_and(|fields| fields.value(UNCHECKED) == Ok(Some(true)))
+    };
+    let Some(Load { group, .. }) = loads.iter().find(is_starting) else { return Ok(()) };
+    let message = format!("{who} has started a load of {group} with a client that cannot apply its checks; upgrade it");
+    Err(ErrorBody::new(ErrorCode::BadRequest, message))
 }
 
 /// Refuses an export or backup that would lose options which the client does not support.

@@ -11,7 +11,7 @@ use stoa_protocol::extension::options::Documentation;
 use stoa_protocol::extension::{Extended, ExtensionMap, Extensions};
 use stoa_protocol::federation::FederationCommand;
 use stoa_protocol::frame::FrameHeader;
-use stoa_protocol::loads::{Load, LoadMode, TablePosition};
+use stoa_protocol::loads::{Load, LoadMode, LoadOutcome, TablePosition};
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
 use stoa_protocol::revocation::{Effect, Revocations, Rule};
@@ -240,5 +240,31 @@ async fn every_added_operation_checks_the_callers_permissions() {
         let body = encode_request(&Caller::default(), &Encoded(request));
         let answer = leader.answer(&PeerIdentity::Client(caller.into()), &header, body.into()).await;
         assert_eq!(answer.unwrap_err().code, ErrorCode::Forbidden, "{kind:?}");
+    }
+}
+
+#[tokio::test]
+async fn checks_stop_the_backfill_of_an_older_client() {
+    let cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    let options = "entity: item\nhistory: true\nchecks: [{name: positive, expression: number > 0}]\n";
+    let wanted = parse_extended("", &CATALOG.replace("entity: item\n", options)).unwrap();
+    let change = Changes::find_extended(&client, wanted, Delete::Nothing).await.unwrap().request_extended();
+    client.change_extended(&change, LIMIT).await.unwrap();
+    let leader = cluster.root_leader().await;
+    leader.wait_version(client.catalog_version(), LIMIT).await.unwrap();
+    let is_served = async |caller: &str, kind: u16, request: Vec<u8>| {
+        let header =
+            FrameHeader { kind, request_id: 1, cluster: CLUSTER, map_version: MapVersion(0), remaining_us: 30_000_000 };
+        let body = encode_request(&Caller::default(), &Encoded(request));
+        leader.answer(&PeerIdentity::Client(caller.into()), &header, body.into()).await.is_ok()
+    };
+    let mut load = Load::new(client.group("shop/row@1").await.unwrap().definition(), LoadMode::Backfill, "a frame");
+    for outcome in [LoadOutcome::Running, LoadOutcome::Failed] {
+        load.outcome = outcome;
+        assert!(is_served("admin", AddedKind::RecordLoad as u16, (load.clone(), 0_u64).to_bytes()).await);
+        assert_eq!(is_served("admin", Kind::Histories as u16, Vec::new()).await, outcome == LoadOutcome::Failed);
+        assert!(is_served("bert", Kind::Histories as u16, Vec::new()).await);
+        assert_eq!(client.histories(LIMIT).await.unwrap().len(), 1);
     }
 }

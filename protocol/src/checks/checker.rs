@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{CheckResult, CheckResults, Checks};
-use crate::expression::predicate::{BLOCK_ROWS, Block, Predicate, mask};
+use crate::expression::predicate::{BLOCK_ROWS, Block, Cells, Predicate, mask};
 use crate::{FeatureGroup, FeatureType, RowBatch, RowColumns, RowOp, Value};
 
 /// The compiled checks of one generation of a feature group. The default has none.
@@ -136,7 +136,10 @@ impl Checker {
         let column = |feature| {
             let at = self.input_of(feature);
             let value = given(feature).map(|value| (!matches!(value, Value::Null)).then_some(&buffers[at][..]));
-            Block::repeated(self.inputs[at].ty, value.unwrap_or(self.inputs[at].if_omitted.as_deref()), 1)
+            value.map_or_else(
+                || self.omitted(&self.inputs[at], 1),
+                |value| Block::repeated(self.inputs[at].ty, value, 1),
+            )
         };
         let mut first = None;
         for at in self.applicable(|feature| given(feature).is_some()).filter(|at| self.checks.all[*at].rejects_rows()) {
@@ -163,7 +166,7 @@ impl Checker {
             blocks.clear();
             blocks.extend(self.inputs.iter().map(|input| match column_of(input.position) {
                 Some(at) => block(at, rows.clone()),
-                None => Block::repeated(input.ty, input.if_omitted.as_deref(), rows.len()),
+                None => self.omitted(input, rows.len()),
             }));
             let upserts = upserts(rows);
             for &at in &checks {
@@ -180,10 +183,16 @@ impl Checker {
         verdict
     }
 
-    /// The checks that can be evaluated for a write of some features.
+    fn omitted<'a>(&self, input: &'a Input, rows: usize) -> Block<'a> {
+        match self.has_whole_rows {
+            true => Block::repeated(input.ty, input.if_omitted.as_deref(), rows),
+            false => Block { ty: input.ty, valid: 0, rows, cells: Cells::Unknown },
+        }
+    }
+
+    /// The checks that a write of some features can fail.
     fn applicable(&self, is_written: impl Fn(u16) -> bool) -> impl Iterator<Item = usize> {
-        let applies =
-            move |of: &Compiled| self.has_whole_rows || of.predicate.features.iter().all(|at| is_written(*at));
+        let applies = move |of: &Compiled| self.has_whole_rows || of.predicate.can_fail(&is_written);
         (0..self.compiled.len()).filter(move |at| applies(&self.compiled[*at]))
     }
 

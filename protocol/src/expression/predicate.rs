@@ -39,6 +39,11 @@ enum Test {
 }
 
 impl Predicate {
+    /// Whether some of its features can make it false, whatever the others are.
+    pub fn can_fail(&self, is_known: &dyn Fn(u16) -> bool) -> bool {
+        self.test.can_be(false, is_known)
+    }
+
     /// The rows where it is false, or reads a NaN or an infinity. Bits beyond the last row are arbitrary.
     pub fn failures<'a>(&self, column: &dyn Fn(u16) -> Block<'a>) -> u64 {
         let not_finite = |block: Block<'_>| match block.ty {
@@ -50,6 +55,24 @@ impl Predicate {
 }
 
 impl Test {
+    fn can_be(&self, result: bool, is_known: &dyn Fn(u16) -> bool) -> bool {
+        match self {
+            Self::Not(test) => test.can_be(!result, is_known),
+            Self::All(tests) | Self::Any(tests) => match matches!(self, Self::All(_)) == result {
+                true => tests.iter().all(|test| test.can_be(result, is_known)),
+                false => tests.iter().any(|test| test.can_be(result, is_known)),
+            },
+            Self::Pair(left, _, right) => is_known(*left) && is_known(*right),
+            Self::IsNull(at)
+            | Self::Integers(at, _)
+            | Self::Length(at, _)
+            | Self::Floats(at, ..)
+            | Self::IntegerSet(at, _)
+            | Self::StringSet(at, _)
+            | Self::String(at, ..) => is_known(*at),
+        }
+    }
+
     /// The rows where it is true, and those where it is false. It is null in the others.
     fn evaluate<'a>(&self, column: &dyn Fn(u16) -> Block<'a>) -> (u64, u64) {
         let on = |at: &u16, test: &dyn Fn(Block<'a>) -> u64| {
@@ -64,10 +87,10 @@ impl Test {
             }
             Self::All(tests) => tests.iter().map(|of| of.evaluate(column)).fold((!0, 0), |a, b| (a.0 & b.0, a.1 | b.1)),
             Self::Any(tests) => tests.iter().map(|of| of.evaluate(column)).fold((0, !0), |a, b| (a.0 | b.0, a.1 & b.1)),
-            Self::IsNull(at) => {
-                let valid = column(*at).valid;
-                (!valid, valid)
-            }
+            Self::IsNull(at) => match column(*at) {
+                Block { cells: Cells::Unknown, .. } => (0, 0),
+                Block { valid, .. } => (!valid, valid),
+            },
             Self::Integers(at, range) => on(at, &|block| block.integers(within(*range))),
             Self::Length(at, range) => on(at, &|block| block.lengths(within(*range))),
             Self::Floats(at, narrow, wide) => on(at, &|block| block.floats(within(*narrow), within(*wide))),

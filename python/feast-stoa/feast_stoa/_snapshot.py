@@ -70,6 +70,8 @@ def _parse(text: str) -> Any:
 
 
 def _group(document: dict[str, Any]) -> stoa.FeatureGroup:
+    for part in (document, *document["features"], *document.get("checks", ())):
+        part.update({share: float(part[share]) for share in ("freshness_share", "mostly") if share in part})
     features = [
         stoa.Feature(**feature | {flag: feature[flag] == "true" for flag in ("dropped", "personal") if flag in feature})
         for feature in document["features"]

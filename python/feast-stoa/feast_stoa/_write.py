@@ -132,6 +132,8 @@ def _sizes(kind: str, values: list[Any]) -> list[int]:
 
 
 def _hint(error: stoa.StoaError) -> str:
+    if " of the batch fails check " in str(error):
+        return ". The check is new, so other rows may have been written"
     if error.code != "EventInFuture":
         return ""
     return ". Check the time zone: Feast reads a time without one, such as `datetime.now()`, as UTC"

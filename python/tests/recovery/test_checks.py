@@ -37,9 +37,11 @@ def test_http_writes_are_checked_and_restores_and_rollbacks_are_not(cluster: Clu
     assert checks(cluster) == ["small", "odd"]
     cluster.must("backup", backups)
     cluster.write(NAME, {1: 1})
+    positive = {"name": "positive", "expression": "n > 0"}
+    cluster.apply(group(NAME, [N, N | {"name": "m"}], checks=[SMALL, ODD, positive, newer]))
     cluster.must("restore", backups, "--overwrite")
     cluster.reads(NAME, {1: 100})
-    assert checks(cluster) == ["small", "odd"]
+    assert checks(cluster) == ["small", "odd", "positive"]
 
 
 @pytest.mark.full

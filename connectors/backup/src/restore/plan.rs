@@ -7,8 +7,9 @@ use stoa_catalog::{Around, Catalog};
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::backup::{CatalogEntry, CatalogExport};
 use stoa_protocol::catalog::{Definition, GrantDefinition};
+use stoa_protocol::checks::Checks;
 use stoa_protocol::evolution::evolve;
-use stoa_protocol::extension::{ExtensionMap, replacements};
+use stoa_protocol::extension::{ExtensionMap, Extensions, replacements};
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::on_demand::OnDemandView;
@@ -80,6 +81,7 @@ pub(super) fn plan(
         let mut extensions =
             replacements([&entry.definition], |of| [target.extensions.get(of), saved_extensions.get(of)]);
         for (subject, restored) in &mut extensions {
+            keep_checks(&entry.definition, target.extensions.get(subject), restored);
             target.extensions.get(subject).into_iter().for_each(|current| restored.keep::<MemoryQuota>(current));
         }
         let action = match existing.get(&id) {
@@ -202,6 +204,16 @@ impl Selection {
             (Self::Group(name), DefinitionId::Of(Subject::Group(group))) => name == group,
             _ => false,
         }
+    }
+}
+
+/// The checks that were added after bad rows must survive the restore that removes those rows.
+fn keep_checks(definition: &Definition, current: Option<&Extensions>, restored: &mut Extensions) {
+    let Definition::Group(group) = definition else { return };
+    let mut checks: Checks = current.and_then(|of| of.value().ok()?).unwrap_or_default();
+    checks.all.retain(|check| check.fits(&group.features).is_ok());
+    if !checks.all.is_empty() {
+        restored.set(&checks);
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) fn checks(draft: &mut Draft, of: &str, suite: &Json, features: &[Json
         let arguments =
             given.as_str().map_or_else(|| given.clone(), |json| serde_json::from_str(json).unwrap_or_default());
         let column = text(arguments.get("column").unwrap_or(&arguments["column_A"]));
-        draft.attempt(&format!("{of}, {kind}({column})"), |_, _| {
+        draft.attempt(&format!("{of}, {kind}({column})"), |draft, of| {
             let (suffix, expression) = convert(kind, &identifier(column), &arguments)?;
             Check::new("", &expression).fits(&features).map_err(|error| error.message)?;
             let mostly = &arguments["mostly"];
@@ -38,6 +38,9 @@ pub(super) fn checks(draft: &mut Draft, of: &str, suite: &Json, features: &[Json
             let bytes: usize = checks.iter().map(|check| text(&check["expression"]).len()).sum();
             if checks.len() == CHECKS_MAX || bytes + expression.len() > EXPRESSIONS_BYTES_MAX {
                 return Err("the feature group has reached the limit on checks".into());
+            }
+            if mostly.as_f64().is_some_and(|share| share < 1.0) && !suffix.ends_with("null") {
+                draft.note(of, "nulls now count as passing rows; raise `mostly` if the feature has many");
             }
             let name =
                 free_name(&format!("{:.50}_{suffix}", fit(column)), |name| checks.iter().all(|of| of["name"] != name));

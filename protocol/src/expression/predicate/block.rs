@@ -27,6 +27,8 @@ pub(crate) enum Cells<'a> {
     EncodedOffsets(&'a [[u8; 4]], &'a [u8]),
     /// The value of every row.
     Repeated(&'a [u8]),
+    /// The rows keep their stored values, which may or may not be null.
+    Unknown,
 }
 
 impl<'a> Block<'a> {
@@ -110,6 +112,7 @@ impl<'a> Block<'a> {
                 &bytes[u32::from_le_bytes(offsets[row]) as usize..u32::from_le_bytes(offsets[row + 1]) as usize]
             }
             Cells::Repeated(bytes) => bytes,
+            Cells::Unknown => &[],
         }
     }
 }

@@ -177,7 +177,7 @@ class _OfflineGroup(Target):
 class _Load(Attempt):
     def __init__(self, target: _OfflineGroup, native: _native.Group, table: Table, options: WriteOptions) -> None:
         super().__init__(target, native, table, options)
-        self._target = target
+        self._target, self._applied_checks = target, native.checks_fingerprint()
         self._is_named, self._began_after_us = bool(options.get("name")), last_change_us(table.state)
         self._repeats_us: int | None = None
         if target.is_new:
@@ -243,6 +243,8 @@ class _Load(Attempt):
     def _publish(self, state: State, done: Backfill) -> State:
         if self._replaces and last_change_us(state) != self._began_after_us:
             raise Conflict(f"{self.spec.name} was written meanwhile, so nothing was replaced; run the load again")
+        if self._replaces and self._target._reopen().checks_fingerprint() not in (0, self._applied_checks):
+            raise Conflict(f"the checks of {self.spec.name} have changed, so nothing was replaced; run the load again")
         done = replace(done, repeats_us=self._repeats_us)
         return with_load(state, done, self._target._open().now_us(), replaces=self._replaces)
 

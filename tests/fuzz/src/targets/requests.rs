@@ -160,9 +160,14 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::CountRows => drop(canonical::<stoa_protocol::row_count::CountRequest>(body)),
         AddedKind::AcceptClocks => drop(canonical::<Option<i64>>(body)),
         AddedKind::RecordLoad => {
-            canonical::<(stoa_protocol::loads::Load, u64)>(body).iter_mut().for_each(|(load, _)| load.sanitize());
+            canonical::<(stoa_protocol::loads::Load, u64)>(body).iter_mut().for_each(|(load, _)| {
+                load.sanitize();
+                drop(load.checks());
+            });
         }
-        AddedKind::ReportChecks => drop(canonical::<stoa_protocol::checks::CheckResults>(body)),
+        AddedKind::ReportChecks => {
+            drop(canonical::<((stoa_protocol::FeatureGroupId, u64), stoa_protocol::checks::CheckResults)>(body))
+        }
         AddedKind::UpdateErasures => drop(canonical::<stoa_protocol::erasure_status::ErasureUpdate>(body)),
         AddedKind::ListErasures => drop(canonical::<stoa_protocol::erasure_status::ErasureStatuses>(body)),
         AddedKind::ListHistoryWork => drop(canonical::<stoa_protocol::erasure_status::HistoryWork>(body)),
