@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::select_ok;
-use stoa_env::{Address, Bounds, Peer, Transport};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use stoa_env::{Address, Bounds, Peer, Transport, TransportError};
 use stoa_protocol::federation::ClusterInfo;
 use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorClass, ErrorCode, MapVersion};
@@ -244,14 +244,25 @@ impl<T: Transport> Client<T> {
         };
         let resolve_and_ask = |seed: Address| async move {
             let found = stoa_env::timeout(CONNECT_LIMIT, seed.look_up()).await.ok().and_then(Result::ok);
-            let found = found.filter(|found| !found.is_empty()).ok_or_else(no_address)?;
-            select_ok(found.into_iter().map(ask).map(Box::pin)).await.map(|(first, _)| first)
+            first_ok(found.into_iter().flatten().map(ask).collect(), no_address()).await
         };
-        if seeds.is_empty() {
-            return Err(no_address());
-        }
-        select_ok(seeds.iter().cloned().map(resolve_and_ask).map(Box::pin)).await.map(|(first, _)| first)
+        first_ok(seeds.iter().cloned().map(resolve_and_ask).collect(), no_address()).await
     }
+}
+
+/// The first success, or `error` if there are no calls. A rejected certificate says more than a timeout or reset.
+async fn first_ok<A, F>(mut calls: FuturesUnordered<F>, mut error: CallError) -> Result<A, CallError>
+where
+    F: Future<Output = Result<A, CallError>>,
+{
+    while let Some(outcome) = calls.next().await {
+        match outcome {
+            Ok(answer) => return Ok(answer),
+            Err(_) if matches!(error, CallError::Transport(TransportError::Untrusted { .. })) => {}
+            Err(later) => error = later,
+        }
+    }
+    Err(error)
 }
 
 /// Nodes leave out the addresses of a cluster that must not get the caller's secret.
@@ -261,4 +272,21 @@ fn is_withheld(cluster: &ClusterInfo) -> bool {
 
 pub(crate) fn project_of(name: &str) -> &str {
     name.split_once('/').map_or(name, |(project, _)| project)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_later_reset_does_not_hide_a_rejected_certificate() {
+        let addr = ([127, 0, 0, 1], 1).into();
+        let errors = [
+            TransportError::Untrusted { addr, reason: "unknown issuer".to_owned() },
+            TransportError::Broken { addr, reason: "reset".to_owned() },
+        ];
+        let calls = errors.map(|error| std::future::ready(Err::<(), _>(CallError::Transport(error))));
+        let error = first_ok(calls.into_iter().collect(), nobody_asked(String::new())).await.unwrap_err();
+        assert!(error.to_string().contains("unknown issuer"), "{error}");
+    }
 }
