@@ -2,7 +2,7 @@
 
 import pytest
 
-from .platform_model import usage
+from .platform_model import quality, usage
 from .platform_model.model import KEYS, PURCHASES, encode, now
 from .platform_model.registry import ACTIONS, Action, parse
 from .platform_model.runner import Run, Runner, coverage, themes_of
@@ -64,6 +64,11 @@ def skip_an_erasure(world):
     world.model.erased[0] = now()
 
 
+def skip_a_purge(world):
+    usage.forget(world, 0)
+    quality.check_files(world)
+
+
 def skip_a_revocation(world):
     world.revoked_keys.append(("crm", *world.reader_keys["crm"]))
     world.patience = 10
@@ -87,6 +92,7 @@ def stay_unhealthy(world):
         (count_an_order_twice, ["events", "history"], Invariant.SERVED),
         (add_a_row_to_history, ["history"], Invariant.COPIES),
         (skip_an_erasure, [], Invariant.FORWARD),
+        (skip_a_purge, [], Invariant.FORWARD),
         (skip_a_revocation, [], Invariant.FORWARD),
         (delete_before_refusing, [], Invariant.REFUSAL),
         (stay_unhealthy, [], Invariant.HEALTH),

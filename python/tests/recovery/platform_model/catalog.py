@@ -10,6 +10,7 @@ from ..documents import Document
 from .model import HOME, MEMBER, PERSONAL, PROJECTS, PURCHASES, STREAMED, Group, Model, other, project_of
 
 ACCESS = {"owners": ["admin"]}
+CHECK = {"name": "n_is_positive", "expression": "n > 0"}
 TOPIC = "orders"
 PURCHASES_TOPIC = "purchases"
 
@@ -25,15 +26,19 @@ def granted_view(group: str) -> str:
 def definitions(model: Model) -> Iterator[Document]:
     yield documents.CUSTOMER
     yield documents.project("ads", access=ACCESS, cluster=MEMBER)
-    for project, owner in model.owner.items():
-        mirrors = [other(owner)] if project in model.mirrored else []
-        yield documents.project(project, access=ACCESS, cluster=owner, mirrors=mirrors)
+    yield from (project_definition(model, project) for project in model.owner)
     yield from purchase_definitions(model)
     for name, group in model.groups.items():
         yield from group_definitions(model, name, group)
         if name in model.granted:
             yield documents.grant(name, "ads")
             yield documents.view(granted_view(name), f"{name}.n")
+
+
+def project_definition(model: Model, project: str) -> Document:
+    owner = model.owner[project]
+    mirrors = [other(owner)] if project in model.mirrored else []
+    return documents.project(project, access=ACCESS, cluster=owner, mirrors=mirrors)
 
 
 def standalone_definitions(model: Model, groups: Iterable[tuple[str, Group]]) -> Iterator[Document]:
@@ -52,7 +57,8 @@ def group_definitions(model: Model, name: str, group: Group) -> Iterator[Documen
         | ({"dropped": True} if feature in group.dropped else {"personal": feature == PERSONAL})
         for feature in group.features
     ]
-    yield documents.group(name, features, ttl=group.ttl, history=model.has_history(name))
+    checks = {"checks": [CHECK]} if "quality" in model.themes else {}
+    yield documents.group(name, features, ttl=group.ttl, history=model.has_history(name), **checks)
     for feature in group.live:
         yield documents.view(view_of(name, feature), f"{name}.{feature}")
     if name == STREAMED and "kafka" in model.themes:

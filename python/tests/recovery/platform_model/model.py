@@ -19,6 +19,8 @@ LONG_TTL, SHORT_TTL = TTLS
 # Within the long TTL, and beyond the short one plus the late horizon, when rows are removed.
 LATE = timedelta(days=10)
 EPOCH, NEVER = (datetime(year, 1, 1, tzinfo=timezone.utc) for year in (1970, 9999))
+# Makes values rare enough to search files for them.
+VALUE_PREFIX = 7 * 10**15
 
 Column = list[int | None]
 
@@ -37,7 +39,7 @@ def other(cluster: str) -> str:
 
 def encode(serial: int, group: str, feature: str, key: int) -> int:
     """In decimal: the serial number of the write, then one digit each for the group, the feature and the key."""
-    return serial * 1000 + GROUPS.index(group) * 100 + FEATURES.index(feature) * 10 + key
+    return VALUE_PREFIX + serial * 1000 + GROUPS.index(group) * 100 + FEATURES.index(feature) * 10 + key
 
 
 def origin(value: int) -> tuple[str, str, int]:

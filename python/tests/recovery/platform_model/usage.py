@@ -160,9 +160,9 @@ def rotate_key(world: World, project: str) -> None:
 
 
 @action(KEYS, theme="erasure", weight=1.5, when=lambda model, _: model.groups)
-def forget(world: World, key: int) -> None:
+def forget(world: World, key: int, *options: str) -> None:
     history = ["--history", world.testbed.history] if "history" in world.model.themes else []
-    world.must(world.home, "forget", "customer", f"customer_id={key}", "--yes", *history)
+    world.must(world.home, "forget", "customer", f"customer_id={key}", "--yes", *history, *options)
     world.model.erased[key] = now()
 
 
