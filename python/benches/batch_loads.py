@@ -1,4 +1,4 @@
-"""Compares replacements, Delta loads and loads of changes with a Parquet load of the same rows.
+"""Compares loads with checks, replacements, Delta loads and loads of changes with a Parquet load of the same rows.
 
 Each run has a new local cluster with default settings, and the parts alternate. CPU time covers the cluster and all
 client processes. Install a release build of the package with its `offline` extra first.
@@ -40,10 +40,10 @@ class Bench:
     delta: Path
     """Version 0 has the rows of `parquet`, and version 1 changes 1% of them."""
 
-    def group(self) -> stoa.Group:
+    def group(self, *checks: stoa.Check) -> stoa.Group:
         entity = stoa.Entity("item", keys={"id": "Int64"})
         features = [stoa.Feature(name, "Float32") for name in FEATURES]
-        definition = stoa.FeatureGroup("items", project="bench", entity=entity, features=features)
+        definition = stoa.FeatureGroup("items", project="bench", entity=entity, features=features, checks=checks)
         self.client.apply(stoa.Project("bench"), entity, definition)
         return self.client.group(definition)
 
@@ -57,6 +57,17 @@ class Bench:
 
 def parquet(bench: Bench) -> Sample:
     group = bench.group()
+    return bench.measure(lambda: group.write(bench.parquet))
+
+
+def checked(bench: Bench) -> Sample:
+    group = bench.group(
+        stoa.Check("range", "f0 BETWEEN 0 AND 1"),
+        stoa.Check("present", "f1 IS NOT NULL"),
+        stoa.Check("no_sentinel", "f2 NOT IN (-1, 999)"),
+        stoa.Check("usual", "f3 < 0.999", mostly=0.99),
+        stoa.Check("ordered", "f4 <= f5 + 1", on_failure="warn"),
+    )
     return bench.measure(lambda: group.write(bench.parquet))
 
 
@@ -77,9 +88,16 @@ def changes(bench: Bench) -> Sample:
     return bench.measure(lambda: group.write(bench.delta, changes=True), bench.rows // 100)
 
 
-PARTS: dict[str, Callable[[Bench], Sample]] = {part.__name__: part for part in (parquet, replace, delta, changes)}
+PARTS: dict[str, Callable[[Bench], Sample]] = {
+    part.__name__: part for part in (parquet, checked, replace, delta, changes)
+}
 # A part, its baseline, and the minimum of the baseline's time divided by the part's.
-TARGETS = [("replace", "parquet", 0.8), ("delta", "parquet", 0.8), ("changes", "delta", 10.0)]
+TARGETS = [
+    ("checked", "parquet", 0.91),
+    ("replace", "parquet", 0.8),
+    ("delta", "parquet", 0.8),
+    ("changes", "delta", 10.0),
+]
 
 
 def main() -> None:
