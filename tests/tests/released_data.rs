@@ -470,3 +470,15 @@ async fn directories_of_version_17_open_with_event_ids_rebuilds_and_source_count
     };
     tokio::time::timeout(4 * LIMIT, opens("version-17", more)).await?
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_18_open_with_quotas_checks_and_a_pending_purge() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        says(dir, "quotas --json", 0, &(77 << 20).to_string()).await?;
+        std::fs::write(dir.join("guests.csv"), "guest_id,age\n3,7\n")?;
+        says(dir, "load safe/guests@1 guests.csv --no-wait-for-history", 1, "adult").await?;
+        says(dir, "forget --status", 0, "guest").await?;
+        says(dir, "get safe/guests@1 guest_id=3 --deadline-ms 20000", 0, "4343").await
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-18", more)).await?
+}
