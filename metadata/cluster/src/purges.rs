@@ -1,5 +1,6 @@
 //! The schedule of [purges](stoa_protocol::purge).
 
+use stoa_catalog::ErasureRecord;
 use stoa_protocol::erasure::Salt;
 use stoa_protocol::purge::{PurgeRound, Purges};
 use stoa_protocol::tagged::Tag;
@@ -8,6 +9,8 @@ use stoa_protocol::{ErrorBody, MapVersion};
 use crate::RootState;
 
 const PURGES: Tag<Purges> = Tag::new(100);
+/// While a purge runs, the version at which it started or its replicas last changed.
+const REPLICAS_VERSION: Tag<MapVersion> = Tag::new(101);
 
 /// A change of the schedule. Times are in microseconds since 1970. A command that is out of date changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +46,25 @@ impl RootState {
         self.erasures.lists().any(|list| !purges.has_purged(list.id().salt, list.revision()))
     }
 
+    /// The running purge is finished once all nodes have found their files purged at this version or a later one.
+    pub fn purge_check_version(&self) -> MapVersion {
+        let stored = self.fields.value(REPLICAS_VERSION).ok().flatten();
+        stored.map_or(self.map.version, |version| version.min(self.map.version))
+    }
+
+    /// While a purge runs, everything that decides which replicas a node has.
+    pub(crate) fn replicas_to_purge(&self) -> Option<impl PartialEq + use<>> {
+        let (round, mut map) = (self.purges().running?.id, self.map.clone());
+        map.version = MapVersion::of_epoch(map.version.epoch());
+        Some((round, map, self.moves.clone(), self.retired.clone(), self.repartitions.clone()))
+    }
+
+    /// Call it when [`Self::replicas_to_purge`] has changed: a new replica can have a copy of unpurged files.
+    pub(crate) fn invalidate_purge_checks(&mut self) {
+        let version = self.purges().running.map(|_| MapVersion(self.map.version.0 + 1));
+        self.fields.set(REPLICAS_VERSION, version.as_ref());
+    }
+
     pub(crate) fn request_purge(&mut self) {
         let mut purges = self.purges();
         purges.is_requested = self.needs_purge();
@@ -67,16 +89,23 @@ impl RootState {
                 round.revisions = self.erasures.lists().map(|list| (list.id().salt, list.revision())).collect();
                 (purges.running, purges.is_requested) = (Some(round), false);
             }
-            // After any other change, a node may have a new replica with a copy of unpurged files.
-            PurgeCommand::Finish((version, now_us)) if version == self.map.version => {
+            PurgeCommand::Finish((version, now_us)) if version >= self.purge_check_version() => {
                 if let Some(round) = purges.running.take() {
                     (purges.purged, purges.purged_us) = (round.revisions, Some(now_us));
                 }
             }
             PurgeCommand::Repeat(salt) if purges.has_started(salt, self.erasures.list(salt)?.revision()) => {
                 self.erasures.raise_revision(salt);
-                // These erasures were due already, and must not wait for another period.
-                purges.is_requested = true;
+                // A request gets its purge by its own deadline. Otherwise, a stream of requests or a deletion that is
+                // being retried would cause one purge after another.
+                let is_deleting = |of: &ErasureRecord| of.list.salt == salt && !of.progress.rows_deleted;
+                if !self.erasure_log.pending().any(|of| is_deleting(of)) {
+                    purges.is_requested = true;
+                    // Records without a request are not told when their rows have been deleted.
+                    let revision = Some(self.erasures.list(salt)?.revision());
+                    let is_unrequested = |of: &ErasureRecord| of.list.salt == salt && of.request.entity.is_empty();
+                    self.erasure_log.update_all(is_unrequested, |of| of.progress.revision = revision);
+                }
             }
             _ => {}
         }
@@ -87,28 +116,37 @@ impl RootState {
 
 #[cfg(test)]
 mod tests {
-    use stoa_protocol::ClusterId;
     use stoa_protocol::erasure::{Erasure, ErasureChange, ErasureScope, KeyHash, ListId};
+    use stoa_protocol::map::NodeInfo;
+    use stoa_protocol::versions::QUALITY_VERSION;
+    use stoa_protocol::{ClusterId, NodeId};
 
     use super::PurgeCommand::{Finish, Repeat, Schedule, Start};
     use super::*;
+    use crate::RootCommand;
+    use crate::command::Join;
 
     const SALT: Salt = Salt { bits: 1 };
 
     fn erase(state: &mut RootState, at_us: i64) {
         let list = ListId { salt: SALT, scope: ErasureScope { columns: vec![], excluded: vec![] } };
         let erased = vec![(KeyHash::default(), Erasure { erased_us: at_us, until_us: at_us, lifted: false })];
-        state.erasures.apply(&ErasureChange { list, erased, lifted: vec![] }).unwrap();
+        state.cluster_version = QUALITY_VERSION;
+        commit(state, &RootCommand::Erase(ErasureChange { list, erased, lifted: vec![] }));
+    }
+
+    fn commit(state: &mut RootState, command: &RootCommand) {
+        state.apply(command).unwrap();
+        state.raise_version();
     }
 
     fn apply(state: &mut RootState, command: PurgeCommand) -> Purges {
-        state.change_purges(command).unwrap();
-        state.raise_version();
+        commit(state, &RootCommand::Purge(command));
         state.purges()
     }
 
     #[test]
-    fn a_purge_covers_earlier_erasures_and_finishes_only_on_unchanged_metadata() {
+    fn a_purge_covers_earlier_erasures_and_finishes_only_on_unchanged_replicas() {
         let state = &mut RootState::new(ClusterId(1));
         erase(state, 1);
         apply(state, Schedule(100));
@@ -117,8 +155,12 @@ mod tests {
         erase(state, 2);
         let purges = apply(state, Schedule(200));
         assert_eq!([1, 2].map(|revision| purges.deadline_us(SALT, revision)), [Some(100), Some(200)]);
+        let node = NodeInfo { id: NodeId(4), zone: "a".into(), addr: ([127, 0, 0, 1], 4).into(), incarnation: 4 };
+        commit(state, &RootCommand::Join(Join { node, version_min: 1, version_max: QUALITY_VERSION }));
         assert!(apply(state, Finish((checked, 60))).is_purging(SALT, 1));
-        let purges = apply(state, Finish((state.map.version, 60)));
+        let checked = state.map.version;
+        erase(state, 3);
+        let purges = apply(state, Finish((checked, 60)));
         assert_eq!([1, 2].map(|revision| purges.has_purged(SALT, revision)), [true, false]);
     }
 
@@ -132,6 +174,19 @@ mod tests {
         assert!(apply(state, Repeat(SALT)).is_requested);
         assert!(state.needs_purge());
         assert_eq!(before.clone().with(state.erasures.since(&before)), state.erasures);
+        assert_eq!(Vec::from_iter(state.erasure_log.pending().map(|of| of.progress.revision)), [Some(2)]);
+        let checked = state.map.version;
         assert_eq!(apply(state, Start((60, 200))).deadline_us(SALT, 2), Some(100));
+        assert!(apply(state, Finish((checked, 70))).is_purging(SALT, 2));
+    }
+
+    #[test]
+    fn a_request_that_is_still_deleting_starts_no_purge() {
+        let state = &mut RootState::new(ClusterId(1));
+        erase(state, 1);
+        state.erasure_log.update_all(|_| true, |of| of.progress.rows_deleted = false);
+        apply(state, Start((50, 100)));
+        assert!(!apply(state, Repeat(SALT)).is_requested);
+        assert!(state.needs_purge());
     }
 }

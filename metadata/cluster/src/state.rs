@@ -115,7 +115,7 @@ impl RootState {
         self.check_version(command)?;
         command.check_envelope()?;
         let (command, extensions) = command.split();
-        let first_id = self.next_id;
+        let (first_id, replicas) = (self.next_id, self.replicas_to_purge());
         let before =
             (command.changes_definitions() || matches!(command, RootCommand::Keys(_))).then(|| self.catalog.clone());
         let response = self.dispatch(command, extensions)?;
@@ -141,6 +141,9 @@ impl RootState {
         }
         self.prune_placement();
         self.progress.prune(&self.catalog);
+        if self.replicas_to_purge() != replicas {
+            self.invalidate_purge_checks();
+        }
         Ok(response)
     }
 

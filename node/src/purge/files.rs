@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::{BootTime, Disk, Transport};
+use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::purge::PurgeRound;
 use stoa_protocol::{LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::root::{RootMachine, RootState};
@@ -171,10 +172,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             if self.can_wait(state, purge, marked) {
                 if let Some(consumer) = state.followers.iter().find(|of| lagging.contains(&of.id)) {
-                    let group = state.catalog.stored_group(consumer.group).filter(|_| state.catalog.is_open());
+                    let group = state.catalog.stored_group(consumer.group);
+                    let group = group.filter(|of| state.catalog.open_projects().any(|open| open == of.group.project));
                     let group = group.map_or_else(|| consumer.group.to_string(), |known| known.group.full_name());
                     let name = &consumer.name;
-                    return Err(format!("consumer {name} of feature group {group} has not acknowledged its changes"));
+                    let remedy = if name == HISTORY_CONSUMER { "run `stoa archive`" } else { "start or remove it" };
+                    return Err(format!(
+                        "consumer {name} of feature group {group} has not acknowledged its changes; {remedy}"
+                    ));
                 }
                 self.await_followers(replica, mark, purge).await?;
             }

@@ -68,8 +68,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn purge_status(&self) -> PurgeStatus {
         let (state, mut status) = (self.state(), PurgeStatus::default());
         status.purges = state.purges();
-        if let Some(round) = &status.purges.running {
-            status.waiting = self.unpurged_nodes(&state, round.id).await;
+        if status.purges.running.is_some() {
+            status.waiting = self.unpurged_nodes(&state, state.purge_check_version()).await;
         }
         status
     }
@@ -89,8 +89,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Ok(list) => state.catalog.may_erase(&who, &list.id().scope)?,
             Err(_) => state.catalog.may_operate(&who)?,
         }
-        // A request ID would change the metadata at each repetition, and so keep the running purge from finishing.
-        self.change_catalog(RootCommand::Purge(PurgeCommand::Request), Attempt { id: None, ..attempt }).await
+        self.change_catalog(RootCommand::Purge(PurgeCommand::Request), attempt).await
     }
 
     pub(crate) fn purge_progress(&self, who: &Who) -> Result<Vec<u8>, ErrorBody> {

@@ -47,8 +47,9 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 
 impl<D: Disk, T: Transport> Node<D, T> {
     async fn next_purge_command(&self, state: &RootState, purges: &Purges, times: Times) -> Option<PurgeCommand> {
-        if purges.running.is_some() && self.unpurged_nodes(state, state.map.version).await.is_empty() {
-            return Some(PurgeCommand::Finish((state.map.version, times.now_us)));
+        let version = state.purge_check_version();
+        if purges.running.is_some() && self.unpurged_nodes(state, version).await.is_empty() {
+            return Some(PurgeCommand::Finish((version, times.now_us)));
         }
         schedule(purges, times).filter(|_| state.needs_purge())
     }

@@ -118,6 +118,8 @@ def test_a_restart_starts_the_purge_which_waits_for_the_archiver(cluster: Cluste
 
     until(lambda: len(list(cluster.dir.glob("node-?/snapshots/*/[0-9]*/manifest"))) >= 9)
     assert (gauge(cluster, "waiting"), markers(cluster)) == (1, {"erased"})
+    reason = "shop/people@1 has not acknowledged its changes; run `stoa archive`"
+    until(lambda: cluster.run("forget", "--status").output, lambda output: reason in output)
     cluster.archiver()
     wait_until_purged(cluster)
     assert markers(cluster) == set()
@@ -154,3 +156,19 @@ def test_a_mirror_and_its_source_are_purged(testbed: Testbed) -> None:
         assert markers(cluster) == set()
     home.write("shop/people", {8: 8})
     member.reads("shop/people", {8: 8})
+
+
+@pytest.mark.full
+def test_a_restarted_member_purges_the_list_of_its_home_on_request(testbed: Testbed) -> None:
+    home, member = testbed.federation()
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table("shop/people", features=WIDE))
+    mark(home, "shop/people", "erased")
+    member.reads("shop/people", {7: 7})
+    assert home.forget(7).code == 0
+    member.kill()
+    member.up()
+    until(lambda: member.run("forget", "--status").output, lambda output: "another cluster" in output)
+    for cluster in (home, member):
+        cluster.must("forget", "--purge")
+        wait_until_purged(cluster)
+        assert markers(cluster) == set()

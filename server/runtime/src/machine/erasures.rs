@@ -1,5 +1,5 @@
 //! Finishes erasures while this node leads the metadata group. It deletes the rows that a caller left behind, starts
-//! urgent purges, and hands erasures to members. All its state is in the records, so it can stop at any time.
+//! urgent and late purges, and hands erasures to members. All its state is in the records, so it can stop at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -22,6 +22,8 @@ type Client = stoa_client::Client<RealTransport>;
 type Records = Vec<Arc<ErasureRecord>>;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The longest pause after a failed deletion. Each attempt scans all feature groups of its list.
+const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Members are asked about an erasure that is neither new nor urgent on one check in this many.
 const MEMBER_CHECKS: u64 = 30;
 
@@ -62,7 +64,7 @@ impl Task {
         node: &Weak<Node<RealDisk, T>>,
         credentials: &watch::Receiver<Credentials>,
     ) {
-        let (mut kept, mut checks) = (None, 0);
+        let (mut kept, mut checks, mut pause) = (None, 0, CHECK_EVERY);
         while pending.changed().await.is_ok() {
             // The client lasts only while there is work without failures, so that it gets renewed certificates.
             let (known, current) = (kept.take(), pending.borrow_and_update().clone());
@@ -85,6 +87,12 @@ impl Task {
                 anyhow::Ok(client)
             });
             kept = work.await.inspect_err(|error| tracing::debug!(task = ?self, "erasures must wait: {error:#}")).ok();
+            if kept.is_none() && matches!(self, Self::Rows) {
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY_MAX);
+            } else {
+                pause = CHECK_EVERY;
+            }
             // The records that were read meanwhile lack this work.
             pending.mark_unchanged();
         }
@@ -101,7 +109,11 @@ impl Task {
                 && match self {
                     Self::Rows => !progress.rows_deleted && progress.revision != Some(0),
                     Self::Purges => {
-                        request.is_urgent && progress.rows_deleted && progress.revision.is_some_and(needs_purge)
+                        // If its rows were deleted late, the next scheduled purge may be after its deadline.
+                        let is_late = (1..now_us).contains(&progress.requested_us.midpoint(progress.deadline_us));
+                        (request.is_urgent || is_late)
+                            && progress.rows_deleted
+                            && progress.revision.is_some_and(needs_purge)
                     }
                     Self::Members if progress.members.is_empty() || progress.revision.is_none() => false,
                     Self::Members => request.is_urgent || is_new || checks.is_multiple_of(MEMBER_CHECKS),
@@ -152,9 +164,12 @@ async fn scan(client: &Client, state: &RootState, records: &Records) -> anyhow::
     // This makes the client, and so the partition leaders, catch up with the list.
     client.erasure_scopes().await?;
     let groups = Vec::from_iter(state.catalog.groups_in(&list.scope).map(|group| group.full_name()));
+    // A feature group that fails must not leave the rows of the others readable.
+    let mut outcome = Ok(0);
     for group in groups {
-        client.purge_erased(list, &group).await.with_context(|| format!("retrying {group}"))?;
+        outcome = outcome.and(client.purge_erased(list, &group).await.with_context(|| format!("retrying {group}")));
     }
+    outcome?;
     for record in records {
         client.advance_erasure(record.request.id, ErasureStep::RowsDeleted).await?;
     }
