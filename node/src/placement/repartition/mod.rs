@@ -161,7 +161,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             _ if *own == Stage::Ended || waited < self.options.repartition.keep => Vec::new(),
             _ if waited < FOLLOWED_MAX
-                && !self.is_purge_urgent(state)
+                && (!self.is_purge_urgent(state) || waited < self.purging.period() / 8)
                 && self.is_followed(state, hosted, source.index) =>
             {
                 Vec::new()
