@@ -6,7 +6,7 @@ use anyhow::Context;
 use clap::Args;
 use stoa_client::{Group, Rows, WriteRow, WriterOptions};
 use stoa_env::{Entropy, OsEntropy, QuicTransport};
-use stoa_protocol::fate::KeyFate;
+use stoa_protocol::fate::{Deletion, KeyFate};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue};
 
@@ -137,13 +137,18 @@ async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_ti
     Ok(rows.collect())
 }
 
+/// A tombstone does not tell a delete from an erasure, and not every reader may see the erasure list.
+pub(crate) fn describe_block(deletion: Deletion) -> String {
+    format!("older events are ignored until {}, or permanently if they were erased", timestamp(deletion.until_us))
+}
+
 fn line(group: &Group<QuicTransport>, row: &Row) -> String {
     let columns = group.definition().entity.keys.iter();
     let key =
         columns.zip(&row.key).map(|(column, value)| format!("{}={value}", column.name)).collect::<Vec<_>>().join(" ");
     let until = match row.fate {
         Some(KeyFate::Deleted(deletion)) => {
-            format!("; older events are ignored until {}", timestamp(deletion.until_us))
+            format!("; {}", describe_block(deletion))
         }
         _ => String::new(),
     };

@@ -194,8 +194,8 @@ async fn reasons(
         reasons.extend(missing.iter().zip(fates).filter_map(|(key, fate)| {
             let KeyFate::Deleted(deletion) = fate else { return None };
             let key = key.iter().map(ToString::to_string).collect::<Vec<_>>().join(" / ");
-            let (at, until) = (timestamp(deletion.event_time), timestamp(deletion.until_us));
-            Some(format!("{key} of {} was deleted as of {at}; older events are ignored until {until}", group.name))
+            let at = timestamp(deletion.event_time);
+            Some(format!("{key} of {} was deleted as of {at}; {}", group.name, crate::delete::describe_block(deletion)))
         }));
     }
     reasons

@@ -82,8 +82,8 @@ pub struct BackfillCommand {
     /// Ignore columns that are not in the feature group even if the file lacks some features.
     #[arg(long)]
     ignore_unknown: bool,
-    /// Event time for rows without one, in microseconds since 1970. Required if the feature group has no event time
-    /// column.
+    /// Event time for a feature group with `event_time: none`, in microseconds since 1970. It does not fill in empty
+    /// times. Required for such a feature group.
     #[arg(long)]
     at: Option<i64>,
     /// Print the report as JSON.

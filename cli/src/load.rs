@@ -113,8 +113,8 @@ pub struct LoadCommand {
     /// Number of rows per batch.
     #[arg(long, default_value_t = 1_000)]
     rows_per_batch: usize,
-    /// Event time for rows without one, in microseconds since 1970. Default: the start time of the load, which is kept
-    /// when it resumes.
+    /// Event time for a feature group with `event_time: none`, in microseconds since 1970. It does not fill in empty
+    /// times. Default: the start time of the load, which is kept when it resumes.
     #[arg(long)]
     at: Option<i64>,
     /// Do not wait for history to be archived. If the archiver falls too far behind, the history gets a gap.

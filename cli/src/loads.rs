@@ -4,7 +4,8 @@ use clap::Args;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use stoa::operator::loads::LoadList;
-use stoa_protocol::loads::{Load, Loads};
+use stoa_load::details;
+use stoa_protocol::loads::{Load, LoadMode, LoadOutcome, Loads};
 use stoa_protocol::text::timestamp;
 
 use crate::locate::client_for;
@@ -45,9 +46,14 @@ fn row(load: &Load) -> [String; 7] {
     let counts =
         load.counts.named().filter(|(name, rows)| *rows > 0 || *name == "read").map(|(name, rows)| match name {
             "deleted" => format!("{rows} superseded by a delete"),
+            "history_only" => format!("{rows} history only or erased"),
             "bad" => format!("{rows} rejected"),
             _ => format!("{rows} {}", name.replace('_', " ")),
         });
+    let is_open = matches!(load.outcome, LoadOutcome::Failed | LoadOutcome::Interrupted)
+        && matches!(load.mode, LoadMode::Merge | LoadMode::Changes)
+        && details::get(load, details::WROTE_NOTHING).is_none();
+    let counts = counts.chain(is_open.then(|| "unconfirmed rows may be written".to_owned()));
     [
         timestamp(load.started_us),
         format!("{:.1} s", (load.updated_us - load.started_us) as f64 / 1e6),

@@ -235,6 +235,32 @@ def test_an_older_profile_marks_what_it_cannot_judge(client, define):
     eventually(lambda: outcomes(client, view, name)["x"] == marked)
 
 
+def test_an_older_profile_cannot_judge_serial_ids(client, define):
+    serial = list(range(1_000, 1_200))
+    live = {"order_id": serial, "paid": serial, "status_code": serial, "zero_id": [0] * 200}
+    live["null_id"] = serial[:100] + [None] * 100
+    group, view = define(dict.fromkeys(live, "Int64"))
+    write(client, group, rows := pa.table({"id": range(200), **live}))
+    unique = [[n, (n - 1) / 200, n / 200] for n in range(10, 201, 10)]
+    points = dict.fromkeys(live, unique) | {"status_code": [[1, 0, 0.5], [2, 0.5, 1]]}
+    entries = [{"name": name, "keys": 200, "points": of} for name, of in points.items()]
+    name = save(client, view, rows, profile=json.dumps({"version": 1, "features": entries}))
+    assert outcomes(client, view, name) == {
+        "order_id": ("inconclusive", "older_profile"),
+        "paid": ("major", "distribution"),
+        "status_code": ("major", "distribution"),
+        "zero_id": ("major", "zeroed"),
+        "null_id": ("major", "nulls"),
+    }
+
+
+def test_frequent_strings_in_another_letter_case(client):
+    live = {"upper": ["ACME", "BOLT", "CORE"], "one": ["acme", "Bolt", "Core"], "other": ["Apex", "Bolt", "Core"]}
+    training = dict.fromkeys(live, ("String", ["Acme", "Bolt", "Core"] * 100))
+    found = compare(client, "recased", training, {name: ("String", texts * 100) for name, texts in live.items()})
+    assert found == {"upper": ("major", "recased"), "one": ("major", "recased"), "other": ("major", "distribution")}
+
+
 def test_listed_features_and_advancing_times_are_ignored(client, define):
     types = {"listed": "Int64", "other": "Int64", "later": "Date", "earlier": "Date", "later_or_null": "Date"}
     group, view = define(types, ignore_drift=["listed"])

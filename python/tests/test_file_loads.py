@@ -71,3 +71,13 @@ def test_a_rejected_batch_has_the_same_code_for_a_file_and_a_frame(group):
             group.write(rows, at=datetime.now(timezone.utc) + timedelta(days=1))
         codes.append(raised.value.code)
     assert codes[0] == codes[1] is not None
+
+
+def test_the_help_says_that_at_does_not_fill_in_empty_times(client):
+    assert "does not fill in empty times" in " ".join(command(client, "load", "--help").split())
+
+
+def test_too_many_keys_are_counted_in_full(client, group, capfd):
+    with pytest.raises(subprocess.CalledProcessError):
+        command(client, "delete", group.name, "id=" + ",".join(map(str, range(10_000))))
+    assert "10000 rows exceed" in capfd.readouterr().err

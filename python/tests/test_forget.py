@@ -23,7 +23,7 @@ from stoa.offline._refill import refill
 from stoa.offline._run import Run
 from stoa.offline._storage import Storage
 from stoa.offline._table import Table
-from support import command, variables
+from support import command, eventually, variables
 
 KEY, VALUE = "erased-person-7f3a", "erased-value-91c2"
 
@@ -187,6 +187,33 @@ def test_a_restore_does_not_bring_erased_rows_back(cluster, here):
     cluster.drop("group", group.name)
     command(cluster, "restore", "backups", "--merge")
     assert keys_in(cluster.group(group.name), "member_id") == [2]
+
+
+@pytest.mark.full
+def test_a_receipt_lists_the_backups_at_every_known_destination(here, request):
+    client = start(here / "cluster")
+    request.addfinalizer(client.stop)
+    client.apply(stoa.Project("p"))
+    write(define(client, "savers", Entity("saver", keys={"saver": "Int64"})), ago(days=1), saver=[1])
+    for destination in ("first", "second"):
+        command(client, "backup", destination)
+
+    def listed():
+        items = client.forget("saver", saver=1, backups="second").remaining["backups"]
+        return [one["destination"] and Path(one["destination"]).name for one in items]
+
+    assert listed() == ["second", "first"]
+    (here / "first").rename(here / "unmounted")
+    assert listed() == [None, "second"]
+
+
+def test_get_does_not_promise_that_an_erasure_ends(cluster):
+    entity = Entity("caller", keys={"caller": "Int64"})
+    group = FeatureGroup("calls", project="p", entity=entity, features=[Feature("x", "String")], event_time="at")
+    cluster.apply(entity, group, stoa.FeatureView("calling", project="p", entities=[entity], features=[group]))
+    write(cluster.group(group), ago(days=1), caller=[1])
+    cluster.forget("caller", caller=1)
+    eventually(lambda: "or permanently if they were erased" in command(cluster, "get", "p/calling@1", "caller=1"))
 
 
 def test_encrypted_backups_are_listed_with_the_key_from_the_environment(cluster, here, monkeypatch):

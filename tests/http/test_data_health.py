@@ -66,8 +66,10 @@ def test_one_recent_or_future_row_does_not_hide_a_stopped_job(cluster, key):
     group = Group(cluster, key, "nightly", freshness="26h")
     group.expect("stale/group", "empty/unused")
     group.load(range(500), OLD)
+    assert "freshness_share" not in group.expect("stale/group")[0]["remedy"]
     group.load([1])
     group.load([2], -timedelta(minutes=4))
+    until("the recent row to be noticed", lambda: "freshness_share" in group.expect("stale/group")[0]["remedy"])
     [problem] = group.expect("stale/group")
     assert problem["owner"] == "sales"
     assert problem["figures"]["age_seconds"] == pytest.approx(OLD.total_seconds(), rel=0.01)
@@ -142,7 +144,9 @@ def test_a_check_fails_until_a_load_passes_it_and_direct_writes_count_too(cluste
     group.expect()
     rows = [{"id": 1, "at": datetime.now(UTC).isoformat(), "a": 0}]
     cluster.ask("POST", f"/v1/groups/{group.name}/write", key, json={"rows": rows}).raise_for_status()
-    assert group.expect("failing/check")[0]["severity"] == "warning"
+    [problem] = group.expect("failing/check")
+    assert problem["severity"] == "warning"
+    assert "clears 15 minutes after the last failing write" in problem["remedy"]
 
 
 def test_a_grant_shows_only_the_state_of_the_granted_data(cluster, key):

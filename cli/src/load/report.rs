@@ -97,14 +97,16 @@ pub(super) fn with_checks(mut report: Value, results: &[CheckResult]) -> Value {
 fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
     let report = &load.report;
     tell_file(load, lines);
-    lines.push(format!("{}; {:.1} s, {:.0} rows/s", became(report), load.seconds, load.rows_per_s()));
+    lines.push(format!("{}; {:.1} s, {:.0} rows/s", became(load), load.seconds, load.rows_per_s()));
     if load.failure.is_none() {
         lines.extend(remarks(report));
         lines.extend(load.warning().map(|why| format!("warning: {why}")));
     }
     if let rows @ 1.. = load.rows_history_only() {
-        lines
-            .push(format!("{rows} rows went to history only, unless erased: training sets use them, but reads do not"));
+        lines.push(format!(
+            "{rows} rows are not served: any that an erasure blocks were discarded, and the rest went to history only, \
+             for training sets"
+        ));
     }
     if verbose || load.failure.is_some() {
         lines.extend(report.acknowledged.iter().map(|(partition, done)| {
@@ -153,7 +155,11 @@ pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
 }
 
 /// Every row in one of these.
-fn became(report: &LoadReport) -> String {
+fn became(Ended { report, failure, .. }: &Ended) -> String {
+    let rest = match failure {
+        Some(LoadFailure::Write { .. }) => "unconfirmed (some may be written)",
+        _ => "not written",
+    };
     let fates = &report.fates;
     let repeated = fates.unchanged.min(report.rows_before);
     let parts = [
@@ -162,7 +168,7 @@ fn became(report: &LoadReport) -> String {
         (fates.deleted, "superseded by a delete"),
         (fates.expired, "expired"),
         (report.rows_bad, "rejected"),
-        (report.rows_read.saturating_sub(report.rows_acknowledged + report.rows_bad), "not written"),
+        (report.rows_read.saturating_sub(report.rows_acknowledged + report.rows_bad), rest),
     ];
     let others = parts.iter().filter(|(rows, _)| *rows > 0).map(|(rows, what)| format!(", {rows} {what}"));
     format!("{} rows read: {} written{}", report.rows_read, fates.written, others.collect::<String>())
@@ -191,7 +197,8 @@ fn remarks(report: &LoadReport) -> Vec<String> {
     if let Some(until_us) = fates.deleted_until_us {
         let until = time_text(until_us);
         said.push(format!(
-            "superseded by a delete: until {until}, only events newer than the delete can restore these rows"
+            "superseded by a delete: until {until}, only events newer than the delete can restore these rows. \
+             Erased events stay blocked permanently"
         ));
     }
     if fates.expired > 0 {

@@ -23,6 +23,8 @@ pub(crate) const UNNAMED_LIMIT: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct Recorded {
     pub destinations: BTreeSet<String>,
+    /// Those of them that hold a cluster's backups, and that the request does not name.
+    pub unnamed_backups: BTreeSet<String>,
     /// Failures at destinations that the caller is known to have access to.
     pub problems: Vec<String>,
     /// Failures at the others.
@@ -90,7 +92,10 @@ impl Recorded {
                 Ok(backups.record_erasures(cluster, &lists).await?)
             };
             match stoa_env::timeout(UNNAMED_LIMIT, record).await.ok().context("it did not respond").flatten() {
-                Ok(()) => _ = self.destinations.insert(place),
+                Ok(()) => {
+                    self.unnamed_backups.insert(place.clone());
+                    self.destinations.insert(place);
+                }
                 Err(error) => self.warnings.push(format!(
                     "{}. Take a backup, so that a restore into a new cluster has this change",
                     failed(&place, error)

@@ -138,7 +138,6 @@ impl<T: Transport> Erasure<T> {
                 erase_history(job).await.into_iter().for_each(|result| receipt.add_history(result));
             }
             let is_history_erased = receipt.problems.len() == online_problems;
-            remaining::list(request, &erased, &mut receipt).await;
             let mut recorded = Recorded::default();
             for of in &erased {
                 recorded.add(&of.client, request, &of.plan.scope, &receipt.searched).await;
@@ -147,6 +146,7 @@ impl<T: Transport> Erasure<T> {
                     _ = of.client.advance_erasure(id, ErasureStep::HistoryErased).await;
                 }
             }
+            remaining::list(request, &erased, &recorded, &mut receipt).await;
             (receipt.recorded_in, receipt.warnings) = (Vec::from_iter(recorded.destinations), recorded.warnings);
             receipt.problems.extend(recorded.problems);
             if let Some(id) = receipt.id {

@@ -18,6 +18,7 @@ use stoa_protocol::{NodeId, PartitionId};
 use stoa_storage::Storage;
 
 use crate::clusters::Erased;
+use crate::destinations::Recorded;
 use crate::{Holder, Receipt, Remaining, RemainingItem, Request};
 
 type Items = Vec<RemainingItem>;
@@ -38,7 +39,12 @@ const EXPORTS: &str = "Exported training sets, until you delete them or export t
 const CONSUMERS: &str = "Whatever these change stream consumers have stored. They receive the deletes.";
 const TOPICS: &str = "Kafka topics and their dead letters, until Kafka's retention removes the records.";
 
-pub(super) async fn list(request: &Request, clusters: &[Erased<impl Transport>], receipt: &mut Receipt) {
+pub(super) async fn list(
+    request: &Request,
+    clusters: &[Erased<impl Transport>],
+    recorded: &Recorded,
+    receipt: &mut Receipt,
+) {
     // These consumers feed mirrors that have been erased too.
     let mirrors = Vec::from_iter(clusters.iter().filter_map(Erased::cluster).map(mirror_consumer));
     let tables =
@@ -49,7 +55,7 @@ pub(super) async fn list(request: &Request, clusters: &[Erased<impl Transport>],
         ("tombstones", TOMBSTONES, of_each(clusters, tombstones).await),
         ("storage_versions", VERSIONS, Ok(tables)),
         ("other_history", ELSEWHERE, Ok(vec![Holder::OtherHistory { searched: receipt.searched.clone() }.into()])),
-        ("backups", BACKUPS, Ok(backups(request, &clusters[0].plan, &mut receipt.problems).await)),
+        ("backups", BACKUPS, Ok(backups(request, recorded, &clusters[0].plan, &mut receipt.problems).await)),
         ("training_sets", SETS, training_sets(clusters, receipt).await),
         ("exports", EXPORTS, of_each(clusters, exports).await),
         ("consumers", CONSUMERS, of_each(clusters, |client, of| consumers(client, of, &mirrors)).await),
@@ -99,14 +105,15 @@ fn nodes(client: &Client<impl Transport>, forgotten: &Forgotten) -> Items {
     nodes.into_iter().map(item).collect()
 }
 
-async fn backups(request: &Request, plan: &ErasurePlan, problems: &mut Vec<String>) -> Items {
+async fn backups(request: &Request, recorded: &Recorded, plan: &ErasurePlan, problems: &mut Vec<String>) -> Items {
     let mut items = Items::new();
-    if request.backups.is_empty() {
-        // The cluster has no record of backups of single projects.
+    if request.backups.is_empty() || !recorded.warnings.is_empty() {
+        // The cluster has no record of backups of single projects. A warning names a destination out of reach.
         items.push(Holder::UnlistedBackups { destination: (), started: plan.last_backup_us.map(timestamp) }.into());
     }
     let is_affected = |project: &String| plan.groups.iter().any(|name| name.split('/').next() == Some(project));
-    for destination in &request.backups {
+    let unnamed = recorded.unnamed_backups.iter().filter(|_| !request.backups.is_empty());
+    for destination in request.backups.iter().chain(unnamed) {
         let listed = match async { anyhow::Ok(open_backups(request, destination)?.list().await?) }.await {
             Ok(listed) if listed.is_empty() => Err("there are none".to_owned()),
             listed => listed.map_err(|error| format!("{error:#}")),

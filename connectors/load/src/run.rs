@@ -120,7 +120,7 @@ pub enum LoadFailure {
         "batch {sequence} of partition {partition} was not acknowledged: {error}. {}",
         if *.sequence == NO_SESSION { "Some events may have been counted. A write with a name can be repeated safely" }
         else if error.contains(UNCHECKED_EVENT) { "Repeating this write will fail again" }
-        else { "Run the same load again to resume" }
+        else { "Unconfirmed rows may have been written. Run the same load again to resume" }
     )]
     Write {
         /// The partition.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use stoa_client::{BatchResult, Client, Group, GroupWriter, WriteError, WriteOptions, WriterOptions};
 use stoa_env::{Transport, planted};
+use stoa_protocol::memory_quota::mentions_refusal;
 use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
 use stoa_protocol::{ErrorCode, LogIndex, PartitionId, RowBatch};
 use tokio::sync::OnceCell;
@@ -136,6 +137,12 @@ impl<'a, T: Transport> Steps<'a, T> {
         // Its answer was lost, and a batch behind it has been applied since: a partition knows no rows but those of its last step.
         if error.code() == Some(ErrorCode::SessionConflict)
             && self.reached(partition).await.is_ok_and(|reached| reached > Some(sequence))
+        {
+            return Ok(applied(Vec::new()));
+        }
+        // A slow first attempt may have filled the quota, which then refuses the retry.
+        if mentions_refusal(&error.to_string())
+            && self.reached(partition).await.is_ok_and(|reached| reached >= Some(sequence))
         {
             return Ok(applied(Vec::new()));
         }

@@ -72,7 +72,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                             true => format!("Fewer than {} of the rows have", percent(target.share)),
                             false => "No row has".into(),
                         };
-                        judge(target.clone(), as_of(sample, target.share), &basis, findings);
+                        judge(target.clone(), as_of(sample, target.share), sample.newest_us, &basis, findings);
                     }
                 }
             }
@@ -125,7 +125,7 @@ fn as_of(sample: &TimeSample, share: f64) -> Option<i64> {
 }
 
 /// `basis` begins the sentence that states the cause.
-fn judge(mut target: Freshness, as_of_us: Option<i64>, basis: &str, findings: &mut Findings) {
+fn judge(mut target: Freshness, as_of_us: Option<i64>, newest_us: Option<i64>, basis: &str, findings: &mut Findings) {
     let age_us = as_of_us.map(|us| findings.now_us.saturating_sub(us));
     (target.as_of_us, target.is_met) = (as_of_us, age_us.is_some_and(|us| us <= target.target_us));
     let (subject, feature) = (Some(Subject::Group(target.group.clone())), target.feature.as_deref());
@@ -136,7 +136,7 @@ fn judge(mut target: Freshness, as_of_us: Option<i64>, basis: &str, findings: &m
             Some(us) => format!("{basis} {what} from the last {}; the target is {limit}.", duration(us)),
             None => format!("No {what} has been written; the freshness target is {limit}."),
         };
-        let remedy = match target.share > 0.0 && age_us.is_some() {
+        let remedy = match newest_us.is_some_and(|us| findings.now_us.saturating_sub(us) <= target.target_us) {
             true => "Restart the job that writes it. If that job updates only a few rows, set `freshness_share: 0`.",
             false => "Start the job or source that writes it.",
         };
@@ -174,7 +174,8 @@ fn judge_offline(state: &RootState, group: &FeatureGroup, targets: Vec<Target>, 
         } else {
             let large = loads.iter().filter(|load| rows(load) >= largest * target.share);
             let as_of_us = large.map(|load| load.updated_us).max();
-            judge(target, as_of_us, "No load of the usual size has added", findings);
+            let newest_us = loads.iter().map(|load| load.updated_us).max();
+            judge(target, as_of_us, newest_us, "No load of the usual size has added", findings);
         }
     }
 }

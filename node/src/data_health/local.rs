@@ -14,13 +14,18 @@ use crate::Node;
 
 /// The share of a memory quota from which it counts as nearly full.
 const NEAR_SHARE: f64 = 0.8;
+/// Unlike a load, a write that passes does not show that the failing writer was corrected.
+const WRITES_REMEDY: &str = "Correct the data or the check, and resend the rows unless you already have. \
+                             This problem clears 15 minutes after the last failing write.";
 
 impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) fn local_findings(&self, subject: Option<&Subject>) -> NodeFindings {
         let mut findings = NodeFindings::default();
         findings.problems.extend(self.project_memory().iter().filter_map(of_memory));
         let checks = self.failing_checks().into_iter();
-        findings.problems.extend(checks.map(|(group, result)| of_check(group, &result, "recent writes")));
+        findings
+            .problems
+            .extend(checks.map(|(group, result)| of_check(group, &result, "recent writes").with_remedy(WRITES_REMEDY)));
         self.data_health.coverage.report(subject, &mut findings);
         findings
     }

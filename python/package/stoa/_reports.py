@@ -142,7 +142,10 @@ class WriteReport:
         if self.memory:
             lines.append(_describe_memory(self.memory))
         if self.rows_history_only:
-            lines.append(f"{self.rows_history_only:,} rows went to history only, unless erased")
+            lines.append(
+                f"{self.rows_history_only:,} rows are not served: any that an erasure blocks were discarded, "
+                "and the rest went to history only"
+            )
         lines += describe_checks(self.checks) + describe_bad_rows(self.bad)
         lines += [f"note: {note}" for note in self.notes]
         if self.ignored_columns:

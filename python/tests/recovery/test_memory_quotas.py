@@ -93,6 +93,18 @@ def test_a_load_of_ten_times_the_quota_fails_alone(shared: Cluster) -> None:
     accepts(shared, rows)
 
 
+def test_a_refused_load_counts_its_stored_rows_and_marks_the_others(shared: Cluster) -> None:
+    _, rows = define(shared, 1)
+    output = overfill(shared, rows, 4)
+    assert "unconfirmed (some may be written)" in output and "not written" not in output
+    assert "unconfirmed rows may be written" in shared.must("loads", f"{rows}@1")
+    with shared.client() as client:
+        opened = client.group(f"{rows}@1")
+        assert f" {sum(map(len, opened.scan()))} written" in output
+        with pytest.raises(stoa.StoaError, match="Unconfirmed rows may have been written"):
+            opened.write(shared.dir / "rows.csv")
+
+
 def test_deletes_reopen_a_project_below_95_percent(shared: Cluster) -> None:
     name, rows = define(shared, 4)
     overfill(shared, rows, 8)

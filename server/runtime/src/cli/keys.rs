@@ -1,10 +1,11 @@
 //! Keys on the command line: `NAME=VALUE,VALUE,…` for each key column.
 
 use anyhow::{Context, anyhow, bail, ensure};
-use stoa_client::Rows;
 use stoa_client::inputs::find_input;
+use stoa_client::{Rows, RowsError};
 use stoa_files::{KeyLiteral, parse_value, read_key_column};
 use stoa_protocol::calendar::DAY_US;
+use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::on_demand::RequestInput;
 use stoa_protocol::{FeatureType, KeyColumn, KeyType, KeyValue, Value};
 
@@ -57,6 +58,7 @@ pub fn parse_keys(of: &str, keys: &[KeyColumn], arguments: &[String]) -> anyhow:
             values.len()
         );
     }
+    ensure!(count <= READ_ROWS_MAX, RowsError::TooMany { rows: count });
     let mut rows = Rows::new(&columns.iter().map(|(name, _)| *name).collect::<Vec<_>>());
     for row in 0..count {
         let value = |(_, values): &(&str, Vec<KeyValue>)| values[if values.len() == 1 { 0 } else { row }].clone();

@@ -88,7 +88,9 @@ fn explain(what: &str, live: &Live, baseline: &Baseline) -> (&'static str, Strin
     let (now, then) = (live.summary(), &baseline.summary);
     let factors: Vec<f64> = now.quantiles.iter().zip(&then.quantiles).skip(2).take(3).map(|(a, b)| a / b).collect();
     let is_near_one = |factor: f64| (1.0 / FACTOR_MIN..FACTOR_MIN).contains(&factor);
-    if live.categories.len() == 1 || (now.min.is_some() && now.min == now.max && then.min != then.max) {
+    if is_recased(live, baseline) {
+        ("recased", format!("The letter case of the {what} has changed."))
+    } else if live.categories.len() == 1 || (now.min.is_some() && now.min == now.max && then.min != then.max) {
         ("constant", format!("All {what} are the same."))
     } else if let [lower, _, upper] = factors[..]
         && is_near_one(lower / upper)
@@ -100,6 +102,21 @@ fn explain(what: &str, live: &Live, baseline: &Baseline) -> (&'static str, Strin
     } else {
         ("distribution", format!("The distribution of the {what} has changed."))
     }
+}
+
+/// Whether other spellings of the listed categories, in letter case only, make up most of what those have lost.
+fn is_recased(live: &Live, baseline: &Baseline) -> bool {
+    let (listed, rows) = (&baseline.values, live.values() as f64);
+    let mut new = live.frequent();
+    new.retain(|(text, _)| listed.iter().all(|(known, _)| known != text));
+    let (mut lost, mut recased) = (0.0, 0.0);
+    for (known, share) in listed {
+        let missing = (share * rows - live.count_of(category_hash(known)) as f64).max(0.0);
+        let variants = new.iter().filter(|(text, _)| text.to_lowercase() == known.to_lowercase());
+        lost += missing;
+        recased += missing.min(variants.map(|(_, count)| *count as f64).sum());
+    }
+    recased > lost / 2.0
 }
 
 /// The live count and the training share of bins with about equal training shares. A frequent value is a bin by itself.

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 use super::cause::{DriftCause, Finding, MODERATE};
 use super::distribution::{self, Bins, Slack};
 use super::live::{Live, Sampled};
-use super::profile::Baseline;
+use super::profile::{Baseline, UNIQUE_SHARE};
 use super::{codes, rows};
 
 /// Covers quantization, and the rounding of vectors that were normalized to one length.
@@ -64,6 +64,14 @@ fn unrecorded(ty: FeatureType, baseline: &Baseline) -> Option<&'static str> {
     }
 }
 
+/// Whether an older profile leaves open that a feature is a unique integer ID.
+fn may_be_serial(ty: FeatureType, baseline: &Baseline) -> bool {
+    baseline.is_older
+        && baseline.is_id
+        && matches!(ty, FeatureType::Int8 | FeatureType::Int16 | FeatureType::Int32 | FeatureType::Int64)
+        && baseline.points.iter().all(|point| point.at_most - point.below <= 1.0 - UNIQUE_SHARE)
+}
+
 /// Compares a feature's values, or the items of its lists. The last finding is about their distribution.
 fn compare_values(what: &str, ty: FeatureType, live: &Live, sampled: &Sampled, baseline: &Baseline) -> Vec<Finding> {
     let details = &sampled.details;
@@ -87,6 +95,13 @@ fn compare_values(what: &str, ty: FeatureType, live: &Live, sampled: &Sampled, b
             }
             None => findings = codes::compare(what, live, details, baseline),
         }
+    }
+    if may_be_serial(ty, baseline)
+        && overall.level != DriftLevel::None
+        && matches!(overall.cause.code, "distribution" | "rescaled")
+    {
+        findings.push(distribution::compare(what, Bins::Single, live, baseline));
+        overall = Finding::older_profile("whether these IDs are unique");
     }
     let grows = sampled.is_total || matches!(ty, FeatureType::Date | FeatureType::Timestamp);
     // New keys start low, so the upper quartile is compared with the training set's median.

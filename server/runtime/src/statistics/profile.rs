@@ -13,7 +13,7 @@ use super::{PERCENTILES, Summary};
 
 const VERSION: u32 = 1;
 /// Values count as unique if this share of a sample is distinct.
-const UNIQUE_SHARE: f64 = 0.95;
+pub(super) const UNIQUE_SHARE: f64 = 0.95;
 /// Bounds the work of comparing a vocabulary.
 const SIGN_WORDS_MAX: usize = 256;
 /// Shares of categories are rounded to four digits, so the sum of 20 can be off by this much.
@@ -109,7 +109,9 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Baseline>, String> {
     let named = |entry: Entry| {
         let name = entry.name.clone();
         let found = baseline(entry).ok_or_else(|| format!("the entry of feature {name:?} is inconsistent"))?;
-        Ok((name, Baseline { is_older: head.revision.is_none(), ..found }))
+        let is_older = head.revision.is_none();
+        let has_id_name = matches!(name.rsplit('_').next(), Some("id" | "ids" | "code" | "codes"));
+        Ok((name, Baseline { is_older, is_id: found.is_id || (is_older && has_id_name), ..found }))
     };
     profile.features.into_iter().map(named).collect()
 }
