@@ -21,6 +21,7 @@ from ._duckdb_job import join_labels
 from ._join import LabelTable, join
 from ._join_history import Pin
 from ._locate import current_tables
+from ._pending_erasures import hide_erased
 from ._sample import sample_keys
 from ._schema import GroupSpec
 from ._table import Table
@@ -99,6 +100,7 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
     names = {group["id"]: group["name"] for group in definition["groups"]}
     with closing(Meter(progress)) as meter:
         tables = current_tables(link, names.values(), meter=meter)
+        hide_erased(link, tables.values())
         specs = [GroupSpec(group).with_aggregates_of(tables[group["name"]].spec) for group in definition["groups"]]
         definition = {**definition, "groups": [spec.definition for spec in specs]}
         roles = dict.fromkeys((column["group"], tuple(column["keys"])) for column in definition["columns"])
@@ -110,6 +112,7 @@ def compare(view: View, keys: int, progress: Progress) -> Comparison:
             computed.read_again(now_us)
         after = [part.read() for part in parts]
         pins = {name: Pin.of(table) for name, table in current_tables(link, names.values(), meter=meter).items()}
+        hide_erased(link, (pin.table for pin in pins.values()))
         last = [part.read() for part in parts]
         if computed:
             computed.read_again(now_us)

@@ -19,7 +19,7 @@ import pyarrow.parquet as pq
 from .._progress import Meter
 from ..errors import InvalidInput, StoaError, Unavailable
 from ._files import DataFile
-from ._join_engine import same_keys
+from ._join_engine import same_keys, without_orders
 from ._memory import available_bytes
 from ._table import Table
 
@@ -88,7 +88,7 @@ class DuckDB:
                 # The files may all be from generations that lacked a column.
                 paths.append(empty := self.directory / f"{self._name()}.parquet")
                 pq.write_table(table.spec.schema.empty_table(), empty)
-            return parquet_relation(paths)
+            return without_orders(self, parquet_relation(paths), table.hidden_orders(files))
         # DuckDB reads S3 only with an extension, which it would have to download.
         path, done, total = self.directory / f"{self._name()}.parquet", 0, sum(file.rows for file in files)
         schema = pa.schema(map(table.spec.schema.field, columns))

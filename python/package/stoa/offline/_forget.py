@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -24,7 +24,7 @@ from ._locate import open_tables
 from ._named import DIRECTORY
 from ._schema import MONTH, TIME, GroupSpec
 from ._storage import Storage
-from ._table import STATE_DIRECTORY, CommitConflict, Table
+from ._table import STATE_DIRECTORY, CommitConflict, Matcher, Table
 
 _ATTEMPTS_MAX = 50
 # The sequence number of the deletes that an erasure writes, as history stores it.
@@ -33,14 +33,6 @@ ROW_COLUMNS = ("_event_time", "_arrival_time", "_deleted", "_sequence")
 # A destination has tables at PROJECT/NAME. A table can be given instead.
 _STATE_FILE = re.compile(rf"(?:([^/]+/[^/]+)/)?{STATE_DIRECTORY}/\d+\.json")
 _SET_FILE = re.compile(rf"({DIRECTORY}/[^/]+/[^/]+)/.+")
-
-
-class Matcher(Protocol):
-    columns: list[str]
-    """The columns that `matches` needs."""
-
-    def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
-        """For each row, whether it is erased."""
 
 
 class Erasure:

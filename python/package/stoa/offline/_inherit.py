@@ -31,6 +31,7 @@ from ._join_aggregates import without_reloaded
 from ._join_history import overlaps
 from ._locate import current_tables, reported_table, statuses_of
 from ._overlap import before_sql
+from ._pending_erasures import hide_erased
 from ._rollback import _exact_time
 from ._schema import ORIGIN, GroupSpec
 from ._segments import END_US, START_US, Segments
@@ -66,6 +67,7 @@ def inherit(
         table, live = _open_source(group, source, meter)
         if table.id == attempt.table.id or table.id in attempt.table.state.merged:
             raise InvalidInput(f"the history of {group.name} already has the rows of {source}")
+        hide_erased(group._link, [table])
         converter = RowConverter(table.spec, live, attempt.spec, native, options)
         personal = live.personal_features() if live else []
         inherited = {new for old, new in converter.names.items() if old in personal}

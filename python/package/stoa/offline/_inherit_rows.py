@@ -15,6 +15,7 @@ from ._backfill_part import BAD_ROWS_MAX, BackfillPart
 from ._schema import ORIGIN, FeatureSpec, GroupSpec, decode_supplied, encode_supplied, rows_of
 
 _COPIED = ("_event_time", "_deleted", "_sequence", "_order")
+_ANY_ID = {"String": "1", "Binary": b"1", "Bool": True}
 
 
 class RowConverter:
@@ -85,7 +86,7 @@ class RowConverter:
         """Leaves out erased and invalid rows. `_period` passes through. Call it after the backfill's reservation."""
         self._eraser = _native.BackfillRows(self._native, 0)
         for piece in pieces:
-            rows = self._without_erased(self._original._without_erased(piece) if self._original else piece)
+            rows = self.without_erased(self._original.without_erased(piece) if self._original else piece)
             part.rows_read += len(piece) - len(rows)
             if not rows:
                 continue
@@ -110,7 +111,7 @@ class RowConverter:
             columns[ORIGIN] = rows[ORIGIN]
         return pa.table(columns)
 
-    def _without_erased(self, rows: pa.Table) -> pa.Table:
+    def without_erased(self, rows: pa.Table) -> pa.Table:
         if not rows:
             return rows
         keys = self._keys_of(rows).append_column("_row", pa.array(np.arange(len(rows))))
@@ -124,7 +125,10 @@ class RowConverter:
         return _without(rows, erased["_row"].to_pylist())
 
     def _erased(self, keys: pa.Table, at_us: int) -> pa.Table:
-        kept, report = self._load(keys, {self._any_feature: pa.nulls(len(keys))}, at_us)
+        # The loader rejects a row without an event ID before it looks for erasures.
+        ids = [self._target.features[at] for at in self._target.event_id]
+        values = {one.name: pa.repeat(pa.scalar(_ANY_ID.get(one.type, 0), one.stored_type), len(keys)) for one in ids}
+        kept, report = self._load(keys, values or {self._any_feature: pa.nulls(len(keys))}, at_us)
         keys = _without(keys, [bad.row for bad in report.bad])
         if len(kept) == len(keys):
             return keys.slice(0, 0)

@@ -17,7 +17,7 @@ class Engine(Protocol):
     """The clause that sorts the result, if the engine keeps a stored relation in order."""
 
     def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:
-        """A relation with at least those of the columns that are in some file."""
+        """A relation with at least those of the columns that are in some file, and without `Table.hidden`."""
 
     def constant(self, rows: pa.Table) -> str:
         """A relation with these few rows."""
@@ -58,6 +58,12 @@ class Engine(Protocol):
 
     def fold(self, item: str, step: str) -> str:
         """An aggregate that sorts structs and reduces them with `step`, an expression of `state` and `event`."""
+
+
+def without_orders(engine: Engine, scan: str, orders: pa.Table | None) -> str:
+    if orders is None:
+        return scan
+    return f"(SELECT h.* FROM {scan} h ANTI JOIN {engine.constant(orders)} x ON h._order = x._order)"
 
 
 def top(rows: str, group: str, order: str, count: int) -> str:

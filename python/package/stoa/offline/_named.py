@@ -104,7 +104,11 @@ class Recipe:
     def verify(self, name: str, tables: Mapping[str, Table], checksum: int, first_us: int) -> None:
         """Warns after an erasure, and raises if a join has chosen other rows for any other reason."""
         states = {group: tables[group].state for group in self.tables}
-        erased = [group for group, pinned in self.tables.items() if states[group].erasures != pinned.erasures]
+        erased = [
+            group
+            for group, pinned in self.tables.items()
+            if states[group].erasures != pinned.erasures or tables[group].has_hidden_rows
+        ]
         # Retention can also remove a row that only data after the pin superseded, whatever the labels' times.
         cutoffs = {
             group: cutoff

@@ -25,6 +25,7 @@ def table_for(link: Link, options: Options, status: Mapping[str, Any]) -> Table:
 
 class _Placement:
     def __init__(self, link: Link, options: Options, status: Mapping[str, Any]) -> None:
+        self._link = link
         self._connection, self._status, self._name = link.connection(), status, status["group"]
         self._destination, self._adopts = Storage(options.to), self._name in options.adopt
         self._generations = Generations(self._connection, self._name)
@@ -117,7 +118,9 @@ class _Placement:
             return table
         # Imported late, so that an archiver loads DuckDB only if it needs it.
         from ._merge import merge
+        from ._pending_erasures import hide_erased
 
+        hide_erased(self._link, [table])
         merge(earlier, table, self._generations, self._connection.now_us())
         log.info("%s: appended %s to %s", self._name, table.storage, earlier.storage)
         return earlier

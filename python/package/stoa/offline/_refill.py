@@ -26,6 +26,7 @@ from ._duckdb import DuckDB, background_memory
 from ._files import DataFile
 from ._join_history import overlaps
 from ._locate import current_tables, flush_if_live, statuses_of
+from ._pending_erasures import hide_erased
 from ._refill_events import EventOptions, EventRefill
 from ._schema import TIME, FeatureSpec, GroupSpec, decode_supplied
 from ._segments import Period, Segments, Span, merge_adjacent
@@ -89,6 +90,7 @@ def refill(
             table = Table(Storage(location))
             if wait and table.spec.aggregates:
                 table = flush_if_live(group._link, table, meter)
+        hide_erased(group._link, [table])
         try:
             connection = group._link.for_project(group.name)
             native = group._reopen()

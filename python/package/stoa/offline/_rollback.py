@@ -23,6 +23,7 @@ from ._events import IS_EVENT, has_offset
 from ._join_history import files_of_span
 from ._live_rows import count_live
 from ._locate import current_tables, statuses_of
+from ._pending_erasures import hide_erased
 from ._refill import REFILL_INPUT, Refill
 from ._refill_events import replay
 from ._schema import GroupSpec
@@ -87,10 +88,12 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
 
 def flushed_table(group: Group, meter: Meter, *, wait: bool = True) -> Table:
     try:
-        return current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
+        table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
     except Unavailable as error:
         # A rollback has no such option.
         raise Unavailable(str(error).partition(", or pass wait=False")[0]) from None
+    hide_erased(group._link, [table])
+    return table
 
 
 def _before_last_change(group: Group, state: State, job: Mapping[str, Any]) -> int:

@@ -13,6 +13,7 @@ import pyspark
 from pyspark.sql import functions
 
 from ._files import DataFile
+from ._join_engine import without_orders
 from ._storage import Storage
 from ._table import Table
 
@@ -52,8 +53,9 @@ class Spark:
         return (reader.schema(schema) if schema else reader).parquet(*patterns)
 
     def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:
-        schema = self._schema(map(table.spec.schema.field, columns))
-        return self.register(self.read(table.storage, (file.path for file in files), schema))
+        schema = self._schema(map(table.spec.schema.field, dict.fromkeys([*columns, "_order"])))
+        scan = self.register(self.read(table.storage, (file.path for file in files), schema))
+        return without_orders(self, scan, table.hidden_orders(files))
 
     def constant(self, rows: pa.Table) -> str:
         schema = self._schema(rows.schema)

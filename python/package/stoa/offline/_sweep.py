@@ -38,8 +38,7 @@ class ListedKeys:
     """Matches the rows of all pending erasures of a table, and keeps what was written after each."""
 
     def __init__(self, lists: Sequence[PendingKeys], state: State) -> None:
-        self._lists = lists
-        self._written_us = {one.block: one.at_us for one in state.backfills}
+        self._lists, self._state = lists, state
         self.columns = [*dict.fromkeys(name for one in lists for name, _ in one.columns()), *ROW_COLUMNS, "_order"]
 
     def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
@@ -52,14 +51,16 @@ class ListedKeys:
                 theirs = rows.select([*ROW_COLUMNS, "_order"]).take(at)
                 is_ours = pc.and_(theirs["_deleted"], pc.equal(theirs["_sequence"], ERASURE_SEQUENCE))
                 erased[at] |= theirs["_event_time"].cast(pa.int64()).to_numpy() <= cutoff_us
-                erased[at] |= (self._arrival_us(theirs) <= erased_us) | is_ours.fill_null(False).to_numpy()
+                erased[at] |= (arrival_us(self._state, theirs) <= erased_us) | is_ours.fill_null(False).to_numpy()
         return erased
 
-    def _arrival_us(self, rows: pa.Table) -> Any:
-        """Rows of offline-only feature groups arrived with their commit. Backfilled rows have no such time."""
-        blocks = ((order - first_order_of(0)) // BLOCK_ROWS for order in rows["_order"].to_pylist())
-        written = pa.array(map(self._written_us.get, blocks), pa.int64())
-        return pc.coalesce(rows["_arrival_time"].cast(pa.int64()), written, np.iinfo(np.int64).max).to_numpy()
+
+def arrival_us(state: State, rows: pa.Table) -> Any:
+    """Rows of offline-only feature groups arrived with their commit. Backfilled rows have no such time."""
+    written_us = {one.block: one.at_us for one in state.backfills}
+    blocks = ((order - first_order_of(0)) // BLOCK_ROWS for order in rows["_order"].to_pylist())
+    written = pa.array(map(written_us.get, blocks), pa.int64())
+    return pc.coalesce(rows["_arrival_time"].cast(pa.int64()), written, np.iinfo(np.int64).max).to_numpy()
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:

@@ -7,7 +7,9 @@ import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
+from typing import Any, Protocol
 
+import numpy as np
 import pyarrow as pa
 from deltalake import DeltaTable, Schema
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
@@ -34,12 +36,25 @@ class CommitConflict(Conflict):
     """Another writer changed the table. Nothing was committed."""
 
 
+class Matcher(Protocol):
+    columns: list[str]
+    """The columns that `matches` needs."""
+
+    def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
+        """For each row, whether it is erased."""
+
+
 class Table:
     """A snapshot of a table, which moves on only with its own commits and `refresh`. Use it from one thread."""
 
     def __init__(self, storage: Storage) -> None:
         """Raises `NotFound` if there is no table."""
         self.storage = storage
+        self.hidden: Matcher | None = None
+        """The rows that reads and scans leave out. See `hide_erased`."""
+        self.has_hidden_rows = False
+        """Whether one of them has left out a row."""
+        self._hidden_orders: dict[str, list[pa.Table]] = {}
         self._files: list[DataFile] | None = None
         self._files = None
         self.refresh()
@@ -110,6 +125,33 @@ class Table:
         self, files: Sequence[DataFile], columns: Sequence[str] | None = None
     ) -> Iterator[tuple[DataFile, Iterator[pa.Table]]]:
         """Like `read_all`, by file. A file's pieces can be read only until the next file is taken."""
+        if not self.hidden:
+            return self._read_stored(files, columns)
+        names = list(columns or self.spec.schema.names)
+        return (
+            (file, filter(len, (rows.filter(~self._is_hidden(rows)).select(names) for rows in pieces)))
+            for file, pieces in self._read_stored(files, list(dict.fromkeys([*names, *self.hidden.columns])))
+        )
+
+    def hidden_orders(self, files: Sequence[DataFile]) -> pa.Table | None:
+        """The `_order` of the files' hidden rows, if there are any, for engines that read the files themselves."""
+        if not self.hidden:
+            return None
+        known, columns = self._hidden_orders, list(dict.fromkeys([*self.hidden.columns, "_order"]))
+        for file, pieces in self._read_stored([file for file in files if file.path not in known], columns):
+            known[file.path] = [rows.select(["_order"]).filter(self._is_hidden(rows)) for rows in pieces]
+        found = [orders for file in files for orders in known[file.path] if orders]
+        return pa.concat_tables(found) if found else None
+
+    def _is_hidden(self, rows: pa.Table) -> "np.ndarray[Any, Any]":
+        assert self.hidden
+        matches = self.hidden.matches(self.spec, rows)
+        self.has_hidden_rows |= bool(matches.any())
+        return matches
+
+    def _read_stored(
+        self, files: Sequence[DataFile], columns: Sequence[str] | None
+    ) -> Iterator[tuple[DataFile, Iterator[pa.Table]]]:
         storage, schema = self.storage, self.spec.schema
         schema = pa.schema(map(schema.field, columns)) if columns else schema
         if storage.is_local:

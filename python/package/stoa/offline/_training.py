@@ -22,6 +22,7 @@ from ._labels import SavedLabels
 from ._locate import current_tables, reported_table, statuses_of
 from ._named import Recipe, SavedTrainingSet
 from ._outages import outages_of
+from ._pending_erasures import hide_erased
 from ._state import format_time
 from ._storage import Storage
 from ._table import Table
@@ -65,6 +66,7 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
                 _check_outages(tables, job)
         if name and any(not gap.repaired for table in tables.values() for gap in table.state.gaps):
             raise Conflict(f"a gap is still being repaired, so {name} would not be reproducible; wait for the archiver")
+        hide_erased(link, tables.values())
         pins = {group: Pin.of(table) for group, table in tables.items()}
         _check_retention(tables, job)
         joined = job.join(definition, pins, options.as_served)
@@ -146,6 +148,7 @@ def _rejoin(link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], j
     for group, pinned in recipe.tables.items():
         if directory := tables[group].state.merged.get(pinned.id):
             tables[group] = Table(tables[group].storage.parent().child(directory))
+    hide_erased(link, tables.values())
     joined = job.join(recipe.view, recipe.pins(name, tables), recipe.as_served)
     recipe.verify(name, tables, joined.checksum, job.table.first_us)
     return _result(link, job, recipe.view, name)
