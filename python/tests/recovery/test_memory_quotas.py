@@ -93,6 +93,7 @@ def test_a_load_of_ten_times_the_quota_fails_alone(shared: Cluster) -> None:
     accepts(shared, rows)
 
 
+@pytest.mark.full
 def test_a_refused_load_counts_its_stored_rows_and_marks_the_others(shared: Cluster) -> None:
     _, rows = define(shared, 1)
     output = overfill(shared, rows, 4)
