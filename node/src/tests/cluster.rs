@@ -176,6 +176,11 @@ impl MemoryTransport {
         stoa_protocol::frame::encode_frame(&header, &sifted)
     }
 
+    /// Separate from `call`, whose type the compiler needs to prove that the handler is `Send`.
+    fn deliver(&self, node: Arc<TestNode>, channel: Channel, request: Bytes) -> tokio::task::JoinHandle<Option<Bytes>> {
+        stoa_env::spawn("handler", node.handle(Arc::new(PeerIdentity::Node(self.me)), channel, self.sift(request)))
+    }
+
     fn route(&self, to: Peer, channel: Channel, request: &Bytes) -> Route {
         let mut net = self.net.lock();
         let (kind, body) = decode_frame(request).map(|(header, body)| (header.kind, body)).unwrap_or_default();
@@ -212,8 +217,7 @@ impl Transport for MemoryTransport {
             }
         };
         // A task of its own, as in the real transport: a caller that gives up does not end what it asked for.
-        let from = Arc::new(PeerIdentity::Node(self.me));
-        let answering = stoa_env::spawn("handler", node.handle(from, channel, self.sift(request)));
+        let answering = self.deliver(node, channel, request);
         match tokio::time::timeout(limit, answering).await {
             Ok(Ok(Some(answer))) if !answer.is_empty() && !self.net.loses_response(&answer) => Ok(answer),
             Ok(_) => Err(TransportError::Broken { addr, reason: "no answer".into() }),
