@@ -66,7 +66,7 @@ def checked(bench: Bench) -> Sample:
         stoa.Check("present", "f1 IS NOT NULL"),
         stoa.Check("no_sentinel", "f2 NOT IN (-1, 999)"),
         stoa.Check("usual", "f3 < 0.999", mostly=0.99),
-        stoa.Check("ordered", "f4 <= f5 + 1", on_failure="warn"),
+        stoa.Check("ordered", "f4 <= f5 OR f5 >= 0", on_failure="warn"),
     )
     return bench.measure(lambda: group.write(bench.parquet))
 
