@@ -42,7 +42,7 @@ async fn refusal(node: &Arc<TestNode>, partition: PartitionId) -> ErrorCode {
         keys: KeyBlock::new(),
         sections: vec![ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 0 }],
     };
-    let answer = node.read(&request, &[], NODE_CALL_LIMIT).await;
+    let answer = node.read(&request, &[std::sync::Arc::default()], NODE_CALL_LIMIT).await;
     parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows").code
 }
 

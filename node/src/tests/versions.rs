@@ -143,7 +143,7 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
     })
     .await;
     // No group is defined, so what is confirmed is answered with that.
-    let answer = node.read(&by_heartbeat(), &[], NODE_CALL_LIMIT).await;
+    let answer = node.read(&by_heartbeat(), &[std::sync::Arc::default()], NODE_CALL_LIMIT).await;
     let error = parse_answer(answer.0.into_body().into()).unwrap().remove(0).expect_err("there are no rows");
     assert_eq!(error.code, ErrorCode::SchemaNotReady, "{error}");
 

@@ -251,6 +251,11 @@ pub(crate) const CHECKERS: &[Checker] = &[
         invariant: "Every node's final catalog matches the submitted definitions.",
     },
     Checker {
+        module: "workload/eraser",
+        name: "a purge leaves no erased value",
+        invariant: "After a purge, no disk holds a value that was erased.",
+    },
+    Checker {
         module: "workload/follower",
         name: "logs are held for followers",
         invariant: "Without faults or moves, a consumer with enough retention sees no gap.",
