@@ -208,12 +208,12 @@ def test_a_receipt_lists_the_backups_at_every_known_destination(here, request):
 
 
 def test_get_does_not_promise_that_an_erasure_ends(cluster):
-    entity = Entity("caller", keys={"caller": "Int64"})
-    group = FeatureGroup("calls", project="p", entity=entity, features=[Feature("x", "String")], event_time="at")
-    cluster.apply(entity, group, stoa.FeatureView("calling", project="p", entities=[entity], features=[group]))
-    write(cluster.group(group), ago(days=1), caller=[1])
-    cluster.forget("caller", caller=1)
-    eventually(lambda: "or permanently if they were erased" in command(cluster, "get", "p/calling@1", "caller=1"))
+    entity = Entity("sender", keys={"sender": "Int64"})
+    group = FeatureGroup("sent", project="p", entity=entity, features=[Feature("x", "String")], event_time="at")
+    cluster.apply(entity, group, stoa.FeatureView("sending", project="p", entities=[entity], features=[group]))
+    write(cluster.group(group), ago(days=1), sender=[1])
+    cluster.forget("sender", sender=1)
+    eventually(lambda: "or permanently if they were erased" in command(cluster, "get", "p/sending@1", "sender=1"))
 
 
 def test_encrypted_backups_are_listed_with_the_key_from_the_environment(cluster, here, monkeypatch):
