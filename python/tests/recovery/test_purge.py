@@ -1,6 +1,7 @@
 """After a purge, no file of any node holds an erased value. Each test searches the data directories for markers."""
 
 import re
+import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -10,6 +11,7 @@ import stoa
 
 from .cluster import Cluster
 from .documents import CUSTOMER, WIDE, N, ago, group, project, table
+from .test_older_releases import running
 from .testbed import Testbed
 from .waiting import WAIT_SECONDS_MAX, until
 
@@ -172,3 +174,41 @@ def test_a_restarted_member_purges_the_list_of_its_home_on_request(testbed: Test
         cluster.must("forget", "--purge")
         wait_until_purged(cluster)
         assert markers(cluster) == set()
+
+
+@pytest.mark.full
+def test_an_erasure_from_before_the_upgrade_is_purged(testbed: Testbed) -> None:
+    cluster = testbed.cluster(start=False)
+    with running(cluster, 15):
+        cluster.up()
+        cluster.apply(project("crm"), CUSTOMER, *table("crm/people", features=WIDE))
+        mark(cluster, "crm/people", "erased")
+        mark(cluster, "crm/people", "kept", key=8)
+        assert cluster.forget(7).code == 0
+    cluster.kill()
+    assert markers(cluster) == {"erased", "kept"}
+    cluster.up(erasure=SOON)
+    until(lambda: markers(cluster), lambda found: found == {"kept"})
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("stopped", [(3,), (1, 2, 3)])
+def test_an_old_volume_from_before_a_purge_cannot_rejoin(testbed: Testbed, stopped: tuple[int, ...]) -> None:
+    cluster = testbed.cluster(erasure=SOON, rebuild_after_s=1)
+    cluster.apply(project("crm"), CUSTOMER, *table("crm/people", features=WIDE))
+    mark(cluster, "crm/people", "erased")
+    mark(cluster, "crm/people", "kept", key=8)
+    until(lambda: "erased" in markers(cluster, "3"))
+    cluster.save_volumes()
+    cluster.wait_until_healthy()
+    assert cluster.forget(7, "--purge").code == 0
+    cluster.kill(*stopped)
+    shutil.rmtree(cluster.dir / "node-3")
+    shutil.copytree(cluster.dir / "saved-3", cluster.dir / "node-3")
+    assert "erased" in markers(cluster, "3")
+    for node in stopped:
+        cluster.start(node)
+    until(lambda: cluster.log("node-3"), lambda log: "is an outdated copy" in log, 40)
+    cluster.lose(3)
+    cluster.start(3)
+    until(lambda: markers(cluster, "3"), lambda found: found == {"kept"})
