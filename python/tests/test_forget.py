@@ -2,6 +2,7 @@
 
 import json
 import multiprocessing
+import os
 import shutil
 import subprocess
 from contextlib import closing
@@ -284,8 +285,11 @@ def stop_archiving(client):
 def files_with(directory, text):
     """Searches every file as it is, and Parquet files also as decoded rows and metadata."""
     found = []
-    for file in filter(Path.is_file, directory.rglob("*")):
-        content = file.read_bytes()
+    for file in filter(Path.is_file, (Path(at, name) for at, _, names in os.walk(directory) for name in names)):
+        try:
+            content = file.read_bytes()
+        except FileNotFoundError:
+            continue
         if content.startswith(b"PAR1"):
             parquet = pq.ParquetFile(file)
             content += repr((parquet.read().to_pylist(), parquet.metadata.to_dict())).encode()

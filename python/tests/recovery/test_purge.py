@@ -4,6 +4,7 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
+from glob import glob
 
 import pytest
 
@@ -20,7 +21,7 @@ SMALL_LOG = {"segment_mib": 1, "replay_mib_max": 1}
 
 
 def contents(cluster: Cluster, pattern: str) -> Iterator[bytes]:
-    for path in cluster.dir.glob(pattern):
+    for path in map(cluster.dir.joinpath, glob(pattern, root_dir=cluster.dir, recursive=True)):
         with suppress(FileNotFoundError, IsADirectoryError):
             if path.name != "reserve":
                 yield path.read_bytes()

@@ -1,6 +1,7 @@
 """Actions that contain bad data: checks, memory quotas, and erasures that finish with a purge."""
 
 from contextlib import suppress
+from glob import glob
 from pathlib import Path
 
 import stoa
@@ -77,7 +78,7 @@ def check_files(world: World) -> None:
     """No file of any node holds a value of any erasure so far."""
     erased = [event for event in world.written.values() if event.value and world.model.is_erased(event)]
     for cluster in world.clusters.values():
-        for path in filter(Path.is_file, cluster.dir.glob("node-?/**/*")):
+        for path in filter(Path.is_file, map(Path, glob(f"{cluster.dir}/node-?/**/*", recursive=True))):
             with suppress(FileNotFoundError):
                 data = path.read_bytes().rstrip(b"\0") + b"\0"
                 for event in erased:
