@@ -58,5 +58,7 @@ pub const STREAMS_VERSION: u32 = 17;
 pub const QUALITY_VERSION: u32 = 18;
 /// From this cluster version on views can have chained lookups, hidden features and more expression functions.
 pub const RANKING_VERSION: u32 = 19;
+/// From this cluster version on leaders can pack several batches into one log entry.
+pub const PACKING_VERSION: u32 = 20;
 /// The cluster versions that this program speaks, the lowest and the highest.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, RANKING_VERSION);
+pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, PACKING_VERSION);
