@@ -256,7 +256,10 @@ impl Cli {
 }
 
 fn finish(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(command)
+    /// More threads would outnumber a command's busy connections.
+    const THREADS_MAX: usize = 16;
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).clamp(2, THREADS_MAX);
+    tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?.block_on(command)
 }
 
 /// Prints a result. Nobody reading on (`stoa get … | head -1`) is no fault; output that cannot be written is one.

@@ -42,6 +42,9 @@ pub(crate) async fn exchange<T: Transport>(
         return Box::pin(send_traced(transport, to, ask, body.into_body(), limit, span, timeline)).await;
     }
     let request = seal(ask, ask.kind, body, limit)?;
+    if matches!(ask.kind, AnyKind::Base(Kind::Scan | Kind::Changes)) {
+        return open(to, ask, &Box::pin(transport.call_bulk(to, request, limit)).await?, timeline);
+    }
     open(to, ask, &transport.call(to, Channel::Client, request, limit).await?, timeline)
 }
 

@@ -9,15 +9,18 @@
 //!
 //! Start reading at [`Clock`], then `disk/mod.rs` and `transport/mod.rs`.
 
+pub mod background;
 pub mod bounds;
 pub mod clock;
 pub mod disk;
 pub mod entropy;
+pub mod priority;
 pub mod task;
 pub mod timer;
 pub mod trace;
 pub mod transport;
 
+pub use background::Background;
 pub use bounds::{Bounded, Bounds, Gauge, Hold, Taken};
 pub use clock::{BootTime, Clock, RealClock, WallTime};
 pub use disk::{Disk, DiskFile, DiskMap, RealDisk};

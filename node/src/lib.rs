@@ -457,9 +457,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             wal,
             peers,
             vouched: Vouched::default(),
+            budget: NodeBudget::new(stoa_env::Background::new(clock.clone())),
             context: NodeContext { clock, entropy, bounds: bounds.clone() },
             timing: options.timing,
-            budget: NodeBudget::default(),
             couriers: stoa_raft::Couriers::default(),
             applying: stoa_raft::ApplyTurns::default(),
             // There is a turn when replicas have caught up.
@@ -572,6 +572,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         node.spawn_vital("write the root state down", state_file::keep(Arc::downgrade(&node)));
         node.spawn_vital("follow the root state", follow::follow(Arc::downgrade(&node)));
         Ok(node)
+    }
+
+    /// The budget for background work.
+    pub fn background(&self) -> &stoa_env::Background {
+        &self.env.budget.background
     }
 
     /// Learns where a node is by what the configuration calls it.

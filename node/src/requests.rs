@@ -430,6 +430,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             self.check_known(by)?;
         }
         let counters = admitted.row_counters(&self.data_health.coverage, &read.request, &state.catalog);
+        self.background().note_read(self.now(), Duration::ZERO);
         let (answer, answered) = self.read(&read.request, counters, limit).await;
         admitted.count(&self.metrics, &read.request, answered, self.now());
         admitted.answered(answer.len());
@@ -650,6 +651,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::Fence => Box::pin(self.fence_writes(asked!(Fence), limit)).await.map(|index| index.to_bytes()),
             ControlKind::Restore | ControlKind::Replace => {
                 let asked = asked!(Restore, for);
+                // Slows down mirrors, whose threads are charged without waiting.
+                self.background().pay_cpu(Duration::ZERO).await;
                 // The restore may just have added to the erasure lists.
                 self.wait_version(header.map_version, (limit / 2).min(BEHIND_LIMIT)).await?;
                 let counts = Box::pin(self.restore_rows(asked, kind, limit)).await?;

@@ -28,6 +28,17 @@ impl<D: Disk> Replica<D> {
         asked.await.map_err(|fatal| self.halted(fatal.to_string()))
     }
 
+    /// Like [`Self::ask_machine`], for a step of background work. It waits for the budget after releasing the machine.
+    pub async fn ask_in_background<M: Machine, V: Send + 'static>(
+        &self,
+        question: impl FnOnce(&M) -> V + Send + 'static,
+    ) -> Result<V, ErrorBody> {
+        let background = self.background.clone();
+        let (answer, cost) = self.ask_machine(move |machine| background.measure(|| question(machine))).await?;
+        self.background.pay_cpu(cost).await;
+        Ok(answer)
+    }
+
     /// Lets the machine do some of what commands leave for quiet times, between two of them; says whether there is more. A
     /// replica that has halted has nothing to do.
     pub async fn tidy(&self) -> bool {

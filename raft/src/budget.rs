@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use stoa_env::{Bounds, Gauge, Hold};
+use stoa_env::{Background, Bounds, Gauge, Hold};
 use stoa_protocol::{ErrorBody, ErrorCode, PartitionId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -36,16 +36,25 @@ pub struct NodeBudget {
     bytes: Arc<Semaphore>,
     waking: Arc<Semaphore>,
     pub(crate) throttle: Throttle,
+    /// The budget for background work.
+    pub background: Background,
 }
 
 impl Default for NodeBudget {
-    /// For the threads of the runtime that it is made in.
     fn default() -> Self {
+        Self::new(Background::default())
+    }
+}
+
+impl NodeBudget {
+    /// For the threads of the runtime that it is made in.
+    pub fn new(background: Background) -> Self {
         let threads = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         Self {
             bytes: Arc::new(Semaphore::new(NODE_BYTES_MAX)),
             waking: Arc::new(Semaphore::new(WAKING_MAX * threads)),
-            throttle: Throttle::default(),
+            throttle: Throttle::new(background.clone()),
+            background,
         }
     }
 }

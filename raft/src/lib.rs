@@ -77,7 +77,6 @@ pub use reconfigure::Members;
 pub use replica::{Replica, ReplicaEnvironment};
 pub use runtime::NodeContext;
 pub use standing::{LogPlace, Standing};
-pub use thawing::hydration_slots;
 pub use turns::ApplyTurns;
 pub use types::Reply;
 pub use verdicts::Verdicts;

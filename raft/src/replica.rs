@@ -75,7 +75,7 @@ pub struct ReplicaEnvironment<D, T> {
     pub timing: RaftTiming,
     /// What proposals may hold, over all groups.
     pub budget: NodeBudget,
-    /// One permit for each replica that may hydrate at once; see [`hydration_slots`](crate::hydration_slots).
+    /// One permit for each replica that may hydrate at once.
     pub thawing: Arc<Semaphore>,
     /// Whose turn it is to apply entries.
     pub applying: ApplyTurns,
@@ -100,6 +100,7 @@ pub struct Replica<D: Disk> {
     pub(crate) door: tokio::sync::RwLock<()>,
     pub(crate) pauses: Pauses,
     pub(crate) pacing: Arc<Pacing>,
+    pub(crate) background: stoa_env::Background,
     silent_until: BootTime,
     caught_up: AtomicBool,
     /// The last term in which this replica began to hand its leadership over; 0 for none.
@@ -157,7 +158,9 @@ impl<D: Disk> Replica<D> {
         }
         let untouched = log.is_untouched(id) && newest.is_none();
         let verdicts = machine.verdicts();
-        let machine = StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone()).await?;
+        let background = env.budget.background.clone();
+        let machine =
+            StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone(), background.clone()).await?;
         let (restored, builds) = (machine.restored(), machine.builds());
         let pacing = Arc::new(Pacing::new(env, log.clone()));
         let network = GroupNetwork::new(env, partition, id, pacing.clone());
@@ -191,6 +194,7 @@ impl<D: Disk> Replica<D> {
             door: tokio::sync::RwLock::default(),
             pauses,
             pacing,
+            background,
             silent_until: now.plus(silence),
             caught_up: AtomicBool::new(false),
             handed_over: AtomicU64::new(0),

@@ -11,7 +11,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, Snapshot};
-use stoa_env::{Disk, planted};
+use stoa_env::{Background, Disk, planted};
 use stoa_protocol::LogIndex;
 use tokio::sync::Notify;
 
@@ -31,6 +31,7 @@ pub struct StateMachine<D> {
     /// Notified when the machine has been restored.
     restored: Arc<Notify>,
     turns: ApplyTurns,
+    background: Background,
 }
 
 /// What is known of how a replica's snapshots come about.
@@ -65,6 +66,7 @@ impl<D: Disk> StateMachine<D> {
         snapshots: SnapshotStore<D>,
         newest: Option<SnapshotHandle<D>>,
         turns: ApplyTurns,
+        background: Background,
     ) -> io::Result<Self> {
         let (mut applied, mut membership) = (None, StoredMembership::default());
         let restored = Arc::new(Notify::new());
@@ -78,7 +80,7 @@ impl<D: Disk> StateMachine<D> {
             restored.notify_one();
         }
         let newest = Arc::new(Mutex::new(newest));
-        Ok(Self { machine, snapshots, newest, builds, applied, membership, restored, turns })
+        Ok(Self { machine, snapshots, newest, builds, applied, membership, restored, turns, background })
     }
 
     /// Has the machine take in what it was restored from; see [`Machine::thaw`].
@@ -209,6 +211,7 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
             newest: self.newest.clone(),
             builds: self.builds.clone(),
             verdicts: self.machine.verdicts(),
+            background: self.background.clone(),
             meta,
         }
     }
@@ -217,8 +220,12 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
         let snapshot = self.snapshots.adopt(snapshot).await?;
         restore(self.machine.as_mut(), &snapshot).await?;
         // Otherwise the first reads of a new replica would each verify many chunks. An existing replica must not wait.
-        while self.applied.is_none() && self.machine.verify_next_chunk() {
-            stoa_env::sleep(PIECE_PAUSE).await;
+        while self.applied.is_none()
+            && let (true, cost) = self.background.measure(|| self.machine.verify_next_chunk())
+        {
+            // The sender's request has a timeout, so this does not wait for the budget.
+            self.background.charge_cpu(cost);
+            stoa_env::sleep(VERIFY_PAUSE).await;
         }
         self.builds.note_written(snapshot.bytes());
         self.applied = meta.last_log_id;
@@ -247,8 +254,8 @@ fn shelve<D>(newest: &Mutex<Option<SnapshotHandle<D>>>, snapshot: SnapshotHandle
 const GIVEN_UP_PAUSE: Duration = Duration::from_millis(250);
 const GIVEN_UP_DOUBLINGS: u32 = 5;
 
-/// What lies between two pieces of work of about a millisecond: a snapshot takes half of a core at the most.
-const PIECE_PAUSE: Duration = Duration::from_millis(1);
+/// The pause after verifying a chunk, which takes under a millisecond.
+const VERIFY_PAUSE: Duration = Duration::from_millis(1);
 
 type Parts = Box<dyn Iterator<Item = io::Result<SnapshotPart>> + Send>;
 
@@ -262,6 +269,7 @@ pub struct SnapshotBuilder<D> {
     newest: Arc<Mutex<Option<SnapshotHandle<D>>>>,
     builds: Arc<Builds>,
     verdicts: Arc<crate::Verdicts>,
+    background: Background,
     meta: SnapshotMeta,
 }
 
@@ -323,36 +331,55 @@ impl<D: Disk> SnapshotBuilder<D> {
     }
 
     /// Says how many bytes were written and not kept.
-    async fn write_parts(&self, parts: Parts, writer: &mut SnapshotWriter<D>) -> io::Result<u64> {
+    async fn write_parts(&self, mut parts: Parts, writer: &mut SnapshotWriter<D>) -> io::Result<u64> {
         let files = self.base.as_ref().map_or(Ok(Vec::new()), |base| base.files())?;
         let files_of = |place: u32| {
             files.get(place as usize).ok_or_else(|| io::Error::other(format!("there is no chunk {place} to reuse")))
         };
-        let (mut parts, mut bytes) = (parts.peekable(), 0);
-        while let Some(part) = parts.next() {
-            match part? {
-                SnapshotPart::Chunk(chunk) => {
+        let mut bytes = 0;
+        loop {
+            let (is_urgent, step) = (self.background.are_snapshots_urgent(), move || Step::take(parts));
+            let Step { kept, next, rest } = if is_urgent { step() } else { self.background.run(step).await }?;
+            parts = rest;
+            for run in kept.chunk_by(|place, next| *next == place + 1) {
+                let base = self.base.as_ref();
+                let base = base.ok_or_else(|| io::Error::other("cannot reuse a chunk without a previous snapshot"))?;
+                writer.keep(base, files_of(run[0])?.start..files_of(run[run.len() - 1])?.end).await?;
+            }
+            match next {
+                Some(SnapshotPart::Chunk(chunk)) => {
                     bytes += chunk.len() as u64;
+                    if !is_urgent {
+                        self.background.pay_disk(chunk.len()).await;
+                    }
                     writer.write(chunk).await?;
                 }
-                SnapshotPart::Kept(first) => {
-                    let base = self
-                        .base
-                        .as_ref()
-                        .ok_or_else(|| io::Error::other("cannot reuse a chunk without a previous snapshot"))?;
-                    let mut last = first;
-                    while parts
-                        .next_if(|part| matches!(part, Ok(SnapshotPart::Kept(next)) if *next == last + 1))
-                        .is_some()
-                    {
-                        last += 1;
-                    }
-                    writer.keep(base, files_of(first)?.start..files_of(last)?.end).await?;
+                Some(_pause) => {
+                    tokio::task::yield_now().await;
+                    self.background.pass_simulated_time().await;
                 }
-                SnapshotPart::Pause => stoa_env::sleep(PIECE_PAUSE).await,
+                None => return Ok(bytes),
             }
         }
-        Ok(bytes)
+    }
+}
+
+/// One step of encoding or merging: any reused chunks, and then a new chunk, a pause or the end.
+struct Step {
+    kept: Vec<u32>,
+    next: Option<SnapshotPart>,
+    rest: Parts,
+}
+
+impl Step {
+    fn take(mut rest: Parts) -> io::Result<Self> {
+        let mut kept = Vec::new();
+        loop {
+            match rest.next().transpose()? {
+                Some(SnapshotPart::Kept(place)) => kept.push(place),
+                next => return Ok(Self { kept, next, rest }),
+            }
+        }
     }
 }
 
@@ -365,6 +392,23 @@ mod tests {
 
     use super::*;
     use crate::types::log_id;
+
+    #[tokio::test]
+    async fn a_snapshot_is_charged_to_the_disk_budget_unless_it_is_urgent() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, bounds) = (RealDisk::new(dir.path()).unwrap(), Bounds::default());
+        let (snapshots, _) = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await.unwrap();
+        for is_urgent in [false, true] {
+            let (machine, _) = crate::root::RootMachine::new(stoa_protocol::ClusterId(1), 1);
+            let (turns, background) = (ApplyTurns::default(), Background::default());
+            background.start_threads().unwrap();
+            background.set_snapshots_urgent(is_urgent);
+            let opened = StateMachine::open(Box::new(machine), snapshots.clone(), None, turns, background.clone());
+            let built = opened.await.unwrap().get_snapshot_builder().await.build_snapshot().await.unwrap();
+            assert!(built.snapshot.bytes() > 0);
+            assert_eq!(background.usage().disk_bytes, if is_urgent { 0 } else { built.snapshot.bytes() });
+        }
+    }
 
     #[tokio::test]
     async fn a_build_tells_of_nothing_beyond_itself_though_a_newer_snapshot_was_received() {
@@ -382,6 +426,7 @@ mod tests {
                 newest: Arc::clone(&newest),
                 builds: Arc::default(),
                 verdicts: Arc::default(),
+                background: Background::default(),
                 meta: meta(index),
             };
             builder.build_snapshot().await.unwrap().meta

@@ -33,7 +33,9 @@ impl StoreBuilder<StoaTypes, GroupLog, StateMachine<RealDisk>, TempDir> for Buil
                 .unwrap();
         let log = GroupLog::new(partition, wal, Default::default()).unwrap();
         let (machine, _) = RootMachine::new(ClusterId(1), 1);
-        let machine = StateMachine::open(Box::new(machine), snapshots, newest, Default::default()).await.unwrap();
+        let machine = StateMachine::open(Box::new(machine), snapshots, newest, Default::default(), Default::default())
+            .await
+            .unwrap();
         Ok((dir, log, machine))
     }
 }

@@ -1,11 +1,12 @@
 //! The node's rate limit for copying snapshots and log entries to learners. All groups share it, and it applies to
 //! sending and receiving separately. [`crate::pacing`] decides what has to wait for it.
+//! The same bytes also count toward the disk budget for background work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use stoa_env::{BootTime, Clock};
+use stoa_env::{Background, BootTime, Clock};
 use tokio::sync::Mutex;
 
 use crate::replica::ReplicaEnvironment;
@@ -18,11 +19,12 @@ const SLICE_BYTES_MIN: u64 = 64 << 10;
 pub(crate) const RESERVE_WAIT: Duration = Duration::from_millis(500);
 
 /// Clones share the limit.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Throttle(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
+    background: Background,
     bytes_per_s: AtomicU64,
     flow_control: AtomicBool,
     /// When the next bytes may pass. Waiters queue on the lock, so one that is cancelled uses no quota.
@@ -51,6 +53,10 @@ impl<D, T> ReplicaEnvironment<D, T> {
 }
 
 impl Throttle {
+    pub fn new(background: Background) -> Self {
+        Self(Arc::new(Shared { background, ..Shared::default() }))
+    }
+
     pub fn has_flow_control(&self) -> bool {
         self.0.flow_control.load(Ordering::Relaxed)
     }
@@ -67,12 +73,19 @@ impl Throttle {
     /// Waits until the node may send these bytes.
     pub async fn send(&self, clock: &dyn Clock, bytes: usize) {
         self.take(&self.0.next_send, clock, bytes).await;
+        self.0.background.pay_disk(bytes).await;
     }
 
-    /// Whether the node may receive these bytes, after waiting for up to [`RESERVE_WAIT`].
+    /// Whether the node may receive these bytes, after waiting for up to [`RESERVE_WAIT`], and half as long again
+    /// for the background budget.
     pub async fn reserve(&self, clock: &dyn Clock, bytes: usize) -> bool {
         let taken = self.take(&self.0.next_receive, clock, bytes.min(CHUNK_BYTES_MAX));
-        stoa_env::timeout(RESERVE_WAIT, taken).await.is_ok()
+        let is_granted = stoa_env::timeout(RESERVE_WAIT, taken).await.is_ok();
+        if is_granted {
+            // The bytes stay charged after a timeout, so local snapshots wait instead.
+            _ = stoa_env::timeout(RESERVE_WAIT / 2, self.0.background.pay_disk(bytes.min(CHUNK_BYTES_MAX))).await;
+        }
+        is_granted
     }
 
     async fn take(&self, next: &Mutex<BootTime>, clock: &dyn Clock, bytes: usize) {

@@ -33,8 +33,15 @@ pub use restore::{
 };
 pub use retention::{Pruned, Retention};
 
-/// Files or key ranges that are processed at a time. Each holds a few buffers of one data file's size.
-const JOBS: usize = 4;
+/// Enough jobs to hide the latency of storage.
+const JOBS_MIN: usize = 4;
+/// Each job holds a few buffers of one data file's size.
+const JOBS_MAX: usize = 12;
+
+/// Files or key ranges that are processed at a time: one per core.
+fn concurrency() -> usize {
+    stoa_env::background::cores().clamp(JOBS_MIN, JOBS_MAX)
+}
 
 /// Runs CPU-bound work where it does not delay the client's timers.
 #[allow(clippy::disallowed_methods, reason = "this runs in a command, never in a node or the simulator")]

@@ -10,7 +10,7 @@ use stoa_storage::{Object, Storage};
 
 use crate::envelope::{self, FIRST_FORMAT, Fault, Key};
 use crate::manifest::{BACKUPS, DATA, DataFile, Manifest, RUNNING, number_of, numbered};
-use crate::{Error, JOBS, Progress, compute};
+use crate::{Error, Progress, compute, concurrency};
 
 /// Takes the place of the manifest of a backup that was given up, so that it can never complete.
 pub(crate) const INTERRUPTED: &[u8] = b"interrupted\n";
@@ -109,7 +109,7 @@ impl Repository {
             manifest @ (Ok(_) | Err(Error::Damaged { .. })) => Ok(Listed { number, manifest }),
             Err(error) => Err(error),
         };
-        stream::iter(numbers).map(read).buffered(JOBS)
+        stream::iter(numbers).map(read).buffered(concurrency())
     }
 
     pub(crate) async fn manifest(&self, number: u64) -> Result<Manifest, Error> {

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::{Clock, RealClock};
 
 use crate::manifest::{BACKUPS, DATA, number_of, numbered};
-use crate::{Error, JOBS, Listed, Repository};
+use crate::{Error, Listed, Repository, concurrency};
 
 /// Which backups to keep: those that either rule keeps, and always the newest. Without a rule, all.
 #[derive(Debug, Clone, Copy, Default)]
@@ -73,7 +73,7 @@ impl Repository {
             self.storage.delete(&numbered(BACKUPS, *number)).await?;
         }
         let deletes = stream::iter(unneeded.keys()).map(|name| self.storage.delete(name));
-        deletes.buffer_unordered(JOBS).try_collect::<()>().await?;
+        deletes.buffer_unordered(concurrency()).try_collect::<()>().await?;
         let emptied: BTreeSet<u64> = unneeded.keys().filter_map(|name| number_of(name)).collect();
         let interrupted = self.objects(BACKUPS).await?.into_iter().map(|(number, _)| number);
         let interrupted = interrupted.filter(|number| *number < newest && complete.binary_search(number).is_err());

@@ -12,7 +12,7 @@ use stoa_protocol::codec::put_bytes;
 use stoa_protocol::stored_rows::StoredRows;
 
 use crate::manifest::{GroupData, Manifest, Masks, SavedCatalog, UsedFile, catalog_name};
-use crate::{Error, JOBS, Phase, Repository, compute};
+use crate::{Error, Phase, Repository, compute, concurrency};
 
 /// A data file, and which of its rows are live if not all.
 pub(crate) type Part = (UsedFile, Option<Vec<u8>>);
@@ -87,7 +87,7 @@ impl Repository {
             Err(error @ Error::Damaged { .. }) => Some(Ok(error)),
             Err(error) => Some(Err(error)),
         };
-        masks.buffered(JOBS).chain(files.buffered(JOBS)).filter_map(damage).try_collect().await
+        masks.buffered(concurrency()).chain(files.buffered(concurrency())).filter_map(damage).try_collect().await
     }
 
     pub(crate) async fn parts(&self, manifest: &Manifest, group: &GroupData) -> Result<Vec<Part>, Error> {

@@ -60,9 +60,11 @@ fn main() -> ExitCode {
 
 fn run(job: Job) -> anyhow::Result<u8> {
     let kafka = Kafka::new(&job.kafka)?;
+    // Decoding runs on the sources' own threads and needs most of the cores.
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4);
     // Never dropped: at exit, a thread may still be closing its consumer.
     let runtime =
-        Box::leak(Box::new(tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?));
+        Box::leak(Box::new(tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?));
     let connect = || Cluster::connect(runtime.handle(), &job.cluster);
     match &job.command {
         Command::Run { sources, name } => worker::run(runtime.handle(), &job.cluster, kafka, sources, name.clone()),

@@ -158,6 +158,16 @@ pub trait Transport: Clone + Send + Sync + 'static {
         limit: Duration,
     ) -> impl Future<Output = Result<Bytes, TransportError>> + Send;
 
+    /// Like [`Self::call`] on [`Channel::Client`], but on a connection where the response delays no small request.
+    fn call_bulk(
+        &self,
+        to: Peer,
+        request: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
+        self.call(to, Channel::Client, request, limit)
+    }
+
     /// Whether a small request could go out now by its best way, without a handshake. A transport without connections says yes.
     fn is_connected(&self, _to: Peer, _channel: Channel) -> bool {
         true
@@ -218,6 +228,16 @@ pub trait Handler: Send + Sync + 'static {
     /// Must not panic.
     fn shares_task(&self, _request: &[u8]) -> bool {
         false
+    }
+
+    /// Whether a request from TCP is background work, whose connection belongs on a low-priority thread. Must not panic.
+    fn is_bulk(&self, _request: &[u8]) -> bool {
+        false
+    }
+
+    /// The budget that is charged for such threads, and told when read threads wait for a core.
+    fn background(&self) -> Option<&crate::Background> {
+        None
     }
 
     /// Answers on the thread that has read the request from TCP, `waited` ago, if nothing has to be waited for. Else it does nothing, and

@@ -18,7 +18,7 @@ use super::quic::Quic;
 use super::reload::Current;
 use super::socket::{bind_any, bind_both};
 use super::tcp::dial::{Dialer, Link};
-use super::tcp::listen::listen;
+use super::tcp::listen::{listen, start_servers};
 use super::tls::{Trust, alpn, server_config};
 use crate::{
     BindError, Channel, Credentials, Handler, Peer, PeerIdentity, QuicOptions, TaskGroup, Transport, TransportError,
@@ -154,7 +154,8 @@ impl RealTransport {
         shared.clients.get_or_init(|| clients);
         shared.credentials.reinstall(|credentials| shared.accept_tcp_with(credentials));
         if let Some(listener) = shared.listener.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            shared.tasks.spawn("listen", listen(listener, node, shared.accepting.subscribe()));
+            let servers = start_servers(&node);
+            shared.tasks.spawn("listen", listen(listener, servers, node, shared.accepting.subscribe()));
         }
     }
 
@@ -221,17 +222,19 @@ impl std::fmt::Debug for RealTransport {
 }
 
 impl Transport for RealTransport {
-    async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
-        let (addr, bytes) = (to.addr, request.len());
-        let frame_bytes_max = self.shared.options.frame_bytes_max;
-        if bytes > frame_bytes_max {
-            return Err(TransportError::TooLarge { addr, bytes, limit: frame_bytes_max });
-        }
-        let mut stage = Stage::Connecting;
-        let outcome = tokio::time::timeout(limit, self.shared.exchange(to, channel, request, &mut stage)).await;
-        outcome
-            .unwrap_or_else(|_| Err(stage.timed_out(addr, limit)))
-            .map_err(|error| self.shared.credentials.explain(error, self.shared.options.clock.wall()))
+    fn call(
+        &self,
+        to: Peer,
+        channel: Channel,
+        request: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
+        let size = request.len();
+        self.shared.call(to, channel, request, size, limit)
+    }
+
+    async fn call_bulk(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        self.shared.call(to, Channel::Client, request, usize::MAX, limit).await
     }
 
     fn reaches_other_clusters(&self) -> bool {
@@ -287,17 +290,39 @@ impl Shared {
         self.options.over != Over::Quic && channel == Channel::Client
     }
 
+    /// `size` selects the TCP connection.
+    async fn call(
+        &self,
+        to: Peer,
+        channel: Channel,
+        request: Bytes,
+        size: usize,
+        limit: Duration,
+    ) -> Result<Bytes, TransportError> {
+        let (addr, bytes) = (to.addr, request.len());
+        let frame_bytes_max = self.options.frame_bytes_max;
+        if bytes > frame_bytes_max {
+            return Err(TransportError::TooLarge { addr, bytes, limit: frame_bytes_max });
+        }
+        let mut stage = Stage::Connecting;
+        let outcome = tokio::time::timeout(limit, self.exchange(to, channel, request, size, &mut stage)).await;
+        outcome
+            .unwrap_or_else(|_| Err(stage.timed_out(addr, limit)))
+            .map_err(|error| self.credentials.explain(error, self.options.clock.wall()))
+    }
+
     // The rare ways are boxed: their state would be moved about with every call.
     async fn exchange(
         &self,
         to: Peer,
         channel: Channel,
         request: Bytes,
+        size: usize,
         stage: &mut Stage,
     ) -> Result<Bytes, TransportError> {
         if self.prefers_tcp(channel) {
-            let link = match self.dialer.link(to, request.len()) {
-                None => Box::pin(self.choose(to, request.len())).await?,
+            let link = match self.dialer.link(to, size) {
+                None => Box::pin(self.choose(to, size)).await?,
                 link => link,
             };
             if let Some(link) = link {

@@ -4,6 +4,7 @@
 // clippy exempts `#[test]` functions alone; the helpers of a test file are tests as well.
 #![allow(clippy::unwrap_used)]
 
+mod bulk;
 mod certificates;
 mod quic;
 mod tcp;
@@ -105,6 +106,7 @@ impl Ca {
 struct Scripted {
     handled: AtomicUsize,
     released: Notify,
+    background: stoa_env::Background,
     /// Stays that have begun, and that have ended.
     stays: [AtomicUsize; 2],
 }
@@ -137,6 +139,14 @@ impl Handler for Scripted {
 
     fn shares_task(&self, request: &[u8]) -> bool {
         request.ends_with(b"&")
+    }
+
+    fn is_bulk(&self, request: &[u8]) -> bool {
+        request.ends_with(b" bulk")
+    }
+
+    fn background(&self) -> Option<&stoa_env::Background> {
+        Some(&self.background)
     }
 
     fn answer_now(&self, _: &PeerIdentity, request: &Bytes, _: Duration) -> Option<Bytes> {

@@ -35,7 +35,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let scanned = machine.partition().scan(id, after.as_deref(), |_| true);
             scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))
         };
-        let Some(Scanned { rows, bookmark }) = hosted.replica.ask_machine(scan).await?? else { return Ok(page) };
+        let Some(Scanned { rows, bookmark }) = hosted.replica.ask_in_background(scan).await?? else { return Ok(page) };
         let (mut state, mut marks) = (State::new(&layout), StreamMarks::new());
         let now_us = hosted.view.time_us(self.now());
         for row in rows.decode(group)? {

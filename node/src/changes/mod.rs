@@ -57,7 +57,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let mut scan = Scan::default();
             let places = request.after.iter().zip(&asked);
             let partitions = places.map(|(at, (_, asked))| self.changes_of(&state, logged, *at, *asked, &mut scan));
-            let answer = ChangesAnswer { partitions: partitions.collect() };
+            let (answer, cost) = self.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
+            // Only a consumer with a backlog waits, so that one that keeps up gets its changes promptly.
+            match scan.is_spent() {
+                true => self.background().pay_cpu(cost).await,
+                false => self.background().charge_cpu(cost),
+            }
             let is_news = !pass_over(&mut request, &answer) || request.after.iter().any(|of| is_at_end(&state, *of));
             if is_news || scan.is_spent() || self.now() >= end {
                 let rows = answer.partitions.iter().map(rows_of).sum();

@@ -110,7 +110,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             };
             scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))
         };
-        let (rows, bookmark) = match hosted.replica.ask_machine(read).await?? {
+        let (rows, bookmark) = match hosted.replica.ask_in_background(read).await?? {
             Some(Scanned { rows, bookmark }) => (redact(rows, group)?, bookmark),
             None => (StoredRows::new(RowLayout::new(group, 0), Default::default())?, None),
         };

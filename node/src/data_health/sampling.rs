@@ -75,7 +75,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 if sum.has_rows && probe.targets.is_empty() {
                     continue;
                 }
-                sum.add(reader.event_times(probe, now_us), probe);
+                sum.add(self.background().run_unpaced(|| reader.event_times(probe, now_us)), probe);
                 work += probe.rows.clamp(1, STEP_ROWS);
                 if work >= STEP_ROWS {
                     work = 0;

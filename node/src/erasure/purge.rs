@@ -136,7 +136,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 };
                 machine.partition().scan_keys(group, from, visit).map(|next| (page, next))
             };
-            let scanned = hosted.replica.ask_machine(read).await?;
+            let scanned = hosted.replica.ask_in_background(read).await?;
             let (page, next) = scanned.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))?;
             found.extend(page);
             match next {

@@ -40,6 +40,15 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         glance(request).is_some_and(|header| header.kind == Kind::Write as u16)
     }
 
+    fn is_bulk(&self, request: &[u8]) -> bool {
+        let kinds = [Kind::Scan, Kind::Changes, Kind::Restore, Kind::Replace].map(|kind| kind as u16);
+        glance(request).is_some_and(|header| kinds.contains(&header.kind))
+    }
+
+    fn background(&self) -> Option<&stoa_env::Background> {
+        Some(&self.env.budget.background)
+    }
+
     fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
         self.with_shelves(|shelves| self.answer_with(shelves, from, request, waited))
     }
@@ -105,7 +114,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 return declined(request, form);
             };
             self.audit_read(&admitted, request.keys.len());
-            admitted.count(&self.metrics, request, answered, self.now().plus(waited));
+            let now = self.now();
+            self.background().note_read(now, waited);
+            admitted.count(&self.metrics, request, answered, now.plus(waited));
             admitted.answered(answer.len());
             answer
         }))

@@ -52,6 +52,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             self.env.enable_flow_control();
         }
         let logs: Vec<Logged> = hosted.iter().map(|hosted| logged(hosted, version)).collect();
+        // A full log would block writes, and a long one would slow down a restart.
+        let (log, replay_bytes) = (self.env.wal.stats(), logs.iter().map(|log| log.after).sum::<u64>());
+        let is_filling = log.full || log.live_bytes > self.options.wal.max_live_bytes / 2;
+        self.background().set_snapshots_urgent(is_filling || replay_bytes / 2 > self.options.replay_log_bytes);
         let over = over_budget(&logs, self.replay_budget(first));
         for (hosted, over) in hosted.iter().zip(over) {
             let after_max = if over { 0 } else { bounds.after_max };

@@ -8,8 +8,9 @@
 //!
 //! **Sweeps.** A leader goes through the rows of its groups from time to time, in steps: it looks at up to
 //! [`LOOK_ROWS`] rows ([`PartitionReader::look_for_sweep`](stoa_store::PartitionReader::look_for_sweep)), and if some of
-//! them have had their time, it proposes to remove them from that range of hashes. One step each [`LOOP_PAUSE`] on a node,
-//! whatever it leads: 10 million rows take half a minute. Groups whose rows live for ever are looked at only where there
+//! them have had their time, it proposes to remove them from that range of hashes. Every [`LOOP_PAUSE`], a node takes one
+//! step for every two cores, each in another partition and within the background budget.
+//! Groups whose rows live for ever are looked at only where there
 //! are tombstones. A pass begins again after a part of the time that rows stay, so that what has had its time takes little
 //! more room than what has not.
 //!
@@ -17,11 +18,13 @@
 //!
 //! **Dropped groups.** A pass begins with the groups that the catalog has no more, and at once if there are some after it has changed.
 //! They get the shortest life there is ([`FeatureGroup::ended`]), and passes follow one another until their rows are gone.
+//! Their steps pause only for [`DROPPED_PAUSE`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use stoa_env::{BootTime, Disk, Transport};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
@@ -45,6 +48,12 @@ const LOOK_ROWS: usize = SWEEP_ROWS_MAX as usize;
 /// For how long a step goes on to further partitions where passes end. Each step looks at every replica, which is too much for so little.
 const STEP_MAX: Duration = Duration::from_millis(2);
 
+/// The pause after removing rows of a dropped feature group. Writes to the partition are applied meanwhile.
+const DROPPED_PAUSE: Duration = Duration::from_millis(5);
+
+/// An estimate of the CPU time that apply takes to remove a row.
+const REMOVAL_COST: Duration = Duration::from_nanos(500);
+
 /// A pass begins again after this part of the time that rows stay: they take up to so much more room.
 const PASS_SHARE: i64 = 16;
 /// The shortest time between passes through one partition, and the longest.
@@ -58,6 +67,8 @@ struct Pass {
     /// Where the one that is under way goes on.
     at: Option<(FeatureGroupId, u64)>,
     removed: u64,
+    /// Whether its last step removed rows of a dropped feature group.
+    is_freeing: bool,
     /// The version of the catalog that was looked at for dropped groups.
     catalog: MapVersion,
 }
@@ -71,12 +82,13 @@ pub(crate) async fn sweep<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         last = strong.sweep_step(&mut passes, last).await;
         let lull = strong.lull_of_scan(strong.long_pause());
         drop(strong);
-        if last.is_some() { stoa_env::sleep(LOOP_PAUSE).await } else { lull.await }
+        let pause = if passes.values().any(|pass| pass.is_freeing) { DROPPED_PAUSE } else { LOOP_PAUSE };
+        if last.is_some() { stoa_env::sleep(pause).await } else { lull.await }
     }
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// One step of the partition after `last` that has one to do, and of further ones if its pass ends; says which was the last.
+    /// Takes a step in the next partitions after `last` that are due, and in more if their passes end. Returns the last.
     async fn sweep_step(
         &self,
         passes: &mut BTreeMap<PartitionId, Pass>,
@@ -93,7 +105,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
             .collect();
         passes.retain(|partition, _| led.contains_key(partition));
         for (partition, hosted) in &led {
-            let first = || Pass { due: now.plus(PASS_EVERY_MIN), at: None, removed: 0, catalog: MapVersion(0) };
+            let first = || Pass {
+                due: now.plus(PASS_EVERY_MIN),
+                at: None,
+                removed: 0,
+                is_freeing: false,
+                catalog: MapVersion(0),
+            };
             let pass = passes.entry(*partition).or_insert_with(first);
             if pass.catalog < state.map.version {
                 pass.catalog = state.map.version;
@@ -103,24 +121,31 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
         }
         let is_due = |pass: &Pass| pass.at.is_some() || pass.due <= now;
-        let mut due: Vec<_> = passes.iter().filter(|(_, pass)| is_due(pass)).map(|(partition, _)| *partition).collect();
-        let before = due.partition_point(|partition| Some(*partition) <= last);
+        let mut due: Vec<_> = passes.iter_mut().filter(|(_, pass)| is_due(pass)).collect();
+        let before = due.partition_point(|(partition, _)| Some(**partition) <= last);
         due.rotate_left(before);
         let (began, mut stepped) = (self.now(), None);
-        for next in due {
-            stepped = Some(next);
-            let pass = passes.get_mut(&next).expect("it was found among them");
-            if let Err(error) = self.sweep_on(&led[&next], pass).await {
-                tracing::debug!(partition = next.0, %error, "expiry sweep failed");
-                (pass.due, pass.at) = (self.now().plus(PASS_EVERY_MIN), None);
-                break;
+        for batch in due.chunks_mut(stoa_env::background::parallelism()) {
+            let mut steps = Vec::new();
+            for (partition, pass) in batch {
+                stepped = Some(**partition);
+                steps.push(self.advance_pass(&led[*partition], pass));
             }
             // A pass that has ended has looked at no row in this step.
-            if pass.at.is_some() || self.now().since(began) >= STEP_MAX {
+            if join_all(steps).await.contains(&false) || self.now().since(began) >= STEP_MAX {
                 break;
             }
         }
         stepped
+    }
+
+    /// Takes one step, and returns whether the pass has completed.
+    async fn advance_pass(&self, hosted: &Hosted<D>, pass: &mut Pass) -> bool {
+        pass.is_freeing = false;
+        let Err(error) = self.sweep_on(hosted, pass).await else { return pass.at.is_none() };
+        tracing::debug!(partition = hosted.replica.partition().0, %error, "expiry sweep failed");
+        (pass.due, pass.at) = (self.now().plus(PASS_EVERY_MIN), None);
+        false
     }
 
     /// Looks at the next rows of a partition, and has removed what has had its time.
@@ -168,8 +193,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
             // This starts the pause on every replica.
             hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), NODE_CALL_LIMIT).await?;
         }
-        let look = |stamp_us| Some((stamp_us, reader.look_for_sweep(group.id, first_hash, LOOK_ROWS, stamp_us)?));
-        let Some((stamp_us, look)) = self.sweep_time(hosted, group, now_us).and_then(look) else {
+        let (id, time_us, background) = (group.id, self.sweep_time(hosted, group, now_us), self.background());
+        let look = background.run(move || reader.look_for_sweep(id, first_hash, LOOK_ROWS, time_us?)).await;
+        // The clock or the TTL may have changed during the wait.
+        let current_us =
+            self.cluster_clock().and_then(|clock| self.sweep_time(hosted, group, clock.time_us(self.now())));
+        let Some((stamp_us, look)) = time_us.min(current_us).zip(look) else {
             pass.at = after;
             return Ok(());
         };
@@ -183,6 +212,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let reply = hosted.replica.propose(command.encode(), NODE_CALL_LIMIT).await?;
             let removed = reply.outcome.transpose()?.and_then(|bytes| u32::from_bytes(&bytes).ok()).unwrap_or(0);
             pass.removed += u64::from(removed);
+            pass.is_freeing = group.has_ended() && removed > 0;
+            background.pay_cpu(REMOVAL_COST * removed).await;
             if removed == SWEEP_ROWS_MAX {
                 // There may be more.
                 pass.at = Some((group.id, first_hash));

@@ -177,7 +177,7 @@ pub(crate) async fn catch_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         if !thaws && first.is_over(&strong) {
-            strong.env.thawing.add_permits(stoa_raft::hydration_slots());
+            strong.env.thawing.add_permits(stoa_env::background::parallelism());
             thaws = true;
         }
         let mut asked = JoinSet::new();

@@ -104,7 +104,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let Some(hosted) = self.hosted(*partition) else { continue };
             let reader = hosted.view.reader();
             if hosted.replica.is_caught_up() && hosted.replica.trouble().is_none() && !reader.is_cold(group.id) {
-                rows.add(reader.facts(group.id, sample));
+                rows.add(self.background().run_unpaced(|| reader.facts(group.id, sample)));
                 partitions.push(*partition);
                 tokio::task::yield_now().await;
             }

@@ -1,5 +1,6 @@
 //! Metrics, statistics and traces.
 
+mod background;
 pub(crate) mod facts;
 mod federation;
 mod histories;

@@ -108,6 +108,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         let stored: u64 = sources.iter().map(|(_, rows, ..)| rows).sum();
         let wanted = u64::from(request.rows).min(stored);
+        // Once per request: waiting after every step could exceed its deadline.
+        self.background().pay_cpu(std::time::Duration::ZERO).await;
         let mut answer = SampleAnswer::default();
         let (step, mut before) = (rows_per_step(group, projection), 0);
         'partitions: for (partition, rows, time_us, reader) in sources {
@@ -119,10 +121,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let bytes_max = collector.bytes + SAMPLE_BYTES_MAX / wanted.max(1) as usize * count;
             for first in (0..keys.len()).step_by(step) {
                 let keys = keys.range(first, step.min(keys.len() - first));
-                match read(projection, SectionSource { reader: &reader, at_least: LogIndex(0), time_us, keys }) {
-                    Some(rows) => {
-                        collector.add(&rows, group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast))
-                    }
+                let source = SectionSource { reader: &reader, at_least: LogIndex(0), time_us, keys };
+                let serves_last = group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast);
+                match self
+                    .background()
+                    .run_unpaced(|| read(projection, source).map(|rows| collector.add(&rows, serves_last)))
+                {
+                    Some(()) => {}
                     // Another replica is asked, unless some of this one's rows are in the sample already.
                     None if first == 0 => continue 'partitions,
                     None => break,

@@ -36,6 +36,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.of_purges(&gauges);
         self.of_cluster(&gauges);
         self.of_backups(&gauges);
+        super::background::report(&gauges.0, self.background().usage());
         let (log, bounds) = (self.env.wal.stats(), self.bounds());
         gauges.one("stoa_log_bytes", "Size of the write-ahead log files in bytes.", log.live_bytes);
         gauges.one("stoa_log_queued_bytes", "Bytes queued for writing to the write-ahead log disk.", log.queue_bytes);

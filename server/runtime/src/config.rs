@@ -525,7 +525,7 @@ impl Config {
         let file: ConfigFile =
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(error.to_string()))?;
         let invalid = |problem| ConfigError::Invalid { path: path.to_owned(), problem };
-        let added = AddedConfig { erasure: file.erasure };
+        let added = AddedConfig { erasure: file.erasure, background: file.background };
         let config = file.resolve(base).map_err(invalid)?;
         config.check().and_then(|()| added.check()).map_err(invalid)?;
         Ok((config, added))
@@ -665,6 +665,8 @@ struct ConfigFile {
     audit: AuditConfig,
     #[serde(default)]
     erasure: added::ErasureConfig,
+    #[serde(default)]
+    background: added::BackgroundConfig,
     oidc: Option<OidcConfig>,
     http: Option<HttpConfig>,
     traces: Option<TracesConfig>,

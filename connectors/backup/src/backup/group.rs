@@ -15,10 +15,13 @@ use tokio::sync::Semaphore;
 use super::known_rows::KnownRows;
 use super::plan;
 use crate::manifest::{DataFile, GroupData, Masks, UsedFile, group_hash};
-use crate::{Error, JOBS, Repository, compute};
+use crate::{Error, Repository, compute, concurrency};
 
 /// The uncompressed size at which a data file is closed.
 const FILE_BYTES: usize = 4 << 20;
+
+/// The earlier rows that all jobs together compare against, however many jobs there are.
+const KNOWN_ROWS_MAX: usize = crate::JOBS_MIN * plan::JOB_ROWS_MAX as usize;
 
 /// What the feature groups of one backup share.
 pub(super) struct Copier<'a, T: Transport> {
@@ -26,6 +29,7 @@ pub(super) struct Copier<'a, T: Transport> {
     repository: &'a Repository,
     number: u64,
     jobs: Semaphore,
+    known_rows: Semaphore,
     /// The rate limit in bytes per second, and when the bytes so far are paid for.
     limit: Option<(u64, Mutex<BootTime>)>,
 }
@@ -50,7 +54,14 @@ struct Pending {
 impl<'a, T: Transport> Copier<'a, T> {
     pub fn new(client: &'a Client<T>, repository: &'a Repository, number: u64, bytes_per_s: Option<u64>) -> Self {
         let limit = bytes_per_s.map(|rate| (rate, Mutex::new(RealClock.boot())));
-        Self { client, repository, number, jobs: Semaphore::new(JOBS), limit }
+        Self {
+            client,
+            repository,
+            number,
+            jobs: Semaphore::new(concurrency()),
+            known_rows: Semaphore::new(KNOWN_ROWS_MAX),
+            limit,
+        }
     }
 
     /// Also returns the size of the masks.
@@ -72,7 +83,7 @@ impl<'a, T: Transport> Copier<'a, T> {
         };
         let mut live = vec![Vec::<u8>::new(); files.len()];
         let jobs = stream::iter(plan::jobs(&starts, &files)).map(|ranges| self.job(group, &position, ranges, &files));
-        let mut jobs = jobs.buffer_unordered(JOBS);
+        let mut jobs = jobs.buffer_unordered(concurrency());
         while let Some(copied) = jobs.try_next().await? {
             data.rows += copied.rows;
             data.tombstones += copied.tombstones;
@@ -112,6 +123,9 @@ impl<'a, T: Transport> Copier<'a, T> {
         let _permit = self.jobs.acquire().await.expect("the semaphore is never closed");
         let failed = |source| Error::Scan { group: group.full_name(), source };
         let all = HashRange { first: ranges[0].first, last: ranges[ranges.len() - 1].last };
+        let earlier = files.iter().filter(|file| file.hashes.overlaps(all)).map(|file| u64::from(file.rows));
+        let earlier = earlier.sum::<u64>().min(plan::JOB_ROWS_MAX) as u32;
+        let _memory = self.known_rows.acquire_many(earlier).await.expect("the semaphore is never closed");
         let mut known = self.known_rows(group, all, files).await?;
         let (mut copied, mut pending) = (Copied::default(), None::<Pending>);
         for range in ranges {

@@ -31,7 +31,7 @@ use crate::manifest::{
 };
 use crate::repository::Contents;
 use crate::sources::{DEADLINE, statuses};
-use crate::{Error, JOBS, Phase, RecordedErasures, Repository};
+use crate::{Error, Phase, RecordedErasures, Repository, concurrency};
 
 /// Feature groups that are created during a backup are scanned in another round.
 const ROUNDS_MAX: usize = 16;
@@ -258,7 +258,8 @@ impl<T: Transport> Run<'_, T> {
                 ));
             }
             self.positions.lock().await.clear();
-            let mut groups = stream::iter(missing).map(|(id, name)| self.copy_group(id, name)).buffer_unordered(JOBS);
+            let mut groups =
+                stream::iter(missing).map(|(id, name)| self.copy_group(id, name)).buffer_unordered(concurrency());
             while let Some(group) = groups.try_next().await? {
                 copied.extend(group.map(|group| (group.0.position.group, group)));
             }
@@ -337,6 +338,6 @@ async fn read_back(repository: &Repository, manifest: &Manifest) -> Result<(), E
     }
     let written: Vec<String> = manifest.files().filter(|name| number_of(name) == Some(manifest.number)).collect();
     repository.progress.start(Phase::Verifying, Some(written.len() as u64));
-    let checks = stream::iter(&written).map(|name| repository.check(name)).buffer_unordered(JOBS);
+    let checks = stream::iter(&written).map(|name| repository.check(name)).buffer_unordered(concurrency());
     checks.map_ok(|()| repository.progress.advance(1)).try_collect().await
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use stoa_protocol::scan::HashRange;
 
-use crate::JOBS;
+use crate::concurrency;
 use crate::manifest::{DataFile, UsedFile};
 
 /// A job compares against about this many earlier rows at most. A larger partition is scanned in several passes.
@@ -42,7 +42,9 @@ pub(super) fn jobs(starts: &[u64], files: &[DataFile]) -> Vec<Vec<HashRange>> {
         let rows: u64 = files.iter().filter(|file| file.hashes.overlaps(partition)).map(share).sum();
         shared_rows = shared_rows.saturating_add(rows);
         match jobs.last_mut() {
-            Some(job) if shared_rows <= SHARED_JOB_ROWS_MAX && job.len() < starts.len() / JOBS => job.push(partition),
+            Some(job) if shared_rows <= SHARED_JOB_ROWS_MAX && job.len() < starts.len() / concurrency() => {
+                job.push(partition)
+            }
             _ => {
                 shared_rows = rows;
                 let passes = u128::from(rows.div_ceil(JOB_ROWS_MAX).max(1)).min(width(partition));

@@ -14,7 +14,7 @@ use stoa_protocol::{ErrorCode, FeatureGroup, FeatureGroupId};
 use super::memory::{self, Fit};
 use super::{Action, Prepared};
 use crate::verify::SavedGroup;
-use crate::{Error, JOBS, Manifest, Repository};
+use crate::{Error, Manifest, Repository, concurrency};
 
 /// What a restore does with the rows of a feature group.
 #[derive(Debug, Clone)]
@@ -231,7 +231,7 @@ impl<'a, T: Transport> Rows<'a, T> {
             counts.map_err(|source| Error::Group { group: into.full_name(), source })
         });
         let mut counts = RestoreCounts::default();
-        writes.buffer_unordered(JOBS).map_ok(|part| counts += part).try_collect::<()>().await?;
+        writes.buffer_unordered(concurrency()).map_ok(|part| counts += part).try_collect::<()>().await?;
         if self.has_generations && counts.total() != data.rows {
             let (name, confirmed) = (into.full_name(), counts.total());
             return Err(Error::Refused(format!(

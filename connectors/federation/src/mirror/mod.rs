@@ -27,8 +27,9 @@ pub use self::last_copy::is_last_copy;
 use self::stream::Stream;
 use crate::{Agent, PAUSE};
 
-/// Scans at a time. It bounds their memory, and their load on both clusters.
-const SCANS_MAX: usize = 2;
+/// Scans at a time: one per thread, within these limits. This bounds their memory, and their load on both clusters.
+const SCANS_MIN: usize = 2;
+const SCANS_MAX: usize = 4;
 /// The longest pause between two attempts of a mirror that keeps failing.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -48,7 +49,8 @@ struct Job {
 
 impl<T: Transport> Agent<T> {
     pub(crate) async fn run_mirrors(&self, mut replacements: watch::Receiver<Option<Replacements>>) {
-        let (mut states, scans) = (self.states.clone(), Arc::new(Semaphore::new(SCANS_MAX)));
+        let scans = stoa_env::background::cores().clamp(SCANS_MIN, SCANS_MAX);
+        let (mut states, scans) = (self.states.clone(), Arc::new(Semaphore::new(scans)));
         let mut running = BTreeMap::<FeatureGroupId, (Job, TaskGroup)>::new();
         loop {
             let state = states.borrow_and_update().clone();

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::scan::{HashRange, ScanCursor, key_hasher};
 use stoa_protocol::stored_rows::{RowHeader, StoredRows};
@@ -19,6 +20,8 @@ use crate::Client;
 const SUSPECT_BYTES_MAX: usize = 128 << 20;
 /// The memory of a map entry besides its key.
 const ENTRY_BYTES: usize = 48;
+/// Pages of 256 KiB that a scan writes at once, for each thread of the agent.
+const PAGES_PER_THREAD: usize = 2;
 /// Keys that are removed with one call.
 const REMOVED_AT_ONCE: usize = 8_192;
 
@@ -104,14 +107,25 @@ impl<T: Transport> Stream<'_, T> {
         let position = self.checkpoint.position.clone();
         let cursor = ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() };
         let mut scan = self.source.resume_scan(&self.job.name, cursor).await?;
-        while let Some(page) = scan.next().await? {
-            self.check_source(scan.definition(), page.schema_version)?;
-            let mut is_needed = pages == Pages::All;
-            for row in page.rows.iter() {
-                is_needed |= self.suspects.0.remove(RowHeader::parse(row)?.key).is_some();
+        let mut is_done = false;
+        while !is_done {
+            // No change is applied between reading these pages and writing them, and no key is in two of them.
+            let mut needed = Vec::new();
+            for _ in 0..PAGES_PER_THREAD * stoa_env::background::cores() {
+                let Some(page) = scan.next().await? else {
+                    is_done = true;
+                    break;
+                };
+                self.check_source(scan.definition(), page.schema_version)?;
+                let mut is_needed = pages == Pages::All;
+                for row in page.rows.iter() {
+                    is_needed |= self.suspects.0.remove(RowHeader::parse(row)?.key).is_some();
+                }
+                needed.extend(is_needed.then_some(page.rows));
             }
-            if is_needed {
-                self.local.replace_rows(&self.group, &page.rows).await.context("writing to the mirror")?;
+            let writes = Vec::from_iter(needed.iter().map(|rows| self.local.replace_rows(&self.group, rows)));
+            for written in join_all(writes).await {
+                written.context("writing to the mirror")?;
             }
             self.catch_up().await?;
             scan.require(&self.checkpoint.position);

@@ -32,6 +32,8 @@ pub(super) struct Arrival {
 
 pub(super) struct Guest<'a> {
     pub arrival: Arrival,
+    /// When the last read arrived.
+    pub read_at: Option<BootTime>,
     options: &'a QuicOptions,
     counted: &'a Counted,
     messages: Messages,
@@ -50,6 +52,7 @@ impl<'a> Guest<'a> {
         arrival.pipe.send(PING, 0, &[]);
         Self {
             arrival,
+            read_at: None,
             options,
             counted,
             messages: Messages::default(),

@@ -23,19 +23,24 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Open files that connections leave to log and snapshots, or three quarters of all if there are few.
 const FILES_KEPT: u64 = 512;
 
+/// Starts the connection threads. They inherit the caller's priority, so this does not belong in a task.
+pub(in crate::transport) fn start_servers<H: Handler>(node: &Arc<Acceptor<H>>) -> io::Result<Arc<[Server]>> {
+    (0..tokio::runtime::Handle::current().metrics().num_workers()).map(|_| Server::start(node.clone())).collect()
+}
+
 /// Accepts connections. Dropping the future ends all that came from it.
 pub(in crate::transport) async fn listen<H: Handler>(
     listener: TcpListener,
+    servers: io::Result<Arc<[Server]>>,
     node: Arc<Acceptor<H>>,
     config: watch::Receiver<Arc<ServerConfig>>,
 ) {
-    let threads = tokio::runtime::Handle::current().metrics().num_workers();
-    let servers: Arc<[Server]> = match (0..threads).map(|_| Server::start(node.clone())).collect() {
+    let servers = match servers {
         Ok(servers) => servers,
         Err(error) => return tracing::error!(%error, "cannot start TCP connection threads; clients fall back to QUIC"),
     };
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let files = files.saturating_sub(FILES_KEPT + 2 * threads as u64).max(files / 4);
+    let files = files.saturating_sub(FILES_KEPT + 4 * servers.len() as u64).max(files / 4);
     let files = Arc::new(Semaphore::new(files.min(node.options.inbound_connections_max as u64) as usize));
     let mut handshakes = JoinSet::new();
     loop {

@@ -7,9 +7,11 @@
 //! | `dial.rs`, `link.rs` | a client's connections; calls on one of them |
 //! | `listen.rs` | a node takes connections, and hands each to a thread |
 //! | `server.rs`, `guest.rs` | such a thread; one of its connections |
+//! | `bulk.rs`, `run_delay.rs` | its partner for bulk responses; how long it waits for a core |
 //! | `errands.rs` | its one task on the runtime, for small writes |
 //! | `queue.rs`, `precedence.rs` | which requests may wait for it; its place on a busy core |
 
+mod bulk;
 pub(super) mod dial;
 mod errands;
 mod guest;
@@ -19,4 +21,5 @@ pub mod messages;
 mod pipe;
 mod precedence;
 mod queue;
+mod run_delay;
 mod server;

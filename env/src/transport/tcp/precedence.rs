@@ -6,6 +6,8 @@ use std::time::Duration;
 use rustix::process::{getpriority_process, setpriority_process};
 
 use crate::BootTime;
+#[cfg(target_os = "linux")]
+use crate::priority::shorten_slice;
 
 /// How much less nice than the others the thread is, where the process may do that. While it is busy it gets nine tenths of a core that both
 /// want, so that replication goes on under overload. While it leaves them time anyhow it has more: whenever it has had its share, it waits for
@@ -15,11 +17,6 @@ const AT_EASE: i32 = 20;
 
 /// It is at ease if it has slept for a fifth of this time.
 const LOOK_BACK: Duration = Duration::from_millis(100);
-
-/// The thread's slice of time: a few reads. From Linux 6.12 on, one that wakes takes the core at once from one with a longer slice, and
-/// need not wait until that is used up, some milliseconds later.
-#[cfg(target_os = "linux")]
-const SLICE_NS: u64 = 300_000;
 
 /// That of one thread.
 pub(super) struct Precedence {
@@ -68,7 +65,7 @@ impl Precedence {
         let nice = self.usual - self.ahead;
         if let Err(error) = setpriority_process(None, nice) {
             SAID.call_once(|| {
-                tracing::info!(
+                tracing::debug!(
                     %error, nice,
                     "cannot fully raise the priority of read threads: requires CAP_SYS_NICE or LimitNICE=-20"
                 )
@@ -77,28 +74,10 @@ impl Precedence {
     }
 }
 
-#[cfg(target_os = "linux")]
-#[allow(unsafe_code)] // no library offers this call
-fn shorten_slice() {
-    let Ok(nice) = getpriority_process(None) else { return };
-    let wanted = libc::sched_attr {
-        size: size_of::<libc::sched_attr>() as u32,
-        sched_policy: 0,
-        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
-        sched_nice: nice,
-        sched_priority: 0,
-        sched_runtime: SLICE_NS,
-        sched_deadline: 0,
-        sched_period: 0,
-    };
-    // SAFETY: the kernel reads `size` bytes of `wanted`, which has as many. It writes `size` only if it does not know so many, and these are
-    // the first fields that there were.
-    let _not_known = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
-}
-
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
+    use crate::priority::SLICE_NS;
 
     /// What the kernel says of this thread, if it does.
     fn told(name: &str) -> Option<u64> {

@@ -51,6 +51,10 @@ impl<T> Queue<T> {
         self.waiting.is_empty()
     }
 
+    pub fn any(&self, matches: impl Fn(&T) -> bool) -> bool {
+        self.waiting.iter().chain(&self.aside).any(|(request, ..)| matches(request))
+    }
+
     /// Whether one that comes now may [wait](Self::push).
     pub fn lets_in(&mut self, haste: Haste, now: BootTime) -> bool {
         let length = self.waiting.len();

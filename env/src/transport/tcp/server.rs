@@ -12,10 +12,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use mio::{Events, Interest, Poll, Token, Waker};
 
+use super::bulk::{Handoff, Partner, Reply, Role, STAY_AFTER_READ};
 use super::errands::{Errand, Errands, Room, Seat};
 use super::guest::{Arrival, Guest};
 use super::precedence::Precedence;
 use super::queue::Queue;
+use super::run_delay::RunDelay;
+use crate::priority::Priority;
 use crate::transport::accept::{Acceptor, report};
 use crate::transport::limits::SMALL_REQUEST_BYTES;
 use crate::transport::stream::ResetCode;
@@ -40,16 +43,24 @@ enum Note {
     Arrival(Box<Arrival>),
     /// `None` is of a handler that has panicked, or was dropped.
     Answers(Vec<(Call, Option<Answer>)>),
+    Reply(Reply),
     Stop,
 }
 
 struct Inbox {
     notes: mpsc::Sender<Note>,
     waker: Waker,
-    guests: AtomicUsize,
+    /// The connections of this thread and its partner.
+    guests: Arc<AtomicUsize>,
 }
 
 impl Inbox {
+    fn open(guests: Arc<AtomicUsize>) -> io::Result<(Arc<Self>, Poll, Input)> {
+        let (poll, (notes, noted)) = (Poll::new()?, mpsc::channel());
+        let inbox = Arc::new(Self { notes, waker: Waker::new(poll.registry(), INBOX)?, guests });
+        Ok((inbox, poll, Input { noted, events: Events::with_capacity(EVENTS_MAX), buffer: vec![0; READ_BYTES] }))
+    }
+
     fn put(&self, note: Note) {
         if self.notes.send(note).is_ok() {
             let _ended_meanwhile = self.waker.wake();
@@ -57,50 +68,39 @@ impl Inbox {
     }
 }
 
-/// The thread ends when this is dropped.
-pub(super) struct Server(Arc<Inbox>);
+/// A read thread and its [partner](super::bulk). They end when this is dropped.
+pub(in crate::transport) struct Server(Arc<Inbox>);
 
 impl Server {
     pub fn start<H: Handler>(node: Arc<Acceptor<H>>) -> io::Result<Self> {
-        let (poll, (notes, noted)) = (Poll::new()?, mpsc::channel());
-        let inbox = Arc::new(Inbox { notes, waker: Waker::new(poll.registry(), INBOX)?, guests: AtomicUsize::new(0) });
-        let (server, runtime) = (Self(inbox.clone()), tokio::runtime::Handle::current());
+        let reads = Inbox::open(Arc::default())?;
+        let bulk = Inbox::open(reads.0.guests.clone())?;
+        let (server, runtime) = (Self(reads.0.clone()), tokio::runtime::Handle::current());
+        let (started, has_started) = mpsc::channel();
         std::thread::Builder::new().name("reads".to_owned()).spawn(move || {
-            let _inside = runtime.enter();
-            let (guests, readable, unflushed, room, unposted) = Default::default();
-            let (queue, mut handlers, now) = (Queue::new(), JoinSet::new(), node.options.clock.boot());
-            let errands = Arc::new(Errands::new());
-            handlers.spawn(run_errands(errands.clone(), inbox.clone()));
-            let thread = Thread {
-                node: &node,
-                poll,
-                inbox,
-                guests,
-                last_token: INBOX,
-                readable,
-                unflushed,
-                queue,
-                handlers,
-                errands,
-                room,
-                unposted,
-                precedence: Precedence::take(now),
-                now,
-                tick_at: now,
+            let inboxes = [reads.0.clone(), bulk.0.clone()];
+            let [of_reads, of_bulk] = Partner::pair(inboxes.each_ref().map(|inbox| &inbox.waker));
+            let run = |role, (inbox, poll, mut input), partner| {
+                let _stop_both = inboxes.clone().map(Self);
+                let _inside = runtime.enter();
+                if let Err(error) = Thread::new(&node, role, inbox, poll, partner).run(&mut input) {
+                    tracing::error!(%error, "a TCP connection thread exited");
+                }
             };
-            let (events, buffer) = (Events::with_capacity(EVENTS_MAX), vec![0; READ_BYTES]);
-            if let Err(error) = thread.run(&mut Input { noted, events, buffer }) {
-                tracing::error!(%error, "a TCP connection thread exited");
-            }
+            std::thread::scope(|scope| {
+                let thread = std::thread::Builder::new().name("bulk".to_owned());
+                _ = started.send(thread.spawn_scoped(scope, || run(Role::Bulk, bulk, of_bulk)).map(drop));
+                run(Role::Reads, reads, of_reads);
+            });
         })?;
-        Ok(server)
+        has_started.recv().map_err(io::Error::other)?.map(|()| server)
     }
 
     pub fn guests(&self) -> usize {
         self.0.guests.load(Ordering::Relaxed)
     }
 
-    pub fn take(&self, arrival: Arrival) {
+    pub(super) fn take(&self, arrival: Arrival) {
         self.0.guests.fetch_add(1, Ordering::Relaxed);
         self.0.put(Note::Arrival(Box::new(arrival)));
     }
@@ -120,17 +120,18 @@ struct Request {
 }
 
 /// The answer of a handler on the runtime, which is given when this is dropped, by a panic too.
-struct Owed(Arc<Inbox>, Token, u16, Option<Answer>);
+struct Owed(Arc<Inbox>, Reply);
 
 impl Owed {
     fn give(mut self, answer: Answer) {
-        self.3 = Some(answer);
+        self.1.answer = answer;
     }
 }
 
 impl Drop for Owed {
     fn drop(&mut self) {
-        self.0.put(Note::Answers(vec![((self.1, self.2, None), self.3.take())]));
+        let answer = std::mem::replace(&mut self.1.answer, Err(ResetCode::NoAnswer));
+        self.0.put(Note::Reply(Reply { answer, ..self.1 }));
     }
 }
 
@@ -152,7 +153,11 @@ struct Thread<'a, H> {
     room: Room,
     /// The errands of a turn, for which the runtime is woken once.
     unposted: Vec<Errand<Call, Answer>>,
-    precedence: Precedence,
+    role: Role,
+    partner: Partner<'a>,
+    /// Only a read thread has one.
+    precedence: Option<Precedence>,
+    run_delay: RunDelay,
     now: BootTime,
     tick_at: BootTime,
 }
@@ -165,6 +170,37 @@ struct Input {
 }
 
 impl<'a, H: Handler> Thread<'a, H> {
+    /// Also sets the priority of the calling thread.
+    fn new(node: &'a Acceptor<H>, role: Role, inbox: Arc<Inbox>, poll: Poll, partner: Partner<'a>) -> Self {
+        if role == Role::Bulk {
+            Priority::Background.apply();
+        }
+        let (guests, readable, unflushed, room, unposted, run_delay) = Default::default();
+        let (queue, mut handlers, now) = (Queue::new(), JoinSet::new(), node.options.clock.boot());
+        let errands = Arc::new(Errands::new());
+        handlers.spawn(run_errands(errands.clone(), inbox.clone()));
+        Self {
+            node,
+            poll,
+            inbox,
+            guests,
+            last_token: INBOX,
+            readable,
+            unflushed,
+            queue,
+            handlers,
+            errands,
+            room,
+            unposted,
+            role,
+            partner,
+            precedence: (role == Role::Reads).then(|| Precedence::take(now)),
+            run_delay,
+            now,
+            tick_at: now,
+        }
+    }
+
     fn run(mut self, input: &mut Input) -> io::Result<()> {
         let (node, mut flow) = (self.node, Ok(ControlFlow::Continue(())));
         while flow?.is_continue() {
@@ -172,6 +208,15 @@ impl<'a, H: Handler> Thread<'a, H> {
             flow = self.take_in(input, self.tick_at);
             if matches!(flow, Ok(ControlFlow::Continue(()))) && !self.queue.is_empty() {
                 node.handler.during_stay(|answer_now| flow = self.stay(input, answer_now));
+                if let Some(background) = node.handler.background()
+                    && let Some(delay) = self.run_delay.sample(self.now)
+                {
+                    background.note_read(self.now, delay);
+                }
+            } else if self.role == Role::Bulk
+                && let Some(background) = node.handler.background()
+            {
+                background.charge_thread();
             }
         }
         // Answers may have come together with the note to stop.
@@ -198,7 +243,9 @@ impl<'a, H: Handler> Thread<'a, H> {
         let lay_down = is_idle.then(|| self.node.options.clock.boot());
         let polled = self.poll.poll(events, Some(lay_down.map_or(Duration::ZERO, |now| until.since(now))));
         self.now = self.node.options.clock.boot();
-        self.precedence.note(lay_down.map_or(Duration::ZERO, |then| self.now.since(then)), self.now);
+        if let Some(precedence) = &mut self.precedence {
+            precedence.note(lay_down.map_or(Duration::ZERO, |then| self.now.since(then)), self.now);
+        }
         match polled {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(ControlFlow::Continue(())),
             polled => polled?,
@@ -206,6 +253,12 @@ impl<'a, H: Handler> Thread<'a, H> {
         for event in events.iter().filter(|event| event.token() != INBOX) {
             self.readable.extend(event.is_readable().then_some(event.token()));
             self.unflushed.insert(event.token());
+        }
+        while let Some(handoff) = self.partner.receive() {
+            match handoff {
+                Handoff::Connection(token, guest) => self.adopt(token, guest),
+                Handoff::Reply(reply) => self.deliver(reply),
+            }
         }
         for note in noted.try_iter() {
             match note {
@@ -216,6 +269,7 @@ impl<'a, H: Handler> Thread<'a, H> {
                         self.reply(token, call, answer.unwrap_or(Err(ResetCode::NoAnswer)));
                     }
                 }
+                Note::Reply(reply) => self.deliver(reply),
                 Note::Stop => return Ok(ControlFlow::Break(())),
             }
         }
@@ -240,12 +294,24 @@ impl<'a, H: Handler> Thread<'a, H> {
         }
     }
 
-    fn welcome(&mut self, mut arrival: Arrival) {
+    fn welcome(&mut self, arrival: Arrival) {
         self.last_token.0 += 1;
-        let token = self.last_token;
+        self.adopt(self.last_token, Box::new(Guest::new(arrival, &self.node.options, &self.node.counted)));
+    }
+
+    fn move_to_partner(&mut self, token: Token) {
+        let Some(guest) = self.guests.get_mut(&token) else { return };
+        if self.poll.registry().deregister(&mut guest.arrival.socket).is_ok()
+            && let Some(guest) = self.guests.remove(&token)
+        {
+            self.partner.give(token, guest);
+        }
+    }
+
+    fn adopt(&mut self, token: Token, mut guest: Box<Guest<'a>>) {
         let registered =
-            self.poll.registry().register(&mut arrival.socket, token, Interest::READABLE | Interest::WRITABLE);
-        self.guests.insert(token, Box::new(Guest::new(arrival, &self.node.options, &self.node.counted)));
+            self.poll.registry().register(&mut guest.arrival.socket, token, Interest::READABLE | Interest::WRITABLE);
+        self.guests.insert(token, guest);
         self.with(token, |_, _| registered);
         self.readable.insert(token);
     }
@@ -257,6 +323,7 @@ impl<'a, H: Handler> Thread<'a, H> {
             Err(error) => error,
         };
         let guest = self.guests.remove(&token)?;
+        self.partner.note_closed(token);
         self.inbox.guests.fetch_sub(1, Ordering::Relaxed);
         tracing::debug!(from = ?guest.arrival.from, %error, "inbound connection closed");
         None
@@ -264,11 +331,13 @@ impl<'a, H: Handler> Thread<'a, H> {
 
     /// Reads a connection once. What is refused is not copied.
     fn receive(&mut self, token: Token, buffer: &mut [u8]) {
-        let Self { node, guests, queue, now, .. } = self;
+        let Self { node, guests, queue, now, role, .. } = self;
         let Some(guest) = guests.get_mut(&token) else { return };
-        let mut others = Vec::new();
+        let (mut others, mut has_read) = (Vec::new(), false);
         let received = guest.receive(buffer, *now, &*node.handler, |call, bytes, refusal| {
-            let haste = node.handler.haste(&bytes).filter(|_| bytes.len() <= SMALL_REQUEST_BYTES);
+            let haste = node.handler.haste(&bytes);
+            has_read |= haste.is_some();
+            let haste = haste.filter(|_| *role == Role::Reads && bytes.len() <= SMALL_REQUEST_BYTES);
             let waits = haste.filter(|haste| queue.lets_in(*haste, *now));
             if waits.is_none() && matches!(haste, Some(Haste::Urgent(_))) {
                 node.handler.refuse(&bytes, refusal);
@@ -281,12 +350,24 @@ impl<'a, H: Handler> Thread<'a, H> {
             }
             true
         });
+        guest.read_at = has_read.then_some(*now).or(guest.read_at);
+        let moves = match role {
+            Role::Bulk => has_read,
+            Role::Reads => {
+                guest.read_at.is_none_or(|at| now.since(at) >= STAY_AFTER_READ)
+                    && others.iter().any(|request| node.handler.is_bulk(&request.bytes))
+                    && !queue.any(|request| request.token == token)
+            }
+        };
         others.extend(queue.displace());
         if self.with(token, |_, _| received) == Some(true) {
             self.readable.insert(token);
         }
         self.unflushed.insert(token);
         others.into_iter().for_each(|request| self.hand_over(request));
+        if moves {
+            self.move_to_partner(token);
+        }
     }
 
     /// Answers requests for a turn; false after a panic.
@@ -312,8 +393,22 @@ impl<'a, H: Handler> Thread<'a, H> {
     }
 
     fn reply(&mut self, token: Token, call: u16, answer: Answer) {
-        let answer = answer.as_deref().map_err(|code| *code);
-        self.with(token, |guest, now| if guest.reply(call, answer) { guest.flush(now) } else { Ok(()) });
+        self.deliver(Reply { token, call, answer, is_bulk: false });
+    }
+
+    fn deliver(&mut self, reply: Reply) {
+        let Reply { token, call, is_bulk, .. } = reply;
+        let answer = reply.answer.as_deref().map_err(|code| *code);
+        let Some(guest) = self.guests.get_mut(&token) else { return self.partner.forward(reply) };
+        if is_bulk && let (Some(background), Ok(bytes)) = (self.node.handler.background(), answer) {
+            background.count(|usage| match self.role {
+                Role::Bulk => usage.sent_by_bulk_threads += bytes.len() as u64,
+                Role::Reads => usage.sent_by_read_threads += bytes.len() as u64,
+            });
+        }
+        if guest.reply(call, answer) {
+            self.with(token, Guest::flush);
+        }
         self.unflushed.insert(token);
     }
 
@@ -322,7 +417,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         let Some(Guest { arrival, .. }) = self.guests.get(&token).map(Box::as_ref) else { return };
         let (from, place, handler) = (arrival.from.clone(), arrival.place.clone(), self.node.handler.clone());
         let seat = handler.shares_task(&bytes).then(|| self.room.take(bytes.len())).flatten();
-        let limit = self.node.options.answer_within;
+        let (limit, is_bulk) = (self.node.options.answer_within, handler.is_bulk(&bytes));
         let work = Box::pin(async move {
             let answer = tokio::time::timeout(limit, handler.handle(from, Channel::Client, bytes)).await;
             drop(place);
@@ -333,7 +428,7 @@ impl<'a, H: Handler> Thread<'a, H> {
         }
         // What came before it goes first, as a rule: a step of a load that comes too early is sent again.
         self.errands.post(&mut self.unposted);
-        let owed = Owed(self.inbox.clone(), token, call, None);
+        let owed = Owed(self.inbox.clone(), Reply { token, call, answer: Err(ResetCode::NoAnswer), is_bulk });
         self.handlers.spawn(async move { owed.give(work.await) });
     }
 }

@@ -93,11 +93,11 @@ fn under_way<D: Disk, T: Transport>(node: &Node<D, T>, id: PartitionSetId) -> Re
 impl<D: Disk, T: Transport> Copier<'_, D, T> {
     /// Sends what the targets lack; gives what would end it here, and how many bytes that were.
     async fn round(&mut self) -> Result<(Finish, usize), ErrorBody> {
-        let export = self.export().await?;
+        let mut export = self.export().await?;
         let (finish, mut bytes, mut taught) = (export.finish(self.plan.sources.len() as u8), 0, Vec::new());
         let mut sent = FuturesUnordered::new();
         let is_left_out = planted!(MergeOneHalf) && self.plan.sources[0].0.partition != self.source.replica.partition();
-        for part in export {
+        while let Some(part) = self.node.background().run_unpaced(|| export.next()) {
             match part.map_err(|error| ErrorBody::new(ErrorCode::ReplicaOut, error.to_string()))? {
                 ExportPart::Group(group) if !self.taught.contains(&(group.id, group.schema_version)) => {
                     taught.push((group.id, group.schema_version));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use stoa_env::priority::Priority;
 use stoa_env::{Clock, QuicTransport, RealClock, Transport};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -66,6 +67,8 @@ impl NodeCommand {
         if let Some(threads) = config.threads {
             builder.worker_threads(usize::from(threads));
         }
+        Priority::reserve_for_reads();
+        builder.on_thread_start(|| Priority::Runtime.apply());
         let runtime = builder.enable_all().build()?;
         let outcome = runtime.block_on(run(config, added, clock, over));
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_LIMIT);

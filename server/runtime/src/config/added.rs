@@ -7,6 +7,7 @@ use super::{ConfigProblem, check_range};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AddedConfig {
     pub erasure: ErasureConfig,
+    pub background: BackgroundConfig,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -22,8 +23,27 @@ impl Default for ErasureConfig {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct BackgroundConfig {
+    /// The share of the node's cores for background work while it serves reads.
+    pub cpu_percent: u64,
+    /// The disk rate of background work. By default it follows from the cores, and does not limit an idle node.
+    pub disk_mib_per_s: Option<u64>,
+}
+
+impl Default for BackgroundConfig {
+    fn default() -> Self {
+        Self { cpu_percent: stoa_env::background::CPU_PERCENT_DEFAULT, disk_mib_per_s: None }
+    }
+}
+
 impl AddedConfig {
     pub(super) fn check(&self) -> Result<(), ConfigProblem> {
+        check_range("background.cpu_percent", self.background.cpu_percent, 5, 100)?;
+        if let Some(rate) = self.background.disk_mib_per_s {
+            check_range("background.disk_mib_per_s", rate, 16, 1 << 20)?;
+        }
         check_range("erasure.purge_within_s", self.erasure.purge_within_s, 10, 1 << 30)
     }
 }

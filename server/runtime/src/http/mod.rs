@@ -95,6 +95,7 @@ impl Port {
             .worker_threads(threads)
             .max_blocking_threads(threads)
             .thread_name("http")
+            .on_thread_start(|| stoa_env::priority::Priority::Reads.apply())
             .enable_all()
             .build()?;
         let handle = runtime.handle().clone();

@@ -31,12 +31,17 @@ const OPT_OUT: &str =
 pub(super) async fn watch<T: Transport>(node: Weak<Node<RealDisk, T>>, credentials: watch::Receiver<Credentials>) {
     while let Some(strong) = node.upgrade() {
         let (due, wait) = strong.due_drift_comparisons().await;
+        let background = strong.background().clone();
         drop(strong);
         if !due.is_empty() {
             let (node, credentials) = (node.clone(), credentials.borrow().clone());
             // On its own thread, the arithmetic never delays a read.
             let round = super::apart("drift", move || {
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                stoa_env::priority::Priority::Background.apply();
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .on_thread_park(move || background.charge_thread())
+                    .build()?;
                 runtime.block_on(Box::pin(compare_all(&node, credentials, &due)))
             });
             if let Err(error) = round.await.unwrap_or_else(|error| Err(error.into())) {

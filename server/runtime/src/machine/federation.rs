@@ -4,8 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use stoa_client::Client;
+use stoa_env::priority::Priority;
 use stoa_env::transport::PeerCluster;
-use stoa_env::{Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport, Transport};
+use stoa_env::{Background, Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport, Transport};
 use stoa_federation::{Agent, AgentReport};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::Caller;
@@ -17,9 +18,13 @@ use crate::node::Node;
 /// How soon a new metadata leader starts the agent.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
+/// Mirrors use one thread for every two cores, up to this many.
+const THREADS_MAX: usize = 8;
+
 /// What the agent needs from its node.
 #[derive(Clone)]
 struct Inputs {
+    background: Background,
     credentials: watch::Receiver<Credentials>,
     states: watch::Receiver<Arc<RootState>>,
     report: Arc<Mutex<AgentReport>>,
@@ -30,8 +35,12 @@ pub(super) async fn watch<T: Transport>(
     transport: RealTransport,
     credentials: watch::Receiver<Credentials>,
 ) {
-    let inputs =
-        node.upgrade().map(|node| Inputs { credentials, states: node.subscribe(), report: node.agent_report() });
+    let inputs = node.upgrade().map(|node| Inputs {
+        credentials,
+        states: node.subscribe(),
+        report: node.agent_report(),
+        background: node.background().clone(),
+    });
     let Some(mut inputs) = inputs else { return };
     // The agent runs until its sender is dropped.
     let (mut accepted, mut running) = (Vec::new(), None::<(u128, oneshot::Sender<()>)>);
@@ -74,11 +83,19 @@ fn peers(state: &RootState) -> Vec<PeerCluster> {
         .collect()
 }
 
-/// The agent gets a thread of its own, so that copying rows takes at most one core and never delays the node's tasks.
+/// The agent has its own runtime, so that copying rows never delays the node's tasks. Mirrors are tasks on its
+/// low-priority workers. Catalog synchronization carries revocations, so it stays on the first thread.
 fn start(inputs: Inputs, me: NodeInfo) -> oneshot::Sender<()> {
     let (stop, stopped) = oneshot::channel();
+    let (threads, background) = (stoa_env::background::parallelism().min(THREADS_MAX), inputs.background.clone());
     let thread = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(threads)
+            .thread_name("mirror")
+            .on_thread_start(|| Priority::Background.apply())
+            .on_thread_park(move || background.charge_thread())
+            .enable_all()
+            .build()?;
         runtime.block_on(async {
             tokio::select! {
                 biased;
@@ -94,7 +111,7 @@ fn start(inputs: Inputs, me: NodeInfo) -> oneshot::Sender<()> {
     stop
 }
 
-async fn run(Inputs { mut credentials, states, report }: Inputs, me: NodeInfo) -> anyhow::Result<()> {
+async fn run(Inputs { mut credentials, states, report, .. }: Inputs, me: NodeInfo) -> anyhow::Result<()> {
     let current = credentials.borrow_and_update().clone();
     let transport = || RealTransport::client_only(current.clone(), QuicOptions::default());
     let transports = [transport()?, transport()?];

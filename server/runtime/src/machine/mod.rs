@@ -99,6 +99,7 @@ impl RealNode {
         let sends = over(config, transport.clone())?;
         let world = World { disk, transport: sends, clock, entropy: Arc::new(OsEntropy), bounds };
         let node = Node::start(options(config).await?, world).await?;
+        node.background().start_threads().context("starting background threads")?;
         node.start_placement(config.placement_options());
         data_dir.sign();
         let upkeep = TaskGroup::new();
@@ -130,6 +131,8 @@ impl RealNode {
     /// Applies the settings that [`Config`] does not have. Call it right after the start.
     pub(crate) fn configure(&self, added: &crate::config::AddedConfig) {
         self.node.set_purge_period(Duration::from_secs(added.erasure.purge_within_s));
+        let background = added.background;
+        self.node.background().configure(background.cpu_percent, background.disk_mib_per_s.map(|mib| mib << 20));
     }
 
     /// Where its HTTP port is.

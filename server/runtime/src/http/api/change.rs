@@ -180,6 +180,10 @@ async fn changes(asker: &Asker, deleting: Deleting, sent: Sent) -> Result<Change
 
 /// Megabytes of YAML take their time, and reads must not wait for that.
 pub(super) async fn apart<V: Send + 'static>(work: impl FnOnce() -> V + Send + 'static) -> Result<V, Problem> {
+    let work = || {
+        stoa_env::priority::Priority::Runtime.apply();
+        work()
+    };
     #[expect(clippy::disallowed_methods, reason = "no simulation has the port")]
     tokio::task::spawn_blocking(work).await.map_err(|error| Problem::new(ErrorCode::NotReady, error))
 }

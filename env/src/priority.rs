@@ -1,0 +1,83 @@
+//! Thread priorities: reads first, then replication and apply, then background work.
+//!
+//! Raising a priority needs `CAP_SYS_NICE`. Without it, a node lowers the other threads instead. The gaps are small,
+//! because these threads also compete with other processes and have deadlines. Failures only cost latency, so they are
+//! ignored.
+
+use std::sync::OnceLock;
+
+use rustix::process::{getpid, getpriority_process, setpriority_process};
+
+/// Niceness between reads and the runtime: three times the CPU share. At equal priority, a thread that has just served
+/// a read is not eligible to preempt, and the next read waits for a scheduler tick.
+const READ_GAP: i32 = 5;
+/// Niceness between the runtime and background threads: half the CPU share.
+const BACKGROUND_GAP: i32 = 3;
+
+/// The time slice of threads that serve reads. From Linux 6.12, a waking thread preempts one with a longer slice.
+#[cfg(target_os = "linux")]
+pub(crate) const SLICE_NS: u64 = 300_000;
+
+static RUNTIME_NICE: OnceLock<i32> = OnceLock::new();
+
+/// The role of a thread.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Priority {
+    /// Serves reads.
+    Reads,
+    /// Runs replication and apply.
+    Runtime,
+    /// Runs background work. It must never hold a partition's writer.
+    Background,
+}
+
+impl Priority {
+    /// Makes room above the runtime for reads. Call it on the main thread, before the runtime starts. Threads for
+    /// reads must be started from the main thread too, because a thread inherits its parent's priority.
+    pub fn reserve_for_reads() {
+        let nice = process_nice();
+        let can_raise = setpriority_process(None, nice - READ_GAP).is_ok();
+        _ = setpriority_process(None, nice);
+        RUNTIME_NICE.get_or_init(|| if can_raise { nice } else { nice + READ_GAP });
+    }
+
+    /// Applies to the calling thread.
+    pub fn apply(self) {
+        let runtime = RUNTIME_NICE.get().copied().unwrap_or_else(process_nice);
+        let nice = match self {
+            Self::Reads => runtime - READ_GAP,
+            Self::Runtime => runtime,
+            Self::Background => runtime + BACKGROUND_GAP,
+        };
+        _ = setpriority_process(None, nice);
+        #[cfg(target_os = "linux")]
+        if self == Self::Reads {
+            shorten_slice();
+        }
+    }
+}
+
+/// The niceness of the main thread.
+fn process_nice() -> i32 {
+    getpriority_process(Some(getpid())).unwrap_or(0)
+}
+
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code)] // no library offers this call
+pub(crate) fn shorten_slice() {
+    let Ok(nice) = getpriority_process(None) else { return };
+    let wanted = libc::sched_attr {
+        size: size_of::<libc::sched_attr>() as u32,
+        sched_policy: 0,
+        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
+        sched_nice: nice,
+        sched_priority: 0,
+        sched_runtime: SLICE_NS,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+    // SAFETY: the kernel reads `size` bytes of `wanted`, which has as many. It writes `size` only if it does not know so many, and these are
+    // the first fields that there were.
+    let _not_known = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
+}
