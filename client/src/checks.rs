@@ -35,6 +35,12 @@ impl<T: Transport> Group<T> {
         self
     }
 
+    /// A handle whose writes are throttled before those of streaming writers when a node lags.
+    #[must_use]
+    pub fn bulk(self) -> Self {
+        if self.client.inner.shared.mark.is_some() { self } else { self.marked(WriteMark::Bulk) }
+    }
+
     /// Tells the cluster about failed checks whose rows no leader has seen, so that it can alert. Errors are only logged.
     pub async fn report_checks(&self, results: &CheckResults) {
         let failed = CheckResults::from_iter(results.failed().cloned());

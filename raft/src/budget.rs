@@ -12,7 +12,7 @@ use crate::log::COMMAND_BYTES_MAX;
 use crate::throttle::Throttle;
 
 /// Proposals of one group that wait for their commit. More are refused with `Overloaded`.
-pub const PROPOSALS_MAX: usize = 128;
+pub const PROPOSALS_MAX: usize = 1_024;
 
 /// Their bytes. An eighth of the node's, so that one group without a quorum does not take the others' share.
 pub const GROUP_BYTES_MAX: usize = NODE_BYTES_MAX / 8;
@@ -111,17 +111,17 @@ impl GroupBudget {
             (&self.bytes, bytes, GROUP_BYTES_MAX, "bytes of proposals", Some(partition)),
             (&self.node.bytes, bytes, NODE_BYTES_MAX, "bytes of proposals", None),
         ];
-        let mut permits = Vec::with_capacity(bounds.len());
-        for ((semaphore, wanted, most, what, whose), gauge) in bounds.into_iter().zip(&self.gauges) {
+        let take = |at: usize| {
+            let (semaphore, wanted, most, what, whose) = bounds[at];
             let Ok(permit) = semaphore.clone().try_acquire_many_owned(wanted as u32) else {
                 let whose = whose.map_or("this node".to_owned(), |partition| format!("partition {partition}"));
                 let message =
                     format!("{whose} has reached its limit of {most} {what} waiting to commit; back off and retry");
                 return Err(ErrorBody { retry_after_ms: PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) });
             };
-            permits.push((gauge.hold(wanted as u64), permit));
-        }
-        Ok(Place(permits.try_into().expect("one permit was pushed for each of three bounds")))
+            Ok((self.gauges[at].hold(wanted as u64), permit))
+        };
+        Ok(Place([take(0)?, take(1)?, take(2)?]))
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
         let small: Vec<_> = (0..PROPOSALS_MAX).map(|_| groups[0].take(1).unwrap()).collect();
         let refused = groups[0].take(1).err().unwrap();
         assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, PAUSE_MS));
-        assert!(refused.message.contains("128 proposals"), "{refused}");
+        assert!(refused.message.contains("1024 proposals"), "{refused}");
         drop(small);
 
         let each = GROUP_BYTES_MAX / 8;

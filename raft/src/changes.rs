@@ -9,7 +9,7 @@ use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
 use stoa_env::Disk;
 use stoa_protocol::change_stream::{CHANGES_BYTES_MAX, LoggedBatch, PartitionChanges, Stretch};
-use stoa_protocol::{FeatureGroup, LogIndex};
+use stoa_protocol::{FeatureGroup, LogIndex, RowBatch};
 use stoa_store::Command;
 
 use crate::replica::Replica;
@@ -57,45 +57,38 @@ impl<D: Disk> Replica<D> {
         index: LogIndex,
         scan: &mut Scan,
     ) -> Result<Option<LoggedBatch>, PartitionChanges> {
-        let (Some(entry), Ok(is_void)) = (self.log.entry(index.0), self.verdicts.is_void(index)) else {
+        let (Some(entry), Ok(void)) = (self.log.entry(index.0), self.verdicts.void_mask(index)) else {
             let gone = self.changes_begin();
             return Err(if gone >= index { PartitionChanges::Gone(gone) } else { PartitionChanges::Unavailable });
         };
         scan.scanned_bytes += SCANNED_BYTES_MIN;
-        let (EntryPayload::Normal(command), false) = (entry.payload, is_void) else { return Ok(None) };
+        let (EntryPayload::Normal(command), false) = (entry.payload, void == u64::MAX) else { return Ok(None) };
         scan.scanned_bytes += command.bytes.len();
-        let decoded = match Command::decode(&command.bytes).map_err(|_| PartitionChanges::Unavailable)? {
-            Command::WriteCopied { stamp_us, step, copy, .. } if copy.0.group == group.id => {
-                Command::Write { stamp_us, step, batch: copy.1 }
-            }
-            other => other,
-        };
-        match decoded {
-            Command::Write { stamp_us, batch, .. }
-            | Command::WriteCopied { stamp_us, batch, .. }
-            | Command::WriteByRow { stamp_us, batch, .. }
-            | Command::WriteRemainder { stamp_us, batch: Some(batch), .. }
-                if batch.group() == group.id =>
-            {
-                // The node's catalog is behind the log, and does not know who may read the new features.
-                if batch.schema_version() > group.schema_version {
-                    return Err(PartitionChanges::Unavailable);
-                }
-                scan.found_bytes += command.bytes.len();
-                let rows =
-                    batch.retain_features(|at| group.features.get(usize::from(at)).is_some_and(|of| !of.dropped));
-                Ok(Some(LoggedBatch { index, stamp_us, rows }))
-            }
-            // Restored rows are not a batch. Consumers see a gap, and repair it with a scan.
-            Command::Restore { group: restored, .. }
-            | Command::Replace { group: restored, .. }
-            | Command::Insert { group: restored, .. }
-                if restored == group.id =>
-            {
-                Err(PartitionChanges::Gone(index))
-            }
-            _ => Ok(None),
+        let decoded = Command::decode(&command.bytes).map_err(|_| PartitionChanges::Unavailable)?;
+        // Restored rows are not a batch. Consumers see a gap, and repair it with a scan.
+        if let Command::Restore { group: id, .. }
+        | Command::Replace { group: id, .. }
+        | Command::Insert { group: id, .. } = decoded
+            && id == group.id
+        {
+            return Err(PartitionChanges::Gone(index));
         }
+        let writes = decoded.unpacked();
+        let applied = writes.iter().enumerate().filter(|(position, _)| void >> position & 1 == 0);
+        let batches =
+            Vec::from_iter(applied.flat_map(|(_, write)| write.batches()).filter(|of| of.group() == group.id));
+        // A position cannot point into an entry, so the batches of a pack are delivered as one.
+        let batch = if let [only] = batches[..] { Some(only.clone()) } else { RowBatch::concat(batches) };
+        let Some((batch, stamp_us)) = batch.zip(writes.first().and_then(Command::write_stamp_us)) else {
+            return Ok(None);
+        };
+        // The node's catalog is behind the log, and does not know who may read the new features.
+        if batch.schema_version() > group.schema_version {
+            return Err(PartitionChanges::Unavailable);
+        }
+        scan.found_bytes += batch.bytes().len();
+        let rows = batch.retain_features(|at| group.features.get(usize::from(at)).is_some_and(|of| !of.dropped));
+        Ok(Some(LoggedBatch { index, stamp_us, rows }))
     }
 
     /// The index after which this replica can tell changes.

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use crate::root::RootMachine;
 use crate::wal::{RecoveredGroup, Wal, WalIdentity, WalOptions};
-use crate::{NodeBudget, NodeContext, Peers, RaftTiming, Replica, ReplicaEnvironment, Vouched};
+use crate::{Machine, NodeBudget, NodeContext, Peers, RaftTiming, Replica, ReplicaEnvironment, Vouched};
 
 #[derive(Clone)]
 struct Alone;
@@ -29,7 +29,7 @@ pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
 
 /// The same by another clock.
 pub(crate) async fn start_by(clock: Arc<dyn Clock>) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
-    open(clock, RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
+    open(root(), RaftTiming::default(), clock, RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
 }
 
 /// The same with a log, and with turns to thaw.
@@ -37,10 +37,24 @@ pub(crate) async fn start_with(
     recovered: RecoveredGroup,
     thawing: Arc<Semaphore>,
 ) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
-    open(Arc::new(RealClock), recovered, thawing).await
+    open(root(), RaftTiming::default(), Arc::new(RealClock), recovered, thawing).await
+}
+
+/// The same with another state machine.
+pub(crate) async fn start_machine(
+    machine: impl Machine,
+    timing: RaftTiming,
+) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+    open(machine, timing, Arc::new(RealClock), RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
+}
+
+fn root() -> RootMachine {
+    RootMachine::new(ClusterId(1), 1).0
 }
 
 async fn open(
+    machine: impl Machine,
+    timing: RaftTiming,
     clock: Arc<dyn Clock>,
     mut recovered: RecoveredGroup,
     thawing: Arc<Semaphore>,
@@ -57,13 +71,12 @@ async fn open(
         peers: Peers::new(Alone, ClusterId(1)),
         vouched: Vouched::default(),
         context: NodeContext { clock, entropy: Arc::new(OsEntropy), bounds: Bounds::default() },
-        timing: RaftTiming::default(),
+        timing,
         budget: NodeBudget::default(),
         couriers: crate::Couriers::default(),
         applying: crate::ApplyTurns::default(),
         thawing,
     };
-    let (machine, _state) = RootMachine::new(ClusterId(1), 1);
     let replica = Replica::start(&env, ROOT_PARTITION, ReplicaId(1), machine, &mut recovered).await;
     (dir, replica.unwrap())
 }

@@ -7,10 +7,10 @@ use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
 use stoa_env::{BootTime, Clock};
-use stoa_protocol::codec::{DecodeError, Wire};
+use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::message::{DigestAnswer, SessionAnswer, WriteAnswer};
 use stoa_protocol::recent_writes::RecentWrites;
-use stoa_protocol::{Feature, FeatureGroup, FeatureGroupId, LogIndex};
+use stoa_protocol::{ErrorBody, Feature, FeatureGroup, FeatureGroupId, LogIndex};
 use stoa_store::{Command, Outcome, Partition, PartitionReader, RestoreError, SnapshotBase, StoreOptions};
 
 use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
@@ -43,6 +43,7 @@ pub struct PartitionMachine {
 /// The cluster version from which on a command may be proposed: an earlier program cannot read it.
 fn version_of(command: &Command) -> u32 {
     match command {
+        Command::Packed(_) => stoa_protocol::versions::PACKING_VERSION,
         Command::Purge { .. } => stoa_protocol::versions::QUALITY_VERSION,
         Command::Insert { .. } | Command::RewindClock { .. } => stoa_protocol::versions::LOADS_VERSION,
         Command::WriteCopied { .. } => stoa_protocol::versions::GENERATIONS_VERSION,
@@ -73,6 +74,18 @@ pub fn partition_entry(command: Command, cluster_version: u32) -> Bytes {
         true => command.encode(),
         false => command.by_row().encode(),
     }
+}
+
+/// Splits the response to a packed entry into the results of its writes.
+pub(crate) fn unpack_results(packed: &Bytes) -> Result<Vec<Result<Bytes, ErrorBody>>, DecodeError> {
+    let (mut input, mut results) = (Reader::new(packed), Vec::new());
+    while input.left() > 0 {
+        results.push(match Option::<ErrorBody>::get(&mut input)? {
+            Some(error) => Err(error),
+            None => Ok(Vec::<u8>::get(&mut input)?.into()),
+        });
+    }
+    Ok(results)
 }
 
 /// What the rest of the node sees of a partition; clones share it. A snapshot that is installed replaces the partition
@@ -176,6 +189,32 @@ impl PartitionMachine {
         &self.partition
     }
 
+    fn respond(&self, outcome: Outcome) -> Result<Bytes, ApplyError> {
+        match outcome {
+            Outcome::Noop => Ok(Bytes::new()),
+            Outcome::Defined => {
+                self.publish_definitions();
+                Ok(Bytes::new())
+            }
+            Outcome::Swept(removed) => Ok(removed.to_bytes().into()),
+            Outcome::Transferred(index) => Ok(index.to_bytes().into()),
+            Outcome::Restored(counts) => Ok(counts.to_bytes().into()),
+            Outcome::Wrote(answer) => Ok(WriteAnswer::to_bytes(&answer).into()),
+            Outcome::Packed(outcomes) => {
+                let mut out = Vec::new();
+                for outcome in outcomes {
+                    match self.respond(outcome) {
+                        Err(ApplyError::Refused(error)) => Some(error).put(&mut out),
+                        response => (None::<ErrorBody>, Vec::from(response?)).put(&mut out),
+                    }
+                }
+                Ok(out.into())
+            }
+            Outcome::Refused(error) => Err(error.into()),
+            Outcome::Damaged(error) => Err(ApplyError::Damaged(damage(&self.files, &error).to_string())),
+        }
+    }
+
     fn publish_time(&self, before_us: i64) {
         let time_us = self.partition.time_us();
         match time_us.cmp(&before_us) {
@@ -214,19 +253,7 @@ impl Machine for PartitionMachine {
         self.view.verdicts.note(index, &outcome);
         self.writers.record(&command, &outcome, &self.view);
         self.publish_time(before);
-        match outcome {
-            Outcome::Noop => Ok(Bytes::new()),
-            Outcome::Defined => {
-                self.publish_definitions();
-                Ok(Bytes::new())
-            }
-            Outcome::Swept(removed) => Ok(removed.to_bytes().into()),
-            Outcome::Transferred(index) => Ok(index.to_bytes().into()),
-            Outcome::Restored(counts) => Ok(counts.to_bytes().into()),
-            Outcome::Wrote(answer) => Ok(WriteAnswer::to_bytes(&answer).into()),
-            Outcome::Refused(error) => Err(error.into()),
-            Outcome::Damaged(error) => Err(ApplyError::Damaged(damage(&self.files, &error).to_string())),
-        }
+        self.respond(outcome)
     }
 
     fn verdicts(&self) -> Arc<crate::Verdicts> {

@@ -24,6 +24,9 @@ impl RecentWriters {
     /// `view` must still have the definitions from before the command.
     pub fn record(&mut self, command: &Command, outcome: &Outcome, view: &PartitionView) {
         match (command, outcome) {
+            (Command::Packed(pack), Outcome::Packed(outcomes)) => {
+                pack.writes().iter().zip(outcomes).for_each(|(write, outcome)| self.record(write, outcome, view));
+            }
             (_, Outcome::Wrote(answer)) if answer.repeated => {}
             (Command::Write { step, batch, .. }, Outcome::Wrote(answer)) => {
                 let is_final = step.is_none() || answer.older.is_empty() || stays_superseded(batch.group(), view);

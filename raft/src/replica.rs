@@ -15,9 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
+use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{EntryPayload, LinearizerOption, RaftMetrics};
@@ -40,6 +39,7 @@ use crate::options::RaftTiming;
 use crate::pacing::Pacing;
 use crate::pauses::Pauses;
 use crate::peers::Peers;
+use crate::proposals::{Proposer, Queue};
 use crate::rest::Rest;
 use crate::runtime::{NodeContext, NodeInstant, with_timing};
 use crate::seam::check_seam;
@@ -48,12 +48,12 @@ use crate::state_machine::{Builds, StateMachine};
 use crate::thawing::thaw;
 use crate::transfer::{Announcement, Incoming};
 use crate::turns::ApplyTurns;
-use crate::types::{Command, Entry, Member, Reply, StoaTypes, decode_snapshot_meta};
+use crate::types::{Entry, Member, StoaTypes, decode_snapshot_meta};
 use crate::vouched::Vouched;
 use crate::wal::{RecoveredGroup, Wal, WalError, WalErrorClass};
 
 /// What an entry adds to its command, and the log to each entry of a batch.
-const ENTRY_OVERHEAD_BYTES: usize = 96;
+pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// Everything a replica needs from its node.
 pub struct ReplicaEnvironment<D, T> {
@@ -108,6 +108,7 @@ pub struct Replica<D: Disk> {
     pub(crate) builds: Arc<Builds>,
     pub(crate) verdicts: Arc<crate::Verdicts>,
     pub(crate) budget: GroupBudget,
+    pub(crate) proposals: Arc<Queue>,
     trouble: OnceLock<String>,
     tasks: TaskGroup,
 }
@@ -201,9 +202,13 @@ impl<D: Disk> Replica<D> {
             builds,
             verdicts,
             budget: GroupBudget::new(partition, env.budget.clone(), &env.context.bounds),
+            proposals: Arc::default(),
             trouble: OnceLock::new(),
             tasks: TaskGroup::new(),
         });
+        let (queue, raft, context) = (replica.proposals.clone(), replica.raft.clone(), env.context.clone());
+        let proposer = Proposer { partition, queue, raft, wal: env.wal.clone(), timing: env.timing };
+        replica.tasks.spawn("propose", async move { context.run(proposer.run()).await });
         replica.tasks.spawn("campaign after silence", campaign_after_silence(Arc::downgrade(&replica)));
         replica.tasks.spawn("watch for a halt", watch_for_halt(Arc::downgrade(&replica)));
         replica
@@ -268,71 +273,6 @@ impl<D: Disk> Replica<D> {
             .voter_ids()
             .filter_map(|id| membership.get_node(&id).map(|member| (ReplicaId(id), member.node())))
             .collect()
-    }
-
-    /// Proposes a command and waits until this replica, as leader, has applied it. An error of class retry with code
-    /// `OutcomeUnknown` says that it may or may not have happened; every other error says that it has not.
-    pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Reply, ErrorBody> {
-        self.propose_behind(None, command, limit).await
-    }
-
-    /// As [`propose`](Self::propose), with another command before it, as a rule in the same round trip and sync. Nobody is told what becomes of that
-    /// one: Raft may refuse it, and take the second.
-    pub async fn propose_behind(
-        &self,
-        first: Option<Bytes>,
-        command: Bytes,
-        limit: Duration,
-    ) -> Result<Reply, ErrorBody> {
-        self.check_trouble()?;
-        let _places =
-            (first.as_ref().map(|first| self.budget.take(first.len())).transpose()?, self.budget.take(command.len())?);
-        let (limit, waking) = self.rouse(limit).await?;
-        let (first, command) = (first.map(|first| self.with_room(first)).transpose()?, self.with_room(command)?);
-        let written = self.context.run(async {
-            if let Some(first) = first {
-                Box::pin(self.raft.client_write_ff(first, None)).await?;
-            }
-            self.raft.client_write(command).await
-        });
-        let end = self.context.clock.boot().plus(limit);
-        match self.while_waking(waking, stoa_env::timeout(limit, written)).await {
-            // Timers stand still while a machine is suspended, and what voters said before may hold no more.
-            Ok(Ok(response)) if self.context.clock.boot() <= end => Ok(response.data),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))))
-                if forward.reason == ForwardReason::LeaseExpired =>
-            {
-                let message = format!(
-                    "partition {}: this node was the leader but has not heard from a quorum for {:?}",
-                    self.partition,
-                    self.timing.lease()
-                );
-                Err(ErrorBody::new(ErrorCode::NoQuorum, message))
-            }
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-                let message = format!("this node is not the leader of partition {}", self.partition);
-                Err(ErrorBody {
-                    leader: forward.leader_node.map(|member| member.node()),
-                    ..ErrorBody::new(ErrorCode::NotLeader, message)
-                })
-            }
-            Ok(Err(RaftError::APIError(other))) => {
-                Err(ErrorBody::new(ErrorCode::OutcomeUnknown, format!("partition {}: {other}", self.partition)))
-            }
-            Ok(Err(RaftError::Fatal(fatal))) => Err(self.halted(fatal.to_string())),
-            Ok(Ok(_)) | Err(stoa_env::Elapsed) => Err(ErrorBody::new(
-                ErrorCode::OutcomeUnknown,
-                format!("partition {}: the write was not confirmed within {limit:?}", self.partition),
-            )),
-        }
-    }
-
-    /// Takes room in the log for a command, before openraft has it.
-    fn with_room(&self, bytes: Bytes) -> Result<Command, ErrorBody> {
-        let room = self.wal.admit(bytes.len() + ENTRY_OVERHEAD_BYTES);
-        let mut command = Command::new(bytes);
-        command.give_room(Arc::new(room.map_err(|error| log_refusal(self.partition, &error))?));
-        Ok(command)
     }
 
     /// A commit index that a quorum has confirmed after this call began (read index). Only the leader can give one.
@@ -641,7 +581,7 @@ pub(crate) fn forgets_leases() -> bool {
 }
 
 /// What a proposer is told that the log does not take.
-fn log_refusal(partition: PartitionId, error: &WalError) -> ErrorBody {
+pub(crate) fn log_refusal(partition: PartitionId, error: &WalError) -> ErrorBody {
     let (code, retry_after_ms) = match error {
         // Space comes back when somebody makes room, or when snapshots have let old segments go: not in an instant.
         WalError::Full { .. } | WalError::Overgrown { .. } => (ErrorCode::DiskFull, 500),

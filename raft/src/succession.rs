@@ -9,8 +9,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
 use crate::replica::Replica;
 use crate::types::LogId;
 
-/// Entries that a voter may lack when proposals are held for it: those that may be under way.
-const LAG_MAX: u64 = crate::budget::PROPOSALS_MAX as u64;
+/// Entries that a voter may lack when proposals are held for it: those that a busy leader has in flight.
+const LAG_MAX: u64 = 128;
 
 impl<D: Disk> Replica<D> {
     /// Hands leadership to a voter, and says whether that was begun. Under writes no voter ever has all of the log, so proposals wait
@@ -21,7 +21,7 @@ impl<D: Disk> Replica<D> {
         }
         let Ok(_closed) = stoa_env::timeout(self.timing.heartbeat, self.door.write()).await else { return false };
         let is_level = || {
-            self.lag_of(to) == Some(0) && {
+            self.proposals.is_empty() && self.lag_of(to) == Some(0) && {
                 let status = self.status();
                 status.applied == status.last
             }

@@ -1,5 +1,5 @@
 //! Which entries of a partition's log are void: apply refused them, or they repeated a step of a writer session. They look like any
-//! other, and whoever follows changes must not get them.
+//! other, and whoever follows changes must not get them. In a packed entry, each write has its own verdict.
 //!
 //! Every replica comes to the same verdicts as it applies, so a start finds those after its snapshot again. Those behind it are in a
 //! file beside the snapshots, as long as the log is held for somebody:
@@ -8,6 +8,7 @@
 //!
 //! ```text
 //! "STOAVRD1", u64 known after, u64 known through, u32 count, u64 each void index; u32 CRC-32 of all before
+//! "STOAVRD2", the same with a u64 mask after each index, if some entry is only partly void (cluster version 20)
 //! ```
 
 use std::collections::VecDeque;
@@ -17,14 +18,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use stoa_env::{Disk, DiskFile, planted};
 use stoa_protocol::LogIndex;
-use stoa_protocol::codec::Wire;
+use stoa_protocol::codec::{Reader, Wire, get_list, put_list};
 use stoa_store::Outcome;
 
 const MAGIC: &[u8; 8] = b"STOAVRD1";
+const MAGIC_MASKS: &[u8; 8] = b"STOAVRD2";
+/// The mask of an entry that is void as a whole.
+const ALL: u64 = u64::MAX;
 const FILE: &str = "verdicts";
 /// A start removes what is called so.
 const DRAFT: &str = "new-verdicts";
-/// Void entries that are remembered, 2 MiB; they come of lost answers, and are few. Beyond, the oldest part of the log is not told.
+/// Void entries that are remembered, 4 MiB; they come of lost answers, and are few. Beyond, the oldest part of the log is not told.
 const VOID_MAX: usize = 1 << 18;
 
 /// What one replica knows of its entries, and from where on they are held.
@@ -35,26 +39,34 @@ pub struct Verdicts(Mutex<Known>);
 struct Known {
     /// Of all that was applied after this index.
     after: LogIndex,
-    /// Ascending.
-    void: VecDeque<LogIndex>,
+    /// Ascending, with a bit for each void write of the entry.
+    void: VecDeque<(LogIndex, u64)>,
     held_after: Option<LogIndex>,
 }
 
 struct Saved {
     after: LogIndex,
     through: LogIndex,
-    void: Vec<LogIndex>,
+    void: Vec<(LogIndex, u64)>,
 }
-stoa_protocol::wire_struct!(Saved { after, through, void: list });
 
 impl Verdicts {
     /// Notes what became of an entry; one that was carried out costs nothing.
     #[inline]
     pub(crate) fn note(&self, index: LogIndex, outcome: &Outcome) {
-        let repeats = matches!(outcome, Outcome::Wrote(answer) if answer.repeated && !planted!(DeliverRepeated));
-        if repeats || matches!(outcome, Outcome::Refused(_)) {
+        let is_void = |outcome: &Outcome| match outcome {
+            Outcome::Wrote(answer) => answer.repeated && !planted!(DeliverRepeated),
+            other => matches!(other, Outcome::Refused(_)),
+        };
+        let mask = match outcome {
+            Outcome::Packed(_) if planted!(DeliverWholePack) => 0,
+            Outcome::Packed(outcomes) => outcomes.iter().rfold(0, |mask, of| mask << 1 | u64::from(is_void(of))),
+            _ if is_void(outcome) => ALL,
+            _ => 0,
+        };
+        if mask != 0 {
             let mut known = self.lock();
-            known.void.push_back(index);
+            known.void.push_back((index, mask));
             known.bound();
         }
     }
@@ -64,10 +76,11 @@ impl Verdicts {
         self.lock().forget(through);
     }
 
-    /// Whether an entry that was applied is void; or the index after which that is known.
-    pub(crate) fn is_void(&self, index: LogIndex) -> Result<bool, LogIndex> {
+    /// A bit for each void write of an entry that was applied, the lowest first; or the index after which that is known.
+    pub(crate) fn void_mask(&self, index: LogIndex) -> Result<u64, LogIndex> {
         let known = self.lock();
-        if index > known.after { Ok(known.void.binary_search(&index).is_ok()) } else { Err(known.after) }
+        let mask = known.void.binary_search_by_key(&index, |(index, _)| *index).map_or(0, |at| known.void[at].1);
+        if index > known.after { Ok(mask) } else { Err(known.after) }
     }
 
     pub(crate) fn known_after(&self) -> LogIndex {
@@ -95,7 +108,7 @@ impl Verdicts {
 
     /// Reads those behind the snapshot that was just restored.
     pub(crate) async fn load<D: Disk>(&self, disk: &D, dir: &Path) {
-        match disk.read(&dir.join(FILE), 64 + 8 * VOID_MAX).await.map(|bytes| decode(&bytes)) {
+        match disk.read(&dir.join(FILE), 64 + 16 * VOID_MAX).await.map(|bytes| decode(&bytes)) {
             Ok(Some(saved)) => self.lock().take(saved),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             _ => {
@@ -110,8 +123,13 @@ impl Verdicts {
     fn encode(&self, through: LogIndex) -> Option<Vec<u8>> {
         let known = self.lock();
         known.held_after?;
-        let mut out = MAGIC.to_vec();
-        Saved { after: known.after, through, void: known.void.iter().copied().collect() }.put(&mut out);
+        let has_masks = known.void.iter().any(|(_, mask)| *mask != ALL);
+        let mut out = if has_masks { MAGIC_MASKS } else { MAGIC }.to_vec();
+        (known.after, through).put(&mut out);
+        match has_masks {
+            true => put_list(&Vec::from_iter(known.void.iter().copied()), &mut out),
+            false => put_list(&Vec::from_iter(known.void.iter().map(|(index, _)| *index)), &mut out),
+        }
         crc32fast::hash(&out).put(&mut out);
         Some(out)
     }
@@ -124,18 +142,18 @@ impl Verdicts {
 impl Known {
     fn forget(&mut self, through: LogIndex) {
         self.after = self.after.max(through);
-        self.void.drain(..self.void.partition_point(|index| *index <= through));
+        self.void.drain(..self.void.partition_point(|(index, _)| *index <= through));
     }
 
     fn bound(&mut self) {
         if let Some(last) = self.void.len().checked_sub(VOID_MAX + 1) {
-            self.forget(self.void[last]);
+            self.forget(self.void[last].0);
         }
     }
 
     fn take(&mut self, saved: Saved) {
         if (saved.after..=saved.through).contains(&self.after) {
-            let earlier = saved.void.into_iter().filter(|index| *index <= self.after);
+            let earlier = saved.void.into_iter().filter(|(index, _)| *index <= self.after);
             self.void = earlier.chain(self.void.drain(..)).collect();
             self.after = saved.after;
             self.bound();
@@ -145,7 +163,15 @@ impl Known {
 
 fn decode(file: &[u8]) -> Option<Saved> {
     let (body, crc) = file.split_last_chunk()?;
-    Saved::from_bytes(body.strip_prefix(MAGIC)?).ok().filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)
+    let (magic, rest) = body.split_first_chunk().filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
+    let mut input = Reader::new(rest);
+    let (after, through) = Wire::get(&mut input).ok()?;
+    let void = match magic {
+        MAGIC => get_list(&mut input, "entries").ok()?.into_iter().map(|index| (index, ALL)).collect(),
+        MAGIC_MASKS => get_list(&mut input, "entries").ok()?,
+        _ => return None,
+    };
+    input.finish().ok().map(|()| Saved { after, through, void })
 }
 
 async fn replace<D: Disk>(disk: &D, dir: &Path, bytes: Vec<u8>) -> io::Result<()> {
@@ -183,17 +209,27 @@ mod tests {
             let verdicts = refusing([12]);
             verdicts.forget(LogIndex(snapshot));
             verdicts.lock().take(decode(&file).unwrap());
-            [3, 4, 12].map(|index| verdicts.is_void(LogIndex(index)))
+            [3, 4, 12].map(|index| verdicts.void_mask(LogIndex(index)))
         };
-        assert_eq!([restarted(5), restarted(10)], [[Ok(true), Ok(false), Ok(true)]; 2]);
-        assert_eq!(restarted(11), [Err(LogIndex(11)), Err(LogIndex(11)), Ok(true)]);
+        assert_eq!([restarted(5), restarted(10)], [[Ok(ALL), Ok(0), Ok(ALL)]; 2]);
+        assert_eq!(restarted(11), [Err(LogIndex(11)), Err(LogIndex(11)), Ok(ALL)]);
         file[28] ^= 1;
         assert!(decode(&file).is_none());
     }
 
     #[test]
+    fn the_file_has_masks_only_once_an_entry_is_partly_void() {
+        let (verdicts, refused) = (refusing([3]), Outcome::Refused(ErrorBody::new(ErrorCode::SessionGap, "")));
+        verdicts.hold(Some(LogIndex(0)));
+        assert!(verdicts.encode(LogIndex(3)).unwrap().starts_with(MAGIC));
+        verdicts.note(LogIndex(4), &Outcome::Packed(vec![Outcome::Noop, refused.clone(), refused]));
+        let saved = decode(&verdicts.encode(LogIndex(4)).unwrap()).unwrap();
+        assert_eq!(saved.void, [(LogIndex(3), ALL), (LogIndex(4), 0b110)]);
+    }
+
+    #[test]
     fn of_too_many_verdicts_the_oldest_are_unknown_and_not_taken_for_good() {
         let verdicts = refusing(1..=VOID_MAX as u64 + 2);
-        assert_eq!([2, 3].map(|index| verdicts.is_void(LogIndex(index))), [Err(LogIndex(2)), Ok(true)]);
+        assert_eq!([2, 3].map(|index| verdicts.void_mask(LogIndex(index))), [Err(LogIndex(2)), Ok(ALL)]);
     }
 }

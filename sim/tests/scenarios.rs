@@ -52,6 +52,11 @@ fn a_heavy_writer_waits_for_a_voter_that_is_slow_and_not_for_one_that_stands_sti
 }
 
 #[test]
+fn packed_batches_keep_their_outcomes_and_are_streamed_once() {
+    keeps_all(scenarios::packed_writes);
+}
+
+#[test]
 fn the_follower_with_the_longer_log_does_not_wait_for_the_other_to_fail() {
     keeps_all(scenarios::shorter_log);
 }

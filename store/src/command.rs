@@ -8,6 +8,7 @@ use stoa_protocol::message::SessionStep;
 use stoa_protocol::stored_rows::StoredRows;
 use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, MapVersion, Reader, RowBatch, Wire};
 
+use crate::pack::Pack;
 use crate::sessions::content_hash;
 use crate::sweep::Sweep;
 use crate::transfer::Transfer;
@@ -28,6 +29,7 @@ const KIND_REWIND: u8 = 41;
 const KIND_INSERT: u8 = 60;
 const KIND_REWIND_CLOCK: u8 = 61;
 const KIND_PURGE: u8 = 100;
+pub(crate) const KIND_PACKED: u8 = 121;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const WRITE_HEADER_BYTES: usize = 40;
@@ -52,6 +54,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     replace:   as a restore (version 13)
 ///     insert (kind 60):  as a restore (version 16)
 ///     purge (kind 100):  u64 purge, list of u64 feature groups (version 18)
+///     packed (kind 121):  u64 count, then for each write a u64 length and its command (version 20)
 ///     write remainder:  as a write, but at 40 u64 hash of the original batch, then the remaining rows, if any (version 12)
 ///     copied write:     as a write remainder, with the conversion and zeros to a multiple of 8 before the rows (version 15)
 /// ```
@@ -108,6 +111,8 @@ pub enum Command {
         /// The conversion for the staged one, and its result, which is not stored.
         copy: Box<(Retarget, RowBatch)>,
     },
+    /// Several writes.
+    Packed(Pack),
     /// Raises the partition's time, and changes nothing else.
     Stamp {
         /// The leader's time when it proposed it, microseconds since 1970-01-01T00:00:00Z.
@@ -209,6 +214,33 @@ impl Command {
         }
     }
 
+    /// The batch of a write, and its copy for a staged generation.
+    pub fn batches(&self) -> impl Iterator<Item = &RowBatch> {
+        let copy = if let Self::WriteCopied { copy, .. } = self { Some(&copy.1) } else { None };
+        self.batch().into_iter().chain(copy)
+    }
+
+    /// The writes of a pack, or else the command itself.
+    pub fn unpacked(&self) -> &[Self] {
+        if let Self::Packed(pack) = self { pack.writes() } else { std::slice::from_ref(self) }
+    }
+
+    /// The timestamp of a write.
+    pub fn write_stamp_us(&self) -> Option<i64> {
+        match self {
+            Self::Write { stamp_us, .. }
+            | Self::WriteByRow { stamp_us, .. }
+            | Self::WriteRemainder { stamp_us, .. }
+            | Self::WriteCopied { stamp_us, .. } => Some(*stamp_us),
+            _ => None,
+        }
+    }
+
+    /// The approximate size of a write in a pack: its header, length, hash and rows.
+    pub fn write_bytes(&self) -> usize {
+        WRITE_HEADER_BYTES + 16 + self.batch().map_or(0, |batch| batch.bytes().len())
+    }
+
     fn flags(&self) -> u8 {
         let of_values = match self {
             Self::Define(_) | Self::Write { .. } => FLAG_VALUES,
@@ -221,55 +253,61 @@ impl Command {
     /// The bytes of the log entry.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
+        self.put(&mut out);
+        out.into()
+    }
+
+    /// The length of `out` must be a multiple of 8.
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Noop => put_head(KIND_NOOP, 0, &mut out),
+            Self::Packed(pack) => {
+                put_head(KIND_PACKED, 0, out);
+                pack.put(out);
+            }
+            Self::Noop => put_head(KIND_NOOP, 0, out),
             Self::Define(group) | Self::DefineByRow(group) => {
-                put_head(KIND_DEFINE, self.flags(), &mut out);
-                group.put(&mut out);
+                put_head(KIND_DEFINE, self.flags(), out);
+                group.put(out);
             }
             Self::Write { stamp_us, step, batch } | Self::WriteByRow { stamp_us, step, batch } => {
                 out.reserve_exact(WRITE_HEADER_BYTES + batch.bytes().len());
-                put_head(KIND_WRITE, self.flags(), &mut out);
-                stamp_us.put(&mut out);
-                step.unwrap_or(SessionStep { session: 0, sequence: 0 }).put(&mut out);
+                put_head(KIND_WRITE, self.flags(), out);
+                stamp_us.put(out);
+                step.unwrap_or(SessionStep { session: 0, sequence: 0 }).put(out);
                 out.extend_from_slice(batch.bytes());
             }
             Self::WriteRemainder { stamp_us, step, content, batch } => {
-                put_head(KIND_REMAINDER, if step.is_some() { FLAG_STEP } else { 0 }, &mut out);
-                ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(&mut out);
+                put_head(KIND_REMAINDER, if step.is_some() { FLAG_STEP } else { 0 }, out);
+                ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(out);
                 batch.iter().for_each(|batch| out.extend_from_slice(batch.bytes()));
             }
             Self::WriteCopied { stamp_us, step, content, batch, copy } => {
-                put_head(KIND_COPIED, if step.is_some() { FLAG_STEP } else { 0 }, &mut out);
-                ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(&mut out);
-                copy.0.put(&mut out);
+                put_head(KIND_COPIED, if step.is_some() { FLAG_STEP } else { 0 }, out);
+                ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(out);
+                copy.0.put(out);
                 out.resize(out.len().next_multiple_of(8), 0);
                 out.extend_from_slice(batch.bytes());
             }
             Self::Stamp { stamp_us } => {
-                put_head(KIND_STAMP, 0, &mut out);
-                stamp_us.put(&mut out);
+                put_head(KIND_STAMP, 0, out);
+                stamp_us.put(out);
             }
             Self::Rewind { stamp_us } | Self::RewindClock { stamp_us } => {
-                put_head(
-                    if matches!(self, Self::Rewind { .. }) { KIND_REWIND } else { KIND_REWIND_CLOCK },
-                    0,
-                    &mut out,
-                );
-                stamp_us.put(&mut out);
+                put_head(if matches!(self, Self::Rewind { .. }) { KIND_REWIND } else { KIND_REWIND_CLOCK }, 0, out);
+                stamp_us.put(out);
             }
             Self::GuardedSweep { sweep, schema_version } => {
-                put_head(KIND_GUARDED_SWEEP, 0, &mut out);
-                (*sweep, *schema_version).put(&mut out);
+                put_head(KIND_GUARDED_SWEEP, 0, out);
+                (*sweep, *schema_version).put(out);
             }
             Self::Purge { round, groups } => {
-                put_head(KIND_PURGE, 0, &mut out);
-                round.put(&mut out);
-                put_list(groups, &mut out);
+                put_head(KIND_PURGE, 0, out);
+                round.put(out);
+                put_list(groups, out);
             }
             Self::Sweep(sweep) => {
-                put_head(KIND_SWEEP, 0, &mut out);
-                sweep.put(&mut out);
+                put_head(KIND_SWEEP, 0, out);
+                sweep.put(out);
             }
             Self::Restore { stamp_us, group, rows }
             | Self::Replace { stamp_us, group, rows }
@@ -279,17 +317,16 @@ impl Command {
                     Self::Insert { .. } => KIND_INSERT,
                     _ => KIND_REPLACE,
                 };
-                put_head(kind, 0, &mut out);
-                (*stamp_us, *group).put(&mut out);
-                rows.put(&mut out);
+                put_head(kind, 0, out);
+                (*stamp_us, *group).put(out);
+                rows.put(out);
             }
             Self::Transfer { stamp_us, transfer } => {
-                put_head(KIND_TRANSFER, 0, &mut out);
-                stamp_us.put(&mut out);
-                transfer.put(&mut out);
+                put_head(KIND_TRANSFER, 0, out);
+                stamp_us.put(out);
+                transfer.put(out);
             }
         }
-        out.into()
     }
 
     /// Reads an entry back. The batch shares the entry's bytes.
@@ -349,6 +386,7 @@ impl Command {
                 let batch = (input.left() > 0).then(|| RowBatch::parse(bytes.slice(input.position()..))).transpose()?;
                 Ok(Self::WriteRemainder { stamp_us, step, content, batch })
             }
+            KIND_PACKED => Pack::decode(input, bytes).map(Self::Packed),
             KIND_STAMP => {
                 let stamp_us = i64::get(&mut input)?;
                 input.finish().map(|()| Self::Stamp { stamp_us })
@@ -410,8 +448,12 @@ mod tests {
         batch.upsert(&[0x10, 1], 5, 6, &[Value::Int(7)]).unwrap();
         let batch = batch.finish().unwrap();
         let step = Some(SessionStep { session: 1 << 100, sequence: 4 });
+        let mut pack = Pack::default();
+        pack.push(Command::Write { stamp_us: 9, step, batch: batch.clone() });
+        pack.push(Command::rewritten(8, None, &batch, Some(batch.clone()), None));
         vec![
             Command::Noop,
+            pack.finish(),
             Command::Define(group.clone()),
             Command::Define(group).by_row(),
             Command::Write { stamp_us: -1, step: None, batch: batch.clone() },

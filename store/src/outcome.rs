@@ -15,6 +15,8 @@ pub enum Outcome {
     Defined,
     /// The batch was applied, now or before.
     Wrote(WriteAnswer),
+    /// The outcome of each write of a [`Pack`](crate::Pack), in order.
+    Packed(Vec<Outcome>),
     /// So many rows and tombstones were removed.
     Swept(u32),
     /// A [command of a split or merge](crate::Transfer) was carried out, with this answer.

@@ -89,9 +89,25 @@ impl Partition {
         {
             return Outcome::Damaged(error);
         }
-        let outcome = match command {
+        let outcome = self.execute(index, command);
+        self.applied = index;
+        self.tidy_after(command.unpacked().iter().filter_map(Command::batch).map(RowBatch::rows).sum());
+        self.publish();
+        outcome
+    }
+
+    fn execute(&mut self, index: LogIndex, command: &Command) -> Outcome {
+        match command {
             _ if let Some(error) = self.refuse_unchecked(command) => Outcome::Refused(error),
             Command::Noop => Outcome::Noop,
+            Command::Packed(pack) => {
+                let outcomes = pack.writes().iter().map(|write| {
+                    // Otherwise each write to a hot key would keep another copy of its aggregates in memory.
+                    self.reclaim();
+                    self.execute(index, write)
+                });
+                Outcome::Packed(outcomes.collect())
+            }
             Command::Define(group) => self.define(index, group, Rule::ByValue),
             Command::DefineByRow(group) => self.define(index, group, Rule::ByRow),
             Command::Write { stamp_us, step, batch } => {
@@ -153,11 +169,7 @@ impl Partition {
                 self.raise_time(*stamp_us);
                 self.transfer(index, transfer)
             }
-        };
-        self.applied = index;
-        self.tidy_after(command.batch().map_or(0, RowBatch::rows));
-        self.publish();
-        outcome
+        }
     }
 
     /// The index of the last command applied.
@@ -280,6 +292,7 @@ impl Partition {
             | Command::Insert { group, rows, .. } => self.thaw_restored(*group, rows),
             Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } | Command::Purge { .. } => Ok(()),
             Command::WriteRemainder { batch: None, .. } => Ok(()),
+            Command::Packed(pack) => pack.writes().iter().try_for_each(|write| self.thaw_for(write)),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {
                 self.thaw_to(group.id, u64::MAX)
             }

@@ -73,6 +73,8 @@ pub enum Bug {
     KeepAllowed,
     /// A batch that repeated a step of its session is told as a change.
     DeliverRepeated,
+    /// The rejected and duplicate batches of a packed entry are delivered as changes.
+    DeliverWholePack,
     /// No log is held for registered followers.
     HoldNothing,
     /// A list that has a bound grows beyond it.

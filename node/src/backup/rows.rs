@@ -23,6 +23,7 @@ use crate::federation::mirror_epoch;
 use crate::generations::replaced;
 use crate::replicas::upkeep::teach;
 use crate::write::memory_quota::count_unknown;
+use crate::write::rates::Traffic;
 
 impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) async fn restore_rows(
@@ -54,7 +55,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             None => self.audit_bulk(&who, "restore", &group.project).await?,
         }
-        self.keep_pace(&hosted, rows.bytes().len(), limit).await;
+        // After its first copy, a mirror of aggregates streams whole rows.
+        let is_stream = epoch.is_some()
+            && group.has_aggregates()
+            && state.catalog.group(group.id).is_some()
+            && state.catalog.check_readable(group.id, &[]).is_ok();
+        let traffic = if is_stream { Traffic::Streaming } else { Traffic::Bulk };
+        self.keep_pace(&hosted, traffic, rows.bytes().len(), limit).await;
         if !hosted.view.definitions().iter().any(|of| of.id == group.id && of.schema_version >= group.schema_version) {
             teach(&hosted, group, state.cluster_version, end.since(self.now())).await?;
         }

@@ -29,6 +29,9 @@ pub struct Metrics {
     overloads: IntCounter,
     pub(crate) declined: IntCounter,
     pub(crate) held: IntCounter,
+    pub(crate) held_bulk: IntCounter,
+    pub(crate) batches_proposed: IntCounter,
+    pub(crate) entries_proposed: IntCounter,
     writes: Histogram,
     rows_written: IntCounter,
     duplicates: IntCounterVec,
@@ -137,6 +140,27 @@ impl Default for Metrics {
                     "stoa_declined_reads_total",
                     "Number of reads that had to fall back to more expensive per-partition sub-requests. Each client \
                      retries the multi-partition form once per second for each view.",
+                ),
+            ),
+            held_bulk: register(
+                &registry,
+                IntCounter::new(
+                    "stoa_held_bulk_writes_total",
+                    "Number of throttled batches that belong to loads, restores and mirror copies.",
+                ),
+            ),
+            batches_proposed: register(
+                &registry,
+                IntCounter::new(
+                    "stoa_write_batches_proposed_total",
+                    "Number of write batches that this node has proposed and committed as leader.",
+                ),
+            ),
+            entries_proposed: register(
+                &registry,
+                IntCounter::new(
+                    "stoa_write_entries_proposed_total",
+                    "Number of log entries that this node has packed write batches into.",
                 ),
             ),
             held: register(

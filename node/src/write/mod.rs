@@ -6,6 +6,7 @@ mod event_ids;
 pub(crate) mod lag;
 pub(crate) mod memory_quota;
 pub(crate) mod pace;
+pub(crate) mod rates;
 mod recent;
 pub(crate) mod room;
 pub mod writes;

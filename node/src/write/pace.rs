@@ -3,8 +3,8 @@
 //! A write needs two replicas of three, and only its leader applies it before it is acknowledged. So writers that go as fast as they can would
 //! leave the third zone ever further behind, and a node that has restarted would never catch up.
 //!
-//! While a node takes more than [`FREE_RATE`], it asks the other voters of what it leads how far they have applied. If one [lags](crate::write::lag),
-//! writes to the partitions that it has replicas of wait for their turn at that rate. None is refused, and none waits for longer than
+//! While a node takes more than the [free rate](crate::write::rates), it asks the other voters of what it leads how far they have applied. If one [lags](crate::write::lag),
+//! writes to the partitions that it has replicas of wait for their turn at that rate, bulk writes first. None is refused, and none waits for longer than
 //! `log.hold_ms_max`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,14 +19,9 @@ use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::write::lag::{Lag, Place};
+use crate::write::rates::{Rates, Traffic};
 use crate::{HELD_CALLS, Hosted, Node};
 
-/// Bytes of batches a second that a leader's node takes without a wait, whoever lags: 4,000 rows of 48 Float32.
-const FREE_RATE: u64 = 1 << 20;
-/// For how long that rate may be saved up.
-const BURST: Duration = Duration::from_millis(500);
-/// Batches up to this size never wait, not behind those of a load either.
-const FREE_BYTES: usize = 4 << 10;
 /// Of its time a write keeps a third for itself, and no less than this.
 const LEFT_MIN: Duration = Duration::from_millis(200);
 /// Bytes of the batches that wait; further ones go. With those that are proposed they leave room among the node's requests for reads.
@@ -40,9 +35,8 @@ const TELL_PAUSE: Duration = Duration::from_secs(60);
 /// The pace of the writes that a node leads.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// When the bytes so far would be through at the free rate.
-    through: Mutex<BootTime>,
-    /// Notified of writes beyond that rate.
+    rates: Mutex<Rates>,
+    /// Notified of writes beyond the free rate.
     heavy: Arc<Notify>,
     lagging: Mutex<BTreeSet<NodeId>>,
     /// Wakes batches in their order, unlike a watch: the steps of a load must keep it.
@@ -52,8 +46,8 @@ pub(crate) struct Pace {
 
 impl Default for Pace {
     fn default() -> Self {
-        let (through, heavy, lagging, changed) = Default::default();
-        Self { through, heavy, lagging, changed, room: Semaphore::new(HELD_BYTES_MAX) }
+        let (rates, heavy, lagging, changed) = Default::default();
+        Self { rates, heavy, lagging, changed, room: Semaphore::new(HELD_BYTES_MAX) }
     }
 }
 
@@ -85,18 +79,6 @@ impl Pace {
         let _goes_anyhow = stoa_env::timeout(wait, kept_up).await;
         was_held
     }
-
-    /// Counts a batch, and says how long it would wait if a node lags.
-    fn count(&self, bytes: usize, hold_max: Duration, now: BootTime) -> Duration {
-        if bytes <= FREE_BYTES {
-            return Duration::ZERO;
-        }
-        let mut through = lock(&self.through);
-        let ahead = through.since(now);
-        let takes = Duration::from_micros(bytes as u64 * 1_000_000 / FREE_RATE);
-        *through = now.plus((ahead + takes).min(BURST + hold_max));
-        ahead.saturating_sub(BURST)
-    }
 }
 
 fn lock<V>(shared: &Mutex<V>) -> MutexGuard<'_, V> {
@@ -112,7 +94,7 @@ pub(crate) async fn watch_followers<D: Disk, T: Transport>(node: Weak<Node<D, T>
         let mut lags = BTreeMap::new();
         loop {
             let Some(strong) = node.upgrade() else { return };
-            let is_heavy = *lock(&strong.pace.through) > strong.now();
+            let is_heavy = lock(&strong.pace.rates).exceed_free_rate(strong.now());
             let lagging = if is_heavy { strong.ask_followers(&mut lags).await } else { BTreeSet::new() };
             let now = strong.now();
             told.retain(|_, when| now.since(*when) < TELL_PAUSE);
@@ -135,18 +117,21 @@ pub(crate) async fn watch_followers<D: Disk, T: Transport>(node: Weak<Node<D, T>
 
 impl<D: Disk, T: Transport> Node<D, T> {
     /// Holds a batch back while a voter of its partition lags, for a part of `limit`.
-    pub(crate) async fn keep_pace(&self, hosted: &Hosted<D>, bytes: usize, limit: Duration) {
-        let wait = self
-            .pace
-            .count(bytes, self.options.hold_max, self.now())
+    pub(crate) async fn keep_pace(&self, hosted: &Hosted<D>, traffic: Traffic, bytes: usize, limit: Duration) {
+        let wait = lock(&self.pace.rates)
+            .count(traffic, bytes, self.options.hold_max, self.now())
             .min(limit.saturating_sub(LEFT_MIN.max(limit / 3)));
         if wait.is_zero() || planted!(OutrunFollowers) {
             return;
         }
         self.pace.heavy.notify_one();
+        if lock(&self.pace.lagging).is_empty() {
+            return;
+        }
         let voters: Vec<_> = hosted.replica.voters().into_iter().map(|(_, node)| node).collect();
         if self.pace.hold(&voters, bytes, wait).await {
             self.metrics.held.inc();
+            self.metrics.held_bulk.inc_by(u64::from(traffic == Traffic::Bulk));
         }
     }
 
@@ -184,17 +169,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn batches_beyond_the_free_rate_would_wait_up_to_a_bound_and_small_ones_never() {
-        let (pace, quarter) = (Pace::default(), FREE_RATE as usize / 4);
-        let wait = |bytes, ms: u64| pace.count(bytes, Duration::from_secs(1), BootTime(ms * 1_000_000)).as_millis();
-        assert!((1..20).all(|n| wait(quarter, n * 250) == 0), "at the free rate");
-        assert_eq!([(); 9].map(|()| wait(quarter, 10_000)), [0, 0, 0, 250, 500, 750, 1_000, 1_000, 1_000]);
-        assert_eq!(wait(FREE_BYTES, 10_000), 0);
-        assert_eq!(wait(quarter, 11_000), 0, "no debt outlasts the longest wait");
-        assert!((0..9).all(|_| pace.count(quarter, Duration::ZERO, BootTime(1 << 40)).is_zero()), "it is switched off");
-    }
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_is_held_until_its_own_voters_keep_up_or_its_time_is_over_unless_too_many_are() {

@@ -18,8 +18,8 @@ use stoa_protocol::message::{
 use stoa_protocol::repartition::{NewestSessionsRequest, Repartition};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureType, MapVersion, PartitionId, RowBatch, RowOp};
+use stoa_raft::PartitionMachine;
 use stoa_raft::root::RootState;
-use stoa_raft::{PartitionMachine, partition_entry};
 use stoa_store::Command;
 
 use crate::erasure::filter::Filter;
@@ -28,6 +28,7 @@ use crate::generations::{PendingWrite, check_fill, logged_schema};
 use crate::metadata::dropped::{dropped, refuse_dropped};
 use crate::replicas::upkeep::{lesson, teach};
 use crate::requests::BEHIND_LIMIT;
+use crate::write::rates::Traffic;
 use crate::{Hosted, Node};
 
 /// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
@@ -86,7 +87,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         refuse_dropped(&self.state(), batch.group())?;
         if self.state().catalog.may_write(who, batch.group()).is_ok() {
-            self.keep_pace(&hosted, batch.bytes().len(), end.since(self.now())).await;
+            let traffic = if mark.is_some() { Traffic::Bulk } else { Traffic::Streaming };
+            self.keep_pace(&hosted, traffic, batch.bytes().len(), end.since(self.now())).await;
         }
         let has_left = self.check_seal(&hosted, request.step, end.since(self.now())).await?;
         let definitions = hosted.view.definitions();
@@ -148,8 +150,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Some(_) => Some((group.id, Box::pin(self.check_writable(&hosted, group.id, epoch, end)).await?)),
             None => None,
         };
-        let divided = Filter::of(&self.state().erasures, group).and_then(|filter| filter.divide(&batch));
         let state = self.state();
+        let divided = Filter::of(&state.erasures, group).and_then(|filter| filter.divide(&batch));
         let mut command = match divided.as_ref().map(|divided| batch.select(&divided.kept)) {
             None if sent.is_none() => Command::Write { stamp_us: stamp.us, step: request.step, batch },
             kept => {
@@ -170,8 +172,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 command = Command::rewritten(stamp.us, request.step, sent, Some(kept.clone()), Some(copy));
             }
         }
-        let entry = partition_entry(command, state.cluster_version);
-        match hosted.replica.propose_behind(lesson, entry, limit).await?.outcome {
+        let proposed = hosted.replica.propose_write(lesson, command, &state, limit).await?;
+        self.metrics.batches_proposed.inc();
+        self.metrics.entries_proposed.inc_by(u64::from(proposed.position == 0));
+        match proposed.reply.outcome {
             Some(Ok(bytes)) => {
                 if let Some(checked) = checked {
                     Box::pin(self.confirm_write(&hosted, checked, epoch, end)).await?;

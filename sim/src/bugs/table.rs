@@ -249,6 +249,8 @@ pub const BUGS: &[PlantedBug] = &[
         needs "teams", teams),
     line!(DeliverRepeated, "raft/src/verdicts.rs", CHANGES, "A duplicate session batch is delivered as a change.",
         needs "a follower, lost answers", |plan| followed(plan, &[Loss, Hold, SlowDisk])),
+    line!(DeliverWholePack, "raft/src/verdicts.rs", CHANGES, "Rejected batches of a packed entry are delivered.",
+        scenario scenarios::packed_writes),
     line!(HoldNothing, "node/src/changes/followers.rs", HELD, "The log is not retained for registered consumers.",
         needs "a follower", |plan| followed(plan, &[])),
     line!(WriteBehindSeal, "store/src/transfer.rs", LINEARIZABLE, "A sealed partition accepts writes.",

@@ -16,8 +16,8 @@ pub const JUDGE: &str = "changes come once and in order";
 /// What writers were told, and what a follower was.
 #[derive(Debug, Default)]
 pub struct Followed {
-    /// The numbers of the writes at each place.
-    acknowledged: BTreeMap<(PartitionId, LogIndex), Vec<u64>>,
+    /// The numbers of the writes of each batch at each place.
+    acknowledged: BTreeMap<(PartitionId, LogIndex), Vec<Vec<u64>>>,
     delivered: BTreeMap<(PartitionId, LogIndex), Vec<u64>>,
     /// Writes with their schema versions: a load that is run again under a newer one has another session.
     seen: BTreeSet<(u64, u32)>,
@@ -35,7 +35,7 @@ pub struct Followed {
 impl Followed {
     /// A writer was told where its batch is.
     pub fn acknowledge(&mut self, partition: PartitionId, index: LogIndex, numbers: &[u64]) {
-        self.acknowledged.insert((partition, index), numbers.to_vec());
+        self.acknowledged.entry((partition, index)).or_default().push(numbers.to_vec());
     }
 
     /// The follower begins here.
@@ -94,7 +94,7 @@ impl Followed {
 
     /// Judges the whole, once the follower is there.
     pub fn judge_end(&self, history: &History) -> Option<String> {
-        for (place @ (partition, index), numbers) in &self.acknowledged {
+        for (place @ (partition, index), batches) in &self.acknowledged {
             let is_excused =
                 || self.excused.iter().any(|(of, first, last)| of == partition && (first..=last).contains(&index));
             if !self.began.contains(partition) && self.began.iter().any(|began| began > partition) {
@@ -102,8 +102,9 @@ impl Followed {
             }
             let came = self.delivered.get(place);
             // Of a batch of an earlier call a writer is told the place alone.
-            if !came.is_some_and(|came| came == numbers || numbers.is_empty()) && !is_excused() {
-                return Some(format!("partition {partition}: {numbers:?} were written at {index}, and {came:?} came"));
+            let has = |came: &[u64], batch: &[u64]| batch.is_empty() || came.windows(batch.len()).any(|of| of == batch);
+            if !came.is_some_and(|came| batches.iter().all(|batch| has(came, batch))) && !is_excused() {
+                return Some(format!("partition {partition}: {batches:?} were written at {index}, and {came:?} came"));
             }
         }
         let failed =

@@ -9,6 +9,7 @@ mod handed_over;
 mod held_leader;
 mod late_answers;
 mod new_leader;
+mod packed_writes;
 mod restarted_voter;
 mod resting_group;
 mod rot_in_the_middle;
@@ -24,6 +25,7 @@ pub use handed_over::{UNNOTICED, play as handed_over};
 pub use held_leader::play as held_leader;
 pub use late_answers::play as late_answers;
 pub use new_leader::play as new_leader;
+pub use packed_writes::play as packed_writes;
 pub use restarted_voter::play as restarted_voter;
 pub use resting_group::play as resting_group;
 pub use rot_in_the_middle::play as rot_in_the_middle;
@@ -41,7 +43,7 @@ pub struct Scenario {
 }
 
 /// All scenarios.
-pub const ALL: [Scenario; 11] = [
+pub const ALL: [Scenario; 12] = [
     Scenario {
         name: "restarted_voter",
         what: "lease reads at a leader whose only voter restarts and is asked for its vote at once",
@@ -96,5 +98,10 @@ pub const ALL: [Scenario; 11] = [
         name: "slow_voter",
         what: "a heavy writer is held while a voter's device is slow, and not while that hangs",
         play: slow_voter,
+    },
+    Scenario {
+        name: "packed_writes",
+        what: "concurrent, duplicate and rejected batches share log entries",
+        play: packed_writes,
     },
 ];

@@ -1,5 +1,5 @@
 //! A writer goes as fast as it can while the device of one voter is well, slow, hangs, and is well again. The writer is held back while it is
-//! slow, and only then; small writes never are.
+//! slow, and only then; small writes never are. If the writer is a load, a lighter stream is not held either.
 
 use std::time::Duration;
 
@@ -60,6 +60,12 @@ pub fn play(seed: u64) -> Vec<Broken> {
         stage.write(cast.leader).await?;
         judge(stage, now() - began < AT_ONCE, || format!("a small write took {:?}", now() - began));
 
+        let load = writer.as_load(stage).await?;
+        let loaded = load.rate(stage, WATCHED * 3).await? / well;
+        judge(stage, loaded < HELD_SHARE, || format!("a load writes {loaded:.2} times as fast while a voter lags"));
+        let streamed = writer.rate(stage, AT_ONCE).await? / well;
+        judge(stage, streamed > HELD_SHARE, || format!("a stream writes {streamed:.2} times as fast behind a load"));
+
         disk.set_hung(true);
         writer.rate(stage, FOUND_STILL).await?;
         let hung = writer.rate(stage, WATCHED).await? / well;
@@ -104,6 +110,12 @@ impl HeavyWriter {
         };
         let batch = stage.world.pass_while(batch).await.map_err(|error| error.to_string())?;
         Ok(Self { client, partition, batch })
+    }
+
+    async fn as_load(&self, stage: &mut Stage) -> Result<Self, String> {
+        let group = stage.world.pass_while(self.client.group("shop/picture@1")).await.map_err(|e| e.to_string())?;
+        let client = group.bulk().client().clone();
+        Ok(Self { client, partition: self.partition, batch: self.batch.clone() })
     }
 
     /// Writes for so long, and says how many bytes a second were taken.

@@ -7,8 +7,8 @@ use stoa_protocol::limits::SWEEP_ROWS_MAX;
 use stoa_protocol::message::{SessionStep, WriteAnswer};
 use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, PartitionId, RowBatch};
 use stoa_store::{
-    Command, ExportPart, LaneOrders, Outcome, Partition, PartitionReader, SnapshotPart, SnapshotSource, StoreOptions,
-    Transfer,
+    Command, ExportPart, LaneOrders, Outcome, Pack, Partition, PartitionReader, SnapshotPart, SnapshotSource,
+    StoreOptions, Transfer,
 };
 
 use super::Seed;
@@ -40,6 +40,16 @@ pub fn run(data: &[u8]) {
             3 => {
                 let group = pair.group(&mut input);
                 pair.apply(&Command::Define(sample::grown(&group, TYPES[input.below(TYPES.len())])));
+            }
+            7 => {
+                let mut pack = Pack::default();
+                for _ in 0..4 {
+                    if let Some(write) = write(&pair.group(&mut input), &mut input).filter(|write| pack.accepts(write))
+                    {
+                        pack.push(write);
+                    }
+                }
+                pair.apply(&Command::decode(&pack.finish().encode()).expect("it was just encoded"));
             }
             _ => {
                 let group = pair.group(&mut input);
@@ -114,29 +124,7 @@ impl Pair {
         }
         let outcome = self.one.apply(index, command);
         assert_eq!(self.other.apply(index, command), outcome, "equal commands have equal outcomes");
-        match (&outcome, command) {
-            (
-                Outcome::Noop,
-                Command::Noop | Command::Stamp { .. } | Command::Rewind { .. } | Command::RewindClock { .. } | Command::Purge { .. },
-            )
-            | (Outcome::Defined, _) => {}
-            (
-                Outcome::Wrote(answer),
-                Command::Write { batch, .. } | Command::WriteByRow { batch, .. } | Command::WriteCopied { batch, .. },
-            ) => {
-                check_answer(answer, batch, index);
-            }
-            (Outcome::Wrote(answer), Command::WriteRemainder { batch, .. }) => {
-                batch.iter().for_each(|batch| check_answer(answer, batch, index));
-            }
-            (Outcome::Swept(removed), Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. }) => {
-                assert!(*removed <= sweep.rows_max)
-            }
-            (Outcome::Transferred(_), Command::Transfer { .. })
-            | (Outcome::Restored(_), Command::Restore { .. } | Command::Replace { .. } | Command::Insert { .. }) => {}
-            (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),
-            other => panic!("{other:?}"),
-        }
+        check_outcome(&outcome, command, index, LogIndex(index.0 - 1));
         assert_eq!((self.one.applied(), self.reader.applied()), (index, index));
     }
 
@@ -158,10 +146,45 @@ impl Pair {
     }
 }
 
-fn check_answer(answer: &WriteAnswer, batch: &RowBatch, index: LogIndex) {
+/// A duplicate repeats a batch at `before` or earlier.
+fn check_outcome(outcome: &Outcome, command: &Command, index: LogIndex, before: LogIndex) {
+    match (outcome, command) {
+        (Outcome::Packed(outcomes), Command::Packed(pack)) => {
+            assert_eq!(outcomes.len(), pack.writes().len());
+            outcomes.iter().zip(pack.writes()).for_each(|(outcome, write)| check_outcome(outcome, write, index, index));
+        }
+        (
+            Outcome::Noop,
+            Command::Noop
+            | Command::Stamp { .. }
+            | Command::Rewind { .. }
+            | Command::RewindClock { .. }
+            | Command::Purge { .. },
+        )
+        | (Outcome::Defined, _) => {}
+        (
+            Outcome::Wrote(answer),
+            Command::Write { batch, .. } | Command::WriteByRow { batch, .. } | Command::WriteCopied { batch, .. },
+        ) => {
+            check_answer(answer, batch, index, before);
+        }
+        (Outcome::Wrote(answer), Command::WriteRemainder { batch, .. }) => {
+            batch.iter().for_each(|batch| check_answer(answer, batch, index, before));
+        }
+        (Outcome::Swept(removed), Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. }) => {
+            assert!(*removed <= sweep.rows_max)
+        }
+        (Outcome::Transferred(_), Command::Transfer { .. })
+        | (Outcome::Restored(_), Command::Restore { .. } | Command::Replace { .. } | Command::Insert { .. }) => {}
+        (Outcome::Refused(error), _) => assert!(!error.message.is_empty()),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn check_answer(answer: &WriteAnswer, batch: &RowBatch, index: LogIndex, before: LogIndex) {
     assert_eq!(answer.incarnation, 3);
     if answer.repeated {
-        assert!(answer.index < index && answer.applied == 0 && answer.older.is_empty());
+        assert!(answer.index <= before && answer.applied == 0 && answer.older.is_empty());
         return;
     }
     assert_eq!((answer.index, answer.applied as usize + answer.older.len()), (index, batch.rows()));

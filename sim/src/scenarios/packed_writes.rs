@@ -1,0 +1,111 @@
+//! Many sessions write at once, and each also sends a duplicate and a batch out of sequence. The leader packs them. Each
+//! batch keeps its outcome, and every replica streams exactly the applied ones.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::time::Duration;
+
+use stoa_client::{After, Change, WriteOptions};
+use stoa_env::task::spawn_unwatched;
+use stoa_protocol::key::encode_number;
+use stoa_protocol::message::SessionStep;
+use stoa_protocol::versions::PACKING_VERSION;
+use stoa_protocol::{ErrorCode, KeyType, LogIndex, PartitionId, RowBatchBuilder, Value};
+use stoa_raft::RaftTiming;
+
+use super::stage::{BY_READ_INDEX, play as play_on};
+use crate::judges::Broken;
+use crate::judges::changes::JUDGE;
+use crate::run::{FORM_LIMIT, connect};
+use crate::world::{SimClient, now};
+
+const CLICKS: &str = "
+kind: feature_group
+project: shop
+name: clicks
+version: 1
+entity: item
+features: [{name: clicks, type: Int64}]
+";
+const GROUP: &str = "shop/clicks@1";
+const SESSIONS: u64 = 32;
+/// Long enough for a definition or an entry to reach every replica.
+const SETTLE: Duration = Duration::from_secs(2);
+
+/// The log index and the source sequence of each row, sorted.
+type Rows = Vec<(LogIndex, u64)>;
+
+/// Plays it.
+pub fn play(seed: u64) -> Vec<Broken> {
+    play_on(
+        seed,
+        RaftTiming::default(),
+        |_| {},
+        async |stage| {
+            let cast = stage.cast(None).await?;
+            stage.write_at_last(cast.leader).await?;
+            let node = stage.world.machines[cast.leader].node().ok_or("the leader does not run")?;
+            let partition = node.all_hosted().pop().ok_or("it has no replica")?.replica.partition();
+            let end = now() + FORM_LIMIT;
+            while node.state().cluster_version < PACKING_VERSION && now() < end {
+                stage.world.pass(SETTLE).await;
+            }
+            let client = connect(&mut stage.world, cast.leader).await?;
+            let written = stage.world.pass_while(write(&client, partition)).await.map_err(|error| error.to_string())?;
+            let entries = written.iter().map(|(index, _)| *index).collect::<BTreeSet<_>>().len();
+            if written.len() as u64 != SESSIONS || entries * 2 > written.len() {
+                return Err(format!("{SESSIONS} sessions applied {} batches in {entries} entries", written.len()));
+            }
+            for place in [cast.leader, cast.heir, cast.voter] {
+                let client = connect(&mut stage.world, place).await?;
+                let streamed = stage.world.pass_while(stream(&client)).await.map_err(|error| error.to_string())?;
+                if streamed != written {
+                    let what = format!("{written:?} were written, but {streamed:?} were streamed");
+                    stage.world.broken.push(Broken { judge: JUDGE, what });
+                }
+            }
+            stage.read(cast.voter, BY_READ_INDEX, SETTLE).await;
+            Ok(())
+        },
+    )
+}
+
+async fn write(client: &SimClient, partition: PartitionId) -> Result<Rows, Box<dyn Error>> {
+    client.apply(stoa_definitions::parse_definitions("clicks", CLICKS)?, FORM_LIMIT).await?;
+    let group = client.group(GROUP).await?;
+    client.register_follower(GROUP, "history", 1 << 20, FORM_LIMIT).await?;
+    tokio::time::sleep(SETTLE).await;
+    let key = encode_number(KeyType::Int64, 1).ok_or("1 is no key")?;
+    let (mut calls, mut applied) = (Vec::new(), Rows::new());
+    for session in 1..=SESSIONS {
+        for sequence in [1, 1, 3] {
+            let mut batch = RowBatchBuilder::new(group.definition(), &[0]);
+            batch.upsert(&key, 1, session, &[Value::Int(1)]).map_err(|(_, why)| why.to_string())?;
+            let (client, batch) = (client.clone(), batch.finish().ok_or("the batch is empty")?);
+            let step = Some(SessionStep { session: session.into(), sequence });
+            let options = WriteOptions { step, ..WriteOptions::default() };
+            let call = spawn_unwatched(async move { client.write(partition, &batch, &options).await });
+            calls.push((session, sequence, call));
+        }
+    }
+    for (session, sequence, call) in calls {
+        match (sequence, call.await?) {
+            (1, Ok(answer)) => applied.extend((!answer.repeated).then_some((answer.index, session))),
+            (3, Err(error)) if error.code() == Some(ErrorCode::SessionGap) => {}
+            (_, other) => return Err(format!("batch {sequence} of session {session} got {other:?}").into()),
+        }
+    }
+    applied.sort_unstable();
+    Ok(applied)
+}
+
+async fn stream(client: &SimClient) -> Result<Rows, Box<dyn Error>> {
+    let (mut changes, mut rows) = (client.changes(GROUP, After::Start).await?, Rows::new());
+    while let Some(change) = changes.next(SETTLE).await? {
+        if let Change::Batch { batch, .. } = change {
+            rows.extend((0..batch.rows.rows()).map(|row| (batch.index, batch.rows.sequence(row))));
+        }
+    }
+    rows.sort_unstable();
+    Ok(rows)
+}
