@@ -2,6 +2,7 @@
 //! section has the keys of one partition, or is [mixed](MIXED): of all partitions whose replicas lie on the same nodes.
 
 mod deferred;
+mod merged;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use stoa_protocol::widen::widens;
 use stoa_protocol::{ClusterMap, FeatureType, KeyType, KeyValue, LogIndex, PartitionId, Position};
 
 pub(crate) use self::deferred::Deferred;
+pub(crate) use self::merged::Merged;
 use crate::distinct::Distinct;
 use crate::error::{ReadError, RowsError};
 use crate::plan::{EntityPlan, GroupPlan, ViewPlan, check_key_bytes, key_error, match_columns};

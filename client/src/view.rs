@@ -28,7 +28,7 @@ use crate::redefinition::Redefinition;
 use crate::routes::Routes;
 use crate::rows::Rows;
 use crate::shared::{READS_MAX, peer_failure};
-use crate::split::{Deferred, Split};
+use crate::split::{Deferred, Merged, Split};
 use crate::turns::{Turn, Turns};
 
 /// How a read is to be done.
@@ -158,6 +158,7 @@ struct Message {
     may_wait: bool,
     /// How many it has.
     sections: usize,
+    merged: Option<Box<Merged>>,
 }
 
 type Outcome = (usize, Result<Vec<Result<SectionRows, ErrorBody>>, CallError>);
@@ -439,13 +440,15 @@ impl<T: Transport> View<T> {
                     Action::Send { request, node, .. } => {
                         let sections = machine.sections_of(request);
                         let at_least = |at: &u32| split.sections[*at as usize].at_least.0 > 0;
+                        let merged = split.merge(sections);
                         let message = Message {
                             request,
                             to: read.routes.peer(node).expect("routes name nodes of their own map alone"),
-                            body: self.body(read.wire_level(), split, sections),
+                            body: self.body(read.wire_level(), split, sections, merged.as_deref()),
                             limit: read.deadline().since(now),
                             may_wait: read.options.level != ReadLevel::default() || sections.iter().any(at_least),
-                            sections: sections.len(),
+                            sections: merged.as_deref().map_or(sections.len(), Merged::sub_requests),
+                            merged,
                         };
                         in_flight.push(|| self.send(message));
                     }
@@ -479,11 +482,14 @@ impl<T: Transport> View<T> {
     }
 
     /// The bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest), behind who asks.
-    fn body(&self, level: ReadLevel, split: &Split, sections: &[u32]) -> FramedBody {
+    fn body(&self, level: ReadLevel, split: &Split, sections: &[u32], merged: Option<&Merged>) -> FramedBody {
         let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
         let mut body = FramedBody::with_capacity(bytes + 256);
         self.put_caller(body.out());
-        split.put_request(&self.plan, level, sections, body.out());
+        match merged {
+            None => split.put_request(&self.plan, level, sections, body.out()),
+            Some(merged) => merged.put_request(split, &self.plan, level, sections, body.out()),
+        }
         body
     }
 
@@ -501,7 +507,7 @@ impl<T: Transport> View<T> {
 
     async fn send(&self, message: Message) -> Outcome {
         let shared = &*self.inner.shared;
-        let Message { request, to, body, limit, may_wait, sections } = message;
+        let Message { request, to, body, limit, may_wait, sections, merged } = message;
         // A node waits for a position that it has not applied, or for a leader, with all sections of the request. Half of the
         // time is left to ask another one.
         let remaining = may_wait.then_some(limit / 2);
@@ -512,7 +518,7 @@ impl<T: Transport> View<T> {
             if answer.len() != sections {
                 return Err(unfit(format!("got {} sub-request results; expected {sections}", answer.len())));
             }
-            Ok(answer)
+            Ok(if let Some(merged) = merged { merged.divide(&answer) } else { answer })
         });
         (request, results)
     }

@@ -4,6 +4,7 @@
 //! holds a fallback before it depends on another zone, and the first read after recovery is local again.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -69,7 +70,13 @@ impl MultiGet {
         let until = section.search.as_ref().map_or(now.plus(limit), |search| search.until);
         let mut best = (node, rows);
         if let Some(Fallback::Rows(mut loser, kept)) = section.search.take().map(|search| search.fallback) {
-            let order = compare_positions(&best.1, &kept);
+            // A merged sub-request also reports the partitions of other replica sets.
+            let own = world.routes.of(section.partition);
+            let is_own = |reach: &Reach| {
+                let routes = world.routes.of(reach.partition());
+                routes == own || routes.is_empty() || own.is_empty()
+            };
+            let order = compare_positions(&best.1, &kept, is_own);
             lags |= order == Some(Ordering::Less);
             if lags && order != Some(Ordering::Greater) {
                 (best, loser) = ((loser, kept), node);
@@ -151,11 +158,13 @@ impl MultiGet {
 
 /// Compares two answers to a section by applied log entries; ages are only upper bounds. `None` if they come from different
 /// logs, as after a split.
-fn compare_positions(one: &SectionRows, other: &SectionRows) -> Option<Ordering> {
-    let same_logs = one.head.incarnation == other.head.incarnation
-        && one.reaches().map(Reach::partition).eq(other.reaches().map(Reach::partition));
+fn compare_positions(one: &SectionRows, other: &SectionRows, is_own: impl Fn(&Reach) -> bool) -> Option<Ordering> {
+    let logs = |rows: &SectionRows| BTreeSet::from_iter(rows.reaches().filter(&is_own).map(Reach::partition));
+    let same_logs = one.head.incarnation == other.head.incarnation && logs(one) == logs(other);
     let applied = |rows: &SectionRows| {
-        (rows.reaches().map(|reach| u128::from(reach.applied().0)).sum::<u128>(), rows.head.applied)
+        let indexes = || rows.reaches().filter(&is_own).map(|reach| reach.applied().0);
+        let lowest = if rows.reaches().len() == 0 { Some(rows.head.applied.0) } else { indexes().min() };
+        (indexes().map(u128::from).sum::<u128>(), lowest)
     };
     same_logs.then(|| applied(one).cmp(&applied(other)))
 }

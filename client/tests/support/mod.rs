@@ -99,6 +99,10 @@ pub struct State {
     pub stale: Option<PartitionId>,
     /// Keys whose rows have expired, but are still served.
     pub expired: BTreeSet<Vec<u8>>,
+    /// Whether there are ten nodes per zone, and 100 partitions of which no two have the same nodes.
+    pub is_large: bool,
+    /// Keys whose batches are rejected.
+    pub invalid: BTreeSet<Vec<u8>>,
 }
 
 #[derive(Clone)]
@@ -338,6 +342,16 @@ impl Cluster {
 impl State {
     fn map(&self) -> ClusterMap {
         let mut map = map(self.map_version);
+        if self.is_large {
+            let node = |id| NodeInfo { id: NodeId(id), addr: addr(id), ..map.nodes[(id as usize - 1) / 10].clone() };
+            map.nodes = (1..=30).map(node).collect();
+            let partition = |(first_hash, at): (u64, u64)| {
+                let nodes = [1 + at % 10, 11 + at / 20, 21 + at / 10 % 2];
+                let replicas = nodes.map(|node| ReplicaInfo { id: ReplicaId(node), node: NodeId(node) }).to_vec();
+                PartitionInfo { id: PartitionId(at + 2), first_hash, replicas }
+            };
+            map.sets[0].partitions = PartitionSet::even_ranges(100).zip(0..).map(partition).collect();
+        }
         if self.is_repartitioned {
             map.sets[0].partitions.iter_mut().for_each(|partition| partition.id.0 += PARTITIONS);
         }
@@ -436,6 +450,11 @@ impl State {
         let set = self.map().sets.remove(0);
         let partitions: BTreeSet<_> =
             keys.iter().map(|key| set.partition_of(partition_hash(key)).unwrap().id).collect();
+        let mut asked = set.partitions.iter().filter(|of| partitions.contains(&of.id));
+        assert!(
+            asked.all(|of| of.replicas.iter().any(|replica| replica.node.0 == node)),
+            "node {node} lacks a partition"
+        );
         if self.failing.is_some_and(|failing| partitions.contains(&failing)) {
             return SectionResult::Failed(ErrorBody::new(ErrorCode::NoQuorum, "as the test says"));
         }
@@ -498,6 +517,9 @@ impl State {
         }
         let batch = RowBatch::parse(request.batch.into())?;
         batch.check(&product(), i64::MAX)?;
+        if (0..batch.rows()).any(|row| self.invalid.contains(batch.key(row))) {
+            return Err(ErrorBody::new(ErrorCode::BadValue, "as the test says"));
+        }
         let mut repeated = false;
         if let Some(step) = request.step {
             let (last, content) = self.sessions.entry((request.partition, step.session)).or_default();
@@ -519,7 +541,8 @@ impl State {
             for row in 0..batch.rows() {
                 let key = batch.key(row).to_vec();
                 assert_eq!(set.partition_of(partition_hash(&key)).unwrap().id, request.partition);
-                let value = batch.value(0, row).map_or(-1, |bytes| i32::from_le_bytes(bytes.try_into().unwrap()));
+                let value = batch.columns().first().and_then(|_| batch.value(0, row));
+                let value = value.map_or(-1, |bytes| i32::from_le_bytes(bytes.try_into().unwrap()));
                 self.rows.insert((batch.group(), key), value);
                 self.event_times.insert(batch.event_time(row));
             }
