@@ -109,7 +109,10 @@ impl<T: Transport> Client<T> {
     }
 
     async fn write_combined(&self, partition: PartitionId, batches: Vec<Waiting>, options: WriteOptions) {
-        let combined = RowBatch::concat(batches.iter().map(|waiting| &waiting.batch)).expect("no queue is taken empty");
+        let combined = match &batches[..] {
+            [only] => only.batch.clone(),
+            all => RowBatch::concat(all.iter().map(|waiting| &waiting.batch)).expect("no queue is taken empty"),
+        };
         let outcome = self.write(partition, &combined, &self.remaining(options, batches[0].since)).await;
         // One caller's invalid row must not fail the others, and row numbers in the error must be the caller's.
         let is_separate = batches.len() > 1 && matches!(outcome, Err(WriteError::Rejected(_)));

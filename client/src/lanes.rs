@@ -16,12 +16,12 @@ use stoa_protocol::message::WriteAnswer;
 
 use crate::error::WriteError;
 
-/// Batches under way at once: one for each partition of a set, as it is by default.
+/// Batches under way at once: enough to fill the group commits of three nodes.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 64;
 /// With so many bytes under way no more are sent: half of what the log of one node lets wait.
 pub const BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
-/// With so many under way none is sent ahead: they fill the group commits of three nodes.
-const AHEAD_BELOW: usize = 16;
+/// With so many under way none is sent ahead: four for each of 12 partitions, which leaves room for first batches.
+const AHEAD_BELOW: usize = 48;
 
 /// Batches that go one by one after the first that was sent ahead has failed: a refusal costs as much as a write, so it must be rare.
 const PAUSE_FIRST: u64 = 16;
@@ -273,6 +273,17 @@ mod tests {
             all.into_iter().rev().for_each(|(ticket, job)| lanes.on_end(ticket, job, applied()));
         }
         assert!(std::iter::from_fn(|| lanes.poll_ended()).map(|(job, _)| job).eq(1..10));
+    }
+
+    #[test]
+    fn twelve_partitions_reach_their_full_depth() {
+        let mut lanes = Lanes::new(4);
+        (0..120).for_each(|number| lanes.push(PartitionId(number % 12), 100, ()));
+        for count in [12, 24, 48] {
+            let all = sent(&mut lanes);
+            assert_eq!(all.len(), count);
+            all.into_iter().for_each(|(ticket, ())| lanes.on_end(ticket, (), applied()));
+        }
     }
 
     #[test]

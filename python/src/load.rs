@@ -21,6 +21,8 @@ use crate::error::invalid;
 
 /// How often the caller's progress function is called and Ctrl-C is checked.
 const WATCH_EVERY: Duration = Duration::from_millis(20);
+/// The same for a small frame. While its thread waits for the GIL, writes that share its requests wait too.
+const WATCH_SMALL_EVERY: Duration = Duration::from_millis(90);
 /// As for `stoa load`.
 const ROWS_PER_BATCH: usize = 1_000;
 
@@ -161,8 +163,9 @@ pub fn write(
         }
         Ok((report, job))
     });
+    let every = if frame.rows() <= stoa_load::FRAME_ROWS_DIRECT_MAX as u64 { WATCH_SMALL_EVERY } else { WATCH_EVERY };
     let mut run = || loop {
-        match engine.wait(py, async { stoa_env::timeout(WATCH_EVERY, &mut load).await })? {
+        match engine.wait(py, async { stoa_env::timeout(every, &mut load).await })? {
             Ok(result) => return PyResult::Ok(result),
             Err(_elapsed) => py.check_signals()?,
         }

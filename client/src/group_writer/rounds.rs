@@ -107,14 +107,15 @@ impl<T: Transport> GroupWriter<T> {
         }
         let job = |(partition, places): (PartitionId, Vec<u32>)| {
             let rows = places.iter().filter_map(|at| rows.get(*at as usize).copied()).collect();
-            Some(Job { partition, rows, batch: batch.select(&places)?, settled: None, maybe_applied: false })
+            let batch = if places.len() == batch.rows() { batch.clone() } else { batch.select(&places)? };
+            Some(Job { partition, rows, batch, settled: None, maybe_applied: false })
         };
         Ok(parts.into_iter().filter_map(job).collect())
     }
 }
 
 /// Like [`still_unknown`], but without a session not even a rejection settles an earlier attempt.
-pub(super) fn unknown(error: WriteError) -> WriteError {
+pub(crate) fn unknown(error: WriteError) -> WriteError {
     match error {
         WriteError::Rejected(last) => WriteError::OutcomeUnknown { waited: Duration::ZERO, last },
         other => still_unknown(other),

@@ -18,8 +18,7 @@ class Meter:
     """Draws a progress bar that also works in notebooks, or calls a function."""
 
     def __init__(self, progress: Progress) -> None:
-        is_watched = "ipykernel" in sys.modules or (sys.stderr is not None and sys.stderr.isatty())
-        self._tell = progress if callable(progress) else self._draw if progress and is_watched else None
+        self._tell = progress if callable(progress) else self._draw if progress else None
         self._due = time.monotonic() + _QUIET_S
         self._last: tuple[str, int, int] | None = None
         self._drawn = 0
@@ -46,7 +45,12 @@ class Meter:
             print("\r" + " " * self._drawn, end="\r", file=sys.stderr, flush=True)
 
     def _draw(self, phase: str, rows: int, total: int) -> None:
-        if time.monotonic() >= self._due:
+        if time.monotonic() >= self._due and _is_watched():
             line = f"{phase:8} {'█' * (_WIDTH * rows // total):░<{_WIDTH}} {rows:,}/{total:,} rows".ljust(self._drawn)
             print("\r" + line, end="", file=sys.stderr, flush=True)
             self._due, self._drawn = time.monotonic() + _REDRAW_S, len(line)
+
+
+def _is_watched() -> bool:
+    """Not asked in advance, because the system call releases the GIL."""
+    return "ipykernel" in sys.modules or (sys.stderr is not None and sys.stderr.isatty())
