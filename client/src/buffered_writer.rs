@@ -1,6 +1,6 @@
 //! Writes batches in the background, with a queue for each partition, so that a slow partition delays only its own keys.
 
-mod queues;
+pub(crate) mod queues;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -15,7 +15,6 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 
 use self::queues::{PARTITION_REQUESTS_MAX, Queues, Request};
-use crate::checks::invalid_row;
 use crate::writer::Again;
 use crate::{Group, OnLostAnswer, WriteError, WriteOptions};
 
@@ -28,6 +27,8 @@ const RETRY_MAX: Duration = Duration::from_secs(2);
 /// Rows that wait for the same partition share a request. With aggregates, the events of a key are applied in the order
 /// of their submission, also through splits and merges. The caller bounds the memory, by waiting while
 /// [`BufferStatus::bytes`] is too high. Dropping the writer discards the rows that have not been sent.
+///
+/// It is meant for input that can be replayed. Applications use [`RowWriter`](crate::RowWriter).
 pub struct BufferedWriter<T: Transport> {
     shared: Arc<Shared<T>>,
     task: AbortHandle,
@@ -62,6 +63,14 @@ impl<T: Transport> Group<T> {
         let shared = Arc::new(Shared { group: self.clone(), queues, submitted, answered });
         let task = stoa_env::spawn("buffered writer", shared.clone().send(deadline)).abort_handle();
         BufferedWriter { shared, task, runtime: Handle::current() }
+    }
+
+    /// Each partition with its first hash, ascending.
+    pub(crate) fn partition_ranges(&self) -> Result<Vec<(u64, PartitionId)>, WriteError> {
+        let (map, id) = (self.client().map(), self.definition().set);
+        let missing = || WriteError::NoPartition { what: format!("no partition set {id}"), map_version: map.version.0 };
+        let set = map.set(id).filter(|set| !set.partitions.is_empty()).ok_or_else(missing)?;
+        Ok(set.partitions.iter().map(|of| (of.first_hash, of.id)).collect())
     }
 }
 
@@ -111,18 +120,10 @@ impl<T: Transport> BufferedWriter<T> {
 
     /// A row that leaders reject would hold up its queue for ever.
     fn check(&self, batches: &[RowBatch]) -> Result<(), WriteError> {
-        let mut rows_before = 0;
-        for batch in batches {
-            let mut verdict = self.shared.group.checker().check_batch(batch);
-            if let Some((row, why)) = verdict.rejected.pop_first() {
-                let (group, mut results, _context) = (self.shared.group.clone(), verdict.results, self.runtime.enter());
-                results.all.retain(|result| result.mostly.is_none());
-                stoa_env::spawn("report checks", async move { group.report_checks(&results).await });
-                return Err(invalid_row(rows_before + row, why).into());
-            }
-            rows_before += batch.rows();
-        }
-        Ok(())
+        let Some((error, results)) = self.shared.group.first_rejection(batches) else { return Ok(()) };
+        let (group, _context) = (self.shared.group.clone(), self.runtime.enter());
+        stoa_env::spawn("report checks", async move { group.report_checks(&results).await });
+        Err(error.into())
     }
 }
 
@@ -138,10 +139,7 @@ impl<T: Transport> Shared<T> {
     }
 
     fn follow_map(&self, queues: &mut Queues) -> Result<(), WriteError> {
-        let (map, id) = (self.group.client().map(), self.group.definition().set);
-        let missing = || WriteError::NoPartition { what: format!("no partition set {id}"), map_version: map.version.0 };
-        let set = map.set(id).filter(|set| !set.partitions.is_empty()).ok_or_else(missing)?;
-        queues.route(set.partitions.iter().map(|of| (of.first_hash, of.id)));
+        queues.route(self.group.partition_ranges()?.into_iter());
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use stoa_env::Transport;
+use stoa_protocol::RowBatch;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::checks::{CheckResults, Checker, Checks, Rejection, WriteMark};
 
@@ -39,6 +40,20 @@ impl<T: Transport> Group<T> {
     #[must_use]
     pub fn bulk(self) -> Self {
         if self.client.inner.shared.mark.is_some() { self } else { self.marked(WriteMark::Bulk) }
+    }
+
+    /// The first row that a check rejects, and the results to report for it.
+    pub(crate) fn first_rejection(&self, batches: &[RowBatch]) -> Option<(RowsError, CheckResults)> {
+        let mut rows_before = 0;
+        for batch in batches {
+            let mut verdict = self.checker.check_batch(batch);
+            if let Some((row, why)) = verdict.rejected.pop_first() {
+                verdict.results.all.retain(|result| result.mostly.is_none());
+                return Some((invalid_row(rows_before + row, why), verdict.results));
+            }
+            rows_before += batch.rows();
+        }
+        None
     }
 
     /// Tells the cluster about failed checks whose rows no leader has seen, so that it can alert. Errors are only logged.

@@ -61,6 +61,18 @@ impl<T: Transport> Client<T> {
             let pause = self.sync_clock().await;
             *next_sync = Some(shared.now().plus(pause));
         }
+        self.next_time_us()
+    }
+
+    /// Like [`Self::cluster_time_us`], but `None` if that would ask the nodes first.
+    pub fn try_cluster_time_us(&self) -> Option<i64> {
+        let (clock, now) = (&self.inner.shared.cluster_clock, self.inner.shared.now());
+        let is_due = clock.next_sync.try_lock().is_ok_and(|next| next.is_none_or(|next| next <= now));
+        (!is_due && clock.offset_us.get().is_some()).then(|| self.next_time_us())
+    }
+
+    fn next_time_us(&self) -> i64 {
+        let (shared, clock) = (&*self.inner.shared, &self.inner.shared.cluster_clock);
         let offset_us = clock.offset_us.get().expect("the first call has set it");
         let estimate = micros(shared.now()).saturating_add(offset_us.load(Ordering::Relaxed));
         // A new estimate can be behind the previous one. A larger step is a correction of the nodes' clocks.

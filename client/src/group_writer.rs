@@ -3,7 +3,7 @@
 //! Batches of one partition go one after the other, which keeps their order and a session's steps without gaps; the
 //! partitions go side by side ([`Pipeline`](crate::pipeline::Pipeline)).
 
-mod rounds;
+pub(crate) mod rounds;
 mod successor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,9 @@ use stoa_protocol::key::{key_prefix, partition_hash};
 use stoa_protocol::message::{SessionStep, WriteAnswer};
 use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::value::ValueError;
-use stoa_protocol::{ClusterMap, ErrorCode, KeyType, KeyValue, PartitionId, RowBatch, RowBatchBuilder, Value};
+use stoa_protocol::{
+    ClusterMap, ErrorCode, FeatureGroup, KeyType, KeyValue, PartitionId, RowBatch, RowBatchBuilder, Value,
+};
 
 use crate::checks::invalid_row;
 use crate::error::{RowsError, WriteError};
@@ -76,7 +78,7 @@ impl Default for WriterOptions {
 /// Without a session, small concurrent calls through the same client share requests. Each still gets its own result.
 pub struct GroupWriter<T: Transport> {
     group: Group<T>,
-    features: Vec<u16>,
+    pub(crate) features: Vec<u16>,
     types: Vec<KeyType>,
     has_event_id: bool,
     options: WriterOptions,
@@ -106,7 +108,7 @@ impl<T: Transport> Group<T> {
     /// [`WriteError::Rows`] if the group has no such feature, or one is named twice.
     pub fn writer(&self, features: &[&str], options: WriterOptions) -> Result<GroupWriter<T>, WriteError> {
         let definition = self.definition();
-        let known = definition.places();
+        let known = if features.is_empty() { Default::default() } else { definition.places() };
         let (mut places, mut given) = (Vec::with_capacity(features.len()), BTreeSet::new());
         for name in features {
             let place = *known.get(name).ok_or_else(|| RowsError::Unknown {
@@ -179,6 +181,7 @@ impl<T: Transport> GroupWriter<T> {
         let mut jobs = Vec::new();
         let mut open: BTreeMap<PartitionId, (Vec<u32>, RowBatchBuilder)> = BTreeMap::new();
         let order = self.order();
+        let is_sorted = order.is_sorted();
         let (mut key, mut sorted) = (Vec::new(), Vec::new());
         for (at, row) in rows.iter().enumerate() {
             key.clear();
@@ -193,14 +196,14 @@ impl<T: Transport> GroupWriter<T> {
             match &row.values {
                 None => builder.delete(&key, row.event_time, row.sequence),
                 Some(values) => {
-                    self.sort_values(at, values, &order, &mut sorted)?;
-                    builder.upsert(&key, row.event_time, row.sequence, &sorted).map_err(|(feature, error)| {
-                        let feature = group.features[usize::from(feature)].name.clone();
-                        match error {
-                            ValueError::Storage(why) => RowsError::Storage { row: at, feature, why },
-                            other => RowsError::Value { row: at, feature, why: other.to_string() },
-                        }
-                    })?;
+                    let values = if is_sorted && values.len() == order.len() {
+                        values
+                    } else {
+                        self.sort_values(at, values, &order, &mut sorted)?;
+                        &sorted
+                    };
+                    let added = builder.upsert(&key, row.event_time, row.sequence, values);
+                    added.map_err(|error| invalid_value(group, at, error))?;
                 }
             }
             places.push(at as u32);
@@ -221,7 +224,7 @@ impl<T: Transport> GroupWriter<T> {
     }
 
     /// For each feature of a batch, ascending: its place among a row's values.
-    fn order(&self) -> Vec<usize> {
+    pub(crate) fn order(&self) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.features.len()).collect();
         order.sort_by_key(|&at| self.features[at]);
         order
@@ -387,6 +390,14 @@ enum SentBefore {
 
 fn has_code(error: &WriteError, code: ErrorCode) -> bool {
     error.code() == Some(code)
+}
+
+pub(crate) fn invalid_value(group: &FeatureGroup, row: usize, (feature, error): (u16, ValueError)) -> RowsError {
+    let feature = group.features[usize::from(feature)].name.clone();
+    match error {
+        ValueError::Storage(why) => RowsError::Storage { row, feature, why },
+        other => RowsError::Value { row, feature, why: other.to_string() },
+    }
 }
 
 fn finish(partition: PartitionId, rows: Vec<u32>, builder: RowBatchBuilder) -> Option<Job> {

@@ -24,6 +24,7 @@
 //! | `repartitions.rs` | splits and merges |
 //! | `definitions.rs` | definitions as files have them, search, lineage |
 //! | `buffered_writer.rs` | background writes with a queue for each partition |
+//! | `row_writer.rs` | buffered single rows for applications, on the same queues |
 //! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
 //! | `generations.rs` | staging, switching and rolling back the rows of a feature group |
 //! | `federation.rs`, `locate.rs` | the administration of a federation; finding the cluster of a project |
@@ -126,6 +127,7 @@ pub mod retry;
 mod revocations;
 pub mod routes;
 mod row_count;
+mod row_writer;
 pub mod rows;
 mod sample;
 pub mod scan;
@@ -161,6 +163,7 @@ pub use loads::RunningLoad;
 pub use multi_get::{Hedging, ReadStats};
 pub use on_demand::ON_DEMAND_GROUP;
 pub use project_memory::ClusterMemory;
+pub use row_writer::{BufferError, BufferOptions, FailedRows, RowWriter};
 pub use rows::Rows;
 pub use sample::Sample;
 pub use scan::{Scan, ScanError};

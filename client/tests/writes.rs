@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // a test's helper may fail loudly, as the test itself
 
+#[path = "writes/buffered.rs"]
+mod buffered;
 #[path = "writes/sharing.rs"]
 mod sharing;
 #[path = "writes/splits.rs"]

@@ -71,6 +71,13 @@ pub struct OfProcess<T> {
     process: u32,
 }
 
+impl<T> OfProcess<T> {
+    /// False in a forked child.
+    pub fn is_here(&self) -> bool {
+        self.process == std::process::id()
+    }
+}
+
 impl<T> From<T> for OfProcess<T> {
     fn from(value: T) -> Self {
         Self { value: Some(value), process: std::process::id() }
@@ -93,7 +100,7 @@ impl<T> DerefMut for OfProcess<T> {
 
 impl<T> Drop for OfProcess<T> {
     fn drop(&mut self) {
-        if self.process != std::process::id() {
+        if !self.is_here() {
             std::mem::forget(self.value.take());
         }
     }

@@ -96,7 +96,7 @@ fn of_class(class: ErrorClass, code: Option<ErrorCode>, message: impl ToString) 
 }
 
 /// An exception of this class, unless the code has a more specific one.
-fn exception(class: &str, code: Option<ErrorCode>, message: impl ToString) -> PyErr {
+pub fn exception(class: &str, code: Option<ErrorCode>, message: impl ToString) -> PyErr {
     Python::attach(|py| {
         let errors = py.import("stoa.errors")?;
         let arguments = (message.to_string(), code.map(|code| format!("{code:?}")), errors.getattr(class)?);

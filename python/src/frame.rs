@@ -8,7 +8,7 @@ use arrow_array::{RecordBatch, RecordBatchOptions, StructArray};
 use arrow_data::ArrayData;
 use arrow_schema::{ArrowError, Schema};
 use pyo3::prelude::*;
-use pyo3::types::PyCapsule;
+use pyo3::types::{PyBytes, PyCapsule, PyFloat, PyInt, PyList};
 use stoa_load::Frame;
 
 use crate::error::invalid;
@@ -20,11 +20,28 @@ use crate::error::invalid;
 pub fn with_frame<R>(batch: &Bound<'_, PyAny>, work: impl FnOnce(Frame) -> PyResult<R>) -> PyResult<R> {
     let py = batch.py();
     let data = import(batch)?;
-    let result = work(py.detach(|| frame_of(&data)).map_err(unusable)?);
+    // Getting the GIL back can take much longer than validating a small frame.
+    let frame =
+        if data.len() <= stoa_load::FRAME_ROWS_DIRECT_MAX { frame_of(&data) } else { py.detach(|| frame_of(&data)) };
+    let result = work(frame.map_err(unusable)?);
     while is_shared(&data) {
         py.detach(|| std::thread::sleep(Duration::from_micros(200)));
     }
     result
+}
+
+/// The values as an Arrow buffer, if all are floats or all are 64-bit integers. pyarrow takes several times as long.
+#[pyfunction]
+pub fn pack_numbers<'py>(values: &Bound<'py, PyList>) -> Option<Bound<'py, PyBytes>> {
+    let are_floats = values.iter().next()?.is_exact_instance_of::<PyFloat>();
+    let mut bytes = Vec::with_capacity(values.len() * 8);
+    for value in values {
+        bytes.extend(match are_floats {
+            true => value.cast_exact::<PyFloat>().ok()?.value().to_ne_bytes(),
+            false => value.cast_exact::<PyInt>().ok()?.extract::<i64>().ok()?.to_ne_bytes(),
+        });
+    }
+    Some(PyBytes::new(values.py(), &bytes))
 }
 
 /// The form in which the loader compares column names.

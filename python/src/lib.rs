@@ -27,10 +27,12 @@ mod load_records;
 mod lost_erasures;
 mod mailbox;
 mod on_demand;
+mod plain_rows;
 mod profile;
 mod rebuild;
 mod records;
 mod refill;
+mod row_writer;
 mod storage;
 mod streams;
 mod sweep;
@@ -58,7 +60,7 @@ mod _native {
     #[pymodule_export]
     use crate::load_job::{LoadJob, LoadPart, load_target};
     #[pymodule_export]
-    use crate::rebuild::Rebuild;
+    use crate::{rebuild::Rebuild, row_writer::RowWriter};
 
     #[pymodule_export]
     use crate::load_records::{RunningLoad, list_loads, revise_loads};
@@ -85,7 +87,7 @@ mod _native {
     use crate::refill::{EventWriter, StoredEvents};
 
     #[pymodule_export]
-    use crate::{keys::convert_keys, on_demand::evaluate};
+    use crate::{frame::pack_numbers, keys::convert_keys, on_demand::evaluate};
 
     #[pymodule_export]
     use crate::{catalog::Catalog, erasure::Erasure, frame::normalized_name, storage::s3_options};

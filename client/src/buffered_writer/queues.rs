@@ -13,7 +13,7 @@ use super::BufferStatus;
 use crate::WriteError;
 
 /// Batches are combined up to this size. Larger requests are hardly cheaper, and each is copied while it is sent.
-const REQUEST_BYTES_MAX: usize = 256 << 10;
+pub(crate) const REQUEST_BYTES_MAX: usize = 256 << 10;
 /// Requests in flight: in total, and for one partition, whose plain rows have a queue per set of features.
 const REQUESTS_MAX: usize = 256;
 pub(super) const PARTITION_REQUESTS_MAX: usize = 8;
@@ -25,7 +25,7 @@ const COLUMN_OVERHEAD_BYTES: usize = 64;
 type QueueId = (PartitionId, Vec<u16>);
 type KeyHasher = Box<dyn Fn(&[u8]) -> u64 + Send>;
 
-pub(super) struct Queues {
+pub(crate) struct Queues {
     hash_of: KeyHasher,
     is_ordered: bool,
     /// Each partition with its first hash, ascending.
@@ -51,7 +51,7 @@ struct Queue {
     error: Option<WriteError>,
 }
 
-pub(super) struct Request {
+pub(crate) struct Request {
     pub batch: RowBatch,
     /// The failed attempts right before this one.
     pub failures: u32,
@@ -70,6 +70,27 @@ impl Queues {
         let (hash_of, is_ordered) = (Box::new(key_hasher(&group.entity)), group.has_aggregates());
         let (partitions, queues, unfinished) = Default::default();
         Self { hash_of, is_ordered, partitions, routing: 0, queues, unfinished, submissions: 0, bytes: 0, skipped: 0 }
+    }
+
+    /// Gives each partition a single queue, whatever the features of its rows.
+    pub fn ordered(self) -> Self {
+        Self { is_ordered: true, ..self }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn partitions(&self) -> &[(u64, PartitionId)] {
+        &self.partitions
+    }
+
+    pub fn partition_of(&self, key: &[u8]) -> PartitionId {
+        self.partitions[self.place_of(key)].1
+    }
+
+    pub fn has_rows(&self, partition: PartitionId) -> bool {
+        self.queues.range((partition, Vec::new())..).next().is_some_and(|(id, _)| id.0 == partition)
     }
 
     pub fn status(&self) -> BufferStatus {
@@ -134,28 +155,43 @@ impl Queues {
         };
         (queue.failures, queue.error) = (0, None);
         self.skipped += skipped as u64;
-        for (submission, batch) in queue.parts.drain(..sent) {
-            self.bytes -= memory(&batch);
-            let left = self.unfinished.get_mut(&submission).expect("each queued part is counted");
-            *left -= 1;
-            if *left == 0 {
-                self.unfinished.remove(&submission);
-            }
-        }
+        let written = Vec::from_iter(queue.parts.drain(..sent));
         if queue.parts.is_empty() {
             self.queues.remove(&request.queue);
         }
+        written.iter().for_each(|part| self.release(part));
+    }
+
+    /// Removes the rows that wait behind a finished request. They count as acknowledged.
+    pub fn remove(&mut self, request: &Request) -> Vec<RowBatch> {
+        let parts = self.queues.remove(&request.queue).unwrap_or_default().parts;
+        parts.iter().for_each(|part| self.release(part));
+        parts.into_iter().map(|(_, batch)| batch).collect()
+    }
+
+    fn release(&mut self, (submission, batch): &(u64, RowBatch)) {
+        self.bytes -= memory(batch);
+        let left = self.unfinished.get_mut(submission).expect("each queued part is counted");
+        *left -= 1;
+        if *left == 0 {
+            self.unfinished.remove(submission);
+        }
+    }
+
+    fn place_of(&self, key: &[u8]) -> usize {
+        let hash = (self.hash_of)(key);
+        self.partitions.partition_point(|(first, _)| *first <= hash).saturating_sub(1)
     }
 
     fn push(&mut self, submission: u64, batch: &RowBatch) {
         let mut rows = vec![Vec::new(); self.partitions.len()];
         for row in 0..batch.rows() {
-            let hash = (self.hash_of)(batch.key(row));
-            rows[self.partitions.partition_point(|(first, _)| *first <= hash).saturating_sub(1)].push(row as u32);
+            rows[self.place_of(batch.key(row))].push(row as u32);
         }
         let features = if self.is_ordered { Vec::new() } else { features(batch).collect() };
         for ((_, partition), rows) in self.partitions.iter().zip(rows).filter(|(_, rows)| !rows.is_empty()) {
-            let part = batch.select(&rows).expect("there are rows");
+            let part =
+                if rows.len() == batch.rows() { batch.clone() } else { batch.select(&rows).expect("there are rows") };
             self.bytes += memory(&part);
             *self.unfinished.entry(submission).or_default() += 1;
             self.queues.entry((*partition, features.clone())).or_default().parts.push_back((submission, part));

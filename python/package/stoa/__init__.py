@@ -8,6 +8,7 @@ client.view("shop/rank@1").get({"product_id": [1, 2]}).to_pandas()
 
 from . import _native, types
 from ._answer import Answer, Status
+from ._buffered_writer import BufferedWriter, FailedRows
 from ._client import Client, connect
 from ._group import Group
 from ._loads import Load
@@ -40,6 +41,7 @@ from .definitions import (
 )
 from .errors import (
     BadRows,
+    BufferedWriteError,
     Conflict,
     Forbidden,
     IncompleteErasure,
@@ -58,6 +60,8 @@ __all__ = [
     "Applied",
     "BadRow",
     "BadRows",
+    "BufferedWriteError",
+    "BufferedWriter",
     "Change",
     "ChangeBatch",
     "Changes",
@@ -69,6 +73,7 @@ __all__ = [
     "ErasureStatus",
     "EventId",
     "EventTime",
+    "FailedRows",
     "Feature",
     "FeatureGroup",
     "FeatureView",

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from . import _catalog, _erasure, _native, _program
+from ._buffer import close_buffers
 from ._catalog import Definitions
 from ._group import Group
 from ._link import Link
@@ -207,8 +208,11 @@ class Client:
         self._link.set_token(token)
 
     def close(self) -> None:
-        """Closes the connections once in-flight calls finish."""
-        self._link.close()
+        """Closes its buffered writers, and then the connections once in-flight calls finish."""
+        try:
+            close_buffers(self._link)
+        finally:
+            self._link.close()
 
     def __enter__(self: Self) -> Self:
         return self

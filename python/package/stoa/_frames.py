@@ -14,7 +14,7 @@ import pyarrow as pa
 from ._encodings import plain_array
 from ._json import to_json
 from ._keys import check_aligned, is_a, is_integer
-from ._native import normalized_name
+from ._native import normalized_name, pack_numbers
 from .errors import InvalidInput
 
 # Unlike a String feature, it takes integers.
@@ -92,9 +92,10 @@ def _array(values: Any, kind: str) -> Any:
     if isinstance(values, (pa.Array, pa.ChunkedArray)):
         return values
     # The most common columns first: the checks below would double the time of a one-row write.
-    if type(values) is list and kind.startswith(("Int", "Float")) and len(found := set(map(type, values))) == 1:
-        if found == {int} or (found == {float} and kind.startswith("Float")):
-            return pa.array(values, pa.int64() if found == {int} else pa.float64())
+    if type(values) is list and kind.startswith(("Int", "Float")) and (packed := pack_numbers(values)):
+        if (are_ints := type(values[0]) is int) or kind.startswith("Float"):
+            buffers = [None, pa.py_buffer(packed)]
+            return pa.Array.from_buffers(pa.int64() if are_ints else pa.float64(), len(values), buffers, 0)
     elif type(values) is pd.Series and isinstance(values.dtype, np.dtype) and values.dtype.kind in "biuf":
         return _untyped_if_null(pa.array(values.values, from_pandas=True))
     if is_a(values, "polars", "Series"):

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
-from ._keys import is_arrow_stream, is_spark_frame, key_lists, microseconds
+from ._buffered_writer import BufferedWriter
+from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
 from ._link import Handle
 from ._load_job import write_nothing
 from ._loads import Load, list_loads
@@ -84,10 +85,10 @@ class Group(Handle[_native.Group]):
 
     def delete(self, keys: Any, *, at: datetime | None = None) -> None:
         """Deletes rows. `keys` is as for `View.get`. Values with an event time after `at` (default: now) are kept."""
-        keys = _repeatable(keys)
+        keys = repeatable(keys)
 
         def delete(native: _native.Group) -> int:
-            if list(self.keys) != self._key_names and not _has_names(keys):
+            if list(self.keys) != self._key_names and not has_names(keys):
                 raise self._other_keys()
             lists, time = key_lists(keys, self.keys), microseconds(at) if at else native.now_us()
             try:
@@ -104,6 +105,16 @@ class Group(Handle[_native.Group]):
         self._link.note_write()
         if newer:
             warnings.warn(f"{self.name}: {newer} rows have newer events and were kept; use a later `at`", stacklevel=2)
+
+    def buffered_writer(
+        self, *, linger: float = 0.005, max_bytes: int = 32 << 20, timeout: float = 30
+    ) -> BufferedWriter:
+        """Opens a writer that collects single rows and writes them in the background. Reuse it, and close it.
+
+        A row waits `linger` seconds for others of its partition. Calls block while `max_bytes` are unacknowledged.
+        A request is retried for `timeout` seconds.
+        """
+        return BufferedWriter(self, linger, max_bytes, timeout)
 
     def loads(self) -> list[Load]:
         """The last 50 loads and backfills, newest first, like `stoa loads`."""
@@ -256,15 +267,3 @@ class Group(Handle[_native.Group]):
         if old_id == current.definition()["id"]:
             return True
         return any(one["from"] == old_id for one in self._link.connection().generations(self.name)["switches"])
-
-
-def _has_names(keys: Any) -> bool:
-    first = keys[0] if isinstance(keys, list) and keys else keys
-    return isinstance(first, Mapping) or hasattr(keys, "columns")
-
-
-def _repeatable(keys: Any) -> Any:
-    """The keys without iterators, which a second attempt would find empty."""
-    if isinstance(keys, Mapping):
-        return {name: _repeatable(column) for name, column in keys.items()}
-    return list(keys) if isinstance(keys, Iterator) else keys

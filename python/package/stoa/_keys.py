@@ -2,7 +2,7 @@
 
 import sys
 import uuid
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -41,6 +41,18 @@ def key_lists(keys: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
                 None if is_null(value) else _time(value, kind, name, row) for row, value in enumerate(lists[place])
             ]
     return lists
+
+
+def has_names(keys: Any) -> bool:
+    first = keys[0] if isinstance(keys, list) and keys else keys
+    return isinstance(first, Mapping) or hasattr(keys, "columns")
+
+
+def repeatable(keys: Any) -> Any:
+    """The keys without iterators, which a second attempt would find empty."""
+    if isinstance(keys, Mapping):
+        return {name: repeatable(column) for name, column in keys.items()}
+    return list(keys) if isinstance(keys, Iterator) else keys
 
 
 def simple_keys(values: list[Any], kind: str) -> list[Any]:

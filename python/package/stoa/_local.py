@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
+from ._buffer import close_all_buffers
 from ._client import Client
 from ._program import PROGRAM
 from ._settings import DEV_DIRECTORY, of_dev
@@ -76,7 +77,12 @@ class LocalClient(Client):
 
     def stop(self) -> None:
         """Stops the cluster, even if another process started it. Its data is kept."""
-        self.close()
+        try:
+            self.close()
+        finally:
+            self._stop_cluster()
+
+    def _stop_cluster(self) -> None:
         with _locked(self.directory, fcntl.LOCK_EX):
             if _runs(self.directory):
                 with suppress(ProcessLookupError):
@@ -166,6 +172,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 
 @atexit.register
 def _end_all() -> None:
+    close_all_buffers()
     for (owner, _), process in list(_tied.items()):
         if owner == os.getpid():
             _end(process)

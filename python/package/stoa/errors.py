@@ -40,6 +40,10 @@ class IncompleteErasure(StoaError):
     receipt: Receipt
 
 
+class BufferedWriteError(StoaError):
+    """Earlier rows of a buffered writer have failed. `BufferedWriter.take_failed` returns them with their errors."""
+
+
 class Unavailable(StoaError):
     """The cluster did not complete the request in time. Retry."""
 

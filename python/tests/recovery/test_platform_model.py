@@ -10,6 +10,11 @@ from .platform_model.violation import Invariant, Violation
 
 GROUP = "crm/scores"
 REGRESSIONS = {
+    "open_buffered_writers_after_a_restore_a_drop_and_a_rebuild": (
+        "buffers drops rebuilds restore schema",
+        f"restore:{GROUP}:0 add_features:{GROUP}:visits write_buffered:{GROUP}:all drop:{GROUP} create:{GROUP} "
+        f"write_buffered:{GROUP}:low rebuild:home:reapply write_buffered:{GROUP}:even delete_buffered:{GROUP}:2",
+    ),
     "chained_reads_after_a_restore_and_an_erasure": (
         "chains erasure history mirrors restore",
         f"write:{GROUP}:all restore:{GROUP}:0 forget:2 read_chained:{GROUP} read_chained:shop/carts",

@@ -124,6 +124,10 @@ def _send(world: World, route: str, events: list[Event]) -> None:
         world.model.produced.update(events)
     elif route == "python":
         world.group(f"{PURCHASES}@1").write(rows, progress=False)
+    elif route == "buffered":
+        with world.flushing(PURCHASES) as writer:
+            for row in rows:
+                writer.write_row(row)
     elif route == "file":
         loads.merge_rows(world, PURCHASES, rows)
     else:

@@ -12,14 +12,14 @@ from tempfile import TemporaryDirectory
 
 from ..testbed import CAN_MOCK_CLOCKS, Testbed
 from ..waiting import WAIT_SECONDS_MAX
-from . import aggregates, batches, chains, checks, faults, loads, operations, quality, usage  # noqa: F401 (registers actions)
+from . import aggregates, batches, buffers, chains, checks, faults, loads, operations, quality, usage  # noqa: F401 (registers actions)
 from .model import CLUSTERS, GROUPS, Model, project_of
 from .registry import ACTIONS, Step, draw
 from .violation import Invariant, Violation
 from .world import Refused, World
 
 # Drawn last, so that a seed keeps its other themes.
-_ADDED = ["events", "quality", "chains"]
+_ADDED = ["events", "quality", "chains", "buffers"]
 THEMES = sorted({action.theme for action in ACTIONS.values() if action.theme} - {"kafka", *_ADDED}) + _ADDED
 
 
@@ -106,6 +106,8 @@ def _prepare(world: World) -> None:
     for group in GROUPS:
         (loads.load_late if "loads" in world.model.themes else usage.write_late)(world, group)
         usage.write_native(world, group, "low")
+        if "buffers" in world.model.themes:
+            buffers.write_buffered(world, group, "last")
     if world.kafka:
         usage.produce(world, "last")
     if "events" in world.model.themes:

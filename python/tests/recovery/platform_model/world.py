@@ -2,7 +2,8 @@
 
 import itertools
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
@@ -47,6 +48,7 @@ class World:
         self.revoked_only_at_home: set[str] = set()
         self.client = self.home.client()
         self.view, self.group = cache(self.client.view), cache(self.client.group)
+        self.writer = cache(lambda name: self.client.group(name).buffered_writer(timeout=60))
         self.kafka = testbed.kafka() if "kafka" in model.themes else None
         self.workers: dict[tuple[str, str], Process] = {}
         self.start_workers()
@@ -119,6 +121,15 @@ class World:
         if response.status != 200:
             raise Violation(Invariant.HEALTH, f"{group} accepts no writes: {response}")
         self.model.add(group, events)
+
+    @contextmanager
+    def flushing(self, group: str) -> Iterator[stoa.BufferedWriter]:
+        """A buffered writer that stays open."""
+        try:
+            yield (writer := self.writer(f"{group}@1"))
+            writer.flush()
+        except stoa.StoaError as error:
+            raise Violation(Invariant.HEALTH, f"the open buffered writer cannot write {group}: {error!r}") from error
 
     def read_http(self, cluster: Cluster, view: str, key: str | None = None) -> Column | str:
         """A linearizable read of all keys, or the reason why there is no result."""

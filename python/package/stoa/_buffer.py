@@ -1,0 +1,108 @@
+"""The buffer of a `BufferedWriter` in one process, and the hooks that close it if the application does not."""
+
+import atexit
+import logging
+import os
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from functools import cache
+
+from . import _native
+from ._link import Handle, Link
+from .errors import BufferedWriteError, InvalidInput, StoaError
+
+Encode = Callable[[_native.Group], list[bytes]]
+
+_unclosed: set["Buffer"] = set()
+
+
+class Buffer:
+    """A native writer serves one definition. When that changes, the writer is drained and replaced."""
+
+    def __init__(self, group: Handle[_native.Group], options: tuple[float, int, float]) -> None:
+        self.group, self.process = group, os.getpid()
+        self._options, self._lock, self._is_closed = options, threading.RLock(), False
+        self.native = _native.RowWriter(group._reopen(), *options)
+        _unclosed.add(self)
+        _close_at_worker_exit(self.process)
+
+    def add(self, encode: Encode) -> None:
+        while True:
+            native = self.native
+            if native.take_catalog_change() and self.follow(native):
+                continue
+            try:
+                if native.write_batches(encode(native.group)):
+                    return
+            except InvalidInput:
+                # The rows may be right for a newer definition.
+                if not self.follow(native):
+                    raise
+            else:
+                self._replace(native, self.group._open())
+
+    def follow(self, used: _native.RowWriter) -> bool:
+        """Switches to the current definition. Returns False if it is the same, or cannot be looked up."""
+        current = used.group
+        with suppress(StoaError):
+            current = self.group._reopen()
+        if current.has_definition_of(used.group):
+            return False
+        self._replace(used, current)
+        return True
+
+    def close(self) -> None:
+        """If it is interrupted, the buffer is closed again at exit."""
+        with self._lock:
+            self._is_closed = True
+        try:
+            self.native.close()
+        except BufferedWriteError:
+            _unclosed.discard(self)
+            raise
+        finally:
+            self.group._link.note_write()
+        _unclosed.discard(self)
+
+    def close_and_log(self) -> None:
+        if self.process != os.getpid() or self not in _unclosed:
+            return
+        try:
+            self.close()
+        except BaseException as error:
+            logging.getLogger("stoa").error("%s: an unclosed writer may have lost rows: %r", self.group.name, error)
+            if not isinstance(error, StoaError):
+                raise
+
+    def _replace(self, used: _native.RowWriter, group: _native.Group) -> None:
+        with self._lock:
+            if self.native is used and not self._is_closed:
+                used.close()
+                self.native = _native.RowWriter(group, *self._options)
+            if self._is_closed:
+                self.native.close()
+                raise StoaError("the writer is closed")
+
+
+def close_buffers(link: Link) -> None:
+    """Closes all those of a client, even if one raises."""
+    with ExitStack() as stack:
+        for buffer in _unclosed.copy():
+            if buffer.group._link is link and buffer.process == os.getpid():
+                stack.callback(buffer.close)
+
+
+@atexit.register
+def close_all_buffers() -> None:
+    with ExitStack() as stack:
+        for buffer in _unclosed.copy():
+            stack.callback(buffer.close_and_log)
+
+
+@cache
+def _close_at_worker_exit(_process: int) -> None:
+    """Forked workers of multiprocessing skip atexit."""
+    if (util := sys.modules.get("multiprocessing.util")) and util.process.parent_process():
+        util.Finalize(None, close_all_buffers, exitpriority=0)

@@ -1,0 +1,192 @@
+"""Writing single rows in the background."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import weakref
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from itertools import groupby
+from typing import TYPE_CHECKING, Any
+
+from . import _native
+from ._buffer import Buffer
+from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
+from ._write import report_of, to_batch
+from .errors import BufferedWriteError, InvalidInput, StoaError
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from ._group import Group
+
+_SECONDS_MAX = 60
+
+
+@dataclass(frozen=True)
+class FailedRows:
+    """Rows that a `BufferedWriter` has given up on. Its `write`, or `delete` if `is_delete`, accepts `rows` again."""
+
+    rows: pa.RecordBatch
+    is_delete: bool
+    error: StoaError
+    may_be_written: bool
+
+
+class BufferedWriter:
+    """A writer from `Group.buffered_writer`. Thread-safe; a forked process starts with an empty buffer.
+
+    Rows are durable once `flush` or `close` has returned. After rows have failed, every call raises
+    `BufferedWriteError` until `take_failed` is called. A call that raises a `StoaError` has added no rows.
+    """
+
+    def __init__(self, group: Group, linger: float, max_bytes: int, timeout: float) -> None:
+        if not (0 <= linger <= _SECONDS_MAX and 0 < timeout <= _SECONDS_MAX and max_bytes > 0):
+            raise InvalidInput(
+                f"got {linger=}, {timeout=} and {max_bytes=}; expected a linger from 0 to {_SECONDS_MAX} seconds, "
+                f"a positive timeout of up to {_SECONDS_MAX} seconds, and a positive max_bytes"
+            )
+        if not group.online:
+            raise InvalidInput(f"{group.name} is offline-only; use Group.write")
+        self._group, self._options = group, (linger, max_bytes, timeout)
+        self._buffers: dict[int, Buffer] = {}
+        self._latest = self._buffer()
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of the rows that are neither written nor failed."""
+        return self._buffer().native.buffered_bytes()
+
+    def write_row(self, row: Mapping[str, Any]) -> None:
+        """Adds one row, and waits only if the buffer is full. Features that it omits keep their values."""
+        try:
+            if self._latest.native.try_write(row):
+                return
+        except InvalidInput as error:
+            self._reconsider(error)
+        self.write(_only(row))
+
+    def write(self, frame: Any) -> None:
+        """Adds a pandas, polars or Arrow frame, a dict of columns or a list of dicts. The rows are copied."""
+        if is_spark_frame(frame) or is_arrow_stream(frame):
+            raise InvalidInput("a buffered writer takes only frames that are in memory; use Group.write")
+        self._buffer().add(partial(_encode, frame))
+
+    def delete(self, keys: Any, *, at: datetime | None = None) -> None:
+        """Adds deletes. The arguments are those of `Group.delete`."""
+        keys = repeatable(keys)
+
+        def encode(group: _native.Group) -> list[bytes]:
+            columns = dict(group.keys())
+            if group.has_aggregates():
+                raise InvalidInput("aggregated events cannot be deleted; use Client.forget to erase a key")
+            if list(columns) != self._group._key_names and not has_names(keys):
+                raise self._group._other_keys()
+            return _native.delete_batches(group, key_lists(keys, columns), microseconds(at) if at else group.now_us())
+
+        self._buffer().add(encode)
+
+    def flush(self, timeout: float | None = None) -> None:
+        """Waits until the rows so far are durable. After `timeout` seconds, raises `Unavailable` and keeps the rows."""
+        try:
+            self._buffer().native.flush(timeout)
+        finally:
+            self._group._link.note_write()
+
+    def close(self) -> None:
+        """Refuses further rows, and flushes."""
+        self._buffer().close()
+
+    def take_failed(self) -> list[FailedRows]:
+        """Removes the rows that have failed. The writer then accepts rows again."""
+        from ._arrow import record_batch
+
+        native, failed = self._buffer().native, []
+        keys, time = list(dict(native.group.keys())), native.group.event_time()
+        for [(supplied, buffers)], error, may_be_written in native.take_failed():
+            batch, start = record_batch(buffers), 0
+            features = batch.schema.names[len(keys) + 1 :][: len(supplied)]
+            for is_delete, run in groupby(batch["_deleted"].to_pylist()):
+                rows = batch.slice(start, len(list(run)))
+                start += len(rows)
+                columns = {name: rows[name] for name in (keys if is_delete else keys + features)}
+                columns |= {time: rows["_event_time"]} if time else {}
+                failed.append(FailedRows(batch.from_pydict(columns), is_delete, error, may_be_written))
+        return failed
+
+    async def write_row_async(self, row: Mapping[str, Any]) -> None:
+        """The asyncio version of `write_row`. Like the others, it may still add its row after it is cancelled."""
+        try:
+            if self._latest.native.try_write(row):
+                return
+        except InvalidInput as error:
+            await asyncio.to_thread(self._reconsider, error)
+        await self.write_async(_only(row))
+
+    async def write_async(self, frame: Any) -> None:
+        """The asyncio version of `write`."""
+        await asyncio.to_thread(self.write, frame)
+
+    async def delete_async(self, keys: Any, *, at: datetime | None = None) -> None:
+        """The asyncio version of `delete`."""
+        await asyncio.to_thread(self.delete, keys, at=at)
+
+    async def flush_async(self, timeout: float | None = None) -> None:
+        """The asyncio version of `flush`."""
+        await asyncio.to_thread(self.flush, timeout)
+
+    async def close_async(self) -> None:
+        """The asyncio version of `close`."""
+        # If this is cancelled, a failure is still reported at exit.
+        with suppress(BufferedWriteError):
+            await self.flush_async()
+        await asyncio.to_thread(self.close)
+
+    def __enter__(self) -> BufferedWriter:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> BufferedWriter:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close_async()
+
+    def __repr__(self) -> str:
+        return f"<stoa.BufferedWriter of {self._group.name}>"
+
+    def _buffer(self) -> Buffer:
+        if (process := os.getpid()) not in self._buffers:
+            buffer = Buffer(self._group, self._options)
+            weakref.finalize(self, buffer.close_and_log).atexit = False
+            self._latest = self._buffers.setdefault(process, buffer)
+        return self._buffers[process]
+
+    def _reconsider(self, error: InvalidInput) -> None:
+        """Raises the error unless the definition has changed."""
+        if not self._latest.follow(self._latest.native):
+            raise error
+
+
+def _only(row: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    if not isinstance(row, Mapping):
+        raise InvalidInput(f"expected a dict with one value for each column, got {type(row).__name__}")
+    return [dict(row)]
+
+
+def _encode(frame: Any, group: _native.Group) -> list[bytes]:
+    batches: list[bytes] = []
+    if isinstance(frame, list | tuple) and not frame:
+        return batches
+    # The native writer applies the checks.
+    options = {"dry_run": False, "is_copy": True, "at": group.now_us()}
+    outcome = _native.convert_frame(group, to_batch(group, frame, {}), options, lambda *_: None, batches.append)
+    if unknown := report_of(outcome, {}).ignored_columns:
+        raise InvalidInput(f"the feature group has no column {', '.join(unknown)}")
+    return batches
