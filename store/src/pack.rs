@@ -2,6 +2,9 @@
 //!
 //! A change stream delivers at most one batch per log index, because a consumer's position is an index. The writes of a
 //! pack therefore share one timestamp, and those of one feature group can be concatenated into a single batch.
+//!
+//! At most one of them belongs to a writer session. A retried load counts log entries to rule out that other sessions have
+//! evicted its own (`connectors/load/src/eviction.rs`), and would otherwise count events twice.
 
 use bytes::Bytes;
 use stoa_protocol::limits::BATCH_ROWS_MAX;
@@ -38,6 +41,7 @@ impl Pack {
         let first_of_group = |batch: &RowBatch| batches().find(|first| first.group() == batch.group());
         matches!(command, Command::Write { .. } | Command::WriteRemainder { .. } | Command::WriteCopied { .. })
             && self.writes.len() < Self::WRITES_MAX
+            && !(has_session(command) && self.writes.iter().any(has_session))
             && all().map(bytes_of).sum::<usize>() <= Self::BYTES_MAX
             && batches().map(RowBatch::rows).sum::<usize>() <= BATCH_ROWS_MAX
             && command.batches().all(|batch| first_of_group(batch).is_none_or(|first| have_same_columns(first, batch)))
@@ -103,6 +107,15 @@ impl Pack {
     }
 }
 
+fn has_session(write: &Command) -> bool {
+    matches!(
+        write,
+        Command::Write { step: Some(_), .. }
+            | Command::WriteRemainder { step: Some(_), .. }
+            | Command::WriteCopied { step: Some(_), .. }
+    )
+}
+
 fn bytes_of(write: &Command) -> usize {
     write.batches().map(|batch| batch.bytes().len()).sum()
 }
@@ -148,11 +161,9 @@ mod tests {
         };
         let row = |id, event_us, bytes| batch(&group(id), 0, event_us, bytes);
         let writes = vec![
-            step(1, 1, row(1, 5, 1)),
-            step(1, 1, row(1, 5, 1)),
+            write(1, row(1, 5, 1)),
             step(2, 1, row(1, 5, 2)),
-            step(2, 3, row(1, 9, 3)),
-            step(2, 2, row(1, 4, 4)),
+            write(1, row(1, 4, 4)),
             write(7, row(2, 5, 5)),
             write(3, row(3, 5, 6)),
             Command::rewritten(2, None, &row(1, 9, 7), None, None),
@@ -175,7 +186,7 @@ mod tests {
         packed.check();
 
         let chunks = packed.snapshot().filter_map(|part| part.unwrap().into_chunk());
-        let (restored, _) = Partition::restore(StoreOptions::default(), chunks).expect("sessions may share an index");
+        let (restored, _) = Partition::restore(StoreOptions::default(), chunks).unwrap();
         assert_eq!(restored.digest(), packed.digest());
     }
 
@@ -197,6 +208,16 @@ mod tests {
             assert_eq!((pack.accepts(&next), decodes(next.clone())), (fits, fits), "{next:?}");
         }
         assert!(!decodes(write(2, batch(&group(1), 0, 1, 1))));
+    }
+
+    #[test]
+    fn a_pack_has_at_most_one_batch_of_a_writer_session() {
+        let (rows, step) = (batch(&group(1), 0, 1, 1), |session, sequence| Some(SessionStep { session, sequence }));
+        let pack = Pack { writes: vec![Command::Write { stamp_us: 1, step: step(1, 1), batch: rows.clone() }] };
+        for step in [None, step(1, 2), step(2, 1)] {
+            assert_eq!(pack.accepts(&Command::Write { stamp_us: 1, step, batch: rows.clone() }), step.is_none());
+            assert_eq!(pack.accepts(&Command::rewritten(1, step, &rows, None, None)), step.is_none());
+        }
     }
 
     #[test]

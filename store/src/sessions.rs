@@ -1,5 +1,7 @@
 //! Writer sessions: which batch of a writer was applied last, so that one sent again is not applied again.
 
+use std::collections::BTreeSet;
+
 use stoa_protocol::limits::WRITER_SESSIONS_MAX;
 use stoa_protocol::message::{SessionAnswer, SessionStep};
 use stoa_protocol::{DecodeError, LogIndex, Reader, RowBatch, Wire};
@@ -67,7 +69,7 @@ impl Sessions {
         }
     }
 
-    /// Records a step that was applied, at the newest index. The sessions of a pack share theirs.
+    /// Records a step that was applied, at an index beyond those of all others.
     pub fn record(&mut self, step: SessionStep, index: LogIndex, content: u64) {
         let entry = LastStep { sequence: step.sequence, index, content };
         self.digest = self.digest.wrapping_add(entry_digest(step.session, entry));
@@ -98,7 +100,7 @@ impl Sessions {
         self.last.iter().map(|(session, _)| *session).collect()
     }
 
-    /// The session that was used last, of those whose upper half is this. Within one entry, the highest wins.
+    /// The session that was used last, of those whose upper half is this.
     pub fn newest_with(&self, prefix: u64) -> Option<u128> {
         let first = self.last.partition_point(|(session, _)| upper(*session) < prefix);
         let with = self.last[first..].iter().take_while(|(session, _)| upper(*session) == prefix);
@@ -133,10 +135,13 @@ impl Sessions {
         vec_bytes(&self.last)
     }
 
-    /// Asserts that sessions ascend and match their digest.
+    /// Asserts that sessions ascend, each with an entry of the log to itself, if it has steps.
     pub fn check(&self) {
         assert!(self.last.len() <= WRITER_SESSIONS_MAX);
         assert!(self.last.is_sorted_by(|a, b| a.0 < b.0));
+        let mut indices: Vec<_> = self.last.iter().map(|(_, entry)| entry.index).collect();
+        indices.sort_unstable();
+        assert!(indices.is_sorted_by(|a, b| a < b || a.0 == 0), "an entry of the log is applied once");
         let sum = self.last.iter().fold(0, |sum: u128, (s, e)| sum.wrapping_add(entry_digest(*s, *e)));
         assert_eq!(sum, self.digest);
     }
@@ -163,12 +168,17 @@ impl Wire for Sessions {
             ));
         }
         let mut sessions = Self::default();
+        let mut indices = BTreeSet::new();
         for _ in 0..count {
             let step = SessionStep::get(input)?;
             let (index, content) = (LogIndex::get(input)?, u64::get(input)?);
             let after_last = sessions.last.last().is_none_or(|(last, _)| *last < step.session);
-            if !after_last {
-                return Err(DecodeError::invalid("a writer session", step.session, "ascending session IDs"));
+            if !after_last || !(indices.insert(index) || index.0 == 0) {
+                return Err(DecodeError::invalid(
+                    "a writer session",
+                    step.session,
+                    "ascending session IDs with unique indexes",
+                ));
             }
             sessions.record(step, index, content);
         }

@@ -73,12 +73,21 @@ fn row(id: u64, event_us: i64, sequence: Option<u64>) -> Command {
 #[tokio::test]
 async fn packed_writes_keep_their_outcomes_and_only_the_applied_ones_are_streamed() {
     let leader = Leader::start().await;
-    let writes = [row(1, 5, Some(1)), row(1, 5, Some(1)), row(1, 6, Some(3)), row(2, 7, None), row(1, 4, Some(2))];
-    let results = join_all(writes.map(|write| leader.write(write))).await;
-    assert!(results.iter().flatten().all(|answer| answer.index.0 == leader.start.0 + 1));
-    let outcomes = Vec::from_iter(results.into_iter().map(|result| result.map(|of| (of.applied, of.repeated))));
-    assert_eq!(outcomes, [Ok((1, false)), Ok((0, true)), Err(ErrorCode::SessionGap), Ok((1, false)), Ok((0, false))]);
-    assert_eq!(leader.changes(1).await, [[5, 4]]);
+    // Each batch of the session starts an entry. An outcome has the entry, the applied rows and whether it is a duplicate.
+    let cases = [
+        (row(1, 5, Some(1)), Ok((1, 1, false))),
+        (row(2, 7, None), Ok((1, 1, false))),
+        (row(1, 5, Some(1)), Ok((1, 0, true))),
+        (row(1, 6, None), Ok((2, 1, false))),
+        (row(1, 4, None), Ok((2, 0, false))),
+        (row(1, 9, Some(3)), Err(ErrorCode::SessionGap)),
+        (row(1, 8, None), Ok((3, 1, false))),
+    ];
+    let results = join_all(cases.iter().map(|(write, _)| leader.write(write.clone()))).await;
+    for (result, (_, expected)) in results.into_iter().zip(cases) {
+        assert_eq!(result.map(|of| (of.index.0 - leader.start.0, of.applied, of.repeated)), expected);
+    }
+    assert_eq!(leader.changes(1).await, [vec![5], vec![6, 4], vec![8]]);
     assert_eq!(leader.changes(2).await, [[7]]);
 }
 

@@ -1,5 +1,5 @@
-//! Many sessions write at once, and each also sends a duplicate and a batch out of sequence. The leader packs them. Each
-//! batch keeps its outcome, and every replica streams exactly the applied ones.
+//! Many sessions write at once, and each also sends a duplicate and a batch out of sequence. The leader packs them with
+//! batches that have no session. Each batch keeps its outcome, and every replica streams exactly the applied ones.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -28,7 +28,9 @@ entity: item
 features: [{name: clicks, type: Int64}]
 ";
 const GROUP: &str = "shop/clicks@1";
-const SESSIONS: u64 = 32;
+const SESSIONS: u64 = 8;
+/// The first batch of each session, and three without a session after each of its three attempts.
+const APPLIED: u64 = SESSIONS * 10;
 /// Long enough for a definition or an entry to reach every replica.
 const SETTLE: Duration = Duration::from_secs(2);
 
@@ -53,8 +55,8 @@ pub fn play(seed: u64) -> Vec<Broken> {
             let client = connect(&mut stage.world, cast.leader).await?;
             let written = stage.world.pass_while(write(&client, partition)).await.map_err(|error| error.to_string())?;
             let entries = written.iter().map(|(index, _)| *index).collect::<BTreeSet<_>>().len();
-            if written.len() as u64 != SESSIONS || entries * 2 > written.len() {
-                return Err(format!("{SESSIONS} sessions applied {} batches in {entries} entries", written.len()));
+            if written.len() as u64 != APPLIED || entries * 2 > written.len() {
+                return Err(format!("{} of {APPLIED} batches were applied, in {entries} entries", written.len()));
             }
             for place in [cast.leader, cast.heir, cast.voter] {
                 let client = connect(&mut stage.world, place).await?;
@@ -78,11 +80,11 @@ async fn write(client: &SimClient, partition: PartitionId) -> Result<Rows, Box<d
     let key = encode_number(KeyType::Int64, 1).ok_or("1 is no key")?;
     let (mut calls, mut applied) = (Vec::new(), Rows::new());
     for session in 1..=SESSIONS {
-        for sequence in [1, 1, 3] {
+        for sequence in [1, 1, 3].into_iter().flat_map(|sequence: u64| [Some(sequence), None, None, None]) {
             let mut batch = RowBatchBuilder::new(group.definition(), &[0]);
             batch.upsert(&key, 1, session, &[Value::Int(1)]).map_err(|(_, why)| why.to_string())?;
             let (client, batch) = (client.clone(), batch.finish().ok_or("the batch is empty")?);
-            let step = Some(SessionStep { session: session.into(), sequence });
+            let step = sequence.map(|sequence| SessionStep { session: session.into(), sequence });
             let options = WriteOptions { step, ..WriteOptions::default() };
             let call = spawn_unwatched(async move { client.write(partition, &batch, &options).await });
             calls.push((session, sequence, call));
@@ -90,9 +92,9 @@ async fn write(client: &SimClient, partition: PartitionId) -> Result<Rows, Box<d
     }
     for (session, sequence, call) in calls {
         match (sequence, call.await?) {
-            (1, Ok(answer)) => applied.extend((!answer.repeated).then_some((answer.index, session))),
-            (3, Err(error)) if error.code() == Some(ErrorCode::SessionGap) => {}
-            (_, other) => return Err(format!("batch {sequence} of session {session} got {other:?}").into()),
+            (None | Some(1), Ok(answer)) => applied.extend((!answer.repeated).then_some((answer.index, session))),
+            (Some(3), Err(error)) if error.code() == Some(ErrorCode::SessionGap) => {}
+            (_, other) => return Err(format!("batch {sequence:?} of session {session} got {other:?}").into()),
         }
     }
     applied.sort_unstable();

@@ -124,7 +124,7 @@ impl Pair {
         }
         let outcome = self.one.apply(index, command);
         assert_eq!(self.other.apply(index, command), outcome, "equal commands have equal outcomes");
-        check_outcome(&outcome, command, index, LogIndex(index.0 - 1));
+        check_outcome(&outcome, command, index);
         assert_eq!((self.one.applied(), self.reader.applied()), (index, index));
     }
 
@@ -146,12 +146,11 @@ impl Pair {
     }
 }
 
-/// A duplicate repeats a batch at `before` or earlier.
-fn check_outcome(outcome: &Outcome, command: &Command, index: LogIndex, before: LogIndex) {
+fn check_outcome(outcome: &Outcome, command: &Command, index: LogIndex) {
     match (outcome, command) {
         (Outcome::Packed(outcomes), Command::Packed(pack)) => {
             assert_eq!(outcomes.len(), pack.writes().len());
-            outcomes.iter().zip(pack.writes()).for_each(|(outcome, write)| check_outcome(outcome, write, index, index));
+            outcomes.iter().zip(pack.writes()).for_each(|(outcome, write)| check_outcome(outcome, write, index));
         }
         (
             Outcome::Noop,
@@ -166,10 +165,10 @@ fn check_outcome(outcome: &Outcome, command: &Command, index: LogIndex, before: 
             Outcome::Wrote(answer),
             Command::Write { batch, .. } | Command::WriteByRow { batch, .. } | Command::WriteCopied { batch, .. },
         ) => {
-            check_answer(answer, batch, index, before);
+            check_answer(answer, batch, index);
         }
         (Outcome::Wrote(answer), Command::WriteRemainder { batch, .. }) => {
-            batch.iter().for_each(|batch| check_answer(answer, batch, index, before));
+            batch.iter().for_each(|batch| check_answer(answer, batch, index));
         }
         (Outcome::Swept(removed), Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. }) => {
             assert!(*removed <= sweep.rows_max)
@@ -181,10 +180,10 @@ fn check_outcome(outcome: &Outcome, command: &Command, index: LogIndex, before: 
     }
 }
 
-fn check_answer(answer: &WriteAnswer, batch: &RowBatch, index: LogIndex, before: LogIndex) {
+fn check_answer(answer: &WriteAnswer, batch: &RowBatch, index: LogIndex) {
     assert_eq!(answer.incarnation, 3);
     if answer.repeated {
-        assert!(answer.index <= before && answer.applied == 0 && answer.older.is_empty());
+        assert!(answer.index < index && answer.applied == 0 && answer.older.is_empty());
         return;
     }
     assert_eq!((answer.index, answer.applied as usize + answer.older.len()), (index, batch.rows()));
