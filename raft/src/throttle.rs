@@ -15,6 +15,9 @@ use crate::snapshots::CHUNK_BYTES_MAX;
 /// Unused time that carries over, to make up for timers that fire late.
 const BURST: Duration = Duration::from_millis(2);
 const SLICE_BYTES_MIN: u64 = 64 << 10;
+/// The background budget slows no transfer below this rate. Otherwise each of its small messages would wait for a whole
+/// chunk of every snapshot that is being written.
+const BUDGETED_BYTES_PER_S_MIN: u64 = 4 << 20;
 /// How long a receiver holds a reservation request before it tells the sender to ask again.
 pub(crate) const RESERVE_WAIT: Duration = Duration::from_millis(500);
 
@@ -73,7 +76,7 @@ impl Throttle {
     /// Waits until the node may send these bytes.
     pub async fn send(&self, clock: &dyn Clock, bytes: usize) {
         self.take(&self.0.next_send, clock, bytes).await;
-        self.0.background.pay_disk(bytes).await;
+        self.pay_disk(bytes).await;
     }
 
     /// Whether the node may receive these bytes, after waiting for up to [`RESERVE_WAIT`], and half as long again
@@ -82,10 +85,14 @@ impl Throttle {
         let taken = self.take(&self.0.next_receive, clock, bytes.min(CHUNK_BYTES_MAX));
         let is_granted = stoa_env::timeout(RESERVE_WAIT, taken).await.is_ok();
         if is_granted {
-            // The bytes stay charged after a timeout, so local snapshots wait instead.
-            _ = stoa_env::timeout(RESERVE_WAIT / 2, self.0.background.pay_disk(bytes.min(CHUNK_BYTES_MAX))).await;
+            _ = stoa_env::timeout(RESERVE_WAIT / 2, self.pay_disk(bytes.min(CHUNK_BYTES_MAX))).await;
         }
         is_granted
+    }
+
+    async fn pay_disk(&self, bytes: usize) {
+        let wait_max = Duration::from_micros(bytes as u64 * 1_000_000 / BUDGETED_BYTES_PER_S_MIN);
+        _ = stoa_env::timeout(wait_max, self.0.background.pay_disk(bytes)).await;
     }
 
     async fn take(&self, next: &Mutex<BootTime>, clock: &dyn Clock, bytes: usize) {

@@ -92,11 +92,17 @@ impl Budget {
         advance(&mut self.cpu_paid_at, cost.div_f64(cores), (BURST + cost, wait_max), now)
     }
 
-    /// Returns how long to wait.
-    pub fn charge_disk(&mut self, bytes: u64, now: BootTime) -> Duration {
+    /// Returns how long to wait, and how much of that is for these bytes.
+    pub fn charge_disk(&mut self, bytes: u64, now: BootTime) -> (Duration, Duration) {
         self.usage.disk_bytes += bytes;
-        let Some(rate) = self.usage.disk_limit else { return Duration::ZERO };
-        advance(&mut self.disk_paid_at, Duration::from_secs_f64(bytes as f64 / rate), (DISK_BURST, DISK_WAIT_MAX), now)
+        let Some(rate) = self.usage.disk_limit else { return (Duration::ZERO, Duration::ZERO) };
+        let (earlier, cost) = (self.disk_paid_at.since(now), Duration::from_secs_f64(bytes as f64 / rate));
+        let wait = advance(&mut self.disk_paid_at, cost, (DISK_BURST, DISK_WAIT_MAX), now);
+        (wait, wait.saturating_sub(earlier))
+    }
+
+    pub fn refund_disk(&mut self, time: Duration) {
+        self.disk_paid_at = BootTime(self.disk_paid_at.0.saturating_sub(time.as_nanos() as u64));
     }
 }
 

@@ -140,9 +140,19 @@ impl Background {
     }
 
     /// Charges disk traffic and waits until the budget covers it, for at most 10 s.
+    ///
+    /// Cancellation refunds the wait. Otherwise a transfer that may not wait would run up a debt that stalls other jobs.
     pub async fn pay_disk(&self, bytes: usize) {
-        if let Some(wait) = self.charge(|budget, now| budget.charge_disk(bytes as u64, now)) {
+        let mut time = Duration::ZERO;
+        let wait = self.charge(|budget, now| {
+            let (wait, own) = budget.charge_disk(bytes as u64, now);
+            time = own;
+            wait
+        });
+        if let Some(wait) = wait {
+            let refund = DiskRefund { budget: &self.0.budget, time };
             crate::sleep(wait).await;
+            std::mem::forget(refund);
         }
     }
 
@@ -189,6 +199,18 @@ impl Background {
         let mut budget = self.0.budget.lock().unwrap_or_else(PoisonError::into_inner);
         budget.adjust(Reads { since_last: age(&self.0.read_at), since_delayed: age(&self.0.delayed_at) }, now);
         (budget, now)
+    }
+}
+
+/// Returns disk time to the budget when it is dropped.
+struct DiskRefund<'a> {
+    budget: &'a Mutex<Budget>,
+    time: Duration,
+}
+
+impl Drop for DiskRefund<'_> {
+    fn drop(&mut self) {
+        self.budget.lock().unwrap_or_else(PoisonError::into_inner).refund_disk(self.time);
     }
 }
 

@@ -73,6 +73,16 @@ async fn neither_a_long_step_nor_work_that_never_waits_starves_other_jobs() {
     assert_rate(&background, DELAYED, async || background.pay_cpu(60_000 * MS).await, 4).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn cancelled_disk_waits_leave_no_debt_for_other_jobs() {
+    let background = background();
+    background.configure(CPU_PERCENT_DEFAULT, Some(16 << 20));
+    for _ in 0..200 {
+        assert!(timeout(MS, background.pay_disk(1 << 20)).await.is_err());
+    }
+    assert!(timeout(70 * MS, background.pay_disk(1 << 20)).await.is_ok());
+}
+
 #[tokio::test]
 async fn steps_run_at_a_lower_priority_and_a_panic_reaches_the_caller() {
     let (background, nice) = (background(), || rustix::process::getpriority_process(None).unwrap());
