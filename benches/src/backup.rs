@@ -1,7 +1,7 @@
 //! `stoa-bench backup`: the rate, size and memory of `stoa backup` and `stoa restore`, and read latency while they run.
 //!
 //! The nodes share the first core. The commands share the second with the reader, at the lowest priority, so that the
-//! reader measures the nodes and not its own wait for a core.
+//! reader measures the nodes and not its own wait for a core. For `--alone`, see [`crate::isolation`].
 
 #![allow(clippy::disallowed_methods)] // measures real time
 
@@ -22,13 +22,14 @@ use stoa_client::ReadOptions;
 use stoa_protocol::read::ReadLevel;
 
 use crate::cpu;
-use crate::fixture::{Fixture, FixtureOptions};
+use crate::fixture::{Fixture, FixtureOptions, default_partitions};
 use crate::health::{Behind, wait_until};
+use crate::isolation::{Isolation, isolate, reads_of};
 use crate::machine::{self, Cores, Place};
 use crate::phases::{Phases, read_options};
 use crate::process::{interruptible, step, stoa_program};
 use crate::rows::{mix, value};
-use crate::scene::quiet;
+use crate::scene::{Scene, quiet};
 use crate::targets::{Target, print_targets};
 use crate::workload::{KEY, Keys, NAME, PROJECT, Reads, Shape, VERSION};
 
@@ -44,24 +45,28 @@ const MEMORY_POLL: Duration = Duration::from_millis(10);
 /// Measures backup and restore.
 #[derive(Debug, Args)]
 pub struct BackupBench {
-    /// Number of rows, each with 8 features.
+    /// Number of rows, each with 8 features. With --alone, the default is 5 million.
     #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u64).range(10_000..=100_000_000))]
+    #[arg(default_value_if("alone", "true", "5000000"))]
     rows: u64,
     /// Passed to `stoa backup --max-rate`, in MiB per second.
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     max_rate: Option<u32>,
-    /// Reads of 100 rows per second.
+    /// Reads of 100 rows per second. With --alone, the default is 1,000.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..=100_000))]
+    #[arg(default_value_if("alone", "true", "1000"))]
     rate: u32,
-    /// Seconds to measure reads before the backup and before the restore.
+    /// Seconds to measure reads before the backup and before the restore. With --alone, backups repeat for as long.
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// Number of partitions in each cluster.
-    #[arg(long, default_value_t = 16, value_parser = value_parser!(u64).range(1..=256))]
+    #[arg(long, default_value_t = default_partitions(), value_parser = value_parser!(u64).range(1..=256))]
     partitions: u64,
     /// Let the nodes, the commands and the reader use all cores.
     #[arg(long)]
     all_cores: bool,
+    #[command(flatten)]
+    isolation: Isolation,
     /// Path to the stoa binary. Default: next to this binary.
     #[arg(long)]
     program: Option<PathBuf>,
@@ -98,7 +103,12 @@ struct Finished {
 impl Run<'_> {
     async fn measure(&self) -> anyhow::Result<bool> {
         let config = "placement: {split_by_size: false}\n".to_owned();
-        let cluster = FixtureOptions { config, ..FixtureOptions::new(self.options.partitions) };
+        let cluster =
+            FixtureOptions { config, ..self.options.isolation.cluster(self.options.partitions, &self.cores)? };
+        if self.options.isolation.alone {
+            let measure = async |fixture: &mut Fixture, _: &Scene| self.back_up_isolated(fixture).await;
+            return Scene::with(cluster, &self.cores, (SHAPE, self.options.rows), measure).await;
+        }
         let ([load, full, incremental], source) =
             Fixture::with(cluster.clone(), &self.cores, async |fixture| self.back_up(fixture).await).await?;
         let (restore, target) =
@@ -128,15 +138,43 @@ impl Run<'_> {
         ]))
     }
 
+    /// Repeats full backups from the isolated node, because one may be too short for a p99.
+    async fn back_up_isolated(&self, fixture: &Fixture) -> anyhow::Result<bool> {
+        let (node, time) = (fixture.node_in("a")?, Duration::from_secs(self.options.seconds));
+        isolate(fixture, node, &self.cores)?;
+        let reads = reads_of(fixture, node, SHAPE, self.options.rows).await?;
+        let process = fixture.cluster.process_id(node)?;
+        let mut phases = Phases::start_isolated(reads, process, self.options.rate, time).await?;
+        let backups = async {
+            let (start, mut count) = (Instant::now(), 0);
+            while start.elapsed() < time {
+                count += 1;
+                self.back_up_to(fixture, &format!("backups-{count}")).await?;
+            }
+            anyhow::Ok((count * self.options.rows) as f64 / start.elapsed().as_secs_f64())
+        };
+        let rate = phases.during("backup", backups).await?;
+        phases.during("after", tokio::time::sleep(time)).await;
+        phases.print();
+        println!("backup   {rate:.0} rows/s");
+        Ok(print_targets(&[
+            ("backup read p99 ratio", phases.ratio("backup"), Target::AtMost(2.0)),
+            ("failed reads", phases.failed() as f64, Target::AtMost(0.0)),
+        ]))
+    }
+
+    async fn back_up_to(&self, fixture: &Fixture, directory: &str) -> anyhow::Result<Finished> {
+        let limit = self.options.max_rate.map(|mib| format!("--max-rate={mib}"));
+        self.stoa(fixture, &Vec::from_iter(["backup", directory].into_iter().chain(limit.as_deref()))).await
+    }
+
     /// The load, the full backup and the incremental one.
     async fn back_up(&self, fixture: &Fixture) -> anyhow::Result<([Finished; 3], Phases)> {
         let rows = self.options.rows;
         let (load, mut phases) = self.prepare(fixture, "source", NAME, rows).await?;
-        let limit = self.options.max_rate.map(|mib| format!("--max-rate={mib}"));
-        let args: Vec<&str> = ["backup", "backups"].into_iter().chain(limit.as_deref()).collect();
-        let full = phases.during("backup", self.stoa(fixture, &args)).await?;
+        let full = phases.during("backup", self.back_up_to(fixture, "backups")).await?;
         self.load(fixture, NAME, (0..rows).filter(|id| is_changed(*id)), VERSION + 1).await?;
-        let incremental = phases.during("incremental", self.stoa(fixture, &args)).await?;
+        let incremental = phases.during("incremental", self.back_up_to(fixture, "backups")).await?;
         Ok(([load, full, incremental], phases))
     }
 

@@ -38,7 +38,7 @@ impl ChainsBench {
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let cores = Cores::of_this_process()?;
         println!("machine  {}\noptions  {self:?}", machine::describe(&cores));
-        let measure = Fixture::with(FixtureOptions::new(16), &cores, async |fixture| self.measure(fixture).await);
+        let measure = Fixture::with(FixtureOptions::default(), &cores, async |fixture| self.measure(fixture).await);
         let [chained, manual] =
             tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interruptible(measure))?;
         println!("median latency: chained {chained:.1?}, two reads {manual:.1?}");

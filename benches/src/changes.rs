@@ -16,11 +16,11 @@ use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
 use crate::load::{Pace, Schedule, Summary, median_and_spread, open_loop};
 use crate::machine::{self, Cores};
 use crate::measure::micros;
-use crate::process::{interruptible, say};
+use crate::process::{interruptible, on_thread, say};
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads, Workload};
 use crate::workloads::reason;
-use crate::writes::{PreparedWrites, versions};
+use crate::writes::Writes;
 
 const ROWS: u64 = 200_000;
 const BATCH_ROWS: usize = 1_000;
@@ -56,9 +56,9 @@ impl ChangesBench {
     /// Measures, and prints the figures as JSON.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (cores, rows) = (Cores::of_this_process()?, (Workload::Vectors.shape(0), ROWS));
-        let measure = async |fixture: &mut Fixture, scene: &Scene| self.measure(fixture, scene).await;
+        let measure = async |fixture: &mut Fixture, scene: &Scene| self.measure(fixture, scene, &cores).await;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let turns = runtime.block_on(interruptible(Scene::with(FixtureOptions::new(64), &cores, rows, measure)))?;
+        let turns = runtime.block_on(interruptible(Scene::with(FixtureOptions::default(), &cores, rows, measure)))?;
         let longest = |side: usize| turns.iter().map(|pair| pair[side].writes.max).max().map(micros);
         let found = json!({
             "machine": machine::describe(&cores),
@@ -72,23 +72,27 @@ impl ChangesBench {
     }
 
     /// Pairs of turns: without a stream, and with one.
-    async fn measure(&self, fixture: &Fixture, scene: &Scene) -> anyhow::Result<Vec<[Turn; 2]>> {
+    async fn measure(&self, fixture: &Fixture, scene: &Scene, cores: &Cores) -> anyhow::Result<Vec<[Turn; 2]>> {
         let node = fixture.node_in(ZONES[0])?;
         let (process, reader) = (fixture.cluster.process_id(node)?, fixture.client_of_node(node).await?);
         let options = ReadOptions { deadline: TURN, hedging: Hedging::Off, ..ReadOptions::default() };
         let reads = Arc::new(Reads::new(&reader, scene.shape, Keys::Uniform(ROWS), options).await?);
         let (client, rows) = (&scene.clients[0], &scene.by_partition);
-        let writes =
-            Arc::new(PreparedWrites::new(client, rows, scene.shape, BATCH_ROWS, &versions()).without_resending());
         let schedule = |rate| Schedule { rate, warm_up: Duration::ZERO, measured: TURN };
         let is_writing = Cell::new(false);
         let turn = async || {
             is_writing.set(true);
+            let writes = Writes::uniform(&fixture.client(ZONES[0]).await?, scene, BATCH_ROWS).await?;
+            let (writing, cores) = (open_loop(writes, schedule(self.writes), Pace::Timer), cores.clone());
             let before = cpu::of_process(process)?;
             let (reads, writes) = tokio::join!(
                 open_loop(reads.clone(), schedule(self.reads), Pace::Exact),
-                open_loop(writes.clone(), schedule(self.writes), Pace::Timer)
+                on_thread(async move {
+                    cores.go_to_servers()?;
+                    Ok(writing.await)
+                })
             );
+            let writes = writes?;
             is_writing.set(false);
             if let Some(why) = reason(&reads).or(reason(&writes)) {
                 bail!(why);
@@ -102,13 +106,15 @@ impl ChangesBench {
             // Both turns begin after a rest.
             tokio::time::sleep(SILENCE).await;
             let mut changes = client.changes(&group, After::Now).await?;
-            let (followed, mut came) = tokio::try_join!(turn(), count_batches(&mut changes, &is_writing))?;
-            let written = followed.writes.answered;
+            let (followed, mut came) = tokio::try_join!(turn(), count_rows(&mut changes, &is_writing))?;
+            let written = followed.writes.answered * BATCH_ROWS as u64;
             // The node may lag behind the quorum.
-            while came < written && matches!(changes.next(LIMIT).await?, Some(Change::Batch { .. })) {
-                came += 1;
+            while came < written
+                && let Some(Change::Batch { batch, .. }) = changes.next(LIMIT).await?
+            {
+                came += batch.rows.rows() as u64;
             }
-            ensure!(came == written, "{written} batches were written, and the stream gave {came}");
+            ensure!(came == written, "{written} rows were written, and the stream gave {came}");
             client.remove_follower(&group, FOLLOWER, LIMIT).await?;
             turns.push([alone, followed]);
         }
@@ -116,15 +122,15 @@ impl ChangesBench {
     }
 }
 
-async fn count_batches(changes: &mut Changes<BenchTransport>, is_writing: &Cell<bool>) -> anyhow::Result<u64> {
-    let mut batches = 0;
+async fn count_rows(changes: &mut Changes<BenchTransport>, is_writing: &Cell<bool>) -> anyhow::Result<u64> {
+    let mut rows = 0;
     loop {
         let was_writing = is_writing.get();
         match changes.next(SILENCE).await? {
-            Some(Change::Batch { .. }) => batches += 1,
+            Some(Change::Batch { batch, .. }) => rows += batch.rows.rows() as u64,
             Some(gap) => bail!("the stream has missed entries: {gap:?}"),
             None if was_writing => {}
-            None => return Ok(batches),
+            None => return Ok(rows),
         }
     }
 }

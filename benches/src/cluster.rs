@@ -15,15 +15,16 @@ use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
 use stoa_env::Over;
 
-use crate::fixture::FixtureOptions;
-use crate::load::Schedule;
+use crate::fixture::{BenchClient, Fixture, FixtureOptions, default_partitions};
+use crate::health::CommitIndexes;
+use crate::load::{Schedule, closed_loop_drained};
 use crate::machine::{self, Cores};
-use crate::measure::{Measured, Repetitions, closed, micros, open};
+use crate::measure::{Costs, Measured, Repetitions, closed, micros, open};
 use crate::process::interruptible;
 use crate::rows::Zipf;
 use crate::scene::{Scene, parse_time};
 use crate::workload::{Keys, Reads, Spread, Workload};
-use crate::writes::{Writes, versions};
+use crate::writes::{Ledger, OPTIONS, Writes};
 
 /// Measures reads from a cluster of local processes.
 #[derive(Debug, Args)]
@@ -43,7 +44,7 @@ pub struct ClusterBench {
     /// Use a closed loop with this many concurrent callers instead.
     #[arg(long, conflicts_with = "rate", value_parser = clap::value_parser!(u16).range(1..=4_096))]
     closed: Option<u16>,
-    /// Write batches of this many rows in a closed loop instead. Server results then cover all three nodes.
+    /// Write batches of this many random keys in a closed loop instead. Server results then cover all three nodes.
     #[arg(long, requires = "closed", value_parser = clap::value_parser!(u16).range(1..=4_000))]
     write: Option<u16>,
     /// Seconds to measure each repetition. Warm-up adds 20%.
@@ -80,7 +81,7 @@ pub struct ClusterBench {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=3_000))]
     clients: u16,
     /// Number of partitions.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=256))]
+    #[arg(long, default_value_t = default_partitions(), value_parser = clap::value_parser!(u64).range(1..=256))]
     partitions: u64,
     /// Print one JSON object instead of a table.
     #[arg(long)]
@@ -110,8 +111,9 @@ impl ClusterBench {
         let cores = Cores::of_this_process()?;
         // One thread: whatever the load does is on the core it is pinned to.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let repetitions = runtime.block_on(interruptible(self.measure(&cores)))?;
-        let report = self.report(&repetitions, &cores);
+        let (repetitions, writes) = runtime.block_on(interruptible(self.measure(&cores)))?;
+        let mut report = self.report(&repetitions, &cores);
+        report["writes"] = writes;
         match self.json {
             true => println!("{report:#}"),
             false => print_table(&report),
@@ -119,7 +121,8 @@ impl ClusterBench {
         Ok(if report["void"].is_null() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    async fn measure(&self, cores: &Cores) -> anyhow::Result<Repetitions> {
+    /// Also returns the figures that only writes have.
+    async fn measure(&self, cores: &Cores) -> anyhow::Result<(Repetitions, Value)> {
         let options = FixtureOptions::new(self.partitions).apart(self.one_way, self.jitter);
         let shape = self.workload.shape(usize::from(self.batch));
         Scene::with(options, cores, (shape, self.rows), async |fixture, scene| {
@@ -132,28 +135,23 @@ impl ClusterBench {
             let deadline = Duration::from_millis(self.deadline_ms);
             let options = ReadOptions { deadline, hedging, ..ReadOptions::default() };
             fixture.over = self.over;
-            let mut reads = Vec::new();
+            let (mut clients, mut reads) = (Vec::new(), Vec::new());
             for _ in 0..self.clients {
-                let client = fixture.client(&self.zone).await?;
+                clients.push(fixture.client(&self.zone).await?);
+            }
+            if let Some(batch) = self.write {
+                return self.write(fixture, &clients, Ledger::new(scene, keys, batch.into())).await;
+            }
+            for client in clients {
                 let plain = Reads::new(&client, scene.shape, keys, options.clone()).await?;
                 reads.push(if self.expressions { plain.with_expressions(&client).await? } else { plain });
             }
             let reads = Arc::new(Spread(reads));
             let server = fixture.cluster.process_id(fixture.node_in(ZONES[zone])?)?;
             let measured = Duration::from_secs(self.seconds);
-            let (mut all, versions) = (Vec::new(), versions());
+            let mut all = Vec::new();
             for _ in 0..self.repetitions {
                 all.push(match self.closed {
-                    Some(callers) if let Some(rows) = self.write => {
-                        let writes = Writes::new(
-                            &scene.clients[zone],
-                            scene.by_partition.clone(),
-                            shape,
-                            rows.into(),
-                            versions.clone(),
-                        );
-                        closed(Arc::new(writes), usize::from(callers), measured, &fixture.processes()?).await?
-                    }
                     Some(callers) => closed(reads.clone(), usize::from(callers), measured, &[server]).await?,
                     None => {
                         let schedule = Schedule { rate: self.rate, warm_up: measured / 5, measured };
@@ -161,9 +159,36 @@ impl ClusterBench {
                     }
                 });
             }
-            Ok(Repetitions(all))
+            Ok((Repetitions(all), Value::Null))
         })
         .await
+    }
+
+    async fn write(
+        &self,
+        fixture: &Fixture,
+        clients: &[BenchClient],
+        ledger: Ledger,
+    ) -> anyhow::Result<(Repetitions, Value)> {
+        let (batch, callers) = self.write.zip(self.closed).expect("--write requires --closed");
+        let (writes, nodes) = (Writes::new(clients, ledger, OPTIONS).await?, fixture.processes()?);
+        let (time, mut all) = (Duration::from_secs(self.seconds), Repetitions::default());
+        let warm_up = closed_loop_drained(writes.clone(), callers.into(), time / 5).await;
+        anyhow::ensure!(warm_up.wrong == 0, "{}", warm_up.void.unwrap_or_default());
+        let indexes = CommitIndexes::read(fixture, &clients[0]).await?;
+        for _ in 0..self.repetitions {
+            let before = Costs::now(&nodes)?;
+            all.0.push(Measured::new(closed_loop_drained(writes.clone(), callers.into(), time).await, before, &nodes)?);
+        }
+        let entries = CommitIndexes::read(fixture, &clients[0]).await?.entries_since(&indexes);
+        let acknowledged: u64 = all.0.iter().map(|one| one.summary.answered).sum();
+        let figures = json!({
+            "rows_per_s": all.median(|one| one.summary.rate) * f64::from(batch),
+            "server_us_per_row": all.median(Measured::server_us) / f64::from(batch),
+            "raft_entries_per_write": entries as f64 / acknowledged as f64,
+            "verified_rows": writes.ledger.verify(&clients[0]).await?,
+        });
+        Ok((all, figures))
     }
 
     fn report(&self, all: &Repetitions, cores: &Cores) -> Value {
@@ -223,6 +248,9 @@ fn print_table(report: &Value) {
     }
     for (name, figure) in ["p50", "p99", "p999", "max"].map(|name| (name, &report["latency_us"][name])) {
         line(&format!("{name} us"), figure);
+    }
+    for (name, value) in report["writes"].as_object().into_iter().flatten() {
+        println!("{name:<22} {:>6.2}", value.as_f64().unwrap_or(f64::NAN));
     }
     for count in ["answered", "checked", "failed", "dropped", "wrong"] {
         println!("{count:<16} {:>12}", report[count]);

@@ -29,20 +29,20 @@ use tokio::sync::mpsc;
 use crate::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
 use crate::load::{Outcome, Pace, Schedule, Service, open_loop};
 use crate::machine::{self, Cores, Place};
+use crate::preload::{RowsByPartition, write_one};
 use crate::process::{interruptible, say, step};
 use crate::scene::Scene;
 use crate::workload::{Keys, PROJECT, Reads, Shape, VERSION, rows_of};
 use crate::workloads::reason;
-use crate::writes::{RowsByPartition, Writes, versions};
+use crate::writes::Writes;
 
 type Admin = stoa_client::Client<stoa_env::QuicTransport>;
 
 const SOURCE: &str = "source";
 const MIRROR: &str = "mirror";
-const PARTITIONS: u64 = 8;
 const SHAPE: Shape = Shape { rows: 1_000, floats: 48, array: false };
 const BATCH_ROWS: u32 = 100;
-/// Enough for a full batch in every partition.
+/// Enough to have rows in every partition.
 const ROWS_MIN: u64 = 2_000;
 const MARKERS_PER_S: u32 = 50;
 const POLL_PAUSE: Duration = Duration::from_millis(5);
@@ -69,7 +69,7 @@ pub struct FederationBench {
 impl FederationBench {
     /// Measures, and prints the figures as JSON.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
-        let (cores, options) = (Cores::of_this_process()?, || FixtureOptions::new(PARTITIONS));
+        let (cores, options) = (Cores::of_this_process()?, FixtureOptions::default);
         let work = Scene::with(options(), &cores, (SHAPE, self.rows), async |source, scene| {
             Box::pin(Fixture::with(options(), &cores, async |mirror| {
                 let measure = async |home: &mut Fixture| self.measure([home, source, mirror], scene, &cores).await;
@@ -116,12 +116,12 @@ impl FederationBench {
 
     async fn lag(&self, scene: &Scene, mirror: &Reader) -> anyhow::Result<Value> {
         let (client, rows) = (scene.clients[0].clone(), scene.by_partition.clone());
-        let writes = Writes::new(&client, rows.clone(), SHAPE, BATCH_ROWS as usize, versions());
+        let writes = Writes::uniform(&client, scene, BATCH_ROWS as usize).await?;
         let (acknowledged, markers) = mpsc::channel(self.seconds as usize * MARKERS_PER_S as usize);
         let marking = Markers { client, rows, first: self.rows, acknowledged };
         let measured = Duration::from_secs(self.seconds);
         let (schedule, start) = (|rate| Schedule { rate, warm_up: Duration::ZERO, measured }, Instant::now());
-        let writing = open_loop(Arc::new(writes), schedule(self.rate.div_ceil(BATCH_ROWS)), Pace::Timer);
+        let writing = open_loop(writes.clone(), schedule(self.rate.div_ceil(BATCH_ROWS)), Pace::Timer);
         let ((written, elapsed), marked, lags) = tokio::join!(
             async { (writing.await, start.elapsed().max(measured)) },
             open_loop(Arc::new(marking), schedule(MARKERS_PER_S), Pace::Timer),
@@ -132,6 +132,7 @@ impl FederationBench {
             bail!("writing to the source: {why}");
         }
         let mut figures = percentiles(lags);
+        figures["verified_rows"] = json!(retry(async || writes.ledger.verify_with(&mirror.0).await).await?);
         figures["offered_rows_per_s"] = json!(self.rate.next_multiple_of(BATCH_ROWS));
         figures["achieved_rows_per_s"] = json!(written.answered as f64 * f64::from(BATCH_ROWS) / elapsed.as_secs_f64());
         Ok(figures)
@@ -206,13 +207,13 @@ async fn promote(home: &Admin, scene: &Scene, target: &BenchClient, first: u64) 
     let (start, next) = (Instant::now(), Cell::new(first));
     let write = async {
         let (mut last, mut longest) = (start, Duration::ZERO);
-        while Writes::one(&scene.clients[0], &scene.by_partition, SHAPE, next.get(), VERSION).await.is_ok() {
+        while write_one(&scene.clients[0], &scene.by_partition, SHAPE, next.get(), VERSION).await.is_ok() {
             ensure!(start.elapsed() < LIMIT, "the source still accepts writes");
             (longest, last) = (longest.max(last.elapsed()), Instant::now());
             next.set(next.get() + 1);
         }
         // The failed write may have been applied, so this one is newer.
-        retry(async || Writes::one(target, &target_rows, SHAPE, next.get(), VERSION + 1).await).await?;
+        retry(async || write_one(target, &target_rows, SHAPE, next.get(), VERSION + 1).await).await?;
         Ok(longest.max(last.elapsed()))
     };
     let request = async {
@@ -235,7 +236,7 @@ struct Markers {
 impl Service for Markers {
     async fn call(&self, n: u64) -> Outcome {
         let id = self.first + n;
-        if let Err(error) = Writes::one(&self.client, &self.rows, SHAPE, id, VERSION).await {
+        if let Err(error) = write_one(&self.client, &self.rows, SHAPE, id, VERSION).await {
             return Outcome::Failed(format!("{error:#}"));
         }
         Outcome::Answered { checked: self.acknowledged.send((id, Instant::now())).await.is_ok() }

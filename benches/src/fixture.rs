@@ -1,4 +1,4 @@
-//! A cluster of real processes for a measurement, one node in each of three zones, and clients in its zones.
+//! A cluster of real processes for a measurement, in three zones, and clients in its zones.
 //!
 //! Nodes are this same program (`stoa-bench node`), which is the node of `stoa node` with the ways between zones around what it
 //! sends; where zones are together, messages go straight through.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
+use stoa::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
 use stoa_client::Client;
 use stoa_env::{Bounds, OsEntropy, Over, QuicOptions, QuicTransport, RealClock};
 use stoa_protocol::message::Caller;
@@ -28,6 +28,11 @@ pub type BenchTransport = Counted<Directed<Delayed<QuicTransport>>>;
 /// A client of a measurement.
 pub type BenchClient = Client<BenchTransport>;
 
+/// The partitions of a cluster that does not configure their number.
+pub fn default_partitions() -> u64 {
+    stoa::config::BootstrapConfig::default().partitions as u64
+}
+
 /// What a cluster is made of.
 #[derive(Debug, Clone)]
 pub struct FixtureOptions {
@@ -37,12 +42,21 @@ pub struct FixtureOptions {
     pub way: (Duration, Duration),
     /// Further lines of each node's configuration.
     pub config: String,
+    pub nodes_per_zone: usize,
+    /// A command that executes each node, such as `setpriv`.
+    pub launch: Vec<String>,
+}
+
+impl Default for FixtureOptions {
+    fn default() -> Self {
+        Self::new(default_partitions())
+    }
 }
 
 impl FixtureOptions {
     /// Zones that are together.
     pub fn new(partitions: u64) -> Self {
-        Self { partitions, way: Default::default(), config: String::new() }
+        Self { partitions, way: Default::default(), config: String::new(), nodes_per_zone: 1, launch: Vec::new() }
     }
 
     /// Zones that are so far apart, one way, give or take a jitter.
@@ -67,8 +81,10 @@ impl Fixture {
         let program: PathBuf = std::env::current_exe()?;
         let base = LocalClusterOptions::new("bench", program);
         let config = format!("{}{}", base.config, options.config);
+        let FixtureOptions { partitions, nodes_per_zone, launch, .. } = options;
+        let places = ZONES.map(|zone| (zone.to_owned(), Place { launch: launch.clone(), ..Place::default() })).into();
         let mut cluster =
-            LocalCluster::prepare(LocalClusterOptions { partitions: options.partitions, config, ..base })?;
+            LocalCluster::prepare(LocalClusterOptions { partitions, nodes_per_zone, places, config, ..base })?;
         let mut plan = ZonePlan::together();
         plan.one_way_us = options.way.0.as_micros() as u64;
         plan.jitter_us = options.way.1.as_micros() as u64;

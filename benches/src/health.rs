@@ -6,12 +6,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use stoa_protocol::message::ReplicaStatus;
-use stoa_protocol::{NodeId, PartitionId};
+use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION};
 
 use crate::fixture::{BenchClient, Fixture};
 
 /// How long one node may take to say how it is.
 const STATUS_LIMIT: Duration = Duration::from_secs(1);
+/// The same for a request that is not retried.
+const BUSY_STATUS_LIMIT: Duration = Duration::from_secs(30);
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Entries that a replica may be behind under load.
@@ -71,6 +73,28 @@ pub async fn leaders(fixture: &Fixture, client: &BenchClient) -> BTreeMap<Partit
         }
     }
     best.into_iter().map(|(partition, (_, leader))| (partition, leader)).collect()
+}
+
+/// The commit index of each data partition.
+pub struct CommitIndexes(BTreeMap<PartitionId, u64>);
+
+impl CommitIndexes {
+    pub async fn read(fixture: &Fixture, client: &BenchClient) -> anyhow::Result<Self> {
+        let mut indexes = BTreeMap::new();
+        for node in fixture.cluster.nodes() {
+            for replica in client.status(NodeId(node), BUSY_STATUS_LIMIT).await?.replicas {
+                let index = indexes.entry(replica.partition).or_insert(0);
+                *index = replica.committed.0.max(*index);
+            }
+        }
+        indexes.remove(&ROOT_PARTITION);
+        Ok(Self(indexes))
+    }
+
+    /// The number of Raft entries committed since `before`.
+    pub fn entries_since(&self, before: &Self) -> u64 {
+        self.0.iter().map(|(partition, index)| index.saturating_sub(*before.0.get(partition).unwrap_or(&0))).sum()
+    }
 }
 
 async fn trouble(fixture: &Fixture, client: &BenchClient, allowed: Behind) -> Option<String> {

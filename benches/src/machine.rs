@@ -91,12 +91,19 @@ pub fn describe(cores: &Cores) -> Value {
         "cores": cores.all.len(),
         "pinned_apart": cores.are_apart(),
         "cpu": model.map_or("unknown", |(_, name)| name),
+        "sys_nice": has_sys_nice(std::process::id()),
         "kernel": kernel.trim(),
         "memory_gib": memory_gib(),
         "temporary_files": if temporary_files_are_in_memory() { "in memory" } else { "on a device" },
         "redis": crate::peers::redis::version().unwrap_or_else(|| "none".to_owned()),
         "commit": commit().unwrap_or_else(|| "unknown".to_owned()),
     })
+}
+
+/// Whether a process has `CAP_SYS_NICE`, which lets a node raise the priority of its read threads.
+pub fn has_sys_nice(process: u32) -> bool {
+    let capabilities = rustix::thread::capabilities(Pid::from_raw(process as i32));
+    capabilities.is_ok_and(|of| of.effective.contains(rustix::thread::CapabilitySet::SYS_NICE))
 }
 
 fn memory_gib() -> u64 {

@@ -16,12 +16,14 @@ mod counted;
 mod cpu;
 mod directed;
 mod expressions;
+mod fanout;
 mod federation;
 mod files;
 mod fixture;
 mod health;
 mod http;
 mod ingest;
+mod isolation;
 mod layouts;
 mod load;
 mod machine;
@@ -29,6 +31,7 @@ mod measure;
 mod micro;
 mod peers;
 mod phases;
+mod preload;
 mod process;
 mod profile;
 mod python;
@@ -81,6 +84,10 @@ enum What {
     Start(start::StartBench),
     /// Load a local cluster and read from it through the client, at a fixed rate or at peak throughput.
     Cluster(cluster::ClusterBench),
+    /// Compare durable writes of random keys with Redis, in about a minute. Requires Redis.
+    Writes(bars::WritesBench),
+    /// Measure reads with 1, 3 and 10 nodes per zone.
+    Fanout(fanout::FanoutBench),
     /// Measure concurrent reads and writes, with and without a change stream from the same node.
     Changes(changes::ChangesBench),
     /// Measure three federated clusters: a mirror's first copy and lag, API key revocation and a promotion.
@@ -146,6 +153,8 @@ fn main() -> ExitCode {
         What::LoadOnce(once) => once.run(),
         What::Start(bench) => bench.run(),
         What::Cluster(bench) => bench.run(),
+        What::Writes(bench) => bench.run(),
+        What::Fanout(bench) => bench.run(),
         What::Changes(bench) => bench.run(),
         What::Federation(bench) => bench.run(),
         What::Rebuild(bench) => bench.run(),

@@ -49,21 +49,22 @@ pub async fn open<S: Service>(service: Arc<S>, schedule: Schedule, servers: &[u3
 
 /// What has been spent at a moment.
 #[derive(Clone, Copy)]
-struct Costs {
+pub struct Costs {
     at: Instant,
     servers: Duration,
     client: Duration,
 }
 
 impl Costs {
-    fn now(servers: &[u32]) -> anyhow::Result<Self> {
+    pub fn now(servers: &[u32]) -> anyhow::Result<Self> {
         let servers = servers.iter().map(|server| cpu::of_process(*server)).sum::<anyhow::Result<Duration>>()?;
         Ok(Self { at: Instant::now(), servers, client: cpu::of_this_process() })
     }
 }
 
 impl Measured {
-    fn new(summary: Summary, before: Costs, servers: &[u32]) -> anyhow::Result<Self> {
+    /// With the CPU time used since `before`.
+    pub fn new(summary: Summary, before: Costs, servers: &[u32]) -> anyhow::Result<Self> {
         // The last answers come a little after the time is over: what they cost is in both.
         let after = Costs::now(servers)?;
         let time = after.at - before.at;

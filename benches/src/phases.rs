@@ -3,13 +3,15 @@
 #![allow(clippy::disallowed_methods)] // measures real time
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use stoa_client::ReadOptions;
 use tokio::sync::watch;
 
+use crate::cpu;
 use crate::fixture::BenchTransport;
+use crate::isolation::{RealTime, run_queue_wait};
 use crate::load::{Pace, Schedule, Summary, open_loop_until};
 use crate::workload::Reads;
 
@@ -26,6 +28,8 @@ pub struct Phases {
     clients: Vec<(&'static str, Arc<Reads<BenchTransport>>)>,
     rate: u32,
     measured: Vec<(&'static str, Vec<Summary>)>,
+    /// The process of the node that has a core to itself, and the reader's priority.
+    isolated: Option<(u32, RealTime)>,
 }
 
 impl Phases {
@@ -36,20 +40,42 @@ impl Phases {
         before: Duration,
     ) -> Self {
         let clients = clients.into_iter().map(|(name, reads)| (name, Arc::new(reads))).collect();
-        let mut phases = Self { clients, rate, measured: Vec::new() };
-        phases.during("warm-up", tokio::time::sleep(Duration::from_secs(1))).await;
-        phases.measured.clear();
-        phases.during("before", tokio::time::sleep(before)).await;
-        phases
+        Self { clients, rate, measured: Vec::new(), isolated: None }.baseline(before).await
+    }
+
+    /// The same for an [isolated](crate::isolation) node with this process ID.
+    pub async fn start_isolated(
+        reads: Reads<BenchTransport>,
+        process: u32,
+        rate: u32,
+        before: Duration,
+    ) -> anyhow::Result<Self> {
+        let (clients, isolated) = (vec![("isolated node", Arc::new(reads))], Some((process, RealTime::enter()?)));
+        Ok(Self { clients, rate, measured: Vec::new(), isolated }.baseline(before).await)
+    }
+
+    async fn baseline(mut self, before: Duration) -> Self {
+        self.during("warm-up", tokio::time::sleep(Duration::from_secs(1))).await;
+        self.measured.clear();
+        self.during("before", tokio::time::sleep(before)).await;
+        self
+    }
+
+    /// The CPU time of the isolated node, and how long the reader has waited for its core.
+    fn usage(&self) -> Option<[Duration; 2]> {
+        Some([cpu::of_process(self.isolated.as_ref()?.0).ok()?, run_queue_wait()?])
     }
 
     /// The clients take turns to read until the phase ends.
     pub async fn during<R>(&mut self, name: &'static str, phase: impl Future<Output = R>) -> R {
         let (stop, stopped) = watch::channel(false);
         let schedule = Schedule { rate: self.rate, warm_up: Duration::ZERO, measured: PHASE_LIMIT };
+        // Busy-waiting at real-time priority would starve the other processes on the core.
+        let pace = if self.isolated.is_some() { Pace::FromSend } else { Pace::Exact };
+        let (start, before) = (Instant::now(), self.usage());
         let turn = Duration::from_secs(1) / self.rate / self.clients.len() as u32;
         let reads = (0..).zip(&self.clients).map(|(at, (_, reads))| {
-            let reading = open_loop_until(reads.clone(), schedule, Pace::Exact, stopped.clone());
+            let reading = open_loop_until(reads.clone(), schedule, pace, stopped.clone());
             async move {
                 tokio::time::sleep(turn * at).await;
                 reading.await
@@ -60,6 +86,10 @@ impl Phases {
             stop.send_replace(true);
             outcome
         });
+        if let Some((before, after)) = before.zip(self.usage()) {
+            let [node, wait] = [0, 1].map(|at| 100.0 * (after[at] - before[at]).div_duration_f64(start.elapsed()));
+            println!("{name:<8} node CPU {node:.0}%; the reader waited for its core {wait:.2}% of the time");
+        }
         self.measured.push((name, summaries));
         outcome
     }

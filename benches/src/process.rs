@@ -23,6 +23,17 @@ pub async fn interruptible<R>(work: impl Future<Output = anyhow::Result<R>>) -> 
     }
 }
 
+/// Runs `work` on a new thread and runtime, so that a writer's encoding does not delay a reader on this thread.
+pub async fn on_thread<R: Send + 'static>(
+    work: impl Future<Output = anyhow::Result<R>> + Send + 'static,
+) -> anyhow::Result<R> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (send, result) = tokio::sync::oneshot::channel();
+    #[allow(clippy::disallowed_methods)] // benchmarks are not simulated
+    std::thread::spawn(move || drop(send.send(runtime.block_on(work))));
+    result.await?
+}
+
 /// The absolute path of the given `stoa` binary, or of the one next to this binary.
 pub fn stoa_program(given: Option<&Path>) -> anyhow::Result<PathBuf> {
     let beside = std::env::current_exe()?.with_file_name("stoa");

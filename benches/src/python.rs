@@ -47,7 +47,7 @@ impl PythonBench {
     /// Measures, and prints the figures beside their bars.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (cores, rows) = (Cores::of_this_process()?, (Workload::Vectors.shape(0), ROWS));
-        let all = Scene::with(FixtureOptions::new(64), &cores, rows, async |fixture, scene| {
+        let all = Scene::with(FixtureOptions::default(), &cores, rows, async |fixture, scene| {
             self.measure(fixture, scene, &cores).await
         });
         let all = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interruptible(all))?;

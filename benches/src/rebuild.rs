@@ -2,28 +2,32 @@
 //!
 //! One client reads in that zone and one in zone b, whose node sends snapshots. The rebuild is timed from the node's first
 //! new replica until it serves all rows: including the idle grace period before it would flatter the percentiles.
+//! With `--alone`, only the node in zone b is read, and it is [isolated](crate::isolation).
 
 #![allow(clippy::disallowed_methods)] // measures real time
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use stoa_protocol::message::ReplicaStatus;
 use stoa_protocol::{NodeId, ROOT_PARTITION};
 
-use crate::fixture::{Fixture, FixtureOptions};
-use crate::health::{Behind, wait_until};
+use crate::fixture::{Fixture, FixtureOptions, default_partitions};
+use crate::health::{Behind, leaders, wait_until};
+use crate::isolation::{Isolation, isolate, reads_of};
 use crate::machine::{self, Cores, Place};
 use crate::phases::{PHASE_LIMIT, Phases, read_options};
 use crate::process::interruptible;
 use crate::scene::Scene;
+use crate::targets::{Target, print_targets};
 use crate::workload::{Keys, Shape};
 
 const SHAPE: Shape = Shape { rows: 100, floats: 8, array: false };
 /// The target for p99 during the rebuild, relative to p99 before it.
 const RATIO_MAX: f64 = 3.0;
+const ISOLATED_RATIO_MAX: f64 = 2.0;
 const START_LIMIT: Duration = Duration::from_secs(60);
 const CALL_LIMIT: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(200);
@@ -37,18 +41,21 @@ pub struct RebuildBench {
     /// The nodes' `placement.transfer_mib_per_s`. Default: the server's default.
     #[arg(long)]
     transfer_mib_per_s: Option<u64>,
-    /// Reads of 100 rows per second, for each of the two clients.
+    /// Reads of 100 rows per second, for each client. With --alone, the default is 1,000.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(default_value_if("alone", "true", "1000"))]
     rate: u32,
     /// Seconds to measure before and after the rebuild.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// Number of partitions.
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=256))]
+    #[arg(long, default_value_t = default_partitions(), value_parser = clap::value_parser!(u64).range(1..=256))]
     partitions: u64,
     /// Let the nodes use all cores, as during the load. By default all three share one.
     #[arg(long)]
     all_cores: bool,
+    #[command(flatten)]
+    isolation: Isolation,
 }
 
 impl RebuildBench {
@@ -58,30 +65,37 @@ impl RebuildBench {
         println!("machine  {}\noptions  {self:?}", machine::describe(&cores));
         let limit = self.transfer_mib_per_s.map(|mib| format!(", transfer_mib_per_s: {mib}")).unwrap_or_default();
         let config = format!("placement: {{split_by_size: false{limit}}}\n");
-        let options = FixtureOptions { config, ..FixtureOptions::new(self.partitions) };
+        let options = FixtureOptions { config, ..self.isolation.cluster(self.partitions, &cores)? };
         let measured = Scene::with(options, &cores, (SHAPE, self.rows), async |fixture, scene| {
             self.measure(fixture, scene, &cores).await
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let is_met = runtime.block_on(interruptible(measured))?;
-        let verdict = if is_met { "met" } else { "MISSED" };
-        println!("target (p99 ratio <= {RATIO_MAX}, rebuild rate >= load rate, no failed read): {verdict}");
         Ok(if is_met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     async fn measure(&self, fixture: &mut Fixture, scene: &Scene, cores: &Cores) -> anyhow::Result<bool> {
         let place = if self.all_cores { Place::All } else { Place::First };
-        let pin = |fixture: &Fixture| fixture.processes()?.into_iter().try_for_each(|id| cores.place(id, place));
-        let reads = |zone| scene.reads(zone, Keys::Uniform(self.rows), read_options());
-        let clients = [("rebuilt zone", reads(0).await?), ("other zone", reads(1).await?)];
+        let source = fixture.node_in("b")?;
+        let pin = |fixture: &Fixture| match self.isolation.alone {
+            true => isolate(fixture, source, cores),
+            false => fixture.processes()?.into_iter().try_for_each(|id| cores.place(id, place)),
+        };
         let idle = Duration::from_secs(self.seconds);
         pin(fixture)?;
-        let mut phases = Phases::start(clients, self.rate, idle).await;
+        let mut phases = if self.isolation.alone {
+            let reads = reads_of(fixture, source, SHAPE, self.rows).await?;
+            Phases::start_isolated(reads, fixture.cluster.process_id(source)?, self.rate, idle).await?
+        } else {
+            let reads = |zone| scene.reads(zone, Keys::Uniform(self.rows), read_options());
+            Phases::start([("rebuilt zone", reads(0).await?), ("other zone", reads(1).await?)], self.rate, idle).await
+        };
 
         let node = fixture.node_in("a")?;
         fixture.cluster.kill(&[node]).await?;
         std::fs::remove_dir_all(fixture.cluster.data_dir(node))?;
         fixture.start_node(node)?;
+        pin(fixture)?;
         let started = until(scene, node, START_LIMIT, |replicas| !replicas.is_empty());
         phases.during("waiting", started).await.context("the rebuild did not start")?;
         pin(fixture)?;
@@ -89,7 +103,11 @@ impl RebuildBench {
         let rebuilt = until(scene, node, PHASE_LIMIT, |replicas| {
             replicas.iter().filter(|of| of.trouble.is_empty()).map(|of| of.rows).sum::<u64>() >= self.rows
         });
-        phases.during("during", rebuilt).await.context("the rebuild did not finish")?;
+        let during = async { tokio::join!(rebuilt, leaders(fixture, &scene.clients[2])) };
+        let (rebuilt, leaders) = phases.during("during", during).await;
+        rebuilt.context("the rebuild did not finish")?;
+        let led = leaders.iter().filter(|(id, leader)| **id != ROOT_PARTITION && leader.0 == source).count();
+        ensure!(led > 0 || !self.isolation.alone, "the isolated node led no partition, so it sent no snapshot");
         let seconds = start.elapsed().as_secs_f64();
         phases.during("after", tokio::time::sleep(idle)).await;
         wait_until(fixture, Behind::Nothing, START_LIMIT).await?;
@@ -98,7 +116,13 @@ impl RebuildBench {
         let (rate, load_rate) = (self.rows as f64 / seconds, scene.load_rate());
         println!("load     {load_rate:.0} rows/s ({:.1} s)", scene.load_time.as_secs_f64());
         println!("rebuild  {rate:.0} rows/s ({seconds:.1} s), {:.2} x the load rate", rate / load_rate);
-        Ok(phases.failed() == 0 && phases.ratio("during") <= RATIO_MAX && rate >= load_rate)
+        println!("source   zone b led {led} of {} partitions", self.partitions);
+        let ratio_max = if self.isolation.alone { ISOLATED_RATIO_MAX } else { RATIO_MAX };
+        Ok(print_targets(&[
+            ("rebuild read p99 ratio", phases.ratio("during"), Target::AtMost(ratio_max)),
+            ("rebuild rate / load rate", rate / load_rate, Target::AtLeast(1.0)),
+            ("failed reads", phases.failed() as f64, Target::AtMost(0.0)),
+        ]))
     }
 }
 

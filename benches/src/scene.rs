@@ -1,6 +1,7 @@
 //! A cluster with rows in it: what most measurements begin with.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -11,16 +12,18 @@ use crate::cpu;
 use crate::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
 use crate::health::{Behind, wait_until};
 use crate::machine::{Cores, Place};
+use crate::preload::{RowsByPartition, load};
 use crate::rows::Picks;
-use crate::workload::{Keys, Reads, Shape};
-use crate::writes::{Load, RowsByPartition};
+use crate::workload::{Keys, Reads, Shape, VERSION};
+use crate::writes::versions;
 
 /// How long the zones may take to have all rows that were loaded.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 /// Rows that are looked for in each zone after the load.
 const LOOKED_FOR: usize = 1_000;
 /// After writes the nodes are looked at so often, for so long each time, until they take less than this share of a core.
-const QUIET_LOOKS: usize = 40;
+// An unoptimized node may never get that idle, and its results are void anyway.
+const QUIET_LOOKS: usize = if cfg!(debug_assertions) { 2 } else { 40 };
 const QUIET_LOOK: Duration = Duration::from_secs(1);
 const QUIET_SHARE: f64 = 0.1;
 /// How long a read that nobody times may take.
@@ -36,6 +39,8 @@ pub struct Scene {
     pub by_partition: Arc<RowsByPartition>,
     /// A client in each zone, in the order of [`ZONES`].
     pub clients: Vec<BenchClient>,
+    /// The version of the next write.
+    pub versions: Arc<AtomicU64>,
     /// How long the load took.
     pub load_time: Duration,
 }
@@ -87,7 +92,7 @@ impl Scene {
         }
         shape.define(&clients[0]).await?;
         let by_partition = Arc::new(RowsByPartition::of(&clients[0], rows).await?);
-        Ok(Self { shape, rows, by_partition, clients, load_time: Duration::ZERO })
+        Ok(Self { shape, rows, by_partition, clients, versions: versions(), load_time: Duration::ZERO })
     }
 
     #[allow(clippy::disallowed_methods)] // a measurement is in true time
@@ -95,7 +100,7 @@ impl Scene {
         let nodes = fixture.processes()?;
         nodes.iter().try_for_each(|node| cores.place(*node, Place::All))?;
         let start = Instant::now();
-        Load::run(&self.clients[0], self.by_partition.clone(), self.shape).await?;
+        load(&self.clients[0], self.shape, self.by_partition.batches(self.shape), VERSION).await?;
         self.load_time = start.elapsed();
         nodes.iter().try_for_each(|node| cores.place(*node, Place::First))
     }
@@ -133,11 +138,18 @@ impl Scene {
 
 /// Waits until these processes are nearly idle, or the time is over.
 pub async fn quiet(nodes: &[u32]) -> anyhow::Result<()> {
+    quiet_for(nodes, QUIET_LOOK).await
+}
+
+/// The same with another sampling interval.
+pub async fn quiet_for(nodes: &[u32], interval: Duration) -> anyhow::Result<()> {
+    // A larger cluster uses more CPU when idle.
+    let share = QUIET_SHARE * nodes.len().div_ceil(ZONES.len()).isqrt() as f64;
     let all = || nodes.iter().map(|node| cpu::of_process(*node)).sum::<anyhow::Result<Duration>>();
     for _ in 0..QUIET_LOOKS {
         let before = all()?;
-        tokio::time::sleep(QUIET_LOOK).await;
-        if all()? - before < QUIET_LOOK.mul_f64(QUIET_SHARE) {
+        tokio::time::sleep(interval).await;
+        if all()? - before <= interval.mul_f64(share) {
             break;
         }
     }

@@ -8,6 +8,7 @@ use anyhow::ensure;
 use clap::Args;
 
 use crate::files::LoadBench;
+use crate::fixture::default_partitions;
 use crate::load::{Service, closed_loop};
 use crate::machine::Cores;
 use crate::peers::echo::{Echo, Over};
@@ -20,8 +21,6 @@ use crate::workloads::{self, Sizes, reason};
 
 /// Rows, of clusters and of Redis.
 const ROWS: u64 = 20_000;
-/// Partitions of a cluster: fewer than by default, since much of a second would be their forming.
-const PARTITIONS: u64 = 16;
 /// Zones are so far apart in one of the two rounds.
 const ONE_WAY: Duration = Duration::from_micros(500);
 /// How long each runs.
@@ -53,7 +52,13 @@ async fn smoke(cores: &Cores, without_redis: bool) -> anyhow::Result<()> {
     let store = StoreBench { rows: ROWS, reads: 100, repetitions: 1, json: true };
     store.run().map_err(anyhow::Error::msg)?;
     LoadBench { rows: ROWS, repetitions: 1, dir: None, json: true }.run()?;
-    let sizes = Sizes { rows: ROWS, seconds: TIME.as_secs(), partitions: PARTITIONS, one_way: ONE_WAY };
+    let sizes = Sizes {
+        rows: ROWS,
+        seconds: TIME.as_secs(),
+        narrow_rows: None,
+        partitions: default_partitions(),
+        one_way: ONE_WAY,
+    };
     for run in workloads::measure(sizes, cores).await? {
         println!("{}: {} answers, {} compared, {} failed", run.name, run.answered, run.checked, run.failed);
         ensure!(run.void.is_none(), "{}: {}", run.name, run.void.unwrap_or_default());

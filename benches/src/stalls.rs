@@ -85,9 +85,9 @@ impl Stalls {
     pub fn told(&self, run: Duration) -> String {
         let Self { count, longest, lost } = *self;
         match count {
-            0 => format!("The machine never stood still for {GOOD:?}."),
+            0 => format!("No machine stall exceeded {GOOD:?}."),
             _ => format!(
-                "Stalls of the machine of over {GOOD:?}: {count}, the longest {} ms; {:.3} % of the calls were due too early in one to be in time.",
+                "Machine stalls over {GOOD:?}: {count}, the longest {} ms; they made {:.3} % of the calls late.",
                 longest.as_millis(),
                 100.0 * lost.div_duration_f64(run)
             ),

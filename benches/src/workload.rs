@@ -1,9 +1,12 @@
 //! What is read: shapes of rows and requests, and how answers are judged.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use clap::ValueEnum;
-use stoa_client::{Client, Group, ReadOptions, Rows, RowsError, View, ViewAnswer};
+use stoa_client::{
+    Client, Group, GroupWriter, ReadOptions, Rows, RowsError, View, ViewAnswer, WriteRow, WriterOptions,
+};
 use stoa_env::Transport;
 use stoa_protocol::catalog::{
     Definition, Entity, Feature, GroupDefinition, KeyColumn, ProjectDefinition, ViewDefinition, ViewFeatureDefinition,
@@ -24,7 +27,7 @@ pub const KEY: &str = "id";
 /// The version of all rows that are loaded, and their event time. Rows that are written later have later ones.
 pub const VERSION: i64 = 1;
 /// How long definitions may take.
-const APPLY_LIMIT: Duration = Duration::from_secs(10);
+const APPLY_LIMIT: Duration = Duration::from_secs(60);
 /// Every so many answers one is checked, value by value; of the others, only that they are complete.
 const CHECK_EVERY: u64 = 16;
 
@@ -94,6 +97,20 @@ impl Shape {
             true => vec![Value::FixedArray(self.floats_of(id, version).collect())],
             false => self.floats_of(id, version).map(Value::Float32).collect(),
         }
+    }
+
+    /// These rows in a version, for [`Self::writer`].
+    pub fn write_rows(&self, ids: impl IntoIterator<Item = u64>, version: i64) -> Vec<WriteRow> {
+        let values = |id| Some(self.values(id, version));
+        let row = |id| WriteRow { key: vec![key_value(id)], event_time: version, sequence: 0, values: values(id) };
+        ids.into_iter().map(row).collect()
+    }
+
+    /// A writer of all features of the group.
+    pub async fn writer<T: Transport>(client: &Client<T>, options: WriterOptions) -> anyhow::Result<GroupWriter<T>> {
+        let group = Self::group(client).await?;
+        let features = Vec::from_iter(group.definition().features.iter().map(|feature| feature.name.as_str()));
+        Ok(group.writer(&features, options)?)
     }
 
     /// The group, of whatever shape.
@@ -196,6 +213,9 @@ pub struct Reads<T: Transport> {
     shape: Shape,
     keys: Keys,
     options: ReadOptions,
+    is_decoded: bool,
+    reads: AtomicU64,
+    requests: AtomicU64,
 }
 
 /// Reads through several clients in turn.
@@ -224,6 +244,11 @@ pub enum Keys {
 }
 
 impl Keys {
+    /// Those of the write with this version. They are independent of the keys of reads and of other writes.
+    pub fn written(&self, version: u64, count: usize) -> Vec<u64> {
+        self.of(crate::rows::mix(version) >> 16, count)
+    }
+
     /// Those of request `n`, the same in every run.
     fn of(&self, n: u64, count: usize) -> Vec<u64> {
         match self {
@@ -248,7 +273,17 @@ impl<T: Transport> Reads<T> {
         options: ReadOptions,
     ) -> anyhow::Result<Self> {
         let view = client.view(&format!("{PROJECT}/{name}@1")).await?;
-        Ok(Self { view, shape, keys, options })
+        Ok(Self { view, shape, keys, options, is_decoded: false, reads: 0.into(), requests: 0.into() })
+    }
+
+    /// Also copies every response into a matrix, as the input of a model.
+    pub fn decoded(self) -> Self {
+        Self { is_decoded: true, ..self }
+    }
+
+    /// The mean number of requests to nodes so far.
+    pub fn requests_per_read(&self) -> f64 {
+        self.requests.load(Ordering::Relaxed) as f64 / self.reads.load(Ordering::Relaxed) as f64
     }
 
     /// Also computes [ten on-demand features](expressions::ten).
@@ -269,6 +304,11 @@ impl<T: Transport> Reads<T> {
     async fn read(&self, n: u64) -> Result<Outcome, Box<dyn std::error::Error + Send + Sync>> {
         let ids = self.keys.of(n, self.shape.rows);
         let answer = self.get(&ids).await?;
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.requests.fetch_add(answer.stats().requests.into(), Ordering::Relaxed);
+        if self.is_decoded {
+            std::hint::black_box(answer.matrix(&Vec::from_iter(answer.columns()), f32::NAN));
+        }
         if !answer.is_complete() {
             return Ok(Outcome::Failed(format!(
                 "the answer is not complete: {:?}, {:?}",

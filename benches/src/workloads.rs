@@ -10,24 +10,24 @@ use serde_json::json;
 use stoa::local_cluster::ZONES;
 use stoa_client::ReadOptions;
 
-use crate::fixture::{BenchTransport, Fixture, FixtureOptions};
-use crate::load::{Pace, Schedule, Service, Summary, closed_loop, open_loop};
+use crate::fixture::{BenchTransport, Fixture, FixtureOptions, default_partitions};
+use crate::load::{Pace, Schedule, Service, Summary, closed_loop_drained, open_loop};
 use crate::machine::{self, Cores};
 use crate::measure::{Measured, closed, micros, open};
-use crate::process::{interruptible, say};
+use crate::process::{interruptible, on_thread, say};
 use crate::ranking::Ranking;
 use crate::report::figures::runs_table;
 use crate::report::model::{Report, Run};
 use crate::rows::Zipf;
 use crate::scene::{Scene, parse_time};
 use crate::workload::{Keys, Reads, Shape, Workload};
-use crate::writes::{PreparedWrites, Writes, versions};
+use crate::writes::{Ledger, OPTIONS, Writes};
 use crate::ycsb::{self, Ycsb};
 
 /// Rows of a request, in the workload `batch`.
 const BATCHES: [usize; 6] = [1, 10, 100, 250, 500, 1_000];
 /// Requests under way at once.
-const CALLERS: usize = 32;
+pub const CALLERS: usize = 32;
 /// Writes under way at once, and rows of each, where all that can be written is written.
 const WRITERS: usize = 16;
 const WRITE_ROWS: usize = 1_000;
@@ -44,11 +44,14 @@ pub struct Sizes {
     /// Number of rows to load. The widest workload uses a tenth as many.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(5_000..=50_000_000))]
     pub rows: u64,
+    /// Number of rows for the workloads with 48 features, which need more to exceed the CPU cache. Default: --rows.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(5_000..=50_000_000))]
+    pub narrow_rows: Option<u64>,
     /// Seconds to measure each workload, in both the open and the closed loop.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     pub seconds: u64,
     /// Number of partitions.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=256))]
+    #[arg(long, default_value_t = default_partitions(), value_parser = clap::value_parser!(u64).range(1..=256))]
     pub partitions: u64,
     /// Emulated one-way latency between zones, with 10% jitter.
     #[arg(long, default_value = "0.5ms", value_parser = parse_time)]
@@ -75,6 +78,7 @@ impl WorkloadsCommand {
             run: "workloads".to_owned(),
             machine: machine::describe(&cores),
             options: json!({
+                "narrow_rows": self.sizes.narrow_rows,
                 "rows": self.sizes.rows, "seconds": self.sizes.seconds, "partitions": self.sizes.partitions,
                 "one_way_us": self.sizes.one_way.as_micros() as u64, "optimised": !cfg!(debug_assertions),
             }),
@@ -95,7 +99,7 @@ impl WorkloadsCommand {
 pub async fn measure(sizes: Sizes, cores: &Cores) -> anyhow::Result<Vec<Run>> {
     let options = || FixtureOptions::new(sizes.partitions).apart(sizes.one_way, sizes.one_way / 10);
     let rows = sizes.rows;
-    let vectors = (Workload::Vectors.shape(0), rows);
+    let vectors = (Workload::Vectors.shape(0), sizes.narrow_rows.unwrap_or(rows));
     let mut runs = Scene::with(options(), cores, vectors, async |f, scene| narrow(sizes, f, scene).await).await?;
     for (workload, rows) in [(Workload::Wide, rows / WIDE_DIVISOR), (Workload::Embeddings, rows)] {
         let shape = workload.shape(0);
@@ -128,25 +132,28 @@ async fn narrow(sizes: Sizes, fixture: &Fixture, scene: &Scene) -> anyhow::Resul
         let shape = Workload::Batch.shape(batch);
         runs.push(reads(sizes, fixture, scene, &format!("batch of {batch}"), shape, uniform).await?);
     }
-    let versions = versions();
     let time = Duration::from_secs(sizes.seconds);
-    let writes = Writes::new(&scene.clients[0], scene.by_partition.clone(), scene.shape, WRITE_ROWS, versions.clone());
-    let ingest = closed_loop(Arc::new(writes), WRITERS, time / 5, time).await;
+    let writes = Writes::uniform(&fixture.client(ZONES[0]).await?, scene, WRITE_ROWS).await?;
+    let ingest = closed_loop_drained(writes.clone(), WRITERS, time).await;
     runs.push(run_of(&format!("ingest, batches of {WRITE_ROWS}"), &ingest, WRITE_ROWS, Loop::Closed));
     let service = Arc::new(service(scene, scene.shape, uniform).await?);
     let schedule = Schedule { rate: 200, warm_up: time / 5, measured: time };
-    // Made before: the reads would wait for their making.
-    let writes = PreparedWrites::new(&scene.clients[0], &scene.by_partition, scene.shape, WRITE_ROWS, &versions);
-    let ingest = closed_loop(Arc::new(writes), WRITERS, time / 5, time);
+    let ingest = closed_loop_drained(writes.clone(), WRITERS, schedule.warm_up + time);
+    let ingest = on_thread(async move {
+        // The reader shares this core.
+        rustix::process::setpriority_process(None, 19)?;
+        Ok(ingest.await)
+    });
     let (read, written) = tokio::join!(open_loop(service, schedule, Pace::Timer), ingest);
+    writes.ledger.verify(&scene.clients[0]).await?;
     runs.push(run_of("vectors beside full ingest", &read, scene.shape.rows, Loop::Open));
-    runs.push(run_of("ingest beside vectors", &written, WRITE_ROWS, Loop::Closed));
+    runs.push(run_of("ingest beside vectors", &written?, WRITE_ROWS, Loop::Closed));
     Ok(runs)
 }
 
 async fn service(scene: &Scene, shape: Shape, keys: Keys) -> anyhow::Result<Reads<BenchTransport>> {
     let options = ReadOptions { deadline: DEADLINE, ..ReadOptions::default() };
-    Reads::new(&scene.clients[0], shape, keys, options).await
+    Reads::new(&scene.clients[0], shape, keys, options).await.map(Reads::decoded)
 }
 
 async fn reads(
@@ -161,18 +168,13 @@ async fn reads(
 }
 
 async fn ycsb_all(sizes: Sizes, fixture: &Fixture, scene: &Scene) -> anyhow::Result<Vec<Run>> {
-    let (zipf, versions, mut runs) = (Zipf::new(scene.rows, ycsb::THETA), versions(), Vec::new());
+    let (keys, mut runs) = (Keys::Zipf(Zipf::new(scene.rows, ycsb::THETA)), Vec::new());
     for (name, read_percent) in YCSB {
-        let service = Ycsb {
-            reads: service(scene, scene.shape, Keys::Zipf(zipf)).await?,
-            client: scene.clients[0].clone(),
-            rows: scene.by_partition.clone(),
-            zipf,
-            read_percent,
-            versions: versions.clone(),
-        };
+        let writes = Writes::new(&scene.clients[..1], Ledger::new(scene, keys, 1), OPTIONS).await?;
+        let service = Ycsb { reads: service(scene, scene.shape, keys).await?, writes: writes.clone(), read_percent };
         let name = format!("YCSB {name}, {read_percent} % reads");
         runs.push(both(sizes, fixture, &name, Arc::new(service), 1).await?);
+        writes.ledger.verify(&scene.clients[0]).await?;
     }
     Ok(runs)
 }
@@ -190,14 +192,17 @@ async fn both<S: Service>(
     let peak: Measured = closed(service.clone(), CALLERS, time, &[server]).await?;
     let rate = (peak.summary.rate / 2.0).max(1.0) as u32;
     let calm = open(service, Schedule { rate, warm_up: time / 5, measured: time }, &[server]).await?;
-    let mut run = run_of(name, &calm.summary, rows, Loop::Open);
-    run.rate = peak.summary.rate;
-    run.rows_per_s = peak.summary.rate * rows as f64;
-    run.void = run.void.or(reason(&peak.summary));
+    let mut run = peak_and_latency(name, &peak.summary, &calm.summary, rows);
     run.more.insert("nearest_node_us_per_request".to_owned(), peak.server_us());
     run.more.insert("nearest_node_share_of_core".to_owned(), peak.server);
     run.more.insert("client_share_of_core".to_owned(), peak.client);
     Ok(run)
+}
+
+/// The throughput of a closed loop with the latency of an open one.
+pub fn peak_and_latency(name: &str, peak: &Summary, paced: &Summary, rows: usize) -> Run {
+    let run = run_of(name, paced, rows, Loop::Open);
+    Run { rate: peak.rate, rows_per_s: peak.rate * rows as f64, void: run.void.or(reason(peak)), ..run }
 }
 
 /// How requests came.

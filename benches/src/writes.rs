@@ -1,263 +1,170 @@
-//! Writes through the client: batches of rows of one partition each, whole rows, every write of a row newer than the one before.
-//! The event time of a row is its version, from which all its values follow: whoever reads it can check it.
+//! Writes of random keys through the public API, and their verification.
+//!
+//! Each write has a new version. The version selects its keys, is the event time of its rows and determines their
+//! values, so that any reader can verify a row.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
-
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use stoa_client::{Client, OnLostAnswer, WriteOptions};
-use stoa_env::Transport;
-use stoa_protocol::key::{encode_key, key_prefix, partition_hash};
-use stoa_protocol::{ClusterMap, FeatureGroup, PartitionId, RowBatch, RowBatchBuilder};
+use anyhow::{anyhow, ensure};
+use stoa_client::{BufferedWriter, GroupWriter, OnLostAnswer, ReadLevel, ReadOptions, WriterOptions};
 
+use crate::fixture::{BenchClient, BenchTransport};
 use crate::load::{Outcome, Service};
-use crate::rows::key_value;
-use crate::workload::{Shape, VERSION};
+use crate::preload::RowsByPartition;
+use crate::scene::Scene;
+use crate::workload::{Keys, Reads, Shape, VERSION};
 
-/// How long one batch may take.
-const DEADLINE: Duration = Duration::from_secs(10);
+/// The defaults with a longer deadline, so that a slow write lowers the result instead of failing.
+pub const OPTIONS: WriterOptions =
+    WriterOptions { deadline: Duration::from_secs(30), session: None, on_lost_answer: OnLostAnswer::Report };
+/// The most recent writes that are remembered for verification: 8 MiB.
+const REMEMBERED_MAX: usize = 1 << 20;
+/// About this many rows are read back, in reads of the second size.
+const VERIFIED_ROWS: usize = 10_000;
+const READ_ROWS: usize = 1_000;
+/// The caller of a buffered writer waits while it holds this much.
+const BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Rows of a group, by the partition that they lie in.
-pub struct RowsByPartition {
-    /// The group.
-    pub group: Arc<FeatureGroup>,
-    map: Arc<ClusterMap>,
-    parts: Vec<(PartitionId, Vec<u32>)>,
-}
-
-impl RowsByPartition {
-    /// The rows below `rows` of the benchmark's group, by the map that the client has.
-    pub async fn of<T: Transport>(client: &Client<T>, rows: u64) -> anyhow::Result<Self> {
-        let group = Arc::new(Shape::group(client).await?.definition().clone());
-        let map = client.map();
-        let set = map.set(group.set).with_context(|| format!("the map has no set {}", group.set))?;
-        let parts: Vec<(PartitionId, Vec<u32>)> = set.partitions.iter().map(|part| (part.id, Vec::new())).collect();
-        let mut all = Self { group, map: map.clone(), parts };
-        for id in 0..u32::try_from(rows).context("no more than 2^32 rows")? {
-            let partition = all.partition_of(id.into())?;
-            let part = all.parts.iter_mut().find(|(id, _)| *id == partition).expect("it is one of the set's");
-            part.1.push(id);
-        }
-        ensure!(
-            all.parts.iter().all(|(_, ids)| !ids.is_empty()),
-            "{rows} rows are too few: a partition has none of them"
-        );
-        Ok(all)
-    }
-
-    /// The partition of a row.
-    pub fn partition_of(&self, id: u64) -> anyhow::Result<PartitionId> {
-        let types = self.group.entity.key_types();
-        let mut key = Vec::new();
-        encode_key(&types, &[key_value(id)], &mut key)?;
-        let hash = partition_hash(key_prefix(&types, &key, usize::from(self.group.entity.partition_by))?);
-        let set = self.map.set(self.group.set).context("the map had the set")?;
-        Ok(set.partition_of(hash).context("the set has no partition")?.id)
-    }
-
-    /// The partitions and their rows.
-    pub fn parts(&self) -> &[(PartitionId, Vec<u32>)] {
-        &self.parts
-    }
-
-    /// A batch of rows of these numbers in this version.
-    pub fn batch(&self, shape: Shape, ids: impl Iterator<Item = u32>, version: i64) -> RowBatch {
-        let types = self.group.entity.key_types();
-        let features: Vec<u16> = (0..self.group.features.len() as u16).collect();
-        let mut builder = RowBatchBuilder::new(&self.group, &features);
-        let mut key = Vec::new();
-        for id in ids {
-            key.clear();
-            encode_key(&types, &[key_value(id.into())], &mut key).expect("an integer key always fits");
-            let values = shape.values(id.into(), version);
-            builder.upsert(&key, version, 0, &values).expect("the values are of the group's types");
-        }
-        builder.finish().expect("a batch of the benchmark has rows")
-    }
-}
-
-/// Batches of `batch` rows, each of one partition, the partitions in turn.
-pub struct Writes<T: Transport> {
-    client: Client<T>,
-    rows: Arc<RowsByPartition>,
-    shape: Shape,
-    batch: usize,
-    /// The version of the next batch: newer than all before, of this service and of others that had the same source.
-    versions: Arc<AtomicU64>,
-}
-
-/// Where writers of one group take versions from.
+/// The counter from which all writers of a feature group take their versions.
 pub fn versions() -> Arc<AtomicU64> {
     Arc::new(AtomicU64::new(VERSION as u64 + 1))
 }
 
-impl<T: Transport> Writes<T> {
-    /// Through this client.
-    pub fn new(
-        client: &Client<T>,
-        rows: Arc<RowsByPartition>,
-        shape: Shape,
-        batch: usize,
-        versions: Arc<AtomicU64>,
-    ) -> Self {
-        Self { client: client.clone(), rows, shape, batch, versions }
-    }
-
-    /// Writes one row in a version.
-    pub async fn one(
-        client: &Client<T>,
-        rows: &RowsByPartition,
-        shape: Shape,
-        id: u64,
-        version: i64,
-    ) -> anyhow::Result<()> {
-        let batch = rows.batch(shape, std::iter::once(u32::try_from(id)?), version);
-        let options = WriteOptions { deadline: DEADLINE, on_lost_answer: OnLostAnswer::Resend, step: None };
-        let answer = client.write(rows.partition_of(id)?, &batch, &options).await?;
-        ensure!(answer.applied == 1 || answer.repeated, "row {id} was not written: {answer:?}");
-        Ok(())
-    }
-
-    async fn write(&self, n: u64) -> Result<Outcome, stoa_client::WriteError> {
-        let parts = self.rows.parts();
-        let (partition, ids) = &parts[(n % parts.len() as u64) as usize];
-        let from = (n / parts.len() as u64) as usize * self.batch;
-        let ids = (from..from + self.batch.min(ids.len())).map(|at| ids[at % ids.len()]);
-        let version = self.versions.fetch_add(1, Ordering::Relaxed) as i64;
-        let batch = self.rows.batch(self.shape, ids, version);
-        let rows = batch.rows();
-        let options = WriteOptions { deadline: DEADLINE, on_lost_answer: OnLostAnswer::Resend, step: None };
-        let answer = self.client.write(*partition, &batch, &options).await?;
-        // Two batches with the same row may pass each other: the older one then changes nothing, and says so.
-        match answer.applied as usize + answer.older.len() == rows {
-            true => Ok(Outcome::Answered { checked: true }),
-            false => Ok(Outcome::Wrong(format!("write {n}: of {rows} rows {answer:?}"))),
-        }
-    }
-}
-
-impl<T: Transport> Service for Writes<T> {
-    async fn call(&self, n: u64) -> Outcome {
-        self.write(n).await.unwrap_or_else(|error| Outcome::Failed(error.to_string()))
-    }
-}
-
-/// Loads all rows once, in version [`VERSION`], `batch` rows a call and many calls side by side.
-pub struct Load<T: Transport> {
-    client: Client<T>,
-    rows: Arc<RowsByPartition>,
+/// Chooses the rows of each write, and remembers what was written.
+pub struct Ledger {
+    /// Its `rows` are those of one write.
     shape: Shape,
-    version: i64,
-    calls: Vec<(usize, usize)>,
+    keys: Keys,
+    versions: Arc<AtomicU64>,
+    written: Mutex<VecDeque<i64>>,
 }
 
-/// Rows of one call that loads: some 200 KiB at 48 Float32.
-const LOAD_ROWS: usize = 1_000;
-/// Batches that are made before: 100 MB of 1,000 rows of 48 Float32.
-const PREPARED: usize = 512;
-/// Bytes of one call that loads, at the most.
-const LOAD_BYTES: usize = 512 << 10;
-/// Calls side by side.
-const LOAD_CALLERS: usize = 16;
-/// How long one call that loads may take, over all its attempts.
-const LOAD_LIMIT: Duration = Duration::from_secs(120);
-/// Between two attempts.
-const LOAD_PAUSE: Duration = Duration::from_millis(200);
-
-impl<T: Transport> Load<T> {
-    /// Loads the rows.
-    ///
-    /// # Errors
-    /// What the first call said that failed.
-    pub async fn run(client: &Client<T>, rows: Arc<RowsByPartition>, shape: Shape) -> anyhow::Result<()> {
-        Self::run_in(client, rows, shape, VERSION).await
+impl Ledger {
+    pub fn new(scene: &Scene, keys: Keys, batch: usize) -> Self {
+        let shape = Shape { rows: batch, ..scene.shape };
+        Self { shape, keys, versions: scene.versions.clone(), written: Mutex::default() }
     }
 
-    /// The same in another version.
-    pub async fn run_in(
-        client: &Client<T>,
-        rows: Arc<RowsByPartition>,
-        shape: Shape,
-        version: i64,
-    ) -> anyhow::Result<()> {
-        let batch = LOAD_ROWS.min(LOAD_BYTES / (usize::from(shape.floats) * 4)).max(1);
-        let longest = rows.parts().iter().map(|(_, ids)| ids.len()).max().unwrap_or(0);
-        let starts = (0..longest).step_by(batch);
-        let calls = starts.flat_map(|from| (0..rows.parts().len()).map(move |part| (part, from)));
-        let calls = calls.filter(|(part, from)| *from < rows.parts()[*part].1.len()).collect();
-        let load = Arc::new(Self { client: client.clone(), rows, shape, version, calls });
-        let (next, mut tasks) = (Arc::new(AtomicU64::new(0)), stoa_env::JoinSet::new());
-        for _ in 0..LOAD_CALLERS {
-            let (load, next) = (load.clone(), next.clone());
-            tasks.spawn(async move {
-                while let Some(&(part, from)) = load.calls.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
-                    load.call(part, from, batch).await?;
-                }
-                anyhow::Ok(())
-            });
-        }
-        while let Some(ended) = tasks.join_next().await {
-            ended??;
-        }
-        Ok(())
+    /// Reads back a sample of the writes, including the last, and returns the number of rows verified.
+    pub async fn verify(&self, client: &BenchClient) -> anyhow::Result<u64> {
+        let level = ReadLevel::Linearizable { by: Default::default() };
+        let options = ReadOptions { level, deadline: OPTIONS.deadline, ..ReadOptions::default() };
+        self.verify_with(&Reads::new(client, self.shape, self.keys, options).await?).await
     }
 
-    /// Rows that are loaded twice are the same rows: so a call whose outcome is open is made again.
-    async fn call(&self, part: usize, from: usize, batch: usize) -> anyhow::Result<()> {
-        let (partition, ids) = &self.rows.parts()[part];
-        let ids = ids[from..ids.len().min(from + batch)].iter().copied();
-        let batch = self.rows.batch(self.shape, ids, self.version);
-        let options = WriteOptions { deadline: DEADLINE, on_lost_answer: OnLostAnswer::Resend, step: None };
-        let start = Instant::now();
-        loop {
-            match self.client.write(*partition, &batch, &options).await {
-                Ok(_) => return Ok(()),
-                Err(error) if start.elapsed() > LOAD_LIMIT => return Err(error).context("loading rows"),
-                Err(_) => tokio::time::sleep(LOAD_PAUSE).await,
+    /// The same with the caller's read options.
+    pub async fn verify_with(&self, reads: &Reads<BenchTransport>) -> anyhow::Result<u64> {
+        let sample = self.sample();
+        for rows in sample.chunks(READ_ROWS) {
+            let ids = Vec::from_iter(rows.iter().map(|(id, _)| *id));
+            let answer = reads.get(&ids).await.map_err(|error| anyhow!(error))?;
+            self.shape.compare(&ids, &answer).map_err(anyhow::Error::msg)?;
+            for (at, (id, version)) in rows.iter().enumerate() {
+                let found = answer.event_time(at, 0);
+                ensure!(found >= Some(*version), "row {id} has version {found:?}, but {version} was acknowledged");
             }
         }
-    }
-}
-
-/// Batches that were made before, sent again and again: for writes beside reads of the same process, which the making of a batch
-/// would hold up.
-pub struct PreparedWrites<T: Transport> {
-    client: Client<T>,
-    batches: Vec<(PartitionId, RowBatch)>,
-    on_lost_answer: OnLostAnswer,
-}
-
-impl<T: Transport> PreparedWrites<T> {
-    /// As many batches as fit into some hundred MB, of `batch` rows each, of all partitions in turn.
-    pub fn new(client: &Client<T>, rows: &RowsByPartition, shape: Shape, batch: usize, versions: &AtomicU64) -> Self {
-        let batches = (0..PREPARED).map(|n| {
-            let (partition, ids) = &rows.parts()[n % rows.parts().len()];
-            let from = n / rows.parts().len() * batch;
-            let ids = (from..from + batch.min(ids.len())).map(|at| ids[at % ids.len()]);
-            (*partition, rows.batch(shape, ids, versions.fetch_add(1, Ordering::Relaxed) as i64))
-        });
-        Self { client: client.clone(), batches: batches.collect(), on_lost_answer: OnLostAnswer::Resend }
+        Ok(sample.len() as u64)
     }
 
-    /// A call whose answer is late sends no second copy, so each is one entry of a log.
-    pub fn without_resending(self) -> Self {
-        Self { on_lost_answer: OnLostAnswer::Report, ..self }
+    fn sample(&self) -> Vec<(u64, i64)> {
+        let written = self.written.lock().expect("nothing panics under the lock");
+        let step = (written.len() * self.shape.rows).div_ceil(VERIFIED_ROWS).max(1);
+        let rows = |&version| self.ids(version).into_iter().map(move |id| (id, version));
+        written.iter().rev().step_by(step).flat_map(rows).collect()
     }
-}
 
-impl<T: Transport> Service for PreparedWrites<T> {
-    async fn call(&self, n: u64) -> Outcome {
-        let (partition, batch) = &self.batches[n as usize % self.batches.len()];
-        let options = WriteOptions { deadline: DEADLINE, on_lost_answer: self.on_lost_answer, step: None };
-        match self.client.write(*partition, batch, &options).await {
-            Ok(answer) if answer.applied as usize + answer.older.len() == batch.rows() => {
-                Outcome::Answered { checked: true }
-            }
-            Ok(answer) => Outcome::Wrong(format!("write {n}: of {} rows {answer:?}", batch.rows())),
-            Err(error) => Outcome::Failed(error.to_string()),
+    fn next_version(&self) -> i64 {
+        self.versions.fetch_add(1, Ordering::Relaxed) as i64
+    }
+
+    fn ids(&self, version: i64) -> Vec<u64> {
+        self.keys.written(version as u64, self.shape.rows)
+    }
+
+    fn record(&self, version: i64) {
+        let mut written = self.written.lock().expect("nothing panics under the lock");
+        if written.len() == REMEMBERED_MAX {
+            written.pop_front();
         }
+        written.push_back(version);
+    }
+}
+
+/// Calls of [`GroupWriter::write_rows`], each through the client with the fewest calls in flight.
+pub struct Writes {
+    pub ledger: Ledger,
+    writers: Vec<Arc<GroupWriter<BenchTransport>>>,
+}
+
+impl Writes {
+    pub async fn new(clients: &[BenchClient], ledger: Ledger, options: WriterOptions) -> anyhow::Result<Arc<Self>> {
+        let mut writers = Vec::new();
+        for client in clients {
+            writers.push(Arc::new(Shape::writer(client, options).await?));
+        }
+        Ok(Arc::new(Self { ledger, writers }))
+    }
+
+    /// Batches of uniformly random rows, through one client.
+    pub async fn uniform(client: &BenchClient, scene: &Scene, batch: usize) -> anyhow::Result<Arc<Self>> {
+        Self::new(std::slice::from_ref(client), Ledger::new(scene, Keys::Uniform(scene.rows), batch), OPTIONS).await
+    }
+
+    async fn write(&self) -> anyhow::Result<Outcome> {
+        let writer = self.writers.iter().min_by_key(|of| Arc::strong_count(of)).expect("there is a client").clone();
+        let version = self.ledger.next_version();
+        let rows = self.ledger.shape.write_rows(self.ledger.ids(version), version);
+        let mut acknowledged = 0;
+        for batch in writer.write_rows(&rows).await? {
+            // A newer write of the same key may have overtaken this one.
+            acknowledged += batch.result.map(|answer| answer.applied as usize + answer.older.len())?;
+        }
+        if acknowledged != rows.len() {
+            return Ok(Outcome::Wrong(format!("write {version}: {acknowledged} of {} rows acknowledged", rows.len())));
+        }
+        self.ledger.record(version);
+        Ok(Outcome::Answered { checked: true })
+    }
+}
+
+impl Service for Writes {
+    async fn call(&self, _: u64) -> Outcome {
+        self.write().await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
+    }
+}
+
+/// Calls of a [`BufferedWriter`]. Flush it before verifying.
+pub struct BufferedWrites {
+    pub ledger: Ledger,
+    pub writer: BufferedWriter<BenchTransport>,
+    rows: Arc<RowsByPartition>,
+}
+
+impl BufferedWrites {
+    pub async fn new(scene: &Scene, ledger: Ledger) -> anyhow::Result<Arc<Self>> {
+        let writer = Shape::group(&scene.clients[0]).await?.buffered_writer(OPTIONS.deadline);
+        Ok(Arc::new(Self { ledger, writer, rows: scene.by_partition.clone() }))
+    }
+
+    async fn write(&self) -> anyhow::Result<Outcome> {
+        // The writer's task shares this thread.
+        tokio::task::coop::consume_budget().await;
+        let version = self.ledger.next_version();
+        let has_room = self.writer.wait_for(|status| status.bytes < BUFFER_BYTES_MAX);
+        tokio::time::timeout(OPTIONS.deadline, has_room).await?;
+        let ids = self.ledger.ids(version).into_iter().map(|id| id as u32);
+        self.writer.submit(&[self.rows.batch(self.ledger.shape, ids, version)])?;
+        self.ledger.record(version);
+        Ok(Outcome::Answered { checked: true })
+    }
+}
+
+impl Service for BufferedWrites {
+    async fn call(&self, _: u64) -> Outcome {
+        self.write().await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
     }
 }

@@ -42,7 +42,7 @@ impl AggregatesBench {
         let cores = Cores::of_this_process()?;
         println!("machine  {}\noptions  {self:?}", machine::describe(&cores));
         let measure =
-            Fixture::with(FixtureOptions::new(16), &cores, async |fixture| self.measure(fixture, &cores).await);
+            Fixture::with(FixtureOptions::default(), &cores, async |fixture| self.measure(fixture, &cores).await);
         let all =
             tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interruptible(measure))?;
         for (name, side) in ["aggregates", "plain features", "Redis sorted sets"].into_iter().zip(&all) {

@@ -22,18 +22,16 @@ use crate::load::{
 use crate::machine::Cores;
 use crate::measure::micros;
 use crate::peers::echo::{Echo, Over};
+use crate::preload::write_one;
 use crate::process::step;
-use crate::profile::profile;
 use crate::report::model::{Event, Run, Timeline, ZoneRow};
 use crate::scene::Scene;
 use crate::stalls::{Stalls, Watch};
 use crate::workload::{Keys, Reads, Spread};
-use crate::writes::{Writes, versions};
+use crate::writes::versions;
 
 /// How far zones are apart, one way, and the jitter.
 pub const WAY: (Duration, Duration) = (Duration::from_micros(500), Duration::from_micros(50));
-/// Partitions.
-const PARTITIONS: u64 = 64;
 /// The least rate of P2.
 const RATE_MIN: u32 = 5_000;
 /// Share of the peak of P11, and its highest rate; it is about calls that fail, not about load.
@@ -130,13 +128,13 @@ impl SilentZone {
 
 /// Measures all of it.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
-    let options = FixtureOptions::new(PARTITIONS).apart(WAY.0, WAY.1);
+    let options = FixtureOptions::default().apart(WAY.0, WAY.1);
     Scene::with(options, cores, (shape(), plan.few_rows()), async |fixture, scene| {
         let patient = spread(scene, ReadOptions { deadline: PATIENT, ..ReadOptions::default() }).await?;
         let peak = closed_loop(patient.clone(), READERS, plan.repetition() / 5, plan.repetition()).await.rate;
         let server = fixture.cluster.process_id(node_a(fixture)?)?;
         let during = closed_loop(patient, READERS, Duration::ZERO, plan.repetition());
-        let (profile, _) = tokio::join!(profile(server, plan.repetition()), during);
+        let profile = plan.profile_under(server, during).await;
         let spread = spread(scene, ReadOptions::default()).await?;
         let share = |of: f64| (peak * of).max(1.0) as u32;
         step("latencies by zone");
@@ -255,7 +253,7 @@ async fn visible(plan: Plan, fixture: &Fixture, scene: &Scene) -> anyhow::Result
     for n in 0..plan.visible_writes() as u64 {
         let id = crate::rows::mix(n) % scene.rows;
         let version = versions.fetch_add(1, std::sync::atomic::Ordering::Relaxed) as i64;
-        Writes::one(&scene.clients[0], &scene.by_partition, scene.shape, id, version).await?;
+        write_one(&scene.clients[0], &scene.by_partition, scene.shape, id, version).await?;
         let acknowledged = Instant::now();
         let waits = readers.iter().map(|reads| until_seen(reads, id, version, acknowledged));
         let all = futures_util::future::join_all(waits).await;
@@ -376,7 +374,7 @@ async fn on_echo(
     let echo = cores.start_server(Echo::start(Over::Tls, bytes.down)).await?;
     let calls = Arc::new(echo.calls(bytes.up, READERS).await?);
     let (watch, schedule) =
-        (Watch::begin(cores), Schedule { rate, warm_up: Duration::ZERO, measured: plan.loss_run() });
+        (Watch::begin(cores), Schedule { rate, warm_up: Duration::ZERO, measured: plan.loss_run() / 2 });
     Ok((open_loop(calls, schedule, Pace::Exact).await, watch.end()))
 }
 

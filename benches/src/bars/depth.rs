@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use stoa_protocol::LogIndex;
 use stoa_store::{Command, Partition, PartitionReader, StoreOptions};
 
+use super::plan::Plan;
 use crate::layouts::{Layout, Near};
 use crate::machine::{Cores, Place};
 use crate::profile::profile;
@@ -36,6 +37,9 @@ pub struct DepthBench {
     /// Final number of rows.
     #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(200_000..=100_000_000))]
     rows: u64,
+    /// Also profile the reads.
+    #[arg(long)]
+    profile: bool,
 }
 
 /// What was found.
@@ -94,7 +98,9 @@ impl DepthBench {
         found.apply_rows_per_s = fill(&floats, &mut small, 0..part, 1);
         let (small, large) = (bench(part), bench(PARTS * part));
         time(&floats, (&small, &small_reader), (&large, &reader), &mut found)?;
-        found.reads_profile = profile_of_reads(&floats, &reader, &large)?;
+        if self.profile {
+            found.reads_profile = profile_of_reads(&floats, &reader, &large)?;
+        }
         let p99 = large.read_p99(&floats, &mut partition, &reader, &cores).map_err(anyhow::Error::msg)?;
         (found.p99_alone_us, found.p99_writes_us) = (p99.alone, p99.writes);
         found.applied_beside_reads = p99.applied_rows_per_s;
@@ -188,11 +194,12 @@ fn resident_bytes() -> anyhow::Result<u64> {
 }
 
 /// Runs it in a process of its own.
-pub async fn run_apart(rows: u64, cores: &Cores) -> anyhow::Result<Depth> {
+pub async fn run_apart(plan: Plan, cores: &Cores) -> anyhow::Result<Depth> {
     // It has the cores that this process has.
     cores.place(std::process::id(), Place::All)?;
     let mut command = tokio::process::Command::new(std::env::current_exe()?);
-    let out = command.args(["depth", "--rows", &rows.to_string()]).kill_on_drop(true).output().await?;
+    command.args(["depth", "--rows", &plan.depth_rows().to_string()]).args(plan.profiles.then_some("--profile"));
+    let out = command.kill_on_drop(true).output().await?;
     anyhow::ensure!(out.status.success(), "stoa-bench depth: {}", String::from_utf8_lossy(&out.stderr));
     Ok(serde_json::from_slice(&out.stdout)?)
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::big::PARTITIONS;
 use super::judge::repeat;
 use super::parts::{Bar, part, row};
 use super::plan::Plan;
@@ -17,7 +16,8 @@ use crate::machine::{Cores, Place};
 use crate::report::model::Row;
 
 /// What the row is about.
-pub const TITLE: &str = "a node with 64 partitions that nobody asks";
+pub const TITLE: &str = "an idle node with 64 partitions";
+const PARTITIONS: u64 = 64;
 
 /// A cluster that is left alone.
 pub struct Idle {

@@ -1,15 +1,16 @@
 //! The rows of P2 to P11, from what was measured. No measurement: figures come in as arguments.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::apart::{Apart, SilentZone, WAY};
-use super::big::{Big, WRITES};
+use super::big::Big;
 use super::depth::Depth;
+use super::durable;
 use super::kills::{How, Kills, LED_MIN};
 use super::parts::{Bar, part, ratio, row, side, void_if, void_row};
 use super::quiet::Quiet;
 use super::restart::{FAST_LIMIT, GIVE_UP, Restart};
+use crate::fixture::default_partitions;
 use crate::load::{GOOD, Summary};
 use crate::measure::Repetitions;
 use crate::report::model::{Part, Row};
@@ -34,10 +35,6 @@ pub fn repeat(id: &str) -> String {
     format!("cargo run --release -p stoa-bench -- bars --only {id} --json {}.json", id.to_lowercase())
 }
 
-fn missing<T>(of: &anyhow::Result<T>) -> Option<String> {
-    of.as_ref().err().map(|error| format!("{error:#}"))
-}
-
 /// Why a rate is void, if it may be that of the client.
 pub fn client_was_the_limit(all: &Repetitions) -> Option<String> {
     let busy = all.median(|one| one.client);
@@ -47,7 +44,7 @@ pub fn client_was_the_limit(all: &Repetitions) -> Option<String> {
 /// How busy both sides were.
 pub fn shares(server: &str, all: &Repetitions) -> String {
     let (server_share, client) = (all.median(|one| one.server) * 100.0, all.median(|one| one.client) * 100.0);
-    format!("{server} had its core for {server_share:.0} % of the time, the client its own for {client:.0} %")
+    format!("{server} used {server_share:.0} % of its core, and the client {client:.0} %")
 }
 
 /// The row, with a profile if it does not hold.
@@ -63,7 +60,10 @@ pub fn p2(apart: &Apart) -> Row {
     let void = run.void.clone().filter(|_| run.wrong > 0);
     let calm = apart.loss.calm_p99.as_secs_f64() * 1e3;
     let parts = vec![
-        void_if(part("calm p99", calm, "ms", (Bar::Below, ABOVE_WAY_MS, "ms above the delay")), void.clone()),
+        void_if(
+            part("p99 before the failure", calm, "ms", (Bar::Below, ABOVE_WAY_MS, "ms above the delay")),
+            void.clone(),
+        ),
         void_if(
             part(
                 "complete within 10 ms, whole run",
@@ -74,10 +74,10 @@ pub fn p2(apart: &Apart) -> Row {
             void,
         ),
     ];
-    let mut row = row("P2", "open loop, three zones apart, one goes silent half way", &repeat("P2"), parts);
+    let mut row = row("P2", "read latency with zone delay; one zone stops responding halfway", &repeat("P2"), parts);
     let told = |what: &str, zone: &SilentZone| {
         format!(
-            "{what}, {} requests/s for {:.0} s: calm p99 {:.2} ms; {:.3} % of {} calls were complete within {} ms, {:.2} % of those \
+            "{what}, {} requests/s for {:.0} s: p99 before the failure {:.2} ms; {:.3} % of {} calls were complete within {} ms, {:.2} % of those \
              in the {} s after the loss; {} failed; 99 % were sent within {:.2} ms of their time. {}",
             zone.rate,
             zone.time.as_secs_f64(),
@@ -93,15 +93,15 @@ pub fn p2(apart: &Apart) -> Row {
         )
     };
     row.notes = vec![
-        told("The bar's run", &apart.loss),
+        told("Target run", &apart.loss),
         match &apart.echo {
             Ok((run, stalls)) => format!(
-                "An echo over TLS of the same bytes, at the same rate for as long, and nothing lost: p99 {:.2} ms; {:.3} % of the calls were \
+                "An echo over TLS of the same bytes, at the same rate, for as long as the period before the failure: p99 {:.2} ms; {:.3} % of the calls were \
                  complete within {} ms. {}",
                 run.p99.as_secs_f64() * 1e3,
                 share(run.late_between(Duration::ZERO, Duration::MAX)),
                 GOOD.as_millis(),
-                stalls.told(apart.loss.time)
+                stalls.told(apart.loss.at)
             ),
             Err(error) => format!("The same load on an echo failed: {error:#}"),
         },
@@ -128,12 +128,12 @@ fn whole_share(zone: &SilentZone) -> f64 {
 }
 
 /// Bytes of a row.
-pub fn p3(depth: &Depth, node_bytes: Option<f64>) -> Row {
+pub fn p3(depth: &Depth, node_bytes: Option<[f64; 2]>) -> Row {
     let (rows, worst) = depth.bytes.iter().copied().max_by(|a, b| a.1.total_cmp(&b.1)).unwrap_or((0, f64::NAN));
     let limit = BYTES_FACTOR * VALUE_BYTES + BYTES_MORE;
     let parts = vec![part("bytes of a row", worst, "bytes", (Bar::AtMost, limit, "bytes: 1.15 x the values + 48"))];
     let mut row =
-        row("P3", "bytes a row, 48 Float32 with an Int64 key, under writes with a snapshot", &repeat("P3"), parts);
+        row("P3", "memory per row of 48 Float32 in one partition, during writes and a snapshot", &repeat("P3"), parts);
     let each = |of: &[(u64, f64)]| {
         of.iter().map(|(rows, bytes)| format!("{:.1} M: {bytes:.0}", *rows as f64 / 1e6)).collect::<Vec<_>>().join(", ")
     };
@@ -145,49 +145,32 @@ pub fn p3(depth: &Depth, node_bytes: Option<f64>) -> Row {
         ),
         format!("As the store accounts for it, without the snapshot: {}.", each(&depth.accounted)),
     ];
-    if let Some(bytes) = node_bytes {
-        row.notes
-            .push(format!("A whole node after its load has {bytes:.0} bytes a row resident, log buffers and all."));
+    if let Some([loaded, rewritten]) = node_bytes {
+        row.notes.push(format!(
+            "A whole node has {loaded:.0} resident bytes per row after its load, and {rewritten:.0} after sustained writes."
+        ));
     }
     row
 }
 
 /// Durable writes.
-pub fn p4(big: &Big, redis: &anyhow::Result<BTreeMap<usize, Repetitions>>) -> Row {
-    let (mut parts, mut notes) = (Vec::new(), Vec::new());
-    for (batch, writers) in WRITES {
-        let bar = if batch == 1_000 { 1.5 } else { 1.0 };
-        let (name, bar) = (
-            format!("{batch} rows a write, {writers} at once"),
-            (Bar::AtLeast, bar, "x Redis SET, appendfsync always, WAIT 1"),
-        );
-        let rows = |whose: &str, all: &Repetitions| all.side(whose, "rows/s", |one| one.summary.rate * batch as f64);
-        let ours = &big.writes[&batch];
-        parts.push(match redis {
-            Ok(all) => {
-                let peer = &all[&batch];
-                notes.push(format!("{name}: {}; {}.", shares("Stoa's nodes", ours), shares("Redis' servers", peer)));
-                // Redis must have been the limit, or the disk: not its client.
-                let void = ours.wrong().or(peer.void()).or(client_was_the_limit(peer));
-                void_if(ratio(&name, rows("Stoa", ours), rows("Redis SET", peer), bar), void)
-            }
-            Err(_) => void_if(part(&name, f64::NAN, "x", bar), missing(redis)),
-        });
-    }
+pub fn p4(big: &Big) -> Row {
+    let mut parts = match &big.writes {
+        Ok(writes) => writes.parts(),
+        Err(error) => {
+            let missing = part("comparison with Redis", f64::NAN, "x", (Bar::AtLeast, 1.0, "x Redis SET"));
+            vec![void_if(missing, Some(format!("{error:#}")))]
+        }
+    };
     parts.push(part("write amplification", big.amplification, "x", (Bar::AtMost, 4.0, "x the bytes of batches")));
-    let mut row = row("P4", "rows of 48 features a second, durable", &repeat("P4"), parts);
+    let mut row = row("P4", durable::TITLE, &repeat("P4"), parts);
     row.notes = vec![
-        "Three nodes, and three Redis servers, on one core, one client core. Stoa answers when two of three nodes have synced a row. \
-         Redis' servers have `appendfsync always`, replicas too; what WAIT promises is a replica that has taken it."
-            .to_owned(),
-        "A write of Stoa is rows of one partition, the partitions in turn, over all rows; Redis writes over a tenth of them.".to_owned(),
-        format!("The load before, on all cores, took {:.0} rows/s.", big.load_rate),
-format!("Amplification, the log included, is that of writing all rows twice, which took {:.0} rows/s.", big.sustained),
+        "Three nodes and three Redis servers alternate on one core, and overwrite the same random keys.".to_owned(),
+        format!("The cluster had {} partitions at first, and {} at the end.", default_partitions(), big.partitions),
+        format!("The initial load, in single-partition batches on all cores, reached {:.0} rows/s.", big.load_rate),
+        format!("Amplification covers the log and snapshots of two full rewrites, at {:.0} rows/s.", big.sustained),
     ];
-    row.notes.extend(notes);
-    for (batch, writes) in &big.writes {
-        row.notes.extend(writes.failures().map(|(count, why)| format!("{count} writes of {batch} rows failed: {why}")));
-    }
+    row.notes.extend(big.writes.iter().flat_map(durable::Comparison::notes));
     bounded(row, &big.writes_profile)
 }
 
@@ -201,7 +184,7 @@ pub fn p5(depth: Option<&Depth>, big: Option<&Big>, why: &str) -> Row {
             let (beside, alone) = (depth.p99_writes_us, depth.p99_alone_us);
             let slow = depth.applied_beside_reads < depth.apply_rows_per_s * FULL_RATE;
             let void = slow.then(|| format!("only {:.0} rows/s were applied meanwhile", depth.applied_beside_reads));
-            void_if(ratio("in process", side("beside writes", beside, "us"), side("alone", alone, "us"), bar), void)
+            void_if(ratio("in process", side("with writes", beside, "us"), side("without", alone, "us"), bar), void)
         },
     );
     let end_to_end = big.map_or_else(
@@ -214,10 +197,10 @@ pub fn p5(depth: Option<&Depth>, big: Option<&Big>, why: &str) -> Row {
             let void = wrong.or(few.then(|| format!("{:.0} of {due} writes a second were made", writes.rate)));
             let lost = alone.failed + alone.dropped;
             let void = void.or((lost > 0).then(|| format!("{lost} reads failed without any writes")));
-            void_if(ratio("end to end", p99("beside writes", beside), p99("alone", alone), bar), void)
+            void_if(ratio("end to end", p99("with writes", beside), p99("without", alone), bar), void)
         },
     );
-    let mut row = row("P5", "p99 of reads of 100 rows beside writes", &repeat("P5"), vec![in_process, end_to_end]);
+    let mut row = row("P5", "p99 of 100-row reads during writes", &repeat("P5"), vec![in_process, end_to_end]);
     if let Some(depth) = depth {
         row.notes.push(format!("In process: {:.0} rows/s were applied beside the reads.", depth.applied_beside_reads));
     }
@@ -251,7 +234,7 @@ pub fn p6(kills: &Kills) -> Row {
         part("by silence, the longest", most(How::Silence), "s", bar),
         part("local reads that failed", kills.reads_failed as f64, "reads", (Bar::AtMost, 0.0, "failed")),
     ];
-    let mut row = row("P6", "20 losses of a node that leads many partitions", &repeat("P6"), parts);
+    let mut row = row("P6", "20 failures of a node that leads many partitions", &repeat("P6"), parts);
     let mut all: Vec<f64> = kills.losses.iter().map(|loss| loss.writable.as_secs_f64()).collect();
     all.sort_by(f64::total_cmp);
     let led = kills.losses.iter().map(|loss| loss.led).min().unwrap_or(0);
@@ -273,7 +256,7 @@ pub fn p6(kills: &Kills) -> Row {
 
 /// The return of a node.
 pub fn p7(big: &Big) -> Row {
-    let bar = (Bar::AtMost, 2.0, "s until 1,000 keys are right");
+    let bar = (Bar::AtMost, 2.0, "s until 1,000 keys are correct");
     let (mut notes, mut bound_by) = (Vec::new(), None);
     let mut one = |restart: &anyhow::Result<Restart>, name: &str| -> Part {
         let found = match restart {
@@ -313,7 +296,7 @@ pub fn p7(big: &Big) -> Row {
     let warm = one(&big.restarts[0], "warm page cache");
     // The bar is for a warm page cache; the other is told.
     let _told = one(&big.restarts[1], "dropped page cache");
-    let what = "kill -9 under load; until 1,000 random keys are right and no older than 1 s";
+    let what = "time from kill -9 under load until 1,000 random keys are correct and at most 1 s stale";
     let mut row = row("P7", what, &repeat("P7"), vec![warm]);
     if let Err(error) = &big.restarts[1] {
         notes.push(format!("dropped page cache: {error:#}"));
@@ -330,10 +313,10 @@ pub fn p8(quiet: &Quiet) -> Row {
     let parts = vec![
         part("CPU of a node", quiet.core * 100.0, "%", (Bar::AtMost, 5.0, "% of a core")),
         part("memory of a partition", each, "KiB", (Bar::AtMost, 100.0, "KiB")),
-        part("first write to a quiet one, p99", first, "ms", (Bar::AtMost, 20.0, "ms")),
-        part("all writable after a node's death", quiet.writable.as_secs_f64(), "s", (Bar::AtMost, 3.0, "s")),
+        part("first write to an idle partition, p99", first, "ms", (Bar::AtMost, 20.0, "ms")),
+        part("all writable after a node failure", quiet.writable.as_secs_f64(), "s", (Bar::AtMost, 3.0, "s")),
     ];
-    let mut row = row("P8", &format!("{} quiet partitions in one process", quiet.partitions), &repeat("P8"), parts);
+    let mut row = row("P8", &format!("{} idle partitions in one process", quiet.partitions), &repeat("P8"), parts);
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     row.notes = vec![format!(
         "A node with {} partitions has {:.0} MiB resident, one with {} {:.0} MiB, both without rows.",
@@ -352,13 +335,13 @@ pub fn p9(depth: &Depth) -> Row {
     let ours = || side(&millions(rows), large, "ns a row");
     let parts = vec![
         ratio(
-            "beside a small table",
+            "vs. a small table",
             ours(),
             side(&millions(small_rows), small, "ns a row"),
             (Bar::AtMost, 2.5, "x that at 1 M rows"),
         ),
         ratio(
-            "beside a copy",
+            "vs. a copy",
             ours(),
             side(&format!("touched copy (asked for: {:.1} ns)", depth.large_copy_asked), copy, "ns a row"),
             (Bar::AtMost, 2.0, "x a copy of the same rows, each touched before"),
@@ -369,7 +352,7 @@ pub fn p9(depth: &Depth) -> Row {
 
 /// How soon a write is read everywhere.
 pub fn p10(apart: &Apart) -> Row {
-    let title = "an acknowledged write is read in all zones";
+    let title = "time until an acknowledged write is readable in all zones";
     let visible = match &apart.visible {
         Ok(visible) => visible,
         Err(error) => return void_row("P10", title, &format!("the measurement came to no end: {error:#}")),
@@ -420,7 +403,7 @@ pub fn p11(apart: &Apart) -> Row {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::tests::{measured, repetitions};
+    use crate::measure::tests::measured;
 
     fn summary(p99_us: u64) -> Summary {
         let mut summary = measured(100.0, 1.0, 1.0, 0.5).summary;
@@ -429,15 +412,15 @@ mod tests {
     }
 
     fn big() -> Big {
-        let writes = WRITES.map(|(batch, _)| (batch, repetitions(100.0, 1.0, 0.9, 0.5)));
         let restart = |right| {
             let (before, profile) = (summary(1_000), vec!["50 % replay".to_owned()]);
             Ok(Restart { right, fast: None, from_device: 3 << 20, cpu: Duration::from_secs(1), before, profile })
         };
         Big {
             load_rate: 1.0,
-            node_bytes_per_row: 300.0,
-            writes: BTreeMap::from(writes),
+            node_bytes_per_row: [300.0; 2],
+            partitions: 12,
+            writes: Err(anyhow::anyhow!("no Redis")),
             amplification: 3.0,
             sustained: 1.0,
             writes_profile: Vec::new(),
@@ -453,10 +436,10 @@ mod tests {
     }
 
     #[test]
-    fn writes_have_a_higher_bar_at_1000_rows_than_below() {
-        let row = p4(&big(), &Ok(WRITES.map(|(batch, _)| (batch, repetitions(80.0, 1.0, 0.99, 0.5))).into()));
-        assert_eq!(values(&row), [(1.25, Some(true)), (1.25, Some(true)), (1.25, Some(false)), (3.0, Some(true))]);
-        assert_eq!(row.parts[2].ours.as_ref().map(|ours| ours.value), Some(100_000.0));
+    fn without_redis_writes_are_void_and_amplification_is_still_reported() {
+        let row = p4(&big());
+        assert_eq!(values(&row), [(0.0, None), (3.0, Some(true))]);
+        assert_eq!(row.void.as_deref(), Some("comparison with Redis: no Redis"));
     }
 
     #[test]

@@ -18,11 +18,12 @@ use super::plan::Plan;
 use crate::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
 use crate::health::{leaders, wait_until_healthy};
 use crate::machine::Cores;
+use crate::preload::RowsByPartition;
 use crate::profile::profile;
 use crate::rows::Picks;
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads, Shape};
-use crate::writes::{RowsByPartition, versions};
+use crate::writes::versions;
 
 /// Partitions; a node leads a third of them, and half after another one died.
 const PARTITIONS: u64 = 64;
@@ -85,7 +86,9 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Kills> {
             let how = if n % 2 == 0 { How::Kill } else { How::Silence };
             one(fixture, scene, how, &versions, &mut kills).await.with_context(|| format!("kill {n}"))?;
         }
-        kills.profile = profile_of_loss(fixture, scene, &versions).await.context("the loss for the profile")?;
+        if plan.profiles {
+            kills.profile = profile_of_loss(fixture, scene, &versions).await.context("the loss for the profile")?;
+        }
         Ok(kills)
     })
     .await

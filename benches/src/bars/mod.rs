@@ -5,8 +5,8 @@
 //! | `plan.rs` | how large the runs are |
 //! | `depth.rs` | one partition in memory as it grows: P3, P9, half of P5 |
 //! | `reads.rs` | P1, with its row |
-//! | `big.rs`, `restart.rs` | a cluster with as many rows that is written to: P4, P5, P7 |
-//! | `peers.rs` | Redis, for P4 |
+//! | `big.rs`, `restart.rs` | writes to the cluster of P1: P4, P5, P7 |
+//! | `durable.rs` | writes compared with Redis, for P4 and `stoa-bench writes` |
 //! | `apart.rs` | zones that are apart: P2, P10, P11, a slow replica |
 //! | `kills.rs` | P6 |
 //! | `quiet.rs` | P8 |
@@ -21,6 +21,7 @@ mod apart;
 mod big;
 mod crowd;
 mod depth;
+mod durable;
 mod idle;
 mod judge;
 mod kills;
@@ -28,7 +29,6 @@ mod offered;
 mod overload;
 mod partitions;
 mod parts;
-mod peers;
 mod plan;
 mod quiet;
 mod reads;
@@ -42,33 +42,40 @@ use std::time::Instant;
 use clap::Args;
 use serde_json::json;
 
+use crate::fanout::FanoutBench;
+use crate::fixture::{Fixture, FixtureOptions};
 use crate::load::wrong_values;
 use crate::machine::{self, Cores};
 use crate::process::{interruptible, say, step};
 use crate::report::figures::bars_table;
 use crate::report::model::{Report, Row};
+use crate::scene::Scene;
 use crate::stalls::Stolen;
 use crate::workloads;
 pub use depth::DepthBench;
+pub use durable::WritesBench;
 use plan::Plan;
 
 /// The bars, what each is, and its bar.
 const BARS: [(&str, &str); 14] = [
     ("P1", reads::TITLE),
-    ("P2", "open loop, three zones apart, one goes silent half way"),
-    ("P3", "bytes a row, 48 Float32 with an Int64 key, under writes with a snapshot"),
-    ("P4", "rows of 48 features a second, durable"),
-    ("P5", "p99 of reads of 100 rows beside writes"),
-    ("P6", "20 losses of a node that leads many partitions"),
-    ("P7", "kill -9 under load; until 1,000 random keys are right and no older than 1 s"),
-    ("P8", "1,000 quiet partitions in one process"),
+    ("P2", "read latency with zone delay; one zone stops responding halfway"),
+    ("P3", "memory per row of 48 Float32 in one partition, during writes and a snapshot"),
+    ("P4", durable::TITLE),
+    ("P5", "p99 of 100-row reads during writes"),
+    ("P6", "20 failures of a node that leads many partitions"),
+    ("P7", "time from kill -9 under load until 1,000 random keys are correct and at most 1 s stale"),
+    ("P8", "1,000 idle partitions in one process"),
     ("P9", "cost of a key read at 20 M rows"),
-    ("P10", "an acknowledged write is read in all zones"),
+    ("P10", "time until an acknowledged write is readable in all zones"),
     ("P11", "a rolling restart and the loss of a zone"),
     ("P12", partitions::TITLE),
     ("P13", overload::TITLE),
     ("IDLE", idle::TITLE),
 ];
+
+/// Measurements without a target, which `--only` also accepts.
+const OTHERS: [&str; 2] = ["FANOUT", "WORKLOADS"];
 
 /// Measure P1 to P13 and compare them with their performance targets.
 #[derive(Debug, Args)]
@@ -76,17 +83,23 @@ pub struct BarsCommand {
     /// Write the results to this JSON file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Run only these targets, such as `P1,P4`. Targets that share their measurements are also evaluated.
+    /// Run only these targets, such as `P1,P4,FANOUT`. Targets that share their measurements are also evaluated.
     #[arg(long, value_delimiter = ',', value_parser = parse_id)]
     only: Vec<String>,
     /// Scale factor. Values below 1 run a smaller smoke test and mark every result void.
     #[arg(long, default_value_t = 1.0, value_parser = parse_scale)]
     scale: f64,
+    /// Record profiles with `perf`, and report them for missed targets.
+    #[arg(long)]
+    profile: bool,
+    /// With P4, also compare a Parquet load with `redis-cli --pipe`. Adds about five minutes.
+    #[arg(long)]
+    bulk_load: bool,
 }
 
 fn parse_id(text: &str) -> Result<String, String> {
     let id = text.to_uppercase();
-    let known: Vec<&str> = BARS.iter().map(|(id, _)| *id).collect();
+    let known: Vec<&str> = BARS.iter().map(|(id, _)| *id).chain(OTHERS).collect();
     if known.contains(&id.as_str()) { Ok(id) } else { Err(format!("there are {}", known.join(", "))) }
 }
 
@@ -118,7 +131,7 @@ impl BarsCommand {
         }))?;
         report.rows.sort_by_key(|row| BARS.iter().position(|(id, _)| *id == row.id));
         self.void_by_options(&cores, &mut report.rows);
-        report.machine["taken_by_the_host"] = format!("{:.1} % of the time of the cores", stolen.percent()).into();
+        report.machine["taken_by_the_host"] = format!("{:.1} % CPU steal", stolen.percent()).into();
         report.took_s = start.elapsed().as_secs_f64();
         if let Some(file) = &self.json {
             report.save(file)?;
@@ -136,7 +149,7 @@ impl BarsCommand {
     }
 
     async fn measure(&self, cores: &Cores, report: &mut Report) {
-        let (plan, mut why, mut idle) = (Plan { scale: self.scale }, String::new(), None);
+        let (plan, mut why, mut idle) = (Plan { scale: self.scale, profiles: self.profile }, String::new(), None);
         if self.wants(&["IDLE"]) {
             step(idle::TITLE);
             idle = self.keep(report, &["IDLE"], idle::Idle::begin(plan, cores).await, &mut why);
@@ -151,13 +164,6 @@ impl BarsCommand {
             let row = self.keep(report, &["P13"], overload::measure(plan, cores).await, &mut why);
             report.rows.extend(row);
         }
-        if self.wants(&["P1"]) {
-            step(reads::TITLE);
-            if let Some((row, curves)) = self.keep(report, &["P1"], reads::measure(plan, cores).await, &mut why) {
-                report.rows.push(row);
-                report.curves.extend(curves);
-            }
-        }
         self.save_so_far(cores, report);
         self.measure_to_p11(plan, cores, report).await;
         if let Some(idle) = idle {
@@ -171,20 +177,18 @@ impl BarsCommand {
         let (mut depth, mut why) = (None, "it was not asked for".to_owned());
         if self.wants(&["P3", "P5", "P9"]) {
             step(&format!("one partition in memory, up to {} rows", plan.depth_rows()));
-            depth = self.keep(report, &["P3", "P9"], depth::run_apart(plan.depth_rows(), cores).await, &mut why);
+            depth = self.keep(report, &["P3", "P9"], depth::run_apart(plan, cores).await, &mut why);
         }
-        let mut big = None;
-        if self.wants(&["P4", "P5", "P7"]) {
-            step(&format!("a cluster of {} rows", plan.rows()));
-            big = self.keep(report, &["P4", "P7"], big::measure(plan, cores).await, &mut why);
-        }
-        if let Some(big) = big.as_ref().filter(|_| self.wants(&["P4"])) {
-            step("durable writes to Redis");
-            let mut writes = judge::p4(big, &peers::writes(plan, cores).await);
-            step("a load from Parquet");
-            let loaded = crate::files::into_cluster(plan.rows(), cores).await;
-            writes.notes.push(loaded.unwrap_or_else(|error| format!("The load from Parquet failed: {error:#}")));
+        let big = Box::pin(self.measure_big(plan, cores, report, &mut why)).await;
+        if let Some(big) = &big {
+            let mut writes = judge::p4(big);
+            if self.bulk_load {
+                step("a load from Parquet");
+                let loaded = crate::files::into_cluster(plan.rows(), cores).await;
+                writes.notes.push(loaded.unwrap_or_else(|error| format!("The load from Parquet failed: {error:#}")));
+            }
             report.rows.push(writes);
+            report.runs.extend(big.writes.iter().flat_map(durable::Comparison::runs));
         }
         report.rows.extend(big.as_ref().map(judge::p7));
         if let Some(depth) = &depth {
@@ -215,13 +219,45 @@ impl BarsCommand {
             let quiet = self.keep(report, &["P8"], quiet::measure(plan, cores).await, &mut why);
             report.rows.extend(quiet.map(|quiet| judge::p8(&quiet)));
         }
-        if self.only.is_empty() {
+        self.save_so_far(cores, report);
+        if self.wants(&["FANOUT"]) {
+            report.runs.extend(Box::pin(FanoutBench::new(plan.hash_rows(), plan.repetition()).measure(cores)).await);
+        }
+        self.save_so_far(cores, report);
+        if self.wants(&["WORKLOADS"]) {
             step("every workload");
             match workloads::measure(plan.workloads(), cores).await {
                 Ok(runs) => report.runs.extend(runs),
                 Err(error) => step(&format!("failed: {error:#}")),
             }
         }
+    }
+
+    /// P1, P4, P5 and P7 share one loaded cluster.
+    async fn measure_big(&self, plan: Plan, cores: &Cores, report: &mut Report, why: &mut String) -> Option<big::Big> {
+        let ids = ["P1", "P4", "P7"];
+        if !self.wants(&ids) && !self.wants(&["P5"]) {
+            return None;
+        }
+        step(&format!("loading {} rows", plan.rows()));
+        let mut pending = &ids[..];
+        let measure = async |fixture: &mut Fixture, scene: &Scene| {
+            if self.wants(&["P1"]) {
+                let measured = reads::measure(plan, cores, fixture, scene).await;
+                if let Some((row, curves)) = self.keep(report, &["P1"], measured, why) {
+                    report.rows.push(row);
+                    report.curves.extend(curves);
+                }
+                self.save_so_far(cores, report);
+            }
+            pending = &ids[1..];
+            match self.wants(&["P4", "P5", "P7"]) {
+                true => big::measure(plan, cores, fixture, scene).await.map(Some),
+                false => Ok(None),
+            }
+        };
+        let measured = Scene::with(FixtureOptions::default(), cores, (big::shape(), plan.rows()), measure).await;
+        self.keep(report, pending, measured, why).flatten()
     }
 
     /// Writes what there is by now: a run that is ended early has measured something, too. Its rows are judged as those of a
@@ -253,7 +289,7 @@ impl BarsCommand {
     fn void_by_options(&self, cores: &Cores, rows: &mut [Row]) {
         let mut why = Vec::new();
         if self.scale < 1.0 {
-            why.push(format!("measured at scale {}, which is no scale of the bars", self.scale));
+            why.push(format!("measured at scale {}, but the targets need scale 1", self.scale));
         }
         if cfg!(debug_assertions) {
             why.push("the program is not optimised: run it with --release".to_owned());
@@ -296,7 +332,7 @@ mod tests {
 
     #[test]
     fn a_run_at_another_scale_judges_nothing() {
-        let command = BarsCommand { json: None, only: Vec::new(), scale: 0.01 };
+        let command = BarsCommand { json: None, only: Vec::new(), scale: 0.01, profile: false, bulk_load: false };
         let mut rows = vec![Row { id: "P1".into(), holds: Some(true), ..Row::default() }];
         command.void_by_options(&Cores::of_this_process().unwrap(), &mut rows);
         assert_eq!(rows[0].holds, None);
@@ -307,7 +343,8 @@ mod tests {
     fn what_is_saved_of_a_run_that_goes_on_is_judged_by_its_options_too() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("bars.json");
-        let command = BarsCommand { json: Some(file.clone()), only: Vec::new(), scale: 0.01 };
+        let command =
+            BarsCommand { json: Some(file.clone()), only: Vec::new(), scale: 0.01, profile: false, bulk_load: false };
         let row = Row { id: "P1".into(), holds: Some(true), ..Row::default() };
         let report = Report { rows: vec![row], ..Report::default() };
         command.save_so_far(&Cores::of_this_process().unwrap(), &report);

@@ -14,7 +14,7 @@ use stoa_protocol::frame::{FrameHeader, encode_frame};
 use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ClusterMap, Wire};
 
-use super::big::{PARTITIONS, READERS, alone, node_a, shape};
+use super::big::{READERS, alone, node_a, shape};
 use super::crowd::{Asked, Crowd};
 use super::judge::{bounded, repeat};
 use super::offered::{Fate, Offered};
@@ -183,7 +183,7 @@ async fn overload(
 
 /// Measures and judges it.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
-    Scene::with(FixtureOptions::new(PARTITIONS), cores, (shape(), plan.hash_rows()), async |fixture, scene| {
+    Scene::with(FixtureOptions::default(), cores, (shape(), plan.hash_rows()), async |fixture, scene| {
         let client = fixture.client_of_node(node_a(fixture)?).await?;
         let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
         let ids =
@@ -212,7 +212,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
         }
         let (parts, notes): (Vec<_>, _) = runs.into_iter().unzip();
         let row = Row { notes, ..row("P13", TITLE, &repeat("P13"), parts.concat()) };
-        Ok(bounded(row, &profile_under(on, &mut crowd).await))
+        Ok(bounded(row, &plan.profile(profile_under(on, &mut crowd)).await))
     })
     .await
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::big::{PARTITIONS, READERS, alone, node_a, shape};
+use super::big::{READERS, alone, node_a, shape};
 use super::judge::{bounded, repeat};
 use super::parts::{Bar, ratio, row, void_if};
 use super::plan::Plan;
@@ -17,7 +17,8 @@ use crate::scene::Scene;
 use crate::workload::{Keys, Reads, Shape};
 
 /// What the row is about.
-pub const TITLE: &str = "reads of 64 partitions beside reads of 3";
+pub const TITLE: &str = "reads with 64 vs. 3 partitions";
+const PARTITIONS: u64 = 64;
 const FEW: u64 = 3;
 /// Turns of each cluster in a repetition: short ones, so that both meet the same spells of a shared host.
 const TURNS: usize = 5;
@@ -37,6 +38,9 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
                     of_few.0.push(peak(plan, few, rows, turn).await?);
                 }
                 found.push((rows, of_many, of_few));
+            }
+            if !plan.profiles {
+                return Ok(judge(&found));
             }
             let node = |fixture: &Fixture| fixture.cluster.process_id(node_a(fixture)?);
             let mut functions = Vec::new();

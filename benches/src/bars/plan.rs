@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::fixture::default_partitions;
+use crate::profile::profile;
 use crate::workloads::Sizes;
 
 /// Sizes. The bars are for those of scale 1; at any other scale every row is void, whatever was measured.
@@ -9,6 +11,8 @@ use crate::workloads::Sizes;
 pub struct Plan {
     /// 1 for the bars; less to see whether everything runs.
     pub scale: f64,
+    /// Whether to record profiles.
+    pub profiles: bool,
 }
 
 impl Plan {
@@ -16,19 +20,29 @@ impl Plan {
         ((of as f64 * self.scale).round() as u64).max(least)
     }
 
+    /// Runs `record` only if profiles were requested.
+    pub async fn profile(self, record: impl Future<Output = Vec<String>>) -> Vec<String> {
+        if self.profiles { record.await } else { Vec::new() }
+    }
+
+    /// Profiles a process under a load, if profiles were requested.
+    pub async fn profile_under(self, process: u32, load: impl Future) -> Vec<String> {
+        self.profile(async { tokio::join!(profile(process, self.repetition()), load).0 }).await
+    }
+
     /// Rows of P1, P4, P5 and P7.
     pub fn rows(self) -> u64 {
-        self.scaled(10_000_000, 20_000)
+        self.scaled(10_000_000, 5_000)
     }
 
     /// Rows of the clusters whose zones are apart, whose nodes are killed, and whose partitions are quiet.
     pub fn few_rows(self) -> u64 {
-        self.scaled(200_000, 20_000)
+        self.scaled(200_000, 5_000)
     }
 
     /// Rows of P12 and P13, and of Redis' hashes: a tenth, since each is 921 bytes there. Fewer rows are faster for it, if anything.
     pub fn hash_rows(self) -> u64 {
-        self.scaled(1_000_000, 20_000)
+        self.scaled(1_000_000, 5_000)
     }
 
     /// Rows in the end of P3, P5 in process, and P9.
@@ -63,7 +77,7 @@ impl Plan {
 
     /// Partitions of P8, and how long they are quiet.
     pub fn quiet(self) -> (u64, Duration) {
-        (self.scaled(1_000, 30), Duration::from_secs(self.scaled(900, 3)))
+        (self.scaled(1_000, 30), Duration::from_secs(self.scaled(60, 3)))
     }
 
     /// How long the CPU of an idle node is measured, and after how long its memory.
@@ -73,7 +87,13 @@ impl Plan {
 
     /// The other workloads, for the table of runs.
     pub fn workloads(self) -> Sizes {
-        Sizes { rows: self.few_rows(), seconds: 1, partitions: 64, one_way: Duration::ZERO }
+        Sizes {
+            rows: self.few_rows(),
+            seconds: 1,
+            narrow_rows: Some(self.hash_rows()),
+            partitions: default_partitions(),
+            one_way: Duration::ZERO,
+        }
     }
 
     /// Writes of P10.

@@ -12,11 +12,13 @@ use super::plan::Plan;
 use super::resident::resident_bytes;
 use crate::cpu;
 use crate::fixture::FixtureOptions;
+use crate::health::wait_until_healthy;
 use crate::load::histogram;
 use crate::machine::Cores;
+use crate::preload::write_one;
 use crate::profile::profile;
 use crate::scene::Scene;
-use crate::writes::{Writes, versions};
+use crate::writes::versions;
 
 /// Quiet partitions that are written to, one after the other.
 const FIRST_WRITES: usize = 100;
@@ -24,6 +26,8 @@ const FIRST_WRITES: usize = 100;
 const FIRST_WRITES_LIMIT: Duration = Duration::from_secs(60);
 /// What is left alone first, so that what the load caused is over.
 pub const SETTLE: Duration = Duration::from_secs(5);
+/// How long to wait for the Raft groups to form, which is not idle cost.
+const FORM_LIMIT: Duration = Duration::from_secs(60);
 /// How long a quiet node is profiled.
 const PROFILED: Duration = Duration::from_secs(5);
 /// Partitions of the cluster that the memory is compared with.
@@ -59,6 +63,8 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
     .await?;
     // So many groups may not become whole: that is what is to be seen.
     Scene::with_nothing(FixtureOptions::new(partitions), cores, rows, async |fixture, scene| {
+        let _measured_anyway = wait_until_healthy(fixture, FORM_LIMIT).await;
+        scene.wait_until_quiet(fixture).await?;
         tokio::time::sleep(SETTLE).await;
         let node = node_a(fixture)?;
         let processes = fixture.processes()?;
@@ -67,7 +73,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
         tokio::time::sleep(time).await;
         let after = cpu_of()?;
         let bytes = (resident_bytes(fixture.cluster.process_id(node)?)?, few);
-        let profile = profile(fixture.cluster.process_id(node)?, PROFILED).await;
+        let profile = plan.profile(profile(fixture.cluster.process_id(node)?, PROFILED)).await;
         let most = after.iter().zip(&before).map(|(after, before)| *after - *before).max().unwrap_or_default();
         let mut first = histogram();
         let versions = versions();
@@ -78,7 +84,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
             }
             let start = Instant::now();
             let version = versions.fetch_add(1, std::sync::atomic::Ordering::Relaxed) as i64;
-            let write = Writes::one(&scene.clients[0], &scene.by_partition, scene.shape, ids[0].into(), version);
+            let write = write_one(&scene.clients[0], &scene.by_partition, scene.shape, ids[0].into(), version);
             // One that is not taken counts with the time for which it was tried.
             let _not_taken = write.await;
             first.saturating_record(start.elapsed().as_nanos() as u64);

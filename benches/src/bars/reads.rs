@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::big::{PARTITIONS, READERS, alone, node_a, shape};
+use super::big::{READERS, alone, node_a, shape};
 use super::judge::{bounded, client_was_the_limit, repeat, shares};
 use super::parts::{Bar, part, ratio, row, void_if};
-use super::peers::start_redis;
 use super::plan::Plan;
 use crate::counted::CallBytes;
-use crate::fixture::{BenchTransport, FixtureOptions};
+use crate::fixture::{BenchTransport, Fixture, default_partitions};
 use crate::load::{Pace, Schedule, Service, closed_loop, open_loop};
 use crate::machine::{Cores, Place};
 use crate::measure::{Measured, Repetitions, closed, micros};
@@ -20,7 +19,6 @@ use crate::peers::memcached::Memcached;
 use crate::peers::reads::{Form, RedisReads};
 use crate::peers::redis::{Durability, Pipes, Redis};
 use crate::process::step;
-use crate::profile::profile;
 use crate::report::model::{Curve, CurvePoint, Part, Row};
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads};
@@ -52,36 +50,32 @@ struct Beside {
 }
 
 /// Measures and judges it; with latencies by rate, of Stoa and of Redis.
-pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<(Row, Vec<Curve>)> {
-    Scene::with(FixtureOptions::new(PARTITIONS), cores, (shape(), plan.rows()), async |fixture, scene| {
-        // One node alone answers, and nobody helps it: what it costs is what the reads cost.
-        let (client, counts) = fixture.counted_client_of_node(node_a(fixture)?).await?;
-        let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
-        let ours = Ours { plan, cores, reads, node: fixture.cluster.process_id(node_a(fixture)?)? };
-        fixture.processes()?.into_iter().try_for_each(|node| cores.place(node, Place::Second))?;
-        step("reads at their peak");
-        counts.take();
-        let peak = ours.turn().await?.summary;
-        let bytes = counts.take();
-        let (bound_by, latencies) = ours.profile_and_curve(peak.rate).await?;
-        let mut curves = vec![latencies];
-        let (quic, tls) = (ours.beside_echo(Over::Quic, bytes).await, ours.beside_echo(Over::Tls, bytes).await);
-        let rates = [
-            ("Redis MGET", 3.0, "x Redis MGET of packed rows", ours.beside_redis(&mut curves).await),
-            ("Redis HMGET", 25.0, "x Redis HMGET", ours.beside_hashes().await),
-            ("Valkey MGET", 3.0, "x Valkey MGET of packed rows", ours.beside_valkey().await),
-            ("memcached", 2.0, "x a multi-get of memcached", ours.beside_memcached().await),
-        ];
-        let mut parts = vec![cpu_part(&quic)];
-        parts.extend(rates.iter().map(|(name, times, of, both)| rate_part(name, *times, of, both)));
-        let mut notes = notes(bytes, [("quinn", &quic), ("TLS and TCP", &tls)]);
-        let all = [&quic, &tls].into_iter().chain(rates.iter().map(|(.., both)| both)).flatten();
-        notes.extend(
-            all.filter_map(|both| both.ours.failures()).map(|(count, why)| format!("{count} reads failed: {why}")),
-        );
-        Ok((bounded(Row { notes, ..row("P1", TITLE, &repeat("P1"), parts) }, &bound_by), curves))
-    })
-    .await
+pub async fn measure(plan: Plan, cores: &Cores, fixture: &Fixture, scene: &Scene) -> anyhow::Result<(Row, Vec<Curve>)> {
+    // One node alone answers, and nobody helps it: what it costs is what the reads cost.
+    let (client, counts) = fixture.counted_client_of_node(node_a(fixture)?).await?;
+    let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
+    let ours = Ours { plan, cores, reads, node: fixture.cluster.process_id(node_a(fixture)?)? };
+    fixture.processes()?.into_iter().try_for_each(|node| cores.place(node, Place::Second))?;
+    step("reads at their peak");
+    counts.take();
+    let peak = ours.turn().await?.summary;
+    let bytes = counts.take();
+    let (bound_by, latencies) = ours.profile_and_curve(peak.rate).await?;
+    let mut curves = vec![latencies];
+    let (quic, tls) = (ours.beside_echo(Over::Quic, bytes).await, ours.beside_echo(Over::Tls, bytes).await);
+    let rates = [
+        ("Redis MGET", 6.0, "x Redis MGET of packed rows", ours.beside_redis(&mut curves).await),
+        ("Redis HMGET", 25.0, "x Redis HMGET", ours.beside_hashes().await),
+        ("Valkey MGET", 3.0, "x Valkey MGET of packed rows", ours.beside_valkey().await),
+        ("memcached", 2.0, "x a multi-get of memcached", ours.beside_memcached().await),
+    ];
+    let mut parts = vec![cpu_part(&quic)];
+    parts.extend(rates.iter().map(|(name, times, of, both)| rate_part(name, *times, of, both)));
+    let mut notes = notes(bytes, [("QUIC", &quic), ("TLS and TCP", &tls)]);
+    let all = [&quic, &tls].into_iter().chain(rates.iter().map(|(.., both)| both)).flatten();
+    notes
+        .extend(all.filter_map(|both| both.ours.failures()).map(|(count, why)| format!("{count} reads failed: {why}")));
+    Ok((bounded(Row { notes, ..row("P1", TITLE, &repeat("P1"), parts) }, &bound_by), curves))
 }
 
 impl Ours<'_> {
@@ -103,7 +97,7 @@ impl Ours<'_> {
     async fn profile_and_curve(&self, peak: f64) -> anyhow::Result<(Vec<String>, Curve)> {
         self.on_servers_core(async {
             let during = closed_loop(self.reads.clone(), READERS, Duration::ZERO, self.plan.repetition());
-            let (functions, _) = tokio::join!(profile(self.node, self.plan.repetition()), during);
+            let functions = self.plan.profile_under(self.node, during).await;
             (functions, curve("Stoa", self.reads.clone(), peak).await)
         })
         .await
@@ -148,7 +142,7 @@ impl Ours<'_> {
 
     async fn beside_redis(&self, curves: &mut Vec<Curve>) -> anyhow::Result<Beside> {
         step("Redis MGET");
-        let redis = start_redis(self.cores, Durability::Memory).await?;
+        let redis = self.cores.start_server(Redis::start(Durability::Memory)).await?;
         let reads = self.loaded(&redis, Form::Packed).await?;
         let both = self.beside_its_best(&reads, &reads.pipes, &redis.process_ids()?).await?;
         curves.push(curve("Redis MGET", reads, both.peer.median(|one| one.summary.rate)).await);
@@ -157,7 +151,7 @@ impl Ours<'_> {
 
     async fn beside_hashes(&self) -> anyhow::Result<Beside> {
         step("Redis HMGET");
-        let redis = start_redis(self.cores, Durability::Memory).await?;
+        let redis = self.cores.start_server(Redis::start(Durability::Memory)).await?;
         self.beside(&self.loaded(&redis, Form::Hash).await?, &redis.process_ids()?).await
     }
 
@@ -211,7 +205,7 @@ fn judged(name: &str, bar: (Bar, f64, &str), both: &anyhow::Result<Beside>, judg
 }
 
 fn cpu_part(echo: &anyhow::Result<Beside>) -> Part {
-    let (name, bar) = ("server CPU beside a quinn echo", (Bar::AtMost, 1.1, "x a quinn echo of the same bytes"));
+    let (name, bar) = ("server CPU vs. a QUIC echo", (Bar::AtMost, 1.1, "x a QUIC echo of the same bytes"));
     let cpu = |whose, all: &Repetitions| all.side(whose, "us", Measured::server_us);
     judged(name, bar, echo, |both| {
         void_if(ratio(name, cpu("Stoa", &both.ours), cpu("echo", &both.peer), bar), both.void())
@@ -229,9 +223,11 @@ fn rate_part(name: &str, times: f64, of: &str, both: &anyhow::Result<Beside>) ->
 
 fn notes(bytes: CallBytes, echoes: [(&str, &anyhow::Result<Beside>); 2]) -> Vec<String> {
     let mut notes = vec![format!(
-        "A request has {} bytes and its answer {}. {PARTITIONS} partitions, as by default: a request has keys in some 50 of them. Redis' hashes \
-         are a tenth of the rows. Nodes that are not asked run on the core of the load.",
-        bytes.up, bytes.down
+        "A request has {} bytes and its response {}. The cluster has the default of {} partitions. HMGET uses a tenth of the rows. \
+         Idle nodes run on the client's core.",
+        bytes.up,
+        bytes.down,
+        default_partitions()
     )];
     for (name, both) in echoes {
         let Ok(Beside { ours, peer }) = both else { continue };

@@ -4,14 +4,13 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use stoa_client::{ReadOptions, ViewAnswer};
+use stoa_client::{OnLostAnswer, ReadOptions, ViewAnswer, WriterOptions};
 use stoa_env::JoinSet;
 
-use super::big::node_a;
+use super::big::{WRITE_ROWS, WRITERS, node_a};
 use super::plan::Plan;
 use crate::cpu;
 use crate::fixture::{BenchTransport, Fixture};
@@ -20,7 +19,7 @@ use crate::profile::profile;
 use crate::rows::Picks;
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads};
-use crate::writes::PreparedWrites;
+use crate::writes::{Ledger, OPTIONS, Writes};
 
 /// Keys that must be right.
 const KEYS: usize = 1_000;
@@ -37,8 +36,6 @@ const PROFILED: Duration = Duration::from_secs(4);
 /// Requests a second while latencies are compared, and how long each comparison is.
 const RATE: u32 = 100;
 const WINDOW: Duration = Duration::from_secs(2);
-/// Writes under way at once.
-const WRITERS: usize = 16;
 
 /// Where the files of a node are while it is away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +68,6 @@ pub async fn measure_restart(
     plan: Plan,
     fixture: &mut Fixture,
     scene: &Scene,
-    versions: &Arc<AtomicU64>,
     cache: PageCache,
 ) -> anyhow::Result<Restart> {
     let node = node_a(fixture)?;
@@ -80,10 +76,13 @@ pub async fn measure_restart(
         let dir = fixture.cluster.data_dir(node);
         tokio::task::spawn_blocking(move || read_files(&dir)).await?.context("warming the page cache")?;
     }
-    let writes = PreparedWrites::new(&scene.clients[0], &scene.by_partition, scene.shape, 1_000, versions);
+    // Without resending, all writers would wait for the killed node, and it would restart without load.
+    let options = WriterOptions { on_lost_answer: OnLostAnswer::Resend, ..OPTIONS };
+    let ledger = Ledger::new(scene, Keys::Uniform(scene.rows), WRITE_ROWS);
+    let writes = Writes::new(&scene.clients[..1], ledger, options).await?;
     let mut under_way = JoinSet::new();
     let time = plan.repetition() * 2 + GIVE_UP + FAST_LIMIT;
-    under_way.spawn(closed_loop(Arc::new(writes), WRITERS, Duration::ZERO, time));
+    under_way.spawn(closed_loop(writes, WRITERS, Duration::ZERO, time));
     tokio::time::sleep(plan.repetition()).await;
     let before = watch(&reads).await;
     fixture.cluster.kill(&[node]).await?;
@@ -94,7 +93,7 @@ pub async fn measure_restart(
     fixture.start_node(node)?;
     let process = fixture.cluster.process_id(node)?;
     let right = async { (until_right(&reads, scene, start).await, cpu::bytes_read(process), cpu::of_process(process)) };
-    let ((right, from_device, cpu), profile) = tokio::join!(right, profile(process, PROFILED));
+    let ((right, from_device, cpu), profile) = tokio::join!(right, plan.profile(profile(process, PROFILED)));
     let fast = match &right {
         Ok(_) => until_fast(&reads, before.p99, start).await,
         Err(_) => None,

@@ -9,8 +9,8 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use stoa::load::{LoadRequest, OnBad, Silent, UnknownColumns, load};
 
+use super::ROWS_PER_BATCH;
 use super::sample::{self, Kind};
-use super::{PARTITIONS, ROWS_PER_BATCH};
 use crate::fixture::{Fixture, FixtureOptions};
 use crate::machine::{Cores, Place};
 use crate::peers::redis::{Durability, Redis};
@@ -48,7 +48,7 @@ async fn ours(dir: &Path, rows: u64, cores: &Cores) -> anyhow::Result<f64> {
         rows_per_batch: ROWS_PER_BATCH,
         at_us: None,
     };
-    Fixture::with(FixtureOptions::new(PARTITIONS as u64), cores, async |fixture| {
+    Fixture::with(FixtureOptions::default(), cores, async |fixture| {
         let client = fixture.client("a").await?;
         client
             .apply(stoa::definitions::parse_definitions("catalog", &catalog)?, std::time::Duration::from_secs(30))

@@ -16,7 +16,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use stoa_client::{Hedging, ReadOptions};
 
-use crate::fixture::{Fixture, FixtureOptions};
+use crate::fixture::{Fixture, FixtureOptions, default_partitions};
 use crate::machine::{self, Cores};
 use crate::measure::{Measured, Repetitions, closed};
 use crate::process::{interruptible, say, step};
@@ -33,10 +33,10 @@ const ECHO_BAR: f64 = 0.5;
 #[derive(Debug, Args)]
 pub struct HttpBench {
     /// Number of rows in the feature group.
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..))]
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(100..))]
     rows: u64,
     /// Number of partitions.
-    #[arg(long, default_value_t = 64)]
+    #[arg(long, default_value_t = default_partitions())]
     partitions: u64,
     /// Seconds per repetition.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=60))]

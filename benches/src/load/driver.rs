@@ -35,6 +35,8 @@ pub enum Pace {
     Timer,
     /// By the timer, then looking at the clock again and again: exact, and busy for the last part of each wait.
     Exact,
+    /// By the timer, with latency counted from the actual send. Only for a generator that nothing else can delay.
+    FromSend,
 }
 
 /// Asks by the schedule, whatever becomes of the answers, then waits for those that are still under way.
@@ -67,7 +69,7 @@ pub async fn open_loop_watched<S: Service>(
     let start = Instant::now();
     for n in 0.. {
         let Some(due) = schedule.due(n).filter(|_| !*stop.borrow()) else { break };
-        if pace == Pace::Timer || start.elapsed() < due || n % LATE_AT_ONCE == 0 {
+        if pace != Pace::Exact || start.elapsed() < due || n % LATE_AT_ONCE == 0 {
             wait_until(start + due, pace).await;
         }
         while let Some(ended) = under_way.try_join_next() {
@@ -83,6 +85,7 @@ pub async fn open_loop_watched<S: Service>(
         let service = service.clone();
         under_way.spawn(async move {
             let sent = start.elapsed();
+            let due = if pace == Pace::FromSend { sent } else { due };
             let outcome = service.call(n).await;
             Ended { due, sent, done: start.elapsed(), outcome }
         });
@@ -101,7 +104,23 @@ pub async fn closed_loop<S: Service>(
     warm_up: Duration,
     measured: Duration,
 ) -> Summary {
-    let (start, end) = (Instant::now(), warm_up + measured);
+    run_callers(service, callers, warm_up + measured, (warm_up, warm_up + measured)).await.finish(measured)
+}
+
+/// Like [`closed_loop`], but records every request, and lasts until the final response.
+pub async fn closed_loop_drained<S: Service>(service: Arc<S>, callers: usize, time: Duration) -> Summary {
+    let start = Instant::now();
+    run_callers(service, callers, time, (Duration::ZERO, Duration::MAX)).await.finish(start.elapsed())
+}
+
+/// Sends requests until `end`, and records those that finish between `from` and `to`.
+async fn run_callers<S: Service>(
+    service: Arc<S>,
+    callers: usize,
+    end: Duration,
+    (from, to): (Duration, Duration),
+) -> Recorder {
+    let start = Instant::now();
     let numbers = Arc::new(AtomicU64::new(0));
     let recorder = Arc::new(Mutex::new(Recorder::new()));
     let mut tasks = JoinSet::new();
@@ -117,7 +136,7 @@ pub async fn closed_loop<S: Service>(
                 match outcome {
                     Outcome::Wrong(what) => recorder.record_wrong(what),
                     // A request counts where it ends: so the rate is that of the measured time, no more and no less.
-                    outcome if done >= warm_up && done <= end => recorder.record(sent, done, outcome),
+                    outcome if done >= from && done <= to => recorder.record(sent, done, outcome),
                     _ => {}
                 }
             }
@@ -130,7 +149,7 @@ pub async fn closed_loop<S: Service>(
     let recorder = Arc::into_inner(recorder).expect("all callers have ended");
     let mut recorder = recorder.into_inner().unwrap_or_else(|e| e.into_inner());
     panics.iter().for_each(|error| recorder.record_wrong(format!("a caller's task ended: {error}")));
-    recorder.finish(measured)
+    recorder
 }
 
 /// One request of the open loop; times are from the start.
@@ -161,7 +180,7 @@ fn take(
 }
 
 async fn wait_until(at: Instant, pace: Pace) {
-    if pace == Pace::Timer {
+    if pace != Pace::Exact {
         // Even a late generator lets others run, or the answers would wait for it.
         return sleep_until(at).await;
     }

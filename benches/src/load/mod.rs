@@ -16,7 +16,7 @@ mod recorder;
 mod schedule;
 mod slots;
 
-pub use driver::{Pace, Service, closed_loop, open_loop, open_loop_until, open_loop_watched};
+pub use driver::{Pace, Service, closed_loop, closed_loop_drained, open_loop, open_loop_until, open_loop_watched};
 #[cfg(test)]
 pub use recorder::Recorder;
 pub use recorder::{Outcome, Summary, histogram, median_and_spread, wrong_values};

@@ -12,7 +12,7 @@ use crate::rows::{Picks, key_value, value};
 /// Rows of one call that loads.
 pub(super) const LOAD_ROWS: u64 = 1_000;
 /// Such calls under way at once.
-const LOAD_CALLS: usize = 4;
+pub(super) const LOAD_CALLS: usize = 4;
 /// The version of all rows.
 const VERSION: i64 = 1;
 /// Every so many answers one is checked, value by value; of the others, only how many values they have and how long they are.
@@ -38,7 +38,7 @@ pub struct RedisReads {
     rows_per_request: usize,
 }
 
-fn key(id: u64) -> [u8; 8] {
+pub(super) fn key(id: u64) -> [u8; 8] {
     let stoa_protocol::KeyValue::Int(key) = key_value(id) else { unreachable!("keys of the benchmark are integers") };
     key.to_le_bytes()
 }

@@ -122,6 +122,8 @@ impl Server {
         command
             .args(["--bind", "127.0.0.1", "--port", &port, "--save", "", "--daemonize", "no", "--dir"])
             .arg(dir.path());
+        // By default, replicas wait 5 s for their first copy.
+        command.args(["--repl-diskless-sync-delay", "0"]);
         match durability {
             Durability::Memory => command.args(["--appendonly", "no"]),
             // A rewrite of the file in the middle of a run would be measured with it.

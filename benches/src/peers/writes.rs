@@ -3,24 +3,31 @@
 //! write their file before they answer anybody, so that two of three servers have synced a row then, as with Stoa; what `WAIT`
 //! promises is less.
 
-use anyhow::{Context, ensure};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::reads::{Form, fields, put_row};
+use anyhow::{Context, ensure};
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::reads::{Form, LOAD_CALLS, LOAD_ROWS, fields, key, packed, put_row};
 use super::redis::{Pipes, Redis};
 use super::resp::{consent, end_of, number, put_command};
 use crate::load::{Outcome, Service};
+use crate::workload::Keys;
 
 /// How long a `WAIT` may take, in milliseconds.
 const WAIT_MS: &str = "10000";
 
-/// Batches of rows, new ones and such that stand already in turn, as the numbers of requests come.
+/// Batches of uniformly random rows.
 pub struct RedisWrites {
     pipes: Pipes,
     form: Form,
     floats: u16,
     fields: Vec<String>,
     rows: u64,
-    batch: u64,
+    batch: usize,
+    /// Selects the keys of the next write, as for Stoa.
+    version: AtomicU64,
+    uses_mset: bool,
 }
 
 impl RedisWrites {
@@ -33,27 +40,49 @@ impl RedisWrites {
         connections: usize,
     ) -> anyhow::Result<Self> {
         let pipes = Pipes::open(redis, connections).await?;
-        let (fields, batch) = (fields(floats), batch as u64);
-        Ok(Self { pipes, form, floats, fields, rows, batch })
+        Ok(Self { pipes, form, floats, fields: fields(floats), rows, batch, version: 0.into(), uses_mset: false })
     }
 
-    async fn write(&self, n: u64) -> anyhow::Result<Outcome> {
+    /// Writes all rows once, packed.
+    pub async fn load(redis: &Redis, (rows, floats): (u64, u16)) -> anyhow::Result<()> {
+        let writes = Self::open(redis, Form::Packed, (rows, floats), 0, LOAD_CALLS).await?.with_mset();
+        let write = |first| writes.write((first..rows.min(first + LOAD_ROWS)).collect());
+        let calls = stream::iter((0..rows).step_by(LOAD_ROWS as usize).map(write));
+        calls.buffer_unordered(LOAD_CALLS).map_ok(drop).try_collect().await
+    }
+
+    /// Sends one `MSET` of packed rows per batch, instead of a pipeline.
+    pub fn with_mset(self) -> Self {
+        Self { uses_mset: true, form: Form::Packed, ..self }
+    }
+
+    pub fn starting_at(self, version: u64) -> Self {
+        Self { version: version.into(), ..self }
+    }
+
+    async fn write(&self, ids: Vec<u64>) -> anyhow::Result<Outcome> {
         let pipe = self.pipes.pick();
-        let ids = (0..self.batch).map(|at| (n.wrapping_mul(self.batch) + at) % self.rows);
         let put = |out: &mut Vec<u8>| {
-            ids.for_each(|id| put_row(out, self.form, id, self.floats, &self.fields));
+            if self.uses_mset {
+                let mut command = vec![b"MSET".to_vec()];
+                command.extend(ids.iter().flat_map(|id| [key(*id).to_vec(), packed(*id, self.floats)]));
+                put_command(out, command.iter().map(Vec::as_slice));
+            } else {
+                ids.iter().for_each(|id| put_row(out, self.form, *id, self.floats, &self.fields));
+            }
             let wait: [&[u8]; 3] = [b"WAIT", b"1", WAIT_MS.as_bytes()];
             put_command(out, wait.into_iter());
         };
-        let (form, rows) = (self.form, self.batch as usize);
-        pipe.ask(rows + 1, put, move |answers| taken(answers, form, rows)).await?;
+        let (form, commands) = (self.form, if self.uses_mset { 1 } else { ids.len() });
+        pipe.ask(commands + 1, put, move |answers| taken(answers, form, commands)).await?;
         Ok(Outcome::Answered { checked: true })
     }
 }
 
 impl Service for RedisWrites {
-    async fn call(&self, n: u64) -> Outcome {
-        self.write(n).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
+    async fn call(&self, _: u64) -> Outcome {
+        let ids = Keys::Uniform(self.rows).written(self.version.fetch_add(1, Ordering::Relaxed), self.batch);
+        self.write(ids).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
     }
 }
 

@@ -35,7 +35,7 @@ pub struct Point {
 pub fn document<'a>(report: &Report, pictures: &'a [Picture]) -> Vec<Block<'a>> {
     let mut blocks = vec![Block::Heading(2, title(report)), Block::Table(figures::facts_table(report))];
     if !report.rows.is_empty() {
-        blocks.push(Block::Heading(3, "Bars".to_owned()));
+        blocks.push(Block::Heading(3, "Targets".to_owned()));
         blocks.push(Block::Table(figures::bars_table(report)));
         report.rows.iter().for_each(|row| push_details(row, &mut blocks));
     }
@@ -48,13 +48,13 @@ pub fn document<'a>(report: &Report, pictures: &'a [Picture]) -> Vec<Block<'a>> 
         blocks.push(Block::Table(figures::runs_table(report)));
     }
     if !pictures.is_empty() {
-        blocks.push(Block::Heading(3, "Pictures".to_owned()));
+        blocks.push(Block::Heading(3, "Charts".to_owned()));
         blocks.extend(pictures.iter().map(Block::Picture));
     }
     let repeat = figures::repeat_table(report);
     if !repeat.rows.is_empty() {
-        blocks.push(Block::Heading(3, "How to repeat it".to_owned()));
-        blocks.push(Block::Text("Each command measures its bars anew, with whatever they are measured beside."));
+        blocks.push(Block::Heading(3, "Reproduce the results".to_owned()));
+        blocks.push(Block::Text("Each command measures its targets and their baselines."));
         blocks.push(Block::Table(repeat));
     }
     blocks
@@ -73,7 +73,7 @@ pub fn title(report: &Report) -> String {
 fn push_details(row: &Row, blocks: &mut Vec<Block<'_>>) {
     let mut points = Vec::new();
     if Verdict::of_row(row) == Verdict::No {
-        let bounds = row.bound_by.iter().map(|name| Point { label: "bound by", cell: Cell::Code(name.clone()) });
+        let bounds = row.bound_by.iter().map(|name| Point { label: "profile", cell: Cell::Code(name.clone()) });
         points.extend(bounds);
     }
     points.extend(row.notes.iter().map(|note| Point { label: "note", cell: Cell::Text(note.clone()) }));
@@ -114,7 +114,7 @@ mod tests {
             Row { holds: Some(true), notes: vec!["one core".into()], ..row("P5") },
         ];
         let report = Report { rows, day: "2026-11-27".into(), ..Report::default() };
-        assert_eq!(headings(&report), ["Figures of 2026-11-27", "Bars", "P2: reads", "P3: reads", "P5: reads"]);
+        assert_eq!(headings(&report), ["Figures of 2026-11-27", "Targets", "P2: reads", "P3: reads", "P5: reads"]);
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub fn facts_table(report: &Report) -> Table {
     if !options.is_empty() {
         rows.push([Cell::Text("options".to_owned()), Cell::Text(options.join(", "))]);
     }
-    Table::new(["fact", "value"], rows)
+    Table::new(["property", "value"], rows)
 }
 
 /// A JSON value in a sentence: a string without its quotes, anything else as it is.
@@ -53,7 +53,7 @@ pub fn bars_table(report: &Report) -> Table {
             Verdict::of_row(row).cell(),
         ]
     };
-    Table::new(["id", "what", "value", "bar", "ours", "peer", "holds"], report.rows.iter().map(row))
+    Table::new(["id", "measurement", "value", "target", "measured", "baseline", "met"], report.rows.iter().map(row))
 }
 
 /// All figures of one bar.
@@ -68,7 +68,7 @@ pub fn parts_table(row: &Row) -> Table {
             Verdict::of_part(part).cell(),
         ]
     };
-    Table::new(["part", "value", "bar", "ours", "peer", "holds"], row.parts.iter().map(part))
+    Table::new(["part", "value", "target", "measured", "baseline", "met"], row.parts.iter().map(part))
 }
 
 fn side(side: Option<&Side>) -> Cell {
@@ -122,10 +122,10 @@ pub fn runs_table(report: &Report) -> Table {
         "p50 µs",
         "p99 µs",
         "p99.9 µs",
-        "answered",
+        "completed",
         "checked",
         "failed",
-        "more",
+        "details",
         "void",
     ];
     Table::new(head, report.runs.iter().map(row))
@@ -141,7 +141,7 @@ pub fn repeat_table(report: &Report) -> Table {
         }
     }
     let rows = commands.into_iter().map(|(command, ids)| [Cell::Text(ids.join(", ")), Cell::Code(command.to_owned())]);
-    Table::new(["bars", "command"], rows)
+    Table::new(["targets", "command"], rows)
 }
 
 #[cfg(test)]
