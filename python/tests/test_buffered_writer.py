@@ -11,6 +11,7 @@ from datetime import datetime, timedelta, timezone
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 import pytest
 
 import stoa
@@ -101,9 +102,20 @@ def test_a_new_check_fails_only_its_rows_and_a_new_feature_can_be_written(client
         assert (failed.error.code, failed.is_delete) == ("BadValue", False)
         assert read(view, range(100)) == [None, *range(1, 100)]
         redefine(client, group, {"x": "Int64", "y": "Int64"}, event_time="at")
-        writer.write(failed.rows)
+        writer.retry([failed])
         writer.write_row({"id": 1, "at": AT, "x": 8, "y": 1})
     assert read(view, [0, 1]) == [0, 8]
+
+
+def test_retried_rows_and_deletes_keep_their_times(define):
+    (group, view), error = define({"x": "Int64"}), stoa.Unavailable("no leader")
+    group.write([{"id": 3, "x": 9}])
+    at = group._open().now_us() - 60_000_000
+    rows = stoa.FailedRows(pa.record_batch({"id": [1, 2, 3], "x": [1, 2, 3]}), False, error, False, [at + 2, at, at])
+    deletes = stoa.FailedRows(pa.record_batch({"id": [1, 2, 3]}), True, error, False, [at + 1] * 3)
+    with group.buffered_writer() as writer:
+        writer.retry([rows, deletes])
+    assert read(view, [1, 2, 3]) == [1, None, 9]
 
 
 def test_buffered_events_go_to_the_new_generation(define):

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import weakref
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
 from itertools import groupby
@@ -29,12 +29,13 @@ _SECONDS_MAX = 60
 
 @dataclass(frozen=True)
 class FailedRows:
-    """Rows that a `BufferedWriter` has given up on. Its `write`, or `delete` if `is_delete`, accepts `rows` again."""
+    """Rows that a `BufferedWriter` has given up on. Its `retry` adds them again."""
 
     rows: pa.RecordBatch
     is_delete: bool
     error: StoaError
     may_be_written: bool
+    _times_us: list[int] = field(repr=False)
 
 
 class BufferedWriter:
@@ -63,11 +64,12 @@ class BufferedWriter:
 
     def write_row(self, row: Mapping[str, Any]) -> None:
         """Adds one row, and waits only if the buffer is full. Features that it omits keep their values."""
+        native = self._latest.native
         try:
-            if self._latest.native.try_write(row):
+            if native.try_write(row):
                 return
         except InvalidInput as error:
-            self._reconsider(error)
+            self._reconsider(native, error)
         self.write(_only(row))
 
     def write(self, frame: Any) -> None:
@@ -115,16 +117,23 @@ class BufferedWriter:
                 start += len(rows)
                 columns = {name: rows[name] for name in (keys if is_delete else keys + features)}
                 columns |= {time: rows["_event_time"]} if time else {}
-                failed.append(FailedRows(batch.from_pydict(columns), is_delete, error, may_be_written))
+                times_us = rows["_event_time"].cast("int64").to_pylist()
+                failed.append(FailedRows(batch.from_pydict(columns), is_delete, error, may_be_written, times_us))
         return failed
+
+    def retry(self, failed: Iterable[FailedRows]) -> None:
+        """Adds rows and deletes from `take_failed` with their original times, so that they undo nothing newer."""
+        parts = list(failed)
+        self._buffer().add(lambda group: [batch for part in parts for batch in _encode_failed(part, group)])
 
     async def write_row_async(self, row: Mapping[str, Any]) -> None:
         """The asyncio version of `write_row`. Like the others, it may still add its row after it is cancelled."""
+        native = self._latest.native
         try:
-            if self._latest.native.try_write(row):
+            if native.try_write(row):
                 return
         except InvalidInput as error:
-            await asyncio.to_thread(self._reconsider, error)
+            await asyncio.to_thread(self._reconsider, native, error)
         await self.write_async(_only(row))
 
     async def write_async(self, frame: Any) -> None:
@@ -168,9 +177,9 @@ class BufferedWriter:
             self._latest = self._buffers.setdefault(process, buffer)
         return self._buffers[process]
 
-    def _reconsider(self, error: InvalidInput) -> None:
+    def _reconsider(self, used: _native.RowWriter, error: InvalidInput) -> None:
         """Raises the error unless the definition has changed."""
-        if not self._latest.follow(self._latest.native):
+        if not self._latest.follow(used):
             raise error
 
 
@@ -180,12 +189,26 @@ def _only(row: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     return [dict(row)]
 
 
-def _encode(frame: Any, group: _native.Group) -> list[bytes]:
+def _encode_failed(failed: FailedRows, group: _native.Group) -> Iterator[bytes]:
+    if group.event_time() and not failed.is_delete:
+        yield from _encode(failed.rows, group)
+        return
+    start = 0
+    for time_us, run in groupby(failed._times_us):
+        rows = failed.rows.slice(start, len(list(run)))
+        start += len(rows)
+        if failed.is_delete:
+            yield from _native.delete_batches(group, key_lists(rows, dict(group.keys())), time_us)
+        else:
+            yield from _encode(rows, group, time_us)
+
+
+def _encode(frame: Any, group: _native.Group, at_us: int | None = None) -> list[bytes]:
     batches: list[bytes] = []
     if isinstance(frame, list | tuple) and not frame:
         return batches
     # The native writer applies the checks.
-    options = {"dry_run": False, "is_copy": True, "at": group.now_us()}
+    options = {"dry_run": False, "is_copy": True, "at": group.now_us() if at_us is None else at_us}
     outcome = _native.convert_frame(group, to_batch(group, frame, {}), options, lambda *_: None, batches.append)
     if unknown := report_of(outcome, {}).ignored_columns:
         raise InvalidInput(f"the feature group has no column {', '.join(unknown)}")
