@@ -29,6 +29,7 @@ REFUSALS = {
     "tls: {validity: 90s}": "tls.validity: 90s must be at least five times tls.trustDelay",
     "config: {data_dir: /x}": "config.data_dir: the chart manages this key",
     "config: {capacity: {max_nodes: 3}}": "config.capacity.max_nodes: the chart manages this key; use maxNodes",
+    "config: {capacity: {keys_per_s: 1, keys_per_core_per_s: 1}}": "config.capacity: set either",
     "node: {extraEnv: [{name: POD_IP}]}": "node.extraEnv: the name POD_IP",
     "backup: {enabled: true}": "backup.destination:",
     "archiver: {enabled: true, destination: /ab, extraVolumeMounts: [{name: a, mountPath: /a}]}": "archiver.dest",
@@ -147,6 +148,35 @@ def test_sign_in_settings_reach_the_nodes():
     rendered = node_config(tls={"clientCertificates": "optional"}, config=config)
     assert rendered["tls"]["client_certificates"] == "optional"
     assert {name: rendered[name] for name in config} == config
+
+
+def test_each_zone_has_a_service_that_its_certificates_cover():
+    objects = render("-n", "prod", values="{zones: [{name: a}, {name: nodes}, {name: eu_1c}], pools: {p: {id: 1}}}")
+    hosts = settings(objects["ConfigMap/stoa-controller"])["tls"]["hosts"]
+    pods = {name: each["spec"]["template"] for name, each in objects.items() if "template" in each.get("spec", {})}
+    for zone in ("a", "nodes", "eu-1c"):
+        service = objects[f"Service/stoa-zone-{zone}"]["spec"]
+        selector = service["selector"].items()
+        selected = {name for name, each in pods.items() if selector <= each["metadata"]["labels"].items()}
+        assert selected == {f"StatefulSet/stoa-{pool}-{zone}" for pool in ("shared", "p")}
+        # A port named `metrics` would have every node scraped twice.
+        assert [port["name"] for port in service["ports"]] == ["https"]
+        assert {f"stoa-zone-{zone}{end}" for end in ("", ".prod", ".prod.svc", ".prod.svc.cluster.local")} <= set(hosts)
+
+
+@pytest.mark.parametrize(
+    ("version", "values", "expected"),
+    [
+        ("1.30.9", "", None),
+        ("1.31.0-eks-a737599", "", "PreferClose"),
+        ("1.34.1", "", "PreferSameZone"),
+        ("1.34.1", "service: {preferSameZone: false}", None),
+        ("1.34.1", "service: {preferSameZone: null}", None),
+    ],
+)
+def test_the_service_prefers_the_callers_zone_where_kubernetes_can(version, values, expected):
+    service = render("--kube-version", version, values=values)["Service/stoa"]
+    assert service["spec"].get("trafficDistribution") == expected
 
 
 def test_large_numbers_stay_integers():

@@ -74,6 +74,7 @@ def test_the_module_installs_the_chart_and_keeps_the_volumes(tofu, control_plane
         "seeds": ",".join(installed["seeds"]),
         "client_secrets": installed["tls"]["clients"],
         "url": f"https://{installed['tls']['hosts'][3]}:8080",
+        "zone_urls": {zone: f"https://features-zone-{zone}.{namespace}.svc.cluster.local:8080" for zone in "abc"},
     }
     zone_b = get(f"/apis/apps/v1/namespaces/{namespace}/statefulsets/features-shared-b")
     assert zone_b["spec"]["template"]["spec"]["nodeSelector"] == {"topology.kubernetes.io/zone": "y"}

@@ -14,6 +14,11 @@ output "url" {
   value       = "https://${local.name}.${local.domain}:8080"
 }
 
+output "zone_urls" {
+  description = "The HTTP API of each zone. These do not fail over to other zones."
+  value       = { for zone in local.zones : zone => "https://${local.name}-zone-${zone}.${local.domain}:8080" }
+}
+
 output "client_secrets" {
   description = "Name of each principal's Secret. The keys themselves never enter the state."
   value       = { for principal in setunion(var.clients, ["admin"]) : principal => "${local.name}-client-${replace(principal, "_", "-")}" }

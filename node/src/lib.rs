@@ -59,6 +59,7 @@ use metadata::tell::Told;
 use metadata::{follow, state_file, versions};
 pub use placement::controller::PlacementOptions;
 pub use placement::repartition::{Fit, RepartitionOptions};
+pub use placement::scaling::Scaling;
 use placement::{leaders, moves, rebuild, repartition};
 pub use purge::PURGE_PERIOD;
 use read::freshness;
@@ -77,8 +78,9 @@ use startup::strangers::Neighbours;
 use startup::witness::Witness;
 pub use startup::{bootstrap, identity};
 use startup::{preflight, strangers, witness};
-pub use stoa_cluster::capacity::{CapacityPolicy, ScheduledMinimum};
+pub use stoa_cluster::capacity::{CapacityPolicy, KEYS_PER_CORE_PER_S, ScheduledMinimum};
 pub use stoa_cluster::planner::Policy as PlannerPolicy;
+pub use stoa_cluster::sizing::default_partitions;
 pub use telemetry::metrics;
 use write::pace;
 pub use write::room::ProcessMemory;
@@ -388,6 +390,7 @@ pub struct Node<D: Disk, T: Transport> {
     fetch: follow::Fetch,
     data_health: data_health::Monitor,
     health: health::Health,
+    scaling: Mutex<Scaling>,
     recovery: recovery::Recovery,
     timeline: recovery::timeline::NodeTimeline,
     bulk_audit: backup::BulkAudit,
@@ -510,6 +513,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             fetch: follow::Fetch::default(),
             data_health: data_health::Monitor::default(),
             health: health::Health::default(),
+            scaling: Mutex::default(),
             recovery: recovery::Recovery::default(),
             bulk_audit: backup::BulkAudit::default(),
             older_leases: backup::OlderLeases::default(),

@@ -43,6 +43,12 @@ impl<D: Disk> Replica<D> {
         self.builds.written()
     }
 
+    /// Bytes of entries in the log that the slowest member lacks; 0 unless this replica leads.
+    pub fn lagging_bytes(&self) -> u64 {
+        let purged = index(self.metrics().purged);
+        self.awaited(purged, u64::MAX).map_or(0, |place| self.log.bytes_after(place))
+    }
+
     /// Whether a snapshot that is asked for is taken now, and covers more than the last one.
     pub fn can_snapshot(&self) -> bool {
         let covers_more = {

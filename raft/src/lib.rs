@@ -7,6 +7,7 @@
 //! Start reading at [`replica`] (what openraft is wrapped in, and why), then [`wal`] (what is believed after a crash),
 //! then [`root`] (what the cluster knows of itself).
 
+mod apply_time;
 mod between;
 mod budget;
 mod bundle;

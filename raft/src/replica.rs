@@ -27,6 +27,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, PartitionId, Replica
 
 use tokio::sync::{Notify, Semaphore};
 
+use crate::apply_time::ApplyTime;
 use crate::budget::{GroupBudget, NodeBudget};
 use crate::couriers::Couriers;
 use crate::envelope::{RaftAnswer, RaftCall};
@@ -106,6 +107,7 @@ pub struct Replica<D: Disk> {
     /// The last term in which this replica began to hand its leadership over; 0 for none.
     handed_over: AtomicU64,
     pub(crate) builds: Arc<Builds>,
+    pub(crate) apply_time: ApplyTime,
     pub(crate) verdicts: Arc<crate::Verdicts>,
     pub(crate) budget: GroupBudget,
     pub(crate) proposals: Arc<Queue>,
@@ -162,7 +164,7 @@ impl<D: Disk> Replica<D> {
         let background = env.budget.background.clone();
         let machine =
             StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone(), background.clone()).await?;
-        let (restored, builds) = (machine.restored(), machine.builds());
+        let (restored, builds, apply_time) = (machine.restored(), machine.builds(), machine.apply_time.clone());
         let pacing = Arc::new(Pacing::new(env, log.clone()));
         let network = GroupNetwork::new(env, partition, id, pacing.clone());
         let pauses = network.pauses.clone();
@@ -200,6 +202,7 @@ impl<D: Disk> Replica<D> {
             caught_up: AtomicBool::new(false),
             handed_over: AtomicU64::new(0),
             builds,
+            apply_time,
             verdicts,
             budget: GroupBudget::new(partition, env.budget.clone(), &env.context.bounds),
             proposals: Arc::default(),

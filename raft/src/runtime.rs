@@ -62,6 +62,11 @@ pub(crate) fn with_timing<F: Future>(
     TICKS.scope(Ticks { every, phase: every / 3 * (replica.0 % 3) as u32, slack }, start)
 }
 
+/// The time on the current node's clock; `None` outside [`NodeContext::run`].
+pub(crate) fn boot_time() -> Option<BootTime> {
+    CONTEXT.try_with(|context| context.clock.boot()).ok()
+}
+
 impl NodeContext {
     /// Runs `future` as a part of this node. Every call into openraft goes through here.
     pub fn run<F: Future>(&self, future: F) -> impl Future<Output = F::Output> {

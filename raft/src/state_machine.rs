@@ -15,6 +15,7 @@ use stoa_env::{Background, Disk, planted};
 use stoa_protocol::LogIndex;
 use tokio::sync::Notify;
 
+use crate::apply_time::ApplyTime;
 use crate::machine::{ApplyError, Machine, SnapshotPart};
 use crate::snapshots::{SnapshotHandle, SnapshotStore, SnapshotWriter, reach};
 use crate::turns::ApplyTurns;
@@ -32,6 +33,7 @@ pub struct StateMachine<D> {
     restored: Arc<Notify>,
     turns: ApplyTurns,
     background: Background,
+    pub(crate) apply_time: ApplyTime,
 }
 
 /// What is known of how a replica's snapshots come about.
@@ -80,7 +82,8 @@ impl<D: Disk> StateMachine<D> {
             restored.notify_one();
         }
         let newest = Arc::new(Mutex::new(newest));
-        Ok(Self { machine, snapshots, newest, builds, applied, membership, restored, turns, background })
+        let apply_time = ApplyTime::default();
+        Ok(Self { machine, snapshots, newest, builds, applied, membership, restored, turns, background, apply_time })
     }
 
     /// Has the machine take in what it was restored from; see [`Machine::thaw`].
@@ -163,7 +166,8 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
                     turn.take(command.bytes.len()).await;
                     let machine = &mut self.machine;
                     // A panic here is a bug that every replica has: this group stops on this node, and nothing else.
-                    let result = std::panic::catch_unwind(AssertUnwindSafe(|| machine.apply(index, &command.bytes)));
+                    let apply = AssertUnwindSafe(|| machine.apply(index, &command.bytes));
+                    let result = self.apply_time.measure(|| std::panic::catch_unwind(apply));
                     let result = result.map_err(|_| io::Error::other(format!("applying entry {index} panicked")))?;
                     Some(match result {
                         Ok(answer) => Ok(answer),

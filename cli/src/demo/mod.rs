@@ -41,7 +41,7 @@ pub struct DemoCommand {
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=20_000))]
     rate: u64,
     /// Number of partitions.
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=256))]
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u64).range(1..=256))]
     partitions: u64,
     /// Directory with a custom catalog and data, laid out like `examples/demo` in the repository.
     #[arg(long)]

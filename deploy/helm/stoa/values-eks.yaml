@@ -11,7 +11,7 @@ resources:
   limits: {cpu: 7, memory: 54Gi}
 
 storage:
-  # EKS does not create this class. docs/reference/helm-values.md has its definition.
+  # EKS does not create this class. docs/reference/helm-values.md defines it, with the throughput that nodes need.
   className: gp3
   initialSize: 150Gi
   maxSize: 1Ti

@@ -138,8 +138,10 @@ networkPolicy:
   # May use only the native protocol: the nodes, join jobs and clients of the federation's other clusters.
   federation: []
 
-# The Service for the HTTP API and the console.
+# The Service for the HTTP API and the console. Each zone also has its own, FULLNAME-zone-ZONE.
 service:
+  # Sends callers to nodes in their availability zone while any is ready. Needs Kubernetes 1.31.
+  preferSameZone: true
   annotations: {}
 
 ingress:

@@ -8,6 +8,8 @@ use stoa_protocol::placement::{CapacityReason, ZoneCapacity};
 
 use crate::health::Survey;
 
+/// The default read target. About a third of the measured peak, which leaves room for wider rows, fan-out and writes.
+pub const KEYS_PER_CORE_PER_S: u64 = 1_000_000;
 /// Below this rate a node's 99th percentile is decided by a handful of requests.
 const LATENCY_READS_MIN: u64 = 50;
 /// How long latency must exceed its target before it calls for more nodes.
@@ -92,6 +94,8 @@ struct Trend {
 /// Remembers recent peaks. A new advisor holds the current size for [`CapacityPolicy::shrink_after`].
 #[derive(Debug, Clone, Default)]
 pub struct Advisor {
+    /// Replaces [`CapacityPolicy::keys_per_s`] in pools whose nodes report their cores.
+    pub keys_per_core_per_s: Option<u64>,
     trends: BTreeMap<(String, String), Trend>,
 }
 
@@ -116,14 +120,17 @@ impl Advisor {
             usage.incomplete |= active && report.is_none();
             usage.moving |= survey.state.moves.iter().any(|moved| moved.to.node == node.id);
             // Only the process overhead is left on a drained node.
-            usage.loads.extend(report.filter(|of| active || !of.replicas.is_empty()).map(|report| report.load));
+            let load = report.filter(|of| active || !of.replicas.is_empty()).map(|report| report.load);
+            // The second copy of a split is gone before a new node could help.
+            let lasting = |load: Load| load.memory_bytes.saturating_sub(survey.inactive_bytes(node.id));
+            usage.loads.extend(load.map(|load| Load { memory_bytes: lasting(load), ..load }));
         }
         let (mut before, mut advice) = (std::mem::take(&mut self.trends), Vec::new());
         for (name, pool) in &pools {
             for (zone, usage) in pool {
                 let key = ((*name).to_owned(), (*zone).to_owned());
                 let mut trend = before.remove(&key).unwrap_or_default();
-                let mut reasons = demand(pool, zone, policy);
+                let mut reasons = demand(pool, zone, policy, self.keys_per_core_per_s);
                 reasons.extend(trend.latency(usage, policy, elapsed));
                 if pool.values().any(|usage| usage.incomplete) {
                     reasons.push(reason("health", usage.active, "a node of the pool is not reporting".into()));
@@ -161,7 +168,7 @@ fn with_zone_down(pool: &Pool<'_>, zone: &str, value: fn(&Load) -> u64) -> u64 {
     (own + extra).max((own + others.sum::<u64>()) / 2)
 }
 
-fn demand(pool: &Pool<'_>, zone: &str, policy: &CapacityPolicy) -> Vec<CapacityReason> {
+fn demand(pool: &Pool<'_>, zone: &str, policy: &CapacityPolicy, keys_per_core: Option<u64>) -> Vec<CapacityReason> {
     // Nodes get equal shares, so the smallest one sets the limit.
     let budget = |limit: fn(&Load) -> u64, percent: u64| {
         let smallest = pool.values().flat_map(|usage| &usage.loads).map(limit).filter(|limit| *limit > 0).min();
@@ -181,8 +188,11 @@ fn demand(pool: &Pool<'_>, zone: &str, policy: &CapacityPolicy) -> Vec<CapacityR
         reasons.push(reason("cpu", used.div_ceil(budget), detail));
     }
     let keys = with_zone_down(pool, zone, |load| load.keys_per_s);
-    let detail = format!("{keys} keys/s with one zone down; the target is {} per node", policy.keys_per_s);
-    reasons.push(reason("request_rate", keys.div_ceil(policy.keys_per_s.max(1)), detail));
+    let per_core = keys_per_core.zip(budget(|load| load.cpu_limit_millis, 100));
+    let target = per_core.map_or(policy.keys_per_s, |(keys, millis)| keys.saturating_mul(millis) / 1_000);
+    let basis = per_core.map(|(keys, _)| format!(" ({keys} per core)")).unwrap_or_default();
+    let detail = format!("{keys} keys/s with one zone down; the target is {target} per node{basis}");
+    reasons.push(reason("request_rate", keys.div_ceil(target.max(1)), detail));
     reasons
 }
 

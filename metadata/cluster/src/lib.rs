@@ -29,6 +29,7 @@ mod rebuilds;
 pub mod records;
 pub mod recovery;
 pub mod repartitions;
+pub mod sizing;
 pub mod sources;
 pub mod state;
 pub mod timelines;

@@ -1,5 +1,5 @@
 //! Nodes that are kept for some projects. A node says its pool when it joins. A pool gets a partition set of its name when the first
-//! project names it: as many partitions as the shared one has, on the nodes that it has then. No replica leaves its pool.
+//! project names it: at most as many partitions as the shared one has, on the nodes that it has then. No replica leaves its pool.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +74,8 @@ impl RootState {
         let (Some(shared), Some((_, secret))) = (self.map.sets.first(), self.seeds.first()) else {
             return refuse(ErrorCode::NotFormed, "the cluster has no partitions yet");
         };
-        let (zones, partitions) = (self.zones_of(pool).len(), shared.partitions.len());
+        let enough = if self.has_large_partitions() { self.default_partitions_of(pool) } else { usize::MAX };
+        let (zones, partitions) = (self.zones_of(pool).len(), shared.partitions.len().min(enough));
         if zones < FIRST_REPLICAS as usize {
             let message = format!(
                 "pool {pool} has nodes in {zones} of {FIRST_REPLICAS} zones; start its nodes first, with `pool: {pool}`"

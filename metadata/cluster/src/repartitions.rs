@@ -148,7 +148,7 @@ impl RootState {
     }
 
     /// In each zone of a partition the node of its pool that answers and has the fewest replicas; another zone than its first is to lead.
-    fn emptiest_beside(&self, partition: &PartitionInfo, answering: &[NodeId]) -> Vec<NodeId> {
+    pub(crate) fn emptiest_beside(&self, partition: &PartitionInfo, answering: &[NodeId]) -> Vec<NodeId> {
         let placed = || self.map.partitions_in_use().flat_map(|of| &of.replicas);
         let placement = self.placement();
         let emptiest = |beside: NodeId| {
@@ -262,7 +262,7 @@ impl RootState {
     }
 }
 
-fn nodes_of(partition: &PartitionInfo) -> Vec<NodeId> {
+pub(crate) fn nodes_of(partition: &PartitionInfo) -> Vec<NodeId> {
     partition.replicas.iter().map(|replica| replica.node).collect()
 }
 

@@ -16,7 +16,7 @@ use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo, SHA
 use stoa_protocol::message::{ApplyAnswer, MoveInfo};
 use stoa_protocol::repartition::Repartition;
 use stoa_protocol::tagged::TaggedFields;
-use stoa_protocol::versions::{FIRST_VERSION, GENERATIONS_VERSION, PLACEMENT_VERSION};
+use stoa_protocol::versions::{FIRST_VERSION, GENERATIONS_VERSION, PACKING_VERSION, PLACEMENT_VERSION};
 use stoa_protocol::{
     ClusterId, ClusterMap, ErrorBody, ErrorCode, FeatureGroupId, MapVersion, NodeId, PartitionId, PartitionSetId,
     ROOT_PARTITION, ReplicaId,
@@ -491,6 +491,7 @@ impl RootState {
         // A new cluster skips all the versions in between.
         if self.cluster_version == FIRST_VERSION && version >= PLACEMENT_VERSION {
             self.update_placement(|placement| placement.splits_by_default = true);
+            self.fields.set(crate::sizing::LARGE_PARTITIONS, (version >= PACKING_VERSION).then_some(&true));
         }
         let is_raised = std::mem::replace(&mut self.cluster_version, version) < version;
         if is_raised { self.track_reported_tables() } else { Ok(()) }

@@ -86,14 +86,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
             let memory = hosted.view.reader().memory();
             describe(&hosted.replica, memory.total.max(memory.logical_bytes))
         });
-        let (room, load) = (self.room(), *lock(&self.health.load));
         let (faults, unreachable) = (self.faults(), self.unreachable_peers());
         NodeReport {
             incarnation: self.info.incarnation,
             faults,
             unreachable,
             replicas: self.root_replica().and_then(|root| describe(&root, 0)).into_iter().chain(data).collect(),
-            load: Load { memory_bytes: room.used, memory_limit_bytes: room.max, ..load },
+            load: self.load(),
             planner: self.summary().filter(|_| self.leads_metadata()).map(|summary| summary.planner),
             map_version: self.map_version(),
         }
@@ -107,6 +106,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Records recent traffic, CPU use and free disk space. The memory fields are ignored; see [`Node::note_memory`].
     pub fn note_load(&self, load: Load) {
         *lock(&self.health.load) = load;
+    }
+
+    pub(crate) fn load(&self) -> Load {
+        let room = self.room();
+        Load { memory_bytes: room.used, memory_limit_bytes: room.max, ..*lock(&self.health.load) }
     }
 
     pub(crate) fn unreachable_peers(&self) -> Vec<stoa_protocol::NodeId> {

@@ -99,6 +99,7 @@ impl Controller {
             actions.clear();
             status.waiting = vec![format!("automatic placement needs cluster version {PLACEMENT_VERSION}")];
         }
+        self.advisor.keys_per_core_per_s = node.scaling().keys_per_core_per_s;
         status.capacity = self.advisor.advise(&survey, &options.capacity, elapsed, node.cluster_time_us());
         node.note_summary(ClusterSummary { healthy: survey.assess().is_healthy(), planner: status });
         if !actions.is_empty() {

@@ -7,3 +7,4 @@ mod lifecycle;
 pub(crate) mod moves;
 pub(crate) mod rebuild;
 pub(crate) mod repartition;
+pub(crate) mod scaling;

@@ -28,6 +28,8 @@ const BUDGET_SHARE: u64 = 64;
 const AT_ONCE_MAX: usize = 8;
 /// Bytes of entries that stay behind a snapshot for followers that lag a little.
 const KEPT_BYTES: u64 = 1 << 20;
+/// A large partition may retain this fraction of its size for a follower. Beyond that, a snapshot is about as fast.
+const LAGGING_SHARE: u64 = 4;
 
 /// Takes snapshots of groups whose log has grown, and of those that keep old segments of the log from going.
 pub(crate) async fn cut_logs<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
@@ -46,7 +48,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     async fn cut_logs_once(&self, first: &mut FirstCatchUp) {
         let hosted = self.all_hosted();
         self.hold_logs(&hosted);
-        let bounds = self.log_room(&hosted).bounds(self.options.snapshot_log_bytes);
+        let room = self.log_room(&hosted);
+        let bounds = room.bounds(self.options.snapshot_log_bytes);
+        let fair_share = room.fair_share(hosted.iter().map(|hosted| hosted.replica.lagging_bytes()).collect());
         let version = self.state().cluster_version;
         if version >= PLACEMENT_VERSION {
             self.env.enable_flow_control();
@@ -59,7 +63,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let over = over_budget(&logs, self.replay_budget(first));
         for (hosted, over) in hosted.iter().zip(over) {
             let after_max = if over { 0 } else { bounds.after_max };
-            hosted.replica.cut_log(CutBounds { after_max, ..bounds }).await;
+            let size = if hosted.replica.leads() { hosted.view.reader().memory().logical_bytes } else { 0 };
+            let lagging_max = bounds.lagging_max.max(fair_share.min(size / LAGGING_SHARE));
+            hosted.replica.cut_log(CutBounds { after_max, lagging_max, ..bounds }).await;
         }
         if let Some(root) = self.root_replica() {
             root.cut_log(bounds).await;
@@ -111,6 +117,19 @@ impl LogRoom {
         }
         CutBounds { after_max, kept_max: KEPT_BYTES, lagging_max }
     }
+
+    /// The most that one partition may retain for followers, given what each needs now. It gets what the others leave
+    /// unused, because the transfer of a large snapshot starts over if the log since then is gone when it ends.
+    fn fair_share(self, mut needs: Vec<u64>) -> u64 {
+        let mut left = Self { leaders: 1, ..self }.bounds(u64::MAX).lagging_max;
+        let mut share = left;
+        needs.sort_unstable();
+        for (need, sharing) in needs.iter().zip((1..=needs.len() as u64).rev()) {
+            share = left / sharing;
+            left -= share.min(*need);
+        }
+        share
+    }
 }
 
 /// What a group has logged since its last snapshot, and what the next is taken to write again of that one, in bytes.
@@ -161,6 +180,16 @@ mod tests {
         let pressed = LogRoom { live_bytes: 513, ..room };
         assert_eq!(pressed.bounds(1_000), CutBounds { after_max: 4, kept_max: 0, lagging_max: 8 });
         assert_eq!(LogRoom { live_bytes: 769, ..room }.bounds(1_000).lagging_max, 0);
+    }
+
+    #[test]
+    fn a_lagging_partition_gets_the_log_that_the_others_do_not_need() {
+        let room = LogRoom { live_bytes: 512, live_bytes_max: 1_024, is_full: false, replicas: 13, leaders: 5 };
+        assert_eq!(room.fair_share(vec![0, 100, 0, 6]), 250);
+        assert_eq!(room.fair_share(vec![900, 200, 0, 6]), 125);
+        assert_eq!(room.fair_share(vec![900; 4]), 64);
+        assert_eq!(LogRoom { live_bytes: 513, ..room }.fair_share(vec![900]), 128);
+        assert_eq!(LogRoom { is_full: true, ..room }.fair_share(vec![900]), 0);
     }
 
     fn log(after: u64, written: u64) -> Logged {

@@ -22,6 +22,7 @@ mod added;
 mod http;
 mod oidc;
 mod placement;
+mod scaling;
 mod tls;
 mod variables;
 
@@ -157,7 +158,7 @@ pub struct RootMember {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BootstrapConfig {
-    /// Its partitions, 1 to [`SET_PARTITIONS_MAX`]; 64 unless given.
+    /// Its partitions, 1 to [`SET_PARTITIONS_MAX`]; see [`Self::for_nodes`] for the default.
     pub partitions: usize,
     /// How many nodes must have joined before the partitions are placed, 3 and up; 3 unless given.
     pub nodes: usize,
@@ -165,7 +166,14 @@ pub struct BootstrapConfig {
 
 impl Default for BootstrapConfig {
     fn default() -> Self {
-        Self { partitions: 64, nodes: ROOT_MEMBERS }
+        Self::for_nodes(ROOT_MEMBERS)
+    }
+}
+
+impl BootstrapConfig {
+    /// The default for a cluster that starts with this many nodes: 12 partitions, doubled until each node has four.
+    pub fn for_nodes(nodes: usize) -> Self {
+        Self { partitions: stoa_node::default_partitions(nodes.div_ceil(ROOT_MEMBERS)), nodes }
     }
 }
 
@@ -525,7 +533,8 @@ impl Config {
         let file: ConfigFile =
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(error.to_string()))?;
         let invalid = |problem| ConfigError::Invalid { path: path.to_owned(), problem };
-        let added = AddedConfig { erasure: file.erasure, background: file.background };
+        let scaling = file.scaling().map_err(malformed)?;
+        let added = AddedConfig { erasure: file.erasure, background: file.background, scaling };
         let config = file.resolve(base).map_err(invalid)?;
         config.check().and_then(|()| added.check()).map_err(invalid)?;
         Ok((config, added))
@@ -649,12 +658,12 @@ struct ConfigFile {
     tls: tls::TlsFile,
     root: Vec<RootFile>,
     #[serde(default)]
-    bootstrap: BootstrapConfig,
-    partitions: Option<PartitionsConfig>,
+    bootstrap: scaling::BootstrapFile,
+    partitions: Option<scaling::PartitionsFile>,
     #[serde(default)]
     placement: PlacementConfig,
     #[serde(default)]
-    capacity: CapacityConfig,
+    capacity: scaling::CapacityFile,
     #[serde(default)]
     raft: RaftConfig,
     #[serde(default)]
@@ -737,9 +746,9 @@ impl ConfigFile {
             client_certificates: self.tls.client_certificates,
             tls: self.tls.resolve(base)?,
             root: self.root.into_iter().map(member).collect(),
-            bootstrap: self.bootstrap,
+            bootstrap: self.bootstrap.resolve(self.cluster.version_max),
             placement: self.placement,
-            capacity: self.capacity,
+            capacity: self.capacity.resolve(),
             raft: self.raft,
             log: self.log,
             memory: self.memory,
@@ -748,7 +757,7 @@ impl ConfigFile {
             traces: self.traces.map(|traces| TracesConfig { ca: traces.ca.map(|ca| base.join(ca)), ..traces }),
             oidc: self.oidc.map(|oidc| oidc.resolve(base)),
             rebuild_after_s: self.rebuild_after_s.unwrap_or(REBUILD_AFTER_S),
-            partitions: self.partitions,
+            partitions: self.partitions.map(scaling::PartitionsFile::resolve),
             threads: self.threads,
         })
     }

@@ -33,6 +33,11 @@ labels:
 {{ include "stoa.fullname" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* Takes (list ROOT ZONE). */}}
+{{- define "stoa.zoneService" -}}
+{{ include "stoa.fullname" (first .) }}-zone-{{ (last .).name | replace "_" "-" }}
+{{- end }}
+
 {{/* The addresses of the three initial members, separated by commas. Scale-in never removes these pods. */}}
 {{- define "stoa.seeds" -}}
 {{- range $index, $zone := .Values.zones -}}

@@ -26,6 +26,11 @@ spec:
 {{- $name := include "stoa.fullname" . -}}
 {{- $service := print $name "." .Release.Namespace -}}
 {{- $hosts := list $name $service (print $service ".svc") (print $service ".svc." .Values.clusterDomain) "localhost" -}}
+{{- range .Values.zones -}}
+  {{- $zone := include "stoa.zoneService" (list $ .) -}}
+  {{- $qualified := print $zone "." $.Release.Namespace -}}
+  {{- $hosts = concat $hosts (list $zone $qualified (print $qualified ".svc") (print $qualified ".svc." $.Values.clusterDomain)) -}}
+{{- end -}}
 name: {{ quote $name }}
 instance: {{ quote .Release.Name }}
 paused: {{ .Values.controller.paused }}

@@ -22,7 +22,24 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
+  {{- $version := .Capabilities.KubeVersion.Version }}
+  {{- if and .Values.service.preferSameZone (semverCompare ">=1.31.0-0" $version) }}
+  trafficDistribution: {{ semverCompare ">=1.34.0-0" $version | ternary "PreferSameZone" "PreferClose" }}
+  {{- end }}
   selector:
     {{- include "stoa.labels" (list . "node") | nindent 4 }}
   ports:
     - {name: https, port: 8080, protocol: TCP, appProtocol: https}
+{{- range .Values.zones }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "stoa.metadata" (list $ "node" (include "stoa.zoneService" (list $ .))) | nindent 2 }}
+spec:
+  selector:
+    {{- include "stoa.labels" (list $ "node") | nindent 4 }}
+    stoa.internal/zone: {{ quote .name }}
+  ports:
+    - {name: https, port: 8080, protocol: TCP, appProtocol: https}
+{{- end }}

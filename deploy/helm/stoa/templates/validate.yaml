@@ -67,6 +67,9 @@
 {{- end -}}
 
 {{- define "stoa.validateConfig" -}}
+{{- if and (.Values.config.capacity).keys_per_s (.Values.config.capacity).keys_per_core_per_s -}}
+  {{- fail "config.capacity: set either keys_per_s or keys_per_core_per_s, not both" -}}
+{{- end -}}
 {{- $instead := dict "capacity.min_nodes" "minNodes" "capacity.max_nodes" "maxNodes" "zone" "zones" "pool" "pools" -}}
 {{- range $key := list "cluster" "node" "zone" "pool" "listen" "advertise" "data_dir" "root" "tls" "bootstrap.nodes"
   "capacity.min_nodes" "capacity.max_nodes" "http.listen" "http.tls" "http.guests" -}}

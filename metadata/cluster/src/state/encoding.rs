@@ -216,6 +216,7 @@ impl Wire for RootState {
         }
         state.fields = Wire::get(input)?;
         state.fields.value(PLACEMENT)?;
+        state.fields.value(crate::sizing::LARGE_PARTITIONS)?;
         state.fields.value(OUTCOMES)?;
         state.fields.value(crate::recovery::RECOVERIES)?;
         state.fields.value(crate::ttl_grace::TTL_GRACES)?;

@@ -1,4 +1,4 @@
-use stoa_cluster::capacity::{Advisor, CapacityPolicy, ScheduledMinimum};
+use stoa_cluster::capacity::{Advisor, CapacityPolicy, KEYS_PER_CORE_PER_S, ScheduledMinimum};
 use stoa_cluster::health::Survey;
 use stoa_protocol::health::Load;
 
@@ -32,6 +32,22 @@ fn two_zones_must_carry_the_peak() {
     assert_eq!(scene.run(1, Load { cpu_millis: 3_600, ..Load::default() }), "3 cpu", "the outage was planned for");
     assert_eq!(Scene::new().run(1, Load { keys_per_s: 3_000_000, ..Load::default() }), "5 request_rate");
     assert_eq!(Scene::new().run(1, Load { memory_limit_bytes: 400 * MIB, ..Load::default() }), "3 memory");
+}
+
+#[test]
+fn the_read_target_follows_the_cores_of_the_smallest_node_unless_it_is_set_per_node() {
+    let wanted = |cores: [u64; 3], per_core| {
+        let (mut model, mut advisor) = (Model::new(3, 12), Advisor::default());
+        advisor.keys_per_core_per_s = per_core;
+        for (node, cores) in (1..).zip(cores) {
+            model.node(node).load = Load { keys_per_s: 40_000_000, cpu_limit_millis: cores * 1_000, ..Load::default() };
+        }
+        advisor.advise(&Survey::new(&model.state, &model.reports()), &CapacityPolicy::default(), STEP, 0)[0].wanted
+    };
+    assert_eq!(wanted([64; 3], Some(KEYS_PER_CORE_PER_S)), 1);
+    assert_eq!(wanted([64, 64, 8], Some(KEYS_PER_CORE_PER_S)), 8);
+    assert_eq!(wanted([64; 3], None), 30);
+    assert_eq!(wanted([0; 3], Some(KEYS_PER_CORE_PER_S)), 30, "no node reports its cores");
 }
 
 #[test]

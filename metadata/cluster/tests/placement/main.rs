@@ -7,3 +7,4 @@ mod health;
 mod lifecycle;
 mod model;
 mod planner;
+mod sizing;

@@ -12,7 +12,7 @@ use stoa_protocol::health::{ClusterHealth, NodeReport, ReplicaReport};
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
 use stoa_protocol::message::{MoveReport, MoveStep};
 use stoa_protocol::placement::LifecycleRequest;
-use stoa_protocol::versions::PLACEMENT_VERSION;
+use stoa_protocol::versions::{PACKING_VERSION, PLACEMENT_VERSION};
 use stoa_protocol::{ClusterId, ErrorBody, NodeId, PartitionId, ROOT_PARTITION, ReplicaId, Wire};
 
 pub const STEP: Duration = Duration::from_secs(10);
@@ -39,17 +39,21 @@ pub fn info(node: u64, disk: u64) -> NodeInfo {
 }
 
 pub fn join(node: u64, disk: u64) -> RootCommand {
-    RootCommand::Join(Join { node: info(node, disk), version_min: 1, version_max: PLACEMENT_VERSION })
+    RootCommand::Join(Join { node: info(node, disk), version_min: 1, version_max: PACKING_VERSION })
 }
 
 impl Model {
     pub fn new(nodes: u64, partitions: u32) -> Self {
+        Self::created_at(PLACEMENT_VERSION, nodes, partitions)
+    }
+
+    pub fn created_at(version: u32, nodes: u64, partitions: u32) -> Self {
         let mut state = RootState::new(ClusterId(1));
         let replicas =
             (1..=3).map(|n| ReplicaInfo { id: ReplicaId(info(n, 0).incarnation), node: NodeId(n) }).collect();
         for command in (1..=nodes).map(|node| join(node, 0)).chain([
             RootCommand::Form(Form { replicas, nodes: vec![] }),
-            RootCommand::RaiseVersion(PLACEMENT_VERSION),
+            RootCommand::RaiseVersion(version),
             RootCommand::CreateSet(CreateSet { name: "shared".into(), partitions, seed: 7 }),
         ]) {
             state.apply(&command).unwrap();
@@ -114,6 +118,7 @@ impl Model {
                 }
             }
         }
+        reports.values_mut().flatten().for_each(|report| report.replicas.sort_by_key(|replica| replica.partition));
         reports
     }
 

@@ -1,7 +1,7 @@
 //! The rows of a source go to its targets, through their logs.
 //!
 //! 1. Round by round, what has changed since the last round that each target has whole. The first one has all rows.
-//! 2. When a round was small, or there were many, the root group is told. Once all sources have told it, each is sealed.
+//! 2. When a round was small, or there were many and the last was quick, the root group is told. Once all sources have told it, each is sealed.
 //! 3. A last round. The source retires, and the root group is told again. It switches.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,12 +20,15 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, NodeId, Part
 use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
 use stoa_store::{Command, Export, ExportPart, Finish, Round, Transfer};
 
+use super::SEALED_MAX;
 use crate::{Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
 
 /// After a round of so few bytes the next one is short enough to hold writes up for.
 const SMALL_BYTES: usize = 1 << 20;
-/// Rounds after which the source is sealed, though it is written as fast as it is copied.
-const ROUNDS_MAX: u32 = 8;
+/// Rounds after which a quick one is enough to seal the source, whatever its size.
+const ROUNDS_USUAL: u32 = 8;
+/// Rounds that shrink by only a seventh each still get from a minute to under a second within this many.
+const ROUNDS_MAX: u32 = 32;
 /// Pieces under way: 1 MiB. Their commits pace the copy.
 const PIECES_AT_ONCE: usize = 4;
 /// Attempts at one piece, with a pause after each: they outlast an election, since the first round is dear to begin again.
@@ -58,12 +61,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         copier.whole = copier.tell_all(|_| Transfer::Mark(Round { source: partition, as_of: LogIndex(0) })).await?;
         let mut states = self.state.subscribe();
         for rounds in 1.. {
+            let start = self.now();
             let (Finish { round, .. }, bytes) = copier.round().await?;
+            let took = self.now().since(start);
             let asked = Round { as_of: LogIndex(0), ..round };
             copier.whole =
                 copier.tell_all(|at| Transfer::Mark(if copier.whole[at] == ALL { asked } else { round })).await?;
             let plan = under_way(self, id)?;
-            if plan.stage() == Stage::Copying && bytes > SMALL_BYTES && rounds < ROUNDS_MAX {
+            if plan.stage() == Stage::Copying && !may_seal(rounds, bytes, took)? {
                 continue;
             }
             if plan.source(partition).is_some_and(|(_, stage)| *stage == Stage::Copying) {
@@ -82,6 +87,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.report_stage(id, partition, Stage::Switched, [vec![sealed], opened].concat()).await?;
         tracing::info!(partition = partition.0, "copied the partition's rows to the partitions that replace it");
         Ok(())
+    }
+}
+
+/// Whether writes can wait for another round like the last. Fails if the copy cannot catch up with them.
+fn may_seal(rounds: u32, bytes: usize, took: Duration) -> Result<bool, ErrorBody> {
+    match rounds {
+        _ if bytes <= SMALL_BYTES => Ok(true),
+        ..ROUNDS_MAX => Ok(rounds >= ROUNDS_USUAL && took <= SEALED_MAX / 4),
+        _ if took < SEALED_MAX => Ok(true),
+        _ => Err(ErrorBody::new(ErrorCode::TooLarge, "rows are written faster than they can be copied")),
     }
 }
 
@@ -209,5 +224,18 @@ impl<D: Disk, T: Transport> Copier<'_, D, T> {
             Err(CallError::Refused(error)) => Err(error),
             Err(error) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_are_not_paused_for_a_round_that_would_take_too_long() {
+        let after = |rounds, mib: usize, seconds| may_seal(rounds, mib << 20, Duration::from_secs(seconds)).ok();
+        assert_eq!([after(1, 1, 9), after(8, 50, 1), after(32, 300, 3)], [Some(true); 3]);
+        assert_eq!([after(7, 50, 1), after(8, 300, 3), after(31, 900, 9)], [Some(false); 3]);
+        assert_eq!(after(32, 900, 9), None);
     }
 }

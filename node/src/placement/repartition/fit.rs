@@ -1,9 +1,11 @@
-//! Partitions that fit their rows: each node asks for the split or merge of those that it leads, one at a time.
+//! Each node requests the splits and merges that [`Sizing`] finds due among the partitions it leads, one at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
+use stoa_cluster::health::Survey;
+use stoa_cluster::sizing::{ApplyLoad, Candidate, SizeSettings, Sizing};
 use stoa_env::{BootTime, Disk, Transport};
 use stoa_protocol::PartitionId;
 use stoa_protocol::map::PartitionSet;
@@ -12,15 +14,15 @@ use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_raft::root::RootState;
 use stoa_raft::root::repartitions::UNENDED_MAX;
 
-use crate::Node;
+use crate::{Node, Scaling};
 
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a partition is left alone whose split or merge was begun and given up: the reason may last.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
 
-/// No narrower range is split: its rows are those of a few keys, which stay together however it is cut.
-const HASHES_MIN: u64 = 1 << 48;
+/// The pause after a split was found not to fit. Each check surveys all nodes.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(30);
 
 /// The sizes that partitions should have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,28 +35,73 @@ pub struct Fit {
 
 /// Asks for what is due, second by second.
 pub(crate) async fn fit<D: Disk, T: Transport>(node: Weak<Node<D, T>>, fit: Fit) {
-    let mut begun: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
-    loop {
-        let Some(strong) = node.upgrade() else { return };
-        let (state, now) = (strong.state(), strong.now());
-        begun.retain(|_, at| now.since(*at) < AGAIN_AFTER);
-        let may_ask = |partition| {
-            strong.hosted(partition).is_some_and(|of| of.replica.leads()) && !begun.contains_key(&partition)
+    let mut fitter = Fitter::default();
+    while let Some(node) = node.upgrade() {
+        Box::pin(fitter.step(&node, fit)).await;
+        let pause = node.lull_of_scan(LOOK_PAUSE);
+        drop(node);
+        pause.await;
+    }
+}
+
+#[derive(Default)]
+struct Fitter {
+    /// Partitions that are left alone: since when, and for how long.
+    paused: BTreeMap<PartitionId, (BootTime, Duration)>,
+    loads: BTreeMap<PartitionId, ApplyLoad>,
+    last_step: Option<BootTime>,
+}
+
+impl Fitter {
+    async fn step<D: Disk, T: Transport>(&mut self, node: &Node<D, T>, fit: Fit) {
+        let (state, now, load) = (node.state(), node.now(), node.load());
+        self.paused.retain(|_, (since, pause)| now.since(*since) < *pause);
+        self.observe(node, &state, now);
+        let Scaling { default_split_size, default_minimum, .. } = node.scaling();
+        let Fit { bytes_max: split_bytes, partitions_min } = fit;
+        let settings = SizeSettings { split_bytes, default_split_size, partitions_min, default_minimum };
+        let candidate = |partition| {
+            Some(Candidate {
+                bytes: node.bytes_to_copy(partition).filter(|_| state.move_of(partition).is_none())?,
+                apply_load: self.loads.get(&partition)?.average(),
+                may_request: node.hosted(partition)?.replica.leads() && !self.paused.contains_key(&partition),
+            })
         };
-        let bytes = |partition| strong.bytes_to_copy(partition).filter(|_| state.move_of(partition).is_none());
         let mut sets = state.map.sets.iter().filter(|set| takes_another(&state, set));
-        if let Some((partition, asked)) = sets.find_map(|set| fit.due(set, may_ask, bytes)) {
-            match strong.ask_repartition(asked).await {
-                Ok(()) => {
-                    tracing::info!(?asked, "requested a split or merge because of partition size");
-                    begun.insert(partition, now);
-                }
-                Err(error) => tracing::debug!(?asked, %error, "split or merge request failed"),
+        let due = sets.find_map(|set| Sizing::new(&state, set, settings, &load).due(candidate));
+        let Some((partition, asked, reason)) = due else { return };
+        if state.has_large_partitions() && matches!(asked, RepartitionRequest::Split(_)) {
+            let Ok((state, reports)) = node.survey(None).await else { return };
+            if let Some(full) = Survey::new(&state, &reports).split_blocker(partition) {
+                tracing::info!(
+                    partition = partition.0,
+                    full_node = full.0,
+                    "a split is waiting for memory or disk space"
+                );
+                self.paused.insert(partition, (now, NO_ROOM_PAUSE));
+                return;
             }
         }
-        let pause = strong.lull_of_scan(LOOK_PAUSE);
-        drop((strong, state));
-        pause.await;
+        match node.ask_repartition(asked).await {
+            Ok(()) => {
+                tracing::info!(?asked, reason, "requested a split or merge");
+                self.paused.insert(partition, (now, AGAIN_AFTER));
+            }
+            Err(error) => tracing::debug!(?asked, %error, "split or merge request failed"),
+        }
+    }
+
+    /// Filling a new partition and catching up do not count as load.
+    fn observe<D: Disk, T: Transport>(&mut self, node: &Node<D, T>, state: &RootState, now: BootTime) {
+        let elapsed = self.last_step.replace(now).map_or(Duration::ZERO, |last| now.since(last));
+        let before = std::mem::take(&mut self.loads);
+        let hosted = state.map.partitions_in_use().filter_map(|of| node.hosted(of.id));
+        for hosted in hosted.filter(|of| of.replica.is_caught_up()) {
+            let partition = hosted.replica.partition();
+            let mut load = before.get(&partition).copied().unwrap_or_default();
+            load.observe(hosted.replica.apply_time(), elapsed);
+            self.loads.insert(partition, load);
+        }
     }
 }
 
@@ -71,67 +118,5 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (reader, room) = (hosted.view.reader(), self.room());
         let memory = hosted.is_open(&reader).then(|| reader.memory())?;
         (room.max == 0 || room.used + memory.total < room.max).then_some(memory.logical_bytes)
-    }
-}
-
-impl Fit {
-    /// The split of the largest partition that is too large, or else the merge of the smallest neighbours that are too small.
-    fn due(
-        self,
-        set: &PartitionSet,
-        may_ask: impl Fn(PartitionId) -> bool,
-        bytes: impl Fn(PartitionId) -> Option<u64>,
-    ) -> Option<(PartitionId, RepartitionRequest)> {
-        let ours = || set.partitions.iter().enumerate().filter(|(_, of)| may_ask(of.id));
-        let wide = ours().filter(|(at, of)| set.last_hash(*at) - of.first_hash >= HASHES_MIN);
-        if let Some((_, id)) =
-            wide.filter_map(|(_, of)| Some((bytes(of.id)?, of.id))).max().filter(|(bytes, _)| *bytes > self.bytes_max)
-        {
-            return Some((id, RepartitionRequest::Split(id)));
-        }
-        let pairs = ours().filter_map(|(at, of)| {
-            let sum = bytes(of.id)? + bytes(set.partitions.get(at + 1)?.id)?;
-            (sum < self.bytes_max / 4).then(|| (set.last_hash(at + 1) - of.first_hash, of.id))
-        });
-        let (_, id) = pairs.min().filter(|_| set.partitions.len() > self.partitions_min)?;
-        Some((id, RepartitionRequest::Merge(id)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use stoa_protocol::PartitionSetId;
-    use stoa_protocol::map::PartitionInfo;
-
-    use super::*;
-
-    fn due(partitions_min: usize, partitions: &[(u64, Option<u64>)]) -> Option<RepartitionRequest> {
-        let info = |(id, (first_hash, _)): (u64, &(u64, _))| PartitionInfo {
-            id: PartitionId(id),
-            first_hash: *first_hash,
-            replicas: vec![],
-        };
-        let set = PartitionSet {
-            id: PartitionSetId(1),
-            name: "s".into(),
-            incarnation: 0,
-            partitions: (0..).zip(partitions).map(info).collect(),
-        };
-        Fit { bytes_max: 100, partitions_min }
-            .due(&set, |_| true, |id| partitions[id.0 as usize].1)
-            .map(|(_, asked)| asked)
-    }
-
-    #[test]
-    fn the_largest_is_split_unless_it_is_narrow_and_small_neighbours_merge_down_to_the_least_number() {
-        let (split, merge) = (
-            |id| Some(RepartitionRequest::Split(PartitionId(id))),
-            |id| Some(RepartitionRequest::Merge(PartitionId(id))),
-        );
-        assert_eq!(due(1, &[(0, Some(101)), (1 << 62, Some(300)), (1 << 63, Some(0))]), split(1));
-        assert_eq!(due(1, &[(0, Some(300)), (1 << 40, Some(100))]), None);
-        assert_eq!(due(1, &[(0, Some(0)), (1 << 63, Some(12)), (3 << 62, Some(12))]), merge(1), "the narrowest first");
-        assert_eq!(due(3, &[(0, Some(0)), (1 << 63, Some(12)), (3 << 62, Some(12))]), None);
-        assert_eq!(due(1, &[(0, Some(13)), (1 << 63, Some(12)), (3 << 62, None)]), None);
     }
 }

@@ -8,6 +8,7 @@ use super::{ConfigProblem, check_range};
 pub(crate) struct AddedConfig {
     pub erasure: ErasureConfig,
     pub background: BackgroundConfig,
+    pub scaling: stoa_node::Scaling,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -44,6 +45,7 @@ impl AddedConfig {
         if let Some(rate) = self.background.disk_mib_per_s {
             check_range("background.disk_mib_per_s", rate, 16, 1 << 20)?;
         }
+        check_range("capacity.keys_per_core_per_s", self.scaling.keys_per_core_per_s.unwrap_or(1), 1, 1 << 30)?;
         check_range("erasure.purge_within_s", self.erasure.purge_within_s, 10, 1 << 30)
     }
 }

@@ -27,7 +27,7 @@ fn a_short_file_has_every_default_and_paths_beside_it() {
     assert_eq!(config.advertise, config.listen.into());
     assert_eq!(config.data_dir, dir.path().join("data"));
     assert_eq!(config.tls, TlsConfig::Dir { dir: dir.path().join("certs"), create: true });
-    assert_eq!(config.bootstrap, BootstrapConfig { partitions: 64, nodes: 3 });
+    assert_eq!(config.bootstrap, BootstrapConfig { partitions: 12, nodes: 3 });
     assert_eq!(config.raft.timing(), RaftTiming::default());
     assert_eq!(config.log, LogConfig { segment_mib: 64, live_mib_max: 1_024, replay_mib_max: 128, hold_ms_max: 1_000 });
     assert_eq!((config.memory.max_mib, config.rebuild_after_s), (None, 60));
@@ -54,6 +54,27 @@ fn a_full_file_keeps_what_it_says() {
     assert_eq!(config.raft.timing(), timing);
     assert_eq!(timing.lease(), ms(1500), "the lease is the longest election timeout, and nothing of its own");
     assert_eq!((config.threads, config.bootstrap.nodes), (Some(2), 6));
+}
+
+#[test]
+fn the_default_partition_count_follows_the_nodes_and_the_cluster_version() {
+    let count = |section: &str| parse(&format!("{GOOD}bootstrap: {section}")).unwrap().bootstrap.partitions;
+    assert_eq!(["{nodes: 0}", "{nodes: 9}", "{nodes: 30}", "{nodes: 100000}"].map(count), [12, 12, 48, 1_536]);
+    assert_eq!(count("{nodes: 30, partitions: 5}"), 5);
+    assert_eq!(parse(&GOOD.replace("name: demo", "name: demo, version_max: 19")).unwrap().bootstrap.partitions, 64);
+}
+
+#[test]
+fn only_omitted_settings_follow_the_size_of_the_node() {
+    let scaling = |more: &str| {
+        let scaling = Config::parse(&format!("{GOOD}{more}"), Path::new(""), Path::new("")).ok()?.1.scaling;
+        Some((scaling.keys_per_core_per_s, scaling.default_split_size, scaling.default_minimum))
+    };
+    assert_eq!(scaling(""), Some((Some(1_000_000), true, true)));
+    assert_eq!(scaling("capacity: {keys_per_s: 2000000}\npartitions: {split_mib: 512}"), Some((None, false, true)));
+    assert_eq!(scaling("capacity: {keys_per_core_per_s: 7}\npartitions: {min: 3}"), Some((Some(7), true, false)));
+    assert_eq!(scaling("capacity: {keys_per_core_per_s: 0}"), None);
+    assert_eq!(scaling("capacity: {keys_per_core_per_s: 7, keys_per_s: 7}"), None);
 }
 
 #[test]

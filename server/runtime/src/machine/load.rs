@@ -12,7 +12,7 @@ use stoa_protocol::traffic::{DURATIONS_S, quantile};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
-pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, data_dir: PathBuf) {
+pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, data_dir: PathBuf, threads: Option<u16>) {
     let mut previous = None;
     loop {
         let dir = data_dir.clone();
@@ -27,6 +27,8 @@ pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, data_di
         let (now, (keys, latencies)) = (RealClock.boot(), node.metrics.read_totals());
         // This follows the CPU quota of a container, in whole cores.
         let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() as u64);
+        // `threads` limits both the runtime and the read threads.
+        let cores = threads.map_or(cores, |threads| cores.min(2 * u64::from(threads)));
         let mut load = Load { cpu_limit_millis: cores * 1_000, disk_free_bytes, ..Load::default() };
         if let Some((then, cpu_then, keys_then, before)) = previous.replace((now, cpu, keys, latencies.clone())) {
             let per_second = |count: u64| (count as f64 / now.since(then).as_secs_f64()) as u64;

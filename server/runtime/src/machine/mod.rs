@@ -100,6 +100,9 @@ impl RealNode {
         let world = World { disk, transport: sends, clock, entropy: Arc::new(OsEntropy), bounds };
         let node = Node::start(options(config).await?, world).await?;
         node.background().start_threads().context("starting background threads")?;
+        let mut scaling = stoa_node::Scaling::default();
+        scaling.default_split_size = config.partitions.is_none();
+        node.set_scaling(scaling);
         node.start_placement(config.placement_options());
         data_dir.sign();
         let upkeep = TaskGroup::new();
@@ -113,7 +116,7 @@ impl RealNode {
         transport.serve_with(node.clone(), config.client_certificates);
         port.iter().try_for_each(|port| port.serve(node.clone()))?;
         upkeep.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
-        upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone()));
+        upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
         upkeep.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
         upkeep.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
@@ -130,6 +133,7 @@ impl RealNode {
 
     /// Applies the settings that [`Config`] does not have. Call it right after the start.
     pub(crate) fn configure(&self, added: &crate::config::AddedConfig) {
+        self.node.set_scaling(added.scaling);
         self.node.set_purge_period(Duration::from_secs(added.erasure.purge_within_s));
         let background = added.background;
         self.node.background().configure(background.cpu_percent, background.disk_mib_per_s.map(|mib| mib << 20));

@@ -1,0 +1,29 @@
+//! Settings that follow the size of the node.
+
+use stoa_env::{Disk, Transport};
+
+use crate::Node;
+use crate::health::lock;
+
+/// Which fixed settings give way to ones that follow the size of the node. By default, none do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Scaling {
+    /// Replaces [`CapacityPolicy::keys_per_s`](crate::CapacityPolicy::keys_per_s) for nodes that report their cores.
+    pub keys_per_core_per_s: Option<u64>,
+    /// In a cluster created at version 20 or later, the split size follows the node's memory, and busy partitions split.
+    pub default_split_size: bool,
+    /// In such a cluster, merging stops at the default number of partitions.
+    pub default_minimum: bool,
+}
+
+impl<D: Disk, T: Transport> Node<D, T> {
+    /// Call it right after the start.
+    pub fn set_scaling(&self, scaling: Scaling) {
+        *lock(&self.scaling) = scaling;
+    }
+
+    pub(crate) fn scaling(&self) -> Scaling {
+        *lock(&self.scaling)
+    }
+}

@@ -1,0 +1,31 @@
+//! The time that a replica spends applying entries. It applies one at a time, so this shows when it needs a second core.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use stoa_env::Disk;
+
+use crate::replica::Replica;
+use crate::runtime::boot_time;
+
+/// A total in nanoseconds, which clones share.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ApplyTime(Arc<AtomicU64>);
+
+impl ApplyTime {
+    pub fn measure<V>(&self, apply: impl FnOnce() -> V) -> V {
+        let (start, result) = (boot_time(), apply());
+        if let Some((start, end)) = start.zip(boot_time()) {
+            self.0.fetch_add(end.since(start).as_nanos() as u64, Ordering::Relaxed);
+        }
+        result
+    }
+}
+
+impl<D: Disk> Replica<D> {
+    /// The time spent applying entries since this replica started.
+    pub fn apply_time(&self) -> Duration {
+        Duration::from_nanos(self.apply_time.0.load(Ordering::Relaxed))
+    }
+}

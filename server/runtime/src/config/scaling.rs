@@ -1,0 +1,84 @@
+//! The sections whose defaults depend on the size of the node or cluster, as they are written. Unlike their public
+//! forms, these tell an omitted key from one that is set to its fixed default.
+
+use serde::Deserialize;
+use stoa_node::{KEYS_PER_CORE_PER_S, Scaling};
+use stoa_protocol::versions::PACKING_VERSION;
+
+use super::{BootstrapConfig, CapacityConfig, ConfigFile, PartitionsConfig, ROOT_MEMBERS, ScheduleEntry};
+
+/// For a cluster that is created below version 20, and so will not split as it gains nodes.
+const PARTITIONS_BEFORE_PACKING: usize = 64;
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BootstrapFile {
+    partitions: Option<usize>,
+    nodes: Option<usize>,
+}
+
+impl BootstrapFile {
+    pub fn resolve(self, version_max: Option<u32>) -> BootstrapConfig {
+        let default = BootstrapConfig::for_nodes(self.nodes.unwrap_or(ROOT_MEMBERS));
+        let older = version_max.is_some_and(|version| version < PACKING_VERSION).then_some(PARTITIONS_BEFORE_PACKING);
+        BootstrapConfig { partitions: self.partitions.or(older).unwrap_or(default.partitions), ..default }
+    }
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PartitionsFile {
+    split_mib: Option<u64>,
+    min: Option<u64>,
+}
+
+impl PartitionsFile {
+    pub fn resolve(self) -> PartitionsConfig {
+        let PartitionsConfig { split_mib, min } = PartitionsConfig::default();
+        PartitionsConfig { split_mib: self.split_mib.unwrap_or(split_mib), min: self.min.unwrap_or(min) }
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct CapacityFile {
+    min_nodes: Option<u32>,
+    max_nodes: Option<u32>,
+    read_p99_ms: Option<u64>,
+    keys_per_s: Option<u64>,
+    keys_per_core_per_s: Option<u64>,
+    cpu_percent: Option<u64>,
+    memory_percent: Option<u64>,
+    shrink_after_s: Option<u64>,
+    schedule: Vec<ScheduleEntry>,
+}
+
+impl CapacityFile {
+    pub fn resolve(self) -> CapacityConfig {
+        let default = CapacityConfig::default();
+        CapacityConfig {
+            min_nodes: self.min_nodes.unwrap_or(default.min_nodes),
+            max_nodes: self.max_nodes.unwrap_or(default.max_nodes),
+            read_p99_ms: self.read_p99_ms.unwrap_or(default.read_p99_ms),
+            keys_per_s: self.keys_per_s.unwrap_or(default.keys_per_s),
+            cpu_percent: self.cpu_percent.unwrap_or(default.cpu_percent),
+            memory_percent: self.memory_percent.unwrap_or(default.memory_percent),
+            shrink_after_s: self.shrink_after_s.unwrap_or(default.shrink_after_s),
+            schedule: self.schedule,
+        }
+    }
+}
+
+impl ConfigFile {
+    pub(super) fn scaling(&self) -> Result<Scaling, String> {
+        let (mut scaling, partitions) = (Scaling::default(), self.partitions.unwrap_or_default());
+        scaling.default_split_size = partitions.split_mib.is_none();
+        scaling.default_minimum = partitions.min.is_none();
+        scaling.keys_per_core_per_s = match (self.capacity.keys_per_s, self.capacity.keys_per_core_per_s) {
+            (None, per_core) => per_core.or(Some(KEYS_PER_CORE_PER_S)),
+            (Some(_), None) => None,
+            _ => return Err("set either capacity.keys_per_s or capacity.keys_per_core_per_s, not both".into()),
+        };
+        Ok(scaling)
+    }
+}
