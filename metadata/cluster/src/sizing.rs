@@ -21,8 +21,8 @@ pub(crate) const LARGE_PARTITIONS: Tag<bool> = Tag::new(126);
 
 /// The default number of partitions. It divides evenly among up to four nodes per zone.
 pub const PARTITIONS_DEFAULT: usize = 12;
-/// With this many partitions per node, no node has more than a quarter above its fair share.
-const PARTITIONS_PER_NODE: usize = 4;
+/// With this many partitions per node, every node is less than a third above its fair share.
+const PARTITIONS_PER_NODE: usize = 3;
 
 /// A partition of this size moves in 41 s at the default transfer rate.
 const SPLIT_BYTES_MAX: u64 = 4 << 30;

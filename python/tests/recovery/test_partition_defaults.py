@@ -35,7 +35,7 @@ def test_an_upgraded_cluster_keeps_its_partitions_and_its_backup_fits_a_new_one(
     until(lambda: new.run("capacity", "--json").output, re.compile(r"[12]000000 per node \(1000000 per core").search)
 
 
-def test_a_fourth_node_in_a_zone_splits_partitions_and_a_new_pool_starts_small(testbed: Testbed) -> None:
+def test_a_fifth_node_in_a_zone_splits_partitions_and_a_new_pool_starts_small(testbed: Testbed) -> None:
     cluster = testbed.cluster(partitions=13)
     cluster.apply(project("shop"), CUSTOMER, *table("shop/a"))
     cluster.write("shop/a", ROWS)
@@ -43,7 +43,7 @@ def test_a_fourth_node_in_a_zone_splits_partitions_and_a_new_pool_starts_small(t
         cluster.start(node, pool="articles")
     cluster.until_ok("apply", cluster.definitions(project("articles", pool="articles")))
     assert len(until(cluster.partition_rows, lambda rows: len(rows) > 13)) == 13 + 12
-    for node in (4, 7, 10):
+    for node in (4, 7, 10, 16):
         cluster.start(node)
     until(cluster.partition_rows, lambda rows: len(rows) >= 13 + 12 + 3)
     until(lambda: cluster.read("shop/a", ROWS), lambda values: values == list(ROWS))

@@ -171,7 +171,7 @@ impl Default for BootstrapConfig {
 }
 
 impl BootstrapConfig {
-    /// The default for a cluster that starts with this many nodes: 12 partitions, doubled until each node has four.
+    /// The default for a cluster that starts with this many nodes: 12 partitions, doubled until each node has three.
     pub fn for_nodes(nodes: usize) -> Self {
         Self { partitions: stoa_node::default_partitions(nodes.div_ceil(ROOT_MEMBERS)), nodes }
     }

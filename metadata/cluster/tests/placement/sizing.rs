@@ -116,6 +116,13 @@ fn a_growing_pool_splits_until_it_can_be_balanced() {
 }
 
 #[test]
+fn four_nodes_per_zone_share_the_default_partitions() {
+    let mut scene = Scene::new(PACKING_VERSION, 12, 20);
+    scene.model.add(4..=12);
+    assert_eq!(scene.settle(), 12);
+}
+
+#[test]
 fn a_hot_key_causes_few_splits_and_only_with_an_idle_core() {
     let mut scene = Scene::new(PACKING_VERSION, 12, 1_024);
     (scene.first_load, scene.node.cpu_millis) = (Some(0.6), 63_500);

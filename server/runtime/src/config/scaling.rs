@@ -10,16 +10,23 @@ use super::{BootstrapConfig, CapacityConfig, ConfigFile, PartitionsConfig, ROOT_
 /// For a cluster that is created below version 20, and so will not split as it gains nodes.
 const PARTITIONS_BEFORE_PACKING: usize = 64;
 
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct BootstrapFile {
     partitions: Option<usize>,
-    nodes: Option<usize>,
+    /// Null is an error: an empty variable in place of 0 must not allow a second cluster to form.
+    nodes: usize,
+}
+
+impl Default for BootstrapFile {
+    fn default() -> Self {
+        Self { partitions: None, nodes: ROOT_MEMBERS }
+    }
 }
 
 impl BootstrapFile {
     pub fn resolve(self, version_max: Option<u32>) -> BootstrapConfig {
-        let default = BootstrapConfig::for_nodes(self.nodes.unwrap_or(ROOT_MEMBERS));
+        let default = BootstrapConfig::for_nodes(self.nodes);
         let older = version_max.is_some_and(|version| version < PACKING_VERSION).then_some(PARTITIONS_BEFORE_PACKING);
         BootstrapConfig { partitions: self.partitions.or(older).unwrap_or(default.partitions), ..default }
     }

@@ -65,6 +65,13 @@ fn the_default_partition_count_follows_the_nodes_and_the_cluster_version() {
 }
 
 #[test]
+fn an_empty_variable_is_not_a_number_of_bootstrap_nodes() {
+    let text = GOOD.to_owned() + "bootstrap:\n  nodes: ${STOA_TEST_UNSET_NODES:-}\n";
+    assert!(matches!(parse(&text), Err(ConfigError::Yaml { .. })));
+    assert_eq!(parse(&text.replace(":-", ":-0")).unwrap().bootstrap.nodes, 0);
+}
+
+#[test]
 fn only_omitted_settings_follow_the_size_of_the_node() {
     let scaling = |more: &str| {
         let scaling = Config::parse(&format!("{GOOD}{more}"), Path::new(""), Path::new("")).ok()?.1.scaling;
