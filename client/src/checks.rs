@@ -6,6 +6,8 @@ use stoa_env::Transport;
 use stoa_protocol::RowBatch;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::checks::{CheckResults, Checker, Checks, Rejection, WriteMark};
+use stoa_protocol::message::{Empty, Kind, NodeStatus};
+use stoa_protocol::versions::QUALITY_VERSION;
 
 use crate::client::{Client, Inner};
 use crate::error::RowsError;
@@ -37,9 +39,19 @@ impl<T: Transport> Group<T> {
     }
 
     /// A handle whose writes are throttled before those of streaming writers when a node lags.
-    #[must_use]
-    pub fn bulk(self) -> Self {
-        if self.client.inner.shared.mark.is_some() { self } else { self.marked(WriteMark::Bulk) }
+    pub async fn bulk(self) -> Self {
+        let shared = &self.client.inner.shared;
+        let names_project = !shared.caller.borrow().project.is_empty();
+        // Older nodes would read the mark as part of the project's name, and charge another project's quota.
+        let needs_mark = shared.mark.is_none() && (!names_project || self.cluster_knows_marks().await);
+        if needs_mark { self.marked(WriteMark::Bulk) } else { self }
+    }
+
+    async fn cluster_knows_marks(&self) -> bool {
+        self.client
+            .fetch_heard(Kind::Status, &Empty)
+            .await
+            .is_ok_and(|status: NodeStatus| status.cluster_version >= QUALITY_VERSION)
     }
 
     /// The first row that a check rejects, and the results to report for it.

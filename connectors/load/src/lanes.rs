@@ -80,7 +80,7 @@ impl<T: Transport> Lanes<T> {
         let has_event_id = group.definition().has_event_id();
         let told = Arc::new(Told { sums: Mutex::default(), progress, total, has_event_id });
         let (batches, coming) = mpsc::channel(1);
-        let task = spawn("load", write_all(group.bulk(), session, coming, told.clone()));
+        let task = spawn("load", write_all(group, session, coming, told.clone()));
         Self {
             told,
             batches: Some(batches),
@@ -153,6 +153,7 @@ async fn write_all<T: Transport>(
     mut coming: mpsc::Receiver<Step>,
     told: Arc<Told>,
 ) {
+    let group = group.bulk().await;
     let steps = Steps::new(&group, session.id);
     let mut pipeline = Pipeline::new(Order::ByNumbers, group.client().bounds_registry(), |_, step| steps.write(step));
     let mut judges = BTreeMap::new();

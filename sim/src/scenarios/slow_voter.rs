@@ -114,7 +114,7 @@ impl HeavyWriter {
 
     async fn as_load(&self, stage: &mut Stage) -> Result<Self, String> {
         let group = stage.world.pass_while(self.client.group("shop/picture@1")).await.map_err(|e| e.to_string())?;
-        let client = group.bulk().client().clone();
+        let client = stage.world.pass_while(group.bulk()).await.client().clone();
         Ok(Self { client, partition: self.partition, batch: self.batch.clone() })
     }
 
