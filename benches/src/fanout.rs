@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use serde_json::json;
+use stoa::config::BootstrapConfig;
+use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
 
-use crate::fixture::{Fixture, FixtureOptions, default_partitions};
+use crate::fixture::{Fixture, FixtureOptions};
 use crate::load::Schedule;
 use crate::machine::{self, Cores, Place};
 use crate::measure::{closed, open};
@@ -72,7 +74,7 @@ impl FanoutBench {
     pub async fn measure(&self, cores: &Cores) -> Vec<Run> {
         let mut runs = Vec::new();
         for &nodes in &self.nodes {
-            let partitions = default_partitions().next_multiple_of(nodes.into());
+            let partitions = BootstrapConfig::for_nodes(ZONES.len() * usize::from(nodes)).partitions as u64;
             let name = format!("fan-out, {nodes} per zone, {partitions} partitions, latency at {}/s", self.rate);
             step(&name);
             let config = "placement: {split_by_size: false}\n".to_owned();

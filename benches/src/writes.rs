@@ -9,11 +9,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
-use stoa_client::{BufferedWriter, GroupWriter, OnLostAnswer, ReadLevel, ReadOptions, WriterOptions};
+use stoa_client::{BufferOptions, GroupWriter, OnLostAnswer, ReadLevel, ReadOptions, RowWriter, WriterOptions};
 
 use crate::fixture::{BenchClient, BenchTransport};
 use crate::load::{Outcome, Service};
-use crate::preload::RowsByPartition;
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads, Shape, VERSION};
 
@@ -25,8 +24,6 @@ const REMEMBERED_MAX: usize = 1 << 20;
 /// About this many rows are read back, in reads of the second size.
 const VERIFIED_ROWS: usize = 10_000;
 const READ_ROWS: usize = 1_000;
-/// The caller of a buffered writer waits while it holds this much.
-const BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// The counter from which all writers of a feature group take their versions.
 pub fn versions() -> Arc<AtomicU64> {
@@ -137,27 +134,24 @@ impl Service for Writes {
     }
 }
 
-/// Calls of a [`BufferedWriter`]. Flush it before verifying.
+/// Calls of a [`RowWriter`]. Flush it before verifying.
 pub struct BufferedWrites {
     pub ledger: Ledger,
-    pub writer: BufferedWriter<BenchTransport>,
-    rows: Arc<RowsByPartition>,
+    pub writer: RowWriter<BenchTransport>,
 }
 
 impl BufferedWrites {
     pub async fn new(scene: &Scene, ledger: Ledger) -> anyhow::Result<Arc<Self>> {
-        let writer = Shape::group(&scene.clients[0]).await?.buffered_writer(OPTIONS.deadline);
-        Ok(Arc::new(Self { ledger, writer, rows: scene.by_partition.clone() }))
+        let group = Shape::group(&scene.clients[0]).await?;
+        let features = Vec::from_iter(group.definition().features.iter().map(|feature| feature.name.as_str()));
+        Ok(Arc::new(Self { ledger, writer: group.row_writer(&features, BufferOptions::default())? }))
     }
 
     async fn write(&self) -> anyhow::Result<Outcome> {
-        // The writer's task shares this thread.
-        tokio::task::coop::consume_budget().await;
         let version = self.ledger.next_version();
-        let has_room = self.writer.wait_for(|status| status.bytes < BUFFER_BYTES_MAX);
-        tokio::time::timeout(OPTIONS.deadline, has_room).await?;
-        let ids = self.ledger.ids(version).into_iter().map(|id| id as u32);
-        self.writer.submit(&[self.rows.batch(self.ledger.shape, ids, version)])?;
+        for row in self.ledger.shape.write_rows(self.ledger.ids(version), version) {
+            self.writer.write(&row).await?;
+        }
         self.ledger.record(version);
         Ok(Outcome::Answered { checked: true })
     }
