@@ -11,6 +11,7 @@ mod bars;
 mod catalog;
 mod chains;
 mod changes;
+mod clients;
 mod cluster;
 mod counted;
 mod cpu;
@@ -88,6 +89,11 @@ enum What {
     Writes(bars::WritesBench),
     /// Measure reads with 1, 3 and 10 nodes per zone.
     Fanout(fanout::FanoutBench),
+    /// Connect many clients to a local cluster at once, and measure what each costs a node.
+    Clients(clients::ClientsBench),
+    /// Run some of those clients in a separate process. Used by `clients`.
+    #[command(hide = true)]
+    ClientProcess(clients::ClientProcess),
     /// Measure concurrent reads and writes, with and without a change stream from the same node.
     Changes(changes::ChangesBench),
     /// Measure three federated clusters: a mirror's first copy and lag, API key revocation and a promotion.
@@ -155,6 +161,8 @@ fn main() -> ExitCode {
         What::Cluster(bench) => bench.run(),
         What::Writes(bench) => bench.run(),
         What::Fanout(bench) => bench.run(),
+        What::Clients(bench) => bench.run(),
+        What::ClientProcess(process) => process.run(),
         What::Changes(bench) => bench.run(),
         What::Federation(bench) => bench.run(),
         What::Rebuild(bench) => bench.run(),

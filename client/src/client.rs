@@ -129,6 +129,20 @@ impl<T: Transport> Client<T> {
         Self { inner: Arc::new(Inner { shared, tasks: tasks.clone(), origin: origin.clone() }) }
     }
 
+    /// A client that shares only its transport with this one, and no locks: for the threads of a node's HTTP server.
+    /// It has no seeds, so it relies on [`take_map`](Self::take_map).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        let of = &self.inner.shared;
+        let (transport, clock, entropy) = (of.transport.clone(), of.clock.clone(), of.entropy.clone());
+        let map = ClusterMap::clone(&self.map());
+        Self::start(
+            Shared::new(transport, clock, entropy, of.caller.clone(), &of.zone, map, Bounds::default()),
+            Vec::new(),
+        )
+    }
+
     /// Goes by this map if it is newer: for a client inside of a node, which hears of maps first.
     pub fn take_map(&self, map: ClusterMap) {
         self.inner.shared.take_map(map);

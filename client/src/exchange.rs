@@ -45,7 +45,11 @@ pub(crate) async fn exchange<T: Transport>(
     if matches!(ask.kind, AnyKind::Base(Kind::Scan | Kind::Changes)) {
         return open(to, ask, &Box::pin(transport.call_bulk(to, request, limit)).await?, timeline);
     }
-    open(to, ask, &transport.call(to, Channel::Client, request, limit).await?, timeline)
+    let response = match ask.kind == Kind::Read {
+        true => transport.call_unordered(to, request, limit).await,
+        false => transport.call(to, Channel::Client, request, limit).await,
+    };
+    open(to, ask, &response?, timeline)
 }
 
 /// Like [`exchange`], but without a span, and in a frame of this kind.

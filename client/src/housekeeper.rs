@@ -40,6 +40,9 @@ async fn keep_pinging<T: Transport>(shared: &Shared<T>) {
     // They outlast a round, so that a silent node does not delay the return of others.
     let mut pings = FuturesUnordered::new();
     loop {
+        if pings.is_empty() {
+            std::future::poll_fn(|context| shared.nodes().peers.poll_ejected(context)).await;
+        }
         let going_on = pings.by_ref().chain(pending()).collect::<()>();
         // Half the interval: a due ping is late by no more than that.
         let _never_ends = stoa_env::timeout(PING_EVERY / 2, going_on).await;

@@ -8,6 +8,7 @@
 //! that it answers counts as one. After a stall all may be ejected, and only some be back: then reads go round until one answers.
 
 use std::collections::BTreeMap;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use stoa_env::BootTime;
@@ -52,6 +53,8 @@ pub struct Peers {
     unready: BTreeMap<(NodeId, PartitionId), BootTime>,
     /// The last [`Ejection::place`] that was given out.
     places: u64,
+    /// Woken by the next ejection.
+    pinger: Option<Waker>,
 }
 
 #[derive(Debug, Clone)]
@@ -174,6 +177,16 @@ impl Peers {
         }
         // A failure while ejected starts the count of good pings anew.
         peer.ejected.get_or_insert(new).good_pings = 0;
+        self.pinger.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Ready while any peer is ejected, so that a healthy client needs no timer for pings.
+    pub(crate) fn poll_ejected(&mut self, context: &Context<'_>) -> Poll<()> {
+        if self.peers.values().any(|peer| peer.ejected.is_some()) {
+            return Poll::Ready(());
+        }
+        self.pinger = Some(context.waker().clone());
+        Poll::Pending
     }
 
     /// Whether the peer is out of use.

@@ -62,6 +62,7 @@ pub use placement::repartition::{Fit, RepartitionOptions};
 pub use placement::scaling::Scaling;
 use placement::{leaders, moves, rebuild, repartition};
 pub use purge::PURGE_PERIOD;
+pub use read::at_once::too_many_reads;
 use read::freshness;
 use read::freshness::Freshness;
 pub use read::reads;
@@ -81,6 +82,7 @@ use startup::{preflight, strangers, witness};
 pub use stoa_cluster::capacity::{CapacityPolicy, KEYS_PER_CORE_PER_S, ScheduledMinimum};
 pub use stoa_cluster::planner::Policy as PlannerPolicy;
 pub use stoa_cluster::sizing::default_partitions;
+pub use stoa_store::reserve_readers;
 pub use telemetry::metrics;
 use write::pace;
 pub use write::room::ProcessMemory;
@@ -362,6 +364,8 @@ pub struct Node<D: Disk, T: Transport> {
     pub(crate) env: ReplicaEnvironment<D, T>,
     pub(crate) root: RwLock<Option<Arc<Replica<D>>>>,
     pub(crate) state: watch::Sender<Arc<RootState>>,
+    /// The map version of `state`, which reads load without its lock.
+    state_version: AtomicU64,
     pub(crate) partitions: RwLock<BTreeMap<PartitionId, Arc<Hosted<D>>>>,
     pub(crate) rounds: Rounds,
     serving: Serving<D>,
@@ -492,6 +496,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             resolved_addr: Mutex::default(),
             env,
             root: RwLock::new(None),
+            state_version: AtomicU64::new(cached.map.version.0),
             state: watch::Sender::new(cached),
             partitions: RwLock::default(),
             rounds: Rounds::new(&bounds),
@@ -634,7 +639,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// The version of the map that this node has.
     pub fn map_version(&self) -> MapVersion {
-        self.state.borrow().map.version
+        MapVersion(self.state_version.load(Ordering::Acquire))
     }
 
     /// The root group's replica on this node, if it hosts one.

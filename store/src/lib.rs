@@ -52,6 +52,7 @@ pub use command::Command;
 pub use digest::{DIGEST_RANGES, Digest, GroupDigest};
 pub use fate::Fate;
 pub use lane_order::LaneOrders;
+pub use lanes::reserve_readers;
 pub use memory::MemoryReport;
 pub use options::StoreOptions;
 pub use outcome::Outcome;

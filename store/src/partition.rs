@@ -335,7 +335,7 @@ impl Partition {
         let trash = &self.space.trash;
         let maps = Shared::maps_bytes(self.groups.len())
             + map_bytes(self.groups.len(), size_of::<(FeatureGroupId, Box<GroupWriter>)>());
-        let made_of = size_of::<Self>() + Shared::BYTES + Epochs::BYTES + maps;
+        let made_of = size_of::<Self>() + Shared::BYTES + self.shared.epochs.bytes() + maps;
         MemoryReport {
             // The groups have counted what they use of the arena, and what they do not use any more waits.
             dead: arena.free + self.space.waiting_bytes + trash.memory_bytes() as u64,

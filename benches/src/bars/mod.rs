@@ -32,7 +32,7 @@ mod parts;
 mod plan;
 mod quiet;
 mod reads;
-mod resident;
+pub mod resident;
 mod restart;
 
 use std::path::PathBuf;

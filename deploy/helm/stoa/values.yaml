@@ -56,6 +56,7 @@ pools: {}
 
 # Added to every node's configuration file (docs/reference/configuration.md). A change restarts the nodes zone by zone.
 #   capacity: {read_p99_ms: 3}
+#   connections: {native_max: 65536, http_max: 32768}
 config: {}
 
 # Settings of all node pods.

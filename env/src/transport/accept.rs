@@ -7,6 +7,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use quinn::crypto::rustls::HandshakeData;
@@ -23,6 +24,7 @@ use super::limits::{
     ANSWER_BYTES_MAX, ChannelLimits, HANDSHAKES_MAX, HANDSHAKES_UNPROVEN_MAX, LARGE_REQUESTS_MAX, QuicOptions,
 };
 use super::outcome::CloseCode;
+use super::refusal::{ConnectionStats, Refusal};
 use super::stream::{LargeRequests, Places, ResetCode, WholeError, read_whole};
 use super::tls::channel_of;
 use super::{Channel, Handler, PeerIdentity};
@@ -53,8 +55,9 @@ pub(super) struct Acceptor<H> {
     clients: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
     unauthenticated: Arc<Semaphore>,
-    pub counted: Counted,
+    pub counted: Arc<Counted>,
     failures: Complaints,
+    refusals: Complaints,
     pub options: QuicOptions,
 }
 
@@ -67,6 +70,19 @@ pub(super) struct Counted {
     pub unauthenticated_requests: Gauge,
     pub client_requests: Gauge,
     pub client_answers: Gauge,
+    refused_at_limit: AtomicU64,
+    refused_for_files: AtomicU64,
+}
+
+impl Counted {
+    pub fn stats(&self) -> ConnectionStats {
+        ConnectionStats {
+            open: self.clients.now(),
+            max: self.clients.bound_and_high().0,
+            refused_at_limit: self.refused_at_limit.load(Ordering::Relaxed),
+            refused_for_files: self.refused_for_files.load(Ordering::Relaxed),
+        }
+    }
 }
 
 /// A permit and what is counted with it. The count falls first, so that no other thread counts itself in beside this one.
@@ -84,7 +100,7 @@ impl<H: Handler> Acceptor<H> {
         Arc::new(Self {
             handler,
             accepted,
-            counted: Counted {
+            counted: Arc::new(Counted {
                 connections: gauge("transport: inbound connections", options.inbound_connections_max),
                 clients: gauge("transport: inbound connections of clients", options.inbound_clients_max),
                 handshakes: gauge("transport: handshakes", HANDSHAKES_MAX),
@@ -101,12 +117,15 @@ impl<H: Handler> Acceptor<H> {
                     "transport: bytes of answers that clients have not taken",
                     options.client_answer_bytes_max,
                 ),
-            },
+                refused_at_limit: AtomicU64::new(0),
+                refused_for_files: AtomicU64::new(0),
+            }),
             connections: Arc::new(Semaphore::new(options.inbound_connections_max)),
             clients: Arc::new(Semaphore::new(options.inbound_clients_max)),
             handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
             unauthenticated: Arc::new(Semaphore::new(anonymous::SLOTS_MAX)),
             failures: Complaints::default(),
+            refusals: Complaints::default(),
             options,
         })
     }
@@ -127,6 +146,23 @@ impl<H: Handler> Acceptor<H> {
     pub fn enter_client(&self) -> Option<Permit> {
         let place = self.clients.clone().try_acquire_owned().ok()?;
         Some((self.counted.clients.hold(1), place))
+    }
+
+    /// How many more clients may connect.
+    pub fn free_clients(&self) -> usize {
+        self.clients.available_permits()
+    }
+
+    /// Counts a refused connection, and logs some of them.
+    pub fn note_refusal(&self, from: SocketAddr, refusal: Refusal) {
+        let count = match refusal {
+            Refusal::Limit => &self.counted.refused_at_limit,
+            Refusal::OpenFiles => &self.counted.refused_for_files,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+        if let Some(held_back) = self.refusals.due(self.options.clock.boot()) {
+            tracing::warn!(%from, not_logged_before = held_back, "refused a connection: {}", refusal.reason());
+        }
     }
 
     /// Slots for a connection that has not authenticated yet, if enough are free.
@@ -180,10 +216,10 @@ impl<H: Handler> Acceptor<H> {
         };
         let client_place = match (&from, channel) {
             (PeerIdentity::Node(_), _) => None,
-            (PeerIdentity::Client(principal), Channel::Client) => {
+            (PeerIdentity::Client(_), Channel::Client) => {
                 let Some(place) = self.enter_client() else {
-                    tracing::warn!(from = %addr, principal, "closed a client's connection: too many are open");
-                    return connection.close(CloseCode::Busy.code(), b"too many client connections");
+                    self.note_refusal(addr, Refusal::Limit);
+                    return connection.close(CloseCode::Busy.code(), Refusal::Limit.reason().as_bytes());
                 };
                 Some(place)
             }

@@ -10,12 +10,14 @@ mod anonymous;
 mod chain;
 mod complaints;
 pub mod credentials;
+mod descriptors;
 mod federation;
 mod limits;
 mod outcome;
 mod pool;
 pub mod quic;
 mod real;
+mod refusal;
 mod reload;
 mod socket;
 mod stream;
@@ -32,9 +34,11 @@ use bytes::Bytes;
 
 pub use self::address::{Address, NoAddress};
 pub use self::anonymous::ClientCertificates;
+pub use self::descriptors::Descriptors;
 pub use self::federation::{PeerCluster, share_authority};
 pub use self::limits::Over;
 pub use self::real::RealTransport;
+pub use self::refusal::ConnectionStats;
 pub use self::tls::{caller_of, https_config};
 
 /// Where a message goes.
@@ -160,6 +164,17 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
     /// Like [`Self::call`] on [`Channel::Client`], but on a connection where the response delays no small request.
     fn call_bulk(
+        &self,
+        to: Peer,
+        request: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
+        self.call(to, Channel::Client, request, limit)
+    }
+
+    /// As [`call`](Self::call) on [`Channel::Client`], for a request that gains nothing from arriving in order, such as
+    /// a read. Under load, it may use an additional connection.
+    fn call_unordered(
         &self,
         to: Peer,
         request: Bytes,

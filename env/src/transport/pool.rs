@@ -142,6 +142,11 @@ impl Pool {
         now: BootTime,
     ) -> watch::Receiver<Option<Outcome>> {
         self.make_room(links, now);
+        // A connection to a seed is only needed until its node ID is known. quinn closes it after its last call.
+        let seed = LinkKey { node: None, ..key };
+        if matches!(links.by_key.get(&seed), Some(Link::Up { .. })) {
+            links.by_key.remove(&seed);
+        }
         links.attempts += 1;
         let attempt = links.attempts;
         let (publish, outcome) = watch::channel(None);

@@ -10,14 +10,15 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::ClientCertificates;
-use super::accept::Acceptor;
+use super::accept::{Acceptor, Counted};
 use super::federation::{Authorities, PeerCluster, trust_of};
 use super::limits::Over;
 use super::outcome::Stage;
 use super::quic::Quic;
+use super::refusal::{ConnectionStats, Refusal};
 use super::reload::Current;
 use super::socket::{bind_any, bind_both};
-use super::tcp::dial::{Dialer, Link};
+use super::tcp::dial::{Attempt, Dialer, Dialled, Link};
 use super::tcp::listen::{listen, start_servers};
 use super::tls::{Trust, alpn, server_config};
 use crate::{
@@ -60,6 +61,7 @@ struct Shared {
     accepting: watch::Sender<Arc<rustls::ServerConfig>>,
     /// Set when it starts to serve.
     clients: OnceLock<ClientCertificates>,
+    counted: OnceLock<Arc<Counted>>,
     tasks: TaskGroup,
     identity: PeerIdentity,
     credentials: Arc<Current>,
@@ -125,6 +127,7 @@ impl RealTransport {
             listener: Mutex::new(listener),
             accepting: watch::Sender::new(accepting(&credentials, &options, ClientCertificates::Required)),
             clients: OnceLock::new(),
+            counted: OnceLock::new(),
             tasks: TaskGroup::new(),
             identity: credentials.identity().clone(),
             credentials: Current::new(credentials.clone()),
@@ -151,6 +154,7 @@ impl RealTransport {
         assert!(matches!(shared.identity, PeerIdentity::Node(_)), "only a node serves");
         let node = Acceptor::new(handler, shared.accepted.clone(), shared.options.clone());
         shared.quic.serve(node.clone(), clients);
+        shared.counted.get_or_init(|| node.counted.clone());
         shared.clients.get_or_init(|| clients);
         shared.credentials.reinstall(|credentials| shared.accept_tcp_with(credentials));
         if let Some(listener) = shared.listener.lock().unwrap_or_else(PoisonError::into_inner).take() {
@@ -182,6 +186,11 @@ impl RealTransport {
     /// That of the system.
     pub fn local_addr(&self) -> std::io::Result<SocketAddr> {
         self.shared.quic.endpoint.local_addr()
+    }
+
+    /// The client connections of a transport that serves.
+    pub fn connection_stats(&self) -> ConnectionStats {
+        self.shared.counted.get().map(|counted| counted.stats()).unwrap_or_default()
     }
 
     /// Who this transport proves to be.
@@ -221,6 +230,9 @@ impl std::fmt::Debug for RealTransport {
     }
 }
 
+/// Chooses among the TCP connections to a node, for a request of a given size.
+type Pick = fn(&Dialer, Peer, usize) -> Option<Arc<Link>>;
+
 impl Transport for RealTransport {
     fn call(
         &self,
@@ -230,11 +242,21 @@ impl Transport for RealTransport {
         limit: Duration,
     ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
         let size = request.len();
-        self.shared.call(to, channel, request, size, limit)
+        self.shared.call(to, channel, Dialer::link, request, size, limit)
     }
 
     async fn call_bulk(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
-        self.shared.call(to, Channel::Client, request, usize::MAX, limit).await
+        self.shared.call(to, Channel::Client, Dialer::link, request, usize::MAX, limit).await
+    }
+
+    fn call_unordered(
+        &self,
+        to: Peer,
+        request: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
+        let size = request.len();
+        self.shared.call(to, Channel::Client, Dialer::any_link, request, size, limit)
     }
 
     fn reaches_other_clusters(&self) -> bool {
@@ -295,6 +317,7 @@ impl Shared {
         &self,
         to: Peer,
         channel: Channel,
+        pick: Pick,
         request: Bytes,
         size: usize,
         limit: Duration,
@@ -305,7 +328,7 @@ impl Shared {
             return Err(TransportError::TooLarge { addr, bytes, limit: frame_bytes_max });
         }
         let mut stage = Stage::Connecting;
-        let outcome = tokio::time::timeout(limit, self.exchange(to, channel, request, size, &mut stage)).await;
+        let outcome = tokio::time::timeout(limit, self.exchange(to, channel, pick, request, size, &mut stage)).await;
         outcome
             .unwrap_or_else(|_| Err(stage.timed_out(addr, limit)))
             .map_err(|error| self.credentials.explain(error, self.options.clock.wall()))
@@ -316,13 +339,14 @@ impl Shared {
         &self,
         to: Peer,
         channel: Channel,
+        pick: Pick,
         request: Bytes,
         size: usize,
         stage: &mut Stage,
     ) -> Result<Bytes, TransportError> {
         if self.prefers_tcp(channel) {
-            let link = match self.dialer.link(to, size) {
-                None => Box::pin(self.choose(to, size)).await?,
+            let link = match pick(&self.dialer, to, size) {
+                None => Box::pin(self.connect(to, size)).await?,
                 link => link,
             };
             if let Some(link) = link {
@@ -330,6 +354,22 @@ impl Shared {
             }
         }
         Box::pin(self.quic.exchange(to, channel, request, stage)).await
+    }
+
+    /// Waits for a connection, but not for as long as a slow handshake may go on.
+    async fn connect(&self, to: Peer, bytes: usize) -> Result<Option<Arc<Link>>, TransportError> {
+        let within = self.options.connect_within;
+        let late =
+            |_| TransportError::NotSent { addr: to.addr, reason: format!("handshake timed out after {within:?}") };
+        tokio::time::timeout(HEAD_START + within, self.choose(to, bytes)).await.map_err(late)?
+    }
+
+    /// The outcome of a TCP attempt, unless QUIC may do better. Only nodes are exempt from the connection limit there.
+    async fn final_outcome(&self, attempt: &mut Attempt, to: Peer) -> Option<Dialled> {
+        let outcome = attempt.outcome(to.addr).await;
+        let is_full =
+            matches!(&outcome, Err(TransportError::NotSent { reason, .. }) if reason == Refusal::Limit.reason());
+        (outcome.is_ok() || (is_full && matches!(self.identity, PeerIdentity::Client(_)))).then_some(outcome)
     }
 
     /// The connection over TCP for a request, or `None` if one over QUIC stands first. Nothing is sent before that is settled.
@@ -345,15 +385,19 @@ impl Shared {
         if quic_since.is_some() {
             return Ok(None);
         }
+        // QUIC has had its chance, and more handshakes would slow a busy node down further.
+        if attempt.is_pending() && self.options.clock.boot().since(attempt.began()) > self.options.connect_within {
+            return attempt.outcome(to.addr).await.map(Some);
+        }
         let alone = attempt.began().plus(HEAD_START).since(self.options.clock.boot());
         if !alone.is_zero()
-            && let Ok(Ok(link)) = tokio::time::timeout(alone, attempt.outcome(to.addr)).await
+            && let Ok(Some(outcome)) = tokio::time::timeout(alone, self.final_outcome(&mut attempt, to)).await
         {
-            return Ok(Some(link));
+            return outcome.map(Some);
         }
         let over_quic = tokio::select! {
             biased;
-            Ok(link) = attempt.outcome(to.addr) => return Ok(Some(link)),
+            Some(outcome) = self.final_outcome(&mut attempt, to) => return outcome.map(Some),
             connected = self.quic.connection(to, Channel::Client) => connected,
         };
         match over_quic {

@@ -6,6 +6,7 @@
 
 mod bulk;
 mod certificates;
+mod connections;
 mod quic;
 mod tcp;
 
@@ -151,6 +152,9 @@ impl Handler for Scripted {
 
     fn answer_now(&self, _: &PeerIdentity, request: &Bytes, _: Duration) -> Option<Bytes> {
         assert_ne!(request, "qp", "the handler was asked to panic");
+        if request == "qt!" {
+            return Some(format!("{:?}", std::thread::current().id()).into());
+        }
         if request.starts_with(b"qs") {
             // A millisecond of work.
             let end = RealClock.boot().plus(Duration::from_millis(1));

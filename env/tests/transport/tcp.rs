@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
-fn over(over: Over, credentials: Credentials) -> QuicTransport {
+pub(super) fn over(over: Over, credentials: Credentials) -> QuicTransport {
     QuicTransport::client_only(credentials, QuicOptions { over, ..QuicOptions::default() }).unwrap()
 }
 
@@ -284,6 +284,17 @@ async fn a_client_that_stops_in_a_request_or_reads_no_answer_loses_its_connectio
             .unwrap();
         eventually("it is closed", async || (clients.now() == 0).then_some(())).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_last_of_many_connections_of_a_thread_gets_keepalives() {
+    let ca = Ca::new("one");
+    let options = QuicOptions { keep_alive: Duration::from_millis(100), idle_max: PATIENCE, ..QuicOptions::default() };
+    let node = node_with(&ca, 1, any_port(), options).unwrap();
+    let mut streams = Vec::from_iter((0..130).map(|_| raw_stream(&ca, &node)));
+    // The greeting and two keepalives.
+    streams.iter_mut().for_each(|stream| stream.read_exact(&mut [0; 12 + 2 * 8]).unwrap());
+    assert_eq!(node.transport.connection_stats().open, 130);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounterVec, Opts, Registry};
 use stoa_catalog::Catalog;
-use stoa_env::{Disk, Transport};
+use stoa_env::{Disk, Sharded, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::codec::{Reader, get_list, put_list};
 use stoa_protocol::data_health::{Coverage, NodeFindings, Problem, RowCounts, kind};
@@ -33,13 +33,13 @@ const SAVE_EVERY_US: i64 = 600_000_000;
 
 /// The rows read of one pair: found, missing and expired.
 #[derive(Debug, Default)]
-pub struct RowCounters([AtomicU64; 3]);
+pub struct RowCounters(Sharded<[AtomicU64; 3]>);
 
 impl RowCounters {
     /// Counts the rows of one response.
     #[inline]
     pub fn add(&self, counts: RowCounts) {
-        for (counter, count) in self.0.iter().zip([counts.found, counts.missing, counts.expired]) {
+        for (counter, count) in self.0.local().iter().zip([counts.found, counts.missing, counts.expired]) {
             if count > 0 {
                 counter.fetch_add(count, Ordering::Relaxed);
             }
@@ -47,7 +47,7 @@ impl RowCounters {
     }
 
     fn get(&self) -> [u64; 3] {
-        self.0.each_ref().map(|counter| counter.load(Ordering::Relaxed))
+        std::array::from_fn(|at| self.0.iter().map(|counters| counters[at].load(Ordering::Relaxed)).sum())
     }
 }
 

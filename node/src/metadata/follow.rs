@@ -78,6 +78,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 self.told.history().note(&state);
                 self.timeline.note(&state);
                 *known = state;
+                // Last, because the version implies the epoch and the timeline.
+                self.state_version.store(known.map.version.0, std::sync::atomic::Ordering::Release);
             }
             // A concurrent call may have set the addresses of an older version while this one was being saved.
             self.learn_addresses(known);

@@ -65,9 +65,14 @@ impl<D: Disk, T: Transport> Handler for Node<D, T> {
         if !refusal.is_empty() {
             return readdress(refusal, request_id);
         }
-        let error = ErrorBody::new(ErrorCode::Overloaded, "this node is receiving more reads than it can serve");
-        *refusal = self.error_frame(request_id, ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }).into();
+        *refusal = self.error_frame(request_id, too_many_reads()).into();
     }
+}
+
+/// The error for a read that is shed.
+pub fn too_many_reads() -> ErrorBody {
+    let error = ErrorBody::new(ErrorCode::Overloaded, "this node is receiving more reads than it can serve");
+    ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }
 }
 
 impl<D: Disk, T: Transport> Node<D, T> {
@@ -101,8 +106,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ) -> Option<Result<FramedBody, ErrorBody>> {
         let request = &read.request;
         let ready = if request.is_mixed() { None } else { Some(self.all_settled(shelves.table, request)?) };
-        let state = self.state();
-        Some(self.gate.admit(from, read, &state).map(|admitted| {
+        // A revocation applies from the next read on, even within a stay.
+        let newer = (self.map_version() != shelves.state.map.version).then(|| self.state());
+        let state = newer.as_deref().unwrap_or(shelves.state);
+        Some(self.gate.admit(from, read, state).map(|admitted| {
             let counters = admitted.row_counters(&self.data_health.coverage, request, &state.catalog);
             let answer = match ready {
                 Some(ready) => Some(self.read_all(request, counters, ready, form)),

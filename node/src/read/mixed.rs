@@ -33,7 +33,7 @@ const TIME_GRAIN: Duration = Duration::from_millis(1);
 /// What the reads of one stay share.
 pub(crate) struct Shelves<'g, 't, D: Disk> {
     pub table: &'t Table<D>,
-    state: &'g RootState,
+    pub state: &'g RootState,
     stay: &'g Stay<'t>,
     /// Ascending by group.
     groups: Vec<Stocked<'g, D>>,

@@ -1,11 +1,14 @@
 //! What a node counts as it goes. No label comes from a request: views are those of the catalog, up to [`NAMED_MAX`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus::core::Collector;
+use prometheus::local::{LocalHistogram, LocalIntCounter};
+use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, Registry};
+use stoa_env::Sharded;
 use stoa_protocol::ErrorCode;
 use stoa_protocol::read::{ReadLevel, ReadRequest, SectionResult};
 use stoa_protocol::traffic::{AGES_S, DURATIONS_S, INTERVALS_MAX, Interval, TrafficAnswer};
@@ -48,9 +51,17 @@ pub struct Metrics {
 #[derive(Debug)]
 pub struct ViewMetrics {
     name: String,
-    durations: [OnceLock<Histogram>; LEVELS.len()],
     ages: Histogram,
     keys: IntCounter,
+    pending: Sharded<Mutex<Pending>>,
+}
+
+/// The reads that one thread has counted since the last [`Metrics::flush`].
+#[derive(Debug)]
+struct Pending {
+    durations: [Option<LocalHistogram>; LEVELS.len()],
+    ages: LocalHistogram,
+    keys: LocalIntCounter,
 }
 
 /// What is counted of an answer.
@@ -187,7 +198,7 @@ impl Metrics {
         let name = if is_named { name } else { OTHER };
         let new = || ViewMetrics {
             name: name.into(),
-            durations: Default::default(),
+            pending: Sharded::default(),
             ages: self.ages.with_label_values(&[name]),
             keys: self.keys.with_label_values(&[name]),
         };
@@ -200,12 +211,27 @@ impl Metrics {
             ReadLevel::Local { max_staleness, .. } => usize::from(max_staleness.is_some()),
             ReadLevel::Linearizable { .. } => 2,
         };
-        view.durations[level]
-            .get_or_init(|| self.durations.with_label_values(&[&view.name, LEVELS[level]]))
+        let new = || Pending { durations: Default::default(), ages: view.ages.local(), keys: view.keys.local() };
+        let mut pending = lock(view.pending.local_or(|| Mutex::new(new())));
+        pending.durations[level]
+            .get_or_insert_with(|| self.durations.with_label_values(&[&view.name, LEVELS[level]]).local())
             .observe(took.as_secs_f64());
-        view.keys.inc_by(request.keys.len() as u64);
-        answered.age.into_iter().for_each(|age| view.ages.observe(age.as_secs_f64()));
+        pending.keys.inc_by(request.keys.len() as u64);
+        answered.age.into_iter().for_each(|age| pending.ages.observe(age.as_secs_f64()));
         answered.failure.into_iter().for_each(|code| self.refused(code));
+    }
+
+    pub(crate) fn gather(&self) -> Vec<MetricFamily> {
+        self.flush();
+        self.registry.gather()
+    }
+
+    /// Adds the threads' counts to the shared series. Everything that reports reads calls this first.
+    fn flush(&self) {
+        for pending in lock(&self.views).values().flat_map(|view| view.pending.iter()).map(lock) {
+            pending.durations.iter().flatten().chain([&pending.ages]).for_each(LocalHistogram::flush);
+            pending.keys.flush();
+        }
     }
 
     pub(crate) fn written(&self, rows: usize, took: Duration) {
@@ -221,7 +247,8 @@ impl Metrics {
         self.unchecked.with_label_values(&label).inc_by(unchecked as u64);
     }
 
-    pub(crate) fn refused(&self, code: ErrorCode) {
+    /// Counts a rejected or failed request.
+    pub fn refused(&self, code: ErrorCode) {
         match code {
             // That is how a client finds a leader.
             ErrorCode::NotLeader => {}
@@ -233,12 +260,14 @@ impl Metrics {
     /// Keys read since startup, and reads by latency bucket. The latter leaves out linearizable reads, whose latency
     /// depends on the network.
     pub fn read_totals(&self) -> (u64, Vec<u64>) {
+        self.flush();
         let keys = lock(&self.views).values().map(|view| view.keys.get()).sum();
         (keys, buckets(&self.durations, |series| series.get_label().iter().all(|label| label.value() != LEVELS[2])))
     }
 
     /// Ends an interval.
     pub fn turn(&self, end_us: i64) {
+        self.flush();
         let refusals =
             self.refusals.collect()[0].get_metric().iter().map(|of| of.get_counter().get_value() as u64).sum();
         let sums = Interval {
@@ -296,14 +325,14 @@ mod tests {
         let metrics = Metrics::default();
         (0..10 * NAMED_MAX).for_each(|n| read(&metrics, &format!("shop/view@{n}"), 1));
         assert_eq!(metrics.durations.collect()[0].get_metric().len(), NAMED_MAX + 1);
-        assert_eq!(buckets(&metrics.durations, |_| true)[0], 10 * NAMED_MAX as u64);
+        assert_eq!(metrics.read_totals().1[0], 10 * NAMED_MAX as u64);
     }
 
     #[test]
     fn an_interval_has_what_happened_in_it_and_is_kept_for_an_hour() {
         let metrics = Metrics::default();
         for end in 0..=INTERVALS_MAX as i64 {
-            read(&metrics, "a/a@1", 70);
+            std::thread::scope(|scope| drop(scope.spawn(|| read(&metrics, "a/a@1", 70))));
             read(&metrics, "b/b@1", 9_000_000);
             metrics.refused(ErrorCode::Overloaded);
             metrics.turn(end);

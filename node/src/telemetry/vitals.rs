@@ -63,7 +63,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             "Maximum allowed depth of each queue.",
             bounds.iter().map(|of| (of.name, of.bound)),
         );
-        [self.metrics.registry.gather(), self.data_health.coverage.gather(), gauges.0.gather()].concat()
+        [self.metrics.gather(), self.data_health.coverage.gather(), gauges.0.gather()].concat()
     }
 
     fn of_replicas(&self, gauges: &Gauges) {

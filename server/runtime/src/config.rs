@@ -534,7 +534,8 @@ impl Config {
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(error.to_string()))?;
         let invalid = |problem| ConfigError::Invalid { path: path.to_owned(), problem };
         let scaling = file.scaling().map_err(malformed)?;
-        let added = AddedConfig { erasure: file.erasure, background: file.background, scaling };
+        let added =
+            AddedConfig { connections: file.connections, erasure: file.erasure, background: file.background, scaling };
         let config = file.resolve(base).map_err(invalid)?;
         config.check().and_then(|()| added.check()).map_err(invalid)?;
         Ok((config, added))
@@ -672,6 +673,8 @@ struct ConfigFile {
     memory: MemoryConfig,
     #[serde(default)]
     audit: AuditConfig,
+    #[serde(default)]
+    connections: added::ConnectionsConfig,
     #[serde(default)]
     erasure: added::ErasureConfig,
     #[serde(default)]

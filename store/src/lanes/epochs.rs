@@ -30,6 +30,14 @@ use crate::memory::ARC_BYTES;
 /// each slot that the writer looks at.
 pub(crate) const READERS_MAX: usize = if cfg!(loom) { 2 } else { 128 };
 
+/// The [`Epochs::extra`] slots of new partitions.
+static EXTRA_SLOTS: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
+
+/// Gives the partitions that this process creates from now on room for the cached readers of this many threads.
+pub fn reserve_readers(threads: usize) {
+    EXTRA_SLOTS.fetch_max(threads.saturating_sub(READERS_MAX / 2), Ordering::Relaxed);
+}
+
 const FREE: u64 = 0;
 
 /// A cache line of its own, so that threads do not slow each other down.
@@ -45,6 +53,8 @@ const LINES: usize = READERS_MAX.div_ceil(LINE_SLOTS);
 pub(crate) struct Epochs {
     current: Padded<AtomicU64>,
     slots: [Padded<[AtomicU64; LINE_SLOTS]>; LINES],
+    /// Further slots for kept guards on large machines, numbered from [`READERS_MAX`].
+    extra: Box<[Padded<AtomicU64>]>,
     homes: AtomicUsize,
     /// What waited for readers when the writer went away; goes with the last of them.
     graveyard: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
@@ -52,14 +62,21 @@ pub(crate) struct Epochs {
 
 impl Epochs {
     /// Bytes in memory, behind an `Arc`.
-    pub const BYTES: usize = ARC_BYTES + size_of::<Self>();
+    pub fn bytes(&self) -> usize {
+        ARC_BYTES + size_of::<Self>() + size_of_val(&*self.extra)
+    }
 
     /// The epochs of one partition, and the writer's half. All cells that are read under a guard of these epochs must
     /// be changed with this trash.
     pub fn new() -> (Arc<Self>, Trash) {
+        Self::with_extra(EXTRA_SLOTS.load(Ordering::Relaxed))
+    }
+
+    fn with_extra(slots: usize) -> (Arc<Self>, Trash) {
         let epochs = Arc::new(Self {
             current: Padded(AtomicU64::new(FREE + 1)),
             slots: std::array::from_fn(|_| Padded(std::array::from_fn(|_| AtomicU64::new(FREE)))),
+            extra: (0..slots).map(|_| Padded(AtomicU64::new(FREE))).collect(),
             homes: AtomicUsize::new(0),
             graveyard: Mutex::new(Vec::new()),
         });
@@ -92,11 +109,17 @@ impl Epochs {
         Some(guards)
     }
 
-    /// As [`Epochs::pin_all`], for a thread that keeps its guards while it pins others. It gets even slots alone, so that whoever waits
+    /// As [`Epochs::pin_all`], for a thread that keeps its guards while it pins others. It gets only even and extra slots, so that whoever waits
     /// for a slot never waits for such a thread.
     pub fn pin_kept<'a>(all: impl Iterator<Item = &'a Self>, thread: usize) -> Option<Vec<Guard<'a>>> {
         let slots = (thread..thread + READERS_MAX / 2).map(|at| at * 2);
-        let guards = all.map(|epochs| Some(Guard { epochs, slot: epochs.occupy(slots.clone())? })).collect();
+        let slot = |epochs: &Self| {
+            epochs
+                .occupy(slots.clone().take(1))
+                .or_else(|| epochs.occupy_extra(thread))
+                .or_else(|| epochs.occupy(slots.clone().skip(1)))
+        };
+        let guards = all.map(|epochs| Some(Guard { epochs, slot: slot(epochs)? })).collect();
         fence(Ordering::SeqCst);
         guards
     }
@@ -110,7 +133,10 @@ impl Epochs {
 
     #[inline]
     fn slot(&self, at: usize) -> &AtomicU64 {
-        &self.slots[at / 2 % LINES].0[at / 2 / LINES * 2 + at % 2]
+        match at.checked_sub(READERS_MAX) {
+            None => &self.slots[at / 2 % LINES].0[at / 2 / LINES * 2 + at % 2],
+            Some(extra) => &self.extra[extra].0,
+        }
     }
 
     fn claim(&self, home: usize) -> usize {
@@ -126,11 +152,19 @@ impl Epochs {
     /// Steps (a) and (b), with the first free one of these slots.
     #[inline]
     fn occupy(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
-        slots.map(|at| at % READERS_MAX).find(|at| {
-            let (slot, now) = (self.slot(*at), || self.current.0.load(Ordering::Acquire));
-            slot.load(Ordering::Relaxed) == FREE
-                && slot.compare_exchange(FREE, now(), Ordering::AcqRel, Ordering::Relaxed).is_ok()
-        })
+        slots.map(|at| at % READERS_MAX).find(|at| self.try_occupy(*at))
+    }
+
+    fn occupy_extra(&self, thread: usize) -> Option<usize> {
+        let count = self.extra.len();
+        (thread..thread + count).map(|at| READERS_MAX + at % count).find(|at| self.try_occupy(*at))
+    }
+
+    #[inline]
+    fn try_occupy(&self, at: usize) -> bool {
+        let (slot, now) = (self.slot(at), || self.current.0.load(Ordering::Acquire));
+        slot.load(Ordering::Relaxed) == FREE
+            && slot.compare_exchange(FREE, now(), Ordering::AcqRel, Ordering::Relaxed).is_ok()
     }
 
     #[inline]
@@ -147,7 +181,8 @@ impl Epochs {
     pub(super) fn advance(&self) -> u64 {
         self.current.0.store(self.current() + 1, Ordering::Release);
         fence(Ordering::SeqCst);
-        let held = (0..READERS_MAX).map(|at| self.slot(at).load(Ordering::Acquire)).filter(|&epoch| epoch != FREE);
+        let slots = (0..READERS_MAX).map(|at| self.slot(at)).chain(self.extra.iter().map(|slot| &slot.0));
+        let held = slots.map(|slot| slot.load(Ordering::Acquire)).filter(|&epoch| epoch != FREE);
         held.min().unwrap_or(u64::MAX)
     }
 
@@ -202,6 +237,18 @@ mod tests {
         assert_eq!(slots, (0..READERS_MAX).collect::<Vec<_>>());
         drop(guards);
         assert_eq!(epochs.pin(7).slot, 7);
+        assert_eq!(epochs.advance(), u64::MAX);
+    }
+
+    #[test]
+    fn extra_slots_serve_more_threads_and_hold_back_the_writer() {
+        let (epochs, _trash) = Epochs::with_extra(100);
+        let pin = |thread| Epochs::pin_kept([&*epochs].into_iter(), thread);
+        let mut kept: Vec<_> = (0..1_000).filter_map(pin).flatten().collect();
+        assert_eq!(kept.len(), READERS_MAX / 2 + 100);
+        kept.retain(|guard| guard.slot == READERS_MAX + 99);
+        assert_eq!(epochs.advance(), FREE + 1);
+        drop(kept);
         assert_eq!(epochs.advance(), u64::MAX);
     }
 

@@ -25,6 +25,7 @@ mod wide;
 mod words;
 
 pub(crate) use cell::EpochCell;
+pub use epochs::reserve_readers;
 pub(crate) use epochs::{Epochs, Guard, LongGuard};
 pub(crate) use prefetch::prefetch;
 pub(crate) use slab::{Growth, Slab, Slot, copy_few};

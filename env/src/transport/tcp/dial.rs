@@ -1,4 +1,7 @@
 //! A client's connections: one to each node, and a second one for large requests, behind which no read is to wait.
+//! Under load, [reads get more](spread).
+
+mod spread;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,12 +14,21 @@ use rustls::{AlertDescription, ClientConfig, ClientConnection};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
+use self::spread::Spread;
+use super::greeting::{Greeting, thread_alpn};
+use super::link::Lifetime;
 pub(in crate::transport) use super::link::Link;
+use super::messages::{Head, Messages, PING};
 use super::pipe::Pipe;
 use crate::transport::anonymous::CERTIFICATE_REQUIRED;
 use crate::transport::limits::SMALL_REQUEST_BYTES;
+use crate::transport::refusal::Refusal;
 use crate::transport::tls::{client_config, server_name};
 use crate::{BootTime, Channel, Credentials, Gauge, Peer, QuicOptions, TaskGroup, TransportError};
+
+/// The time for TLS once the node's kernel has accepted the connection. Thousands of clients may connect at once. If each
+/// gave up early and began again, the node would spend all its time on abandoned handshakes.
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
 pub(in crate::transport) type Dialled = Result<Arc<Link>, TransportError>;
 
@@ -27,6 +39,10 @@ pub(in crate::transport) struct Attempt(watch::Receiver<Option<(Dialled, BootTim
 impl Attempt {
     pub fn began(&self) -> BootTime {
         self.1
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.0.borrow().is_none()
     }
 
     pub async fn outcome(&mut self, addr: SocketAddr) -> Dialled {
@@ -50,6 +66,7 @@ impl Attempt {
 /// A connection ends when this is dropped.
 struct Entry {
     attempt: Attempt,
+    spread: Spread,
     _task: TaskGroup,
 }
 
@@ -76,7 +93,7 @@ impl Dialer {
 
     /// The connection for a request of so many bytes, if it stands.
     pub fn link(&self, to: Peer, bytes: usize) -> Option<Arc<Link>> {
-        self.lock().entries.get(&(to, bytes > SMALL_REQUEST_BYTES))?.attempt.link()
+        self.lock().entries.get(&(to, bytes > SMALL_REQUEST_BYTES))?.attempt.link().filter(|link| link.claim())
     }
 
     /// The attempt to make it: a new one, unless one is under way or has failed within `backoff`. `on_up` is called when a new one succeeds.
@@ -86,23 +103,43 @@ impl Dialer {
         if let Some(entry) = state.entries.get(&key).filter(|entry| !entry.attempt.is_over(backoff, now)) {
             return entry.attempt.clone();
         }
-        let (tell, told) = watch::channel(None);
-        let Some(config) = state.config.clone() else { return Attempt(told, now) };
+        let Some(config) = state.config.clone() else { return Attempt(watch::channel(None).1, now) };
         if state.entries.len() >= self.options.outbound_connections_max {
             state.entries.retain(|_, entry| !entry.attempt.is_over(Duration::ZERO, now));
         }
         if state.entries.len() >= self.options.outbound_connections_max {
             state.entries.pop_first();
         }
+        let entry = self.start(to, config, None, on_up);
+        let attempt = entry.attempt.clone();
+        state.entries.insert(key, entry);
+        self.counted.note_len(state.entries.len());
+        attempt
+    }
+
+    /// Starts to connect. An additional connection names the node's `thread`.
+    fn start(
+        &self,
+        to: Peer,
+        config: Arc<ClientConfig>,
+        thread: Option<u16>,
+        on_up: impl FnOnce() + Send + 'static,
+    ) -> Entry {
+        // After first contact, a client addresses nodes by ID and no longer needs its connection to the seed.
+        let lifetime = if thread.is_some() || to.node.is_none() { Lifetime::Temporary } else { Lifetime::Permanent };
+        let ((tell, told), began) = (watch::channel(None), self.options.clock.boot());
         let (options, task) = (self.options.clone(), TaskGroup::new());
         task.spawn("connection", async move {
-            let within = options.connect_within;
-            let late = |_| Err(io::Error::other(format!("handshake timed out after {within:?}")));
-            let connected = tokio::time::timeout(within, connect(to, config)).await.unwrap_or_else(late);
+            let connected = match within(options.connect_within, TcpStream::connect(to.addr)).await {
+                Ok(socket) => {
+                    within(HANDSHAKE_WITHIN.max(options.connect_within), shake_hands(socket, to, config, thread)).await
+                }
+                Err(error) => Err(error),
+            };
             let now = options.clock.boot();
             match connected {
-                Ok((socket, pipe)) => {
-                    let (link, driver) = Link::new(to.addr, socket, pipe, options);
+                Ok(connected) => {
+                    let (link, driver) = Link::new(to.addr, connected, lifetime, options);
                     tell.send_replace(Some((Ok(link), now)));
                     on_up();
                     driver.await;
@@ -110,9 +147,7 @@ impl Dialer {
                 Err(error) => drop(tell.send_replace(Some((Err(not_connected(to.addr, &error)), now)))),
             }
         });
-        state.entries.insert(key, Entry { attempt: Attempt(told.clone(), now), _task: task });
-        self.counted.note_len(state.entries.len());
-        Attempt(told, now)
+        Entry { attempt: Attempt(told, began), spread: Spread::default(), _task: task }
     }
 
     pub fn renew(&self, credentials: &Credentials) {
@@ -134,14 +169,32 @@ impl Dialer {
     }
 }
 
-async fn connect(to: Peer, config: Arc<ClientConfig>) -> io::Result<(TcpStream, Pipe)> {
-    let socket = TcpStream::connect(to.addr).await?;
+async fn within<V>(limit: Duration, step: impl Future<Output = io::Result<V>>) -> io::Result<V> {
+    tokio::time::timeout(limit, step)
+        .await
+        .map_err(|_| io::Error::other(format!("handshake timed out after {limit:?}")))?
+}
+
+async fn shake_hands(
+    socket: TcpStream,
+    to: Peer,
+    mut config: Arc<ClientConfig>,
+    thread: Option<u16>,
+) -> io::Result<(TcpStream, Pipe, Option<Greeting>)> {
+    if let Some(thread) = thread {
+        Arc::make_mut(&mut config).alpn_protocols = vec![thread_alpn(thread.into())];
+    }
     let name = ServerName::try_from(server_name(to.node)).expect("a node's name is a DNS name");
     let tls = ClientConnection::new(config, name).map_err(io::Error::other)?;
     let mut pipe = Pipe::open(tls.into(), &socket).await?;
     // In TLS 1.3 the node judges our certificate after we are done. Its first ping says that we are let in.
     while pipe.converse(&socket).await? == 0 {}
-    Ok((socket, pipe))
+    let (mut messages, mut greeting) = (Messages::default(), None);
+    let wants = |head: Head| head.kind == PING && (1..=Greeting::BYTES_MAX).contains(&head.bytes);
+    pipe.receive(&[], |mut piece| {
+        greeting = greeting.or_else(|| Greeting::decode(&messages.take(&mut piece, wants)?.1));
+    })?;
+    Ok((socket, pipe, greeting))
 }
 
 fn not_connected(addr: SocketAddr, error: &io::Error) -> TransportError {
@@ -154,6 +207,9 @@ fn not_connected(addr: SocketAddr, error: &io::Error) -> TransportError {
         },
         Some(AlertReceived(AlertDescription::CertificateRequired)) => {
             TransportError::Untrusted { addr, reason: CERTIFICATE_REQUIRED.to_owned() }
+        }
+        Some(AlertReceived(alert)) if let Some(refusal) = Refusal::of_alert(u8::from(*alert)) => {
+            TransportError::NotSent { addr, reason: refusal.reason().to_owned() }
         }
         _ => TransportError::NotSent { addr, reason: error.to_string() },
     }

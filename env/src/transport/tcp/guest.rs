@@ -3,13 +3,14 @@
 use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::messages::{FRAME, Head, Messages, PING, RESET};
-use super::pipe::{Pipe, closed};
+use super::messages::{FRAME, Head, IDLE, Messages, PING, RESET};
+use super::pipe::{IDLE_INTERVAL, Pipe, closed};
 use crate::transport::accept::{Counted, Permit};
 use crate::transport::anonymous::{ATTEMPTS_MAX, AUTHENTICATE_WITHIN, NOT_AUTHENTICATED, Unauthenticated};
 use crate::transport::limits::{ANSWER_BYTES_MAX, ChannelLimits, SMALL_REQUEST_BYTES};
@@ -27,7 +28,8 @@ pub(super) struct Arrival {
     pub unauthenticated: Option<Unauthenticated>,
     /// Its place among the node's connections, which its handlers keep.
     pub place: Arc<[Permit; 2]>,
-    pub _file: OwnedSemaphorePermit,
+    /// Its descriptor, in the budgets of the listener and of the process.
+    pub _file: [OwnedSemaphorePermit; 2],
 }
 
 pub(super) struct Guest<'a> {
@@ -41,6 +43,8 @@ pub(super) struct Guest<'a> {
     open: u32,
     /// Since when a request is being read, and its bytes if it is large.
     reading: Option<(BootTime, Option<Taken<'a>>)>,
+    /// How much longer keepalives are suspended.
+    suspended: Duration,
     /// Answers since the last write.
     unflushed: usize,
     /// Since when the socket has taken nothing, and the bytes that wait for it.
@@ -48,8 +52,7 @@ pub(super) struct Guest<'a> {
 }
 
 impl<'a> Guest<'a> {
-    pub fn new(mut arrival: Arrival, options: &'a QuicOptions, counted: &'a Counted) -> Self {
-        arrival.pipe.send(PING, 0, &[]);
+    pub fn new(arrival: Arrival, options: &'a QuicOptions, counted: &'a Counted) -> Self {
         Self {
             arrival,
             read_at: None,
@@ -58,6 +61,7 @@ impl<'a> Guest<'a> {
             messages: Messages::default(),
             open: 0,
             reading: None,
+            suspended: Duration::ZERO,
             unflushed: 0,
             stuck: None,
         }
@@ -77,7 +81,8 @@ impl<'a> Guest<'a> {
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             read => read?,
         };
-        let Self { arrival, options, counted, messages, open, reading, .. } = self;
+        let Self { arrival, options, counted, messages, open, reading, suspended, .. } = self;
+        let mut is_idle = false;
         let (mut reset, mut refused, mut refusal, mut refusals) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         arrival.pipe.receive(&buffer[..count], |mut piece| {
             loop {
@@ -86,6 +91,7 @@ impl<'a> Guest<'a> {
                     None => &counted.client_requests,
                 };
                 let wants = |head: Head| {
+                    (is_idle, *suspended) = (head.kind == IDLE, Duration::ZERO);
                     let room = || room(head, *open, options, large).map_err(|code| reset.push((head.call, code))).ok();
                     *reading = (head.kind == FRAME).then(room).flatten().map(|taken| (now, taken));
                     reading.is_some()
@@ -111,6 +117,11 @@ impl<'a> Guest<'a> {
                 }
             }
         })?;
+        if is_idle {
+            self.suspended = IDLE_INTERVAL + self.options.idle_max;
+            self.arrival.pipe.shrink();
+            self.arrival.pipe.send(PING, 0, &[]);
+        }
         reset.into_iter().for_each(|(call, code)| self.reset(call, code));
         for (call, bytes) in refused {
             self.reply(call, Ok(&refusals[bytes]));
@@ -159,7 +170,10 @@ impl<'a> Guest<'a> {
         if self.arrival.unauthenticated.as_ref().is_some_and(|state| now.since(state.since) > AUTHENTICATE_WITHIN) {
             return Err(io::Error::other(NOT_AUTHENTICATED));
         }
-        self.arrival.pipe.tick(self.options)?;
+        self.suspended = self.suspended.saturating_sub(self.options.keep_alive);
+        if self.suspended.is_zero() {
+            self.arrival.pipe.tick(self.options)?;
+        }
         self.flush(now)?;
         match self.stuck.as_ref().is_some_and(|(since, _)| now.since(*since) > self.options.reply_within) {
             true => Err(io::Error::other("the client is not reading responses")),

@@ -1,12 +1,15 @@
 //! A client's connection. Callers leave their requests, and one task sends together what has come together.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::VarInt;
@@ -15,8 +18,9 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Interval, MissedTickBehavior};
 
-use super::messages::{FRAME, Head, Messages, RESET};
-use super::pipe::{Pipe, Ready, closed};
+use super::greeting::Greeting;
+use super::messages::{FRAME, Head, IDLE, Messages, RESET};
+use super::pipe::{IDLE_INTERVAL, Pipe, Ready, closed};
 use crate::transport::limits::ChannelLimits;
 use crate::transport::outcome::{Stage, reset};
 use crate::{Channel, QuicOptions, TransportError};
@@ -26,6 +30,20 @@ use crate::{Channel, QuicOptions, TransportError};
 const READ_BYTES: usize = 128 << 10;
 /// With so many bytes unsent, further requests stay as they are: they may be given up before their turn.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
+/// Ticks without a call after which a temporary connection closes: before a node would close it as unauthenticated.
+const UNUSED_TICKS_MAX: u32 = 5;
+
+thread_local! {
+    /// The receive buffer of all connections that run on this thread.
+    static INPUT: RefCell<Vec<u8>> = RefCell::new(Vec::with_capacity(READ_BYTES));
+}
+
+/// Whether a connection closes when it is unused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lifetime {
+    Permanent,
+    Temporary,
+}
 
 type Caller = oneshot::Sender<Result<Bytes, TransportError>>;
 
@@ -35,6 +53,9 @@ pub(in crate::transport) struct Link {
     /// Calls that may begin. One that was given up keeps its place until the node is done with it. Closed with the connection.
     places: Semaphore,
     outbox: Mutex<Outbox>,
+    pub(super) greeting: Option<Greeting>,
+    /// `None` for a permanent connection.
+    unused_ticks: Option<AtomicU32>,
 }
 
 #[derive(Default)]
@@ -47,12 +68,13 @@ impl Link {
     /// A link, and the task that it needs.
     pub(super) fn new(
         addr: SocketAddr,
-        socket: TcpStream,
-        pipe: Pipe,
+        (socket, pipe, greeting): (TcpStream, Pipe, Option<Greeting>),
+        lifetime: Lifetime,
         options: QuicOptions,
     ) -> (Arc<Self>, impl Future<Output = ()>) {
         let places = Semaphore::new(ChannelLimits::of(Channel::Client).streams_max as usize);
-        let link = Arc::new(Self { addr, places, outbox: Mutex::default() });
+        let unused_ticks = (lifetime == Lifetime::Temporary).then(AtomicU32::default);
+        let link = Arc::new(Self { addr, places, outbox: Mutex::default(), greeting, unused_ticks });
         let mut ticks = tokio::time::interval(options.keep_alive);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let calls = Calls { link: link.clone(), sent: Vec::new(), free: Vec::new() };
@@ -61,7 +83,8 @@ impl Link {
             socket,
             pipe,
             messages: Messages::default(),
-            input: Vec::with_capacity(READ_BYTES),
+            has_called: true,
+            suspended: Duration::ZERO,
             ticks,
             options,
         };
@@ -92,6 +115,18 @@ impl Link {
 
     pub(super) fn is_open(&self) -> bool {
         !self.places.is_closed()
+            && self.unused_ticks.as_ref().is_none_or(|ticks| ticks.load(Relaxed) < UNUSED_TICKS_MAX)
+    }
+
+    /// The calls in flight.
+    pub(super) fn calls(&self) -> usize {
+        ChannelLimits::of(Channel::Client).streams_max as usize - self.places.available_permits()
+    }
+
+    /// Keeps a temporary connection open for a call. False if it has just expired.
+    pub(super) fn claim(&self) -> bool {
+        let reset = |ticks| (ticks < UNUSED_TICKS_MAX).then_some(0);
+        self.unused_ticks.as_ref().is_none_or(|ticks| ticks.fetch_update(Relaxed, Relaxed, reset).is_ok())
     }
 
     pub(super) fn close(&self) {
@@ -170,7 +205,10 @@ struct Driver {
     socket: TcpStream,
     pipe: Pipe,
     messages: Messages,
-    input: Vec<u8>,
+    /// Whether a call has begun since the last tick.
+    has_called: bool,
+    /// How much longer keepalives are suspended, once the node has replied to [`IDLE`].
+    suspended: Duration,
     ticks: Interval,
     options: QuicOptions,
 }
@@ -178,14 +216,33 @@ struct Driver {
 impl Driver {
     fn turn(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         while self.ticks.poll_tick(context).is_ready() {
-            self.pipe.tick(&self.options)?;
+            self.tick()?;
         }
         let more_to_send = self.send(context)?;
-        if self.receive(context)? || more_to_send {
+        if INPUT.with_borrow_mut(|buffer| self.receive(context, buffer))? || more_to_send {
             // Behind the callers that have their answers now.
             context.waker().wake_by_ref();
         }
         Ok(())
+    }
+
+    fn tick(&mut self) -> io::Result<()> {
+        let link = &self.calls.link;
+        let has_calls = link.calls() > 0;
+        if let Some(ticks) = link.unused_ticks.as_ref().filter(|_| !has_calls) {
+            ticks.fetch_add(1, Relaxed);
+        }
+        self.suspended = self.suspended.saturating_sub(self.options.keep_alive);
+        if std::mem::take(&mut self.has_called) || has_calls || link.greeting.is_none() {
+            self.suspended = Duration::ZERO;
+        } else if self.suspended.is_zero() || !self.pipe.has_heard() {
+            self.suspended = IDLE_INTERVAL;
+            self.pipe.shrink();
+            self.pipe.send(IDLE, 0, &[]);
+        } else {
+            return Ok(());
+        }
+        self.pipe.tick(&self.options)
     }
 
     /// Whether more could be sent at once.
@@ -198,6 +255,7 @@ impl Driver {
                 break is_full;
             };
             drop(outbox);
+            self.has_called = true;
             match caller.is_closed() {
                 true => self.calls.link.places.add_permits(1),
                 false => self.pipe.send(FRAME, self.calls.begin(caller, request.len()), &request),
@@ -211,8 +269,8 @@ impl Driver {
     }
 
     /// Whether anything came.
-    fn receive(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
-        let mut input = ReadBuf::uninit(self.input.spare_capacity_mut());
+    fn receive(&mut self, context: &mut Context<'_>, buffer: &mut Vec<u8>) -> io::Result<bool> {
+        let mut input = ReadBuf::uninit(buffer.spare_capacity_mut());
         if Pin::new(&mut self.socket).poll_read(context, &mut input)?.is_pending() {
             return Ok(false);
         }

@@ -1,27 +1,28 @@
 //! A node takes connections. Hands are shaken on the runtime, where no read waits for that; then the connection goes to the thread that
-//! has the fewest, and stays there.
+//! has the fewest, or to the one that the client has asked for.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit};
 use rustls::{ServerConfig, ServerConnection};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::greeting::{Greeting, thread_alpn, thread_of};
 use super::guest::Arrival;
+use super::messages::PING;
 use super::pipe::Pipe;
 use super::server::Server;
+use crate::transport::Descriptors;
 use crate::transport::accept::{Acceptor, report};
 use crate::transport::anonymous::{TCP_SLOTS, TOO_MANY, Unauthenticated};
 use crate::transport::limits::HANDSHAKES_UNPROVEN_MAX;
+use crate::transport::refusal::Refusal;
 use crate::{Handler, JoinSet, PeerIdentity};
 
 /// The pause after the system has given no connection: it has no file descriptor left, as a rule.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Open files that connections leave to log and snapshots, or three quarters of all if there are few.
-const FILES_KEPT: u64 = 512;
 
 /// Starts the connection threads. They inherit the caller's priority, so this does not belong in a task.
 pub(in crate::transport) fn start_servers<H: Handler>(node: &Arc<Acceptor<H>>) -> io::Result<Arc<[Server]>> {
@@ -33,34 +34,46 @@ pub(in crate::transport) async fn listen<H: Handler>(
     listener: TcpListener,
     servers: io::Result<Arc<[Server]>>,
     node: Arc<Acceptor<H>>,
-    config: watch::Receiver<Arc<ServerConfig>>,
+    mut config: watch::Receiver<Arc<ServerConfig>>,
 ) {
     let servers = match servers {
         Ok(servers) => servers,
         Err(error) => return tracing::error!(%error, "cannot start TCP connection threads; clients fall back to QUIC"),
     };
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let files = files.saturating_sub(FILES_KEPT + 4 * servers.len() as u64).max(files / 4);
-    let files = Arc::new(Semaphore::new(files.min(node.options.inbound_connections_max as u64) as usize));
+    let threads = servers.len();
+    let descriptors = Descriptors::of_process();
+    let files = Arc::new(Semaphore::new(descriptors.listener_max()));
+    let admit = || {
+        if node.free_clients() == 0 {
+            return Err(Refusal::Limit);
+        }
+        let file = files.clone().try_acquire_owned().ok().zip(descriptors.take());
+        file.map(<[_; 2]>::from).ok_or(Refusal::OpenFiles)
+    };
+    let mut current = with_threads(&config.borrow_and_update(), threads);
     let mut handshakes = JoinSet::new();
     loop {
         tokio::select! {
             biased;
+            Ok(()) = config.changed() => current = with_threads(&config.borrow_and_update(), threads),
             Some(ended) = handshakes.join_next(), if !handshakes.is_empty() => report("handshake", ended),
             // More wait in the system's queue, and leave places to the handshakes of nodes.
-            accepted = listener.accept(), if handshakes.len() < 2 * HANDSHAKES_UNPROVEN_MAX => match (accepted, files.clone().try_acquire_owned()) {
+            accepted = listener.accept(), if handshakes.len() < 2 * HANDSHAKES_UNPROVEN_MAX => match (accepted, admit()) {
                 (Ok((socket, addr)), Ok(file)) => {
-                    let (node, servers, config) = (node.clone(), servers.clone(), config.borrow().clone());
+                    let (node, servers, config) = (node.clone(), servers.clone(), current.clone());
                     handshakes.spawn(async move {
                         match shake_hands(&node, socket, config, file).await {
-                            Ok(arrival) => servers.iter().min_by_key(|server| server.guests()).expect("a runtime has a thread").take(arrival),
+                            Ok(arrival) => assign(&node, &servers, arrival),
                             // A probe of the port.
                             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
                             Err(error) => node.complain(addr, &error.to_string()),
                         }
                     });
                 }
-                (Ok((_, addr)), Err(_)) => node.complain(addr, "too many TCP connections for the open file limit"),
+                (Ok((socket, addr)), Err(refusal)) => {
+                    node.note_refusal(addr, refusal);
+                    refusal.send(socket);
+                }
                 (Err(error), _) => {
                     tracing::debug!(%error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -70,11 +83,32 @@ pub(in crate::transport) async fn listen<H: Handler>(
     }
 }
 
+/// Lets a client ask for one of the threads.
+fn with_threads(config: &ServerConfig, threads: usize) -> Arc<ServerConfig> {
+    let mut config = config.clone();
+    config.alpn_protocols.extend((0..threads).map(thread_alpn));
+    Arc::new(config)
+}
+
+/// Gives a connection to a thread. Additional connections are closed instead if other clients may need the room.
+fn assign<H: Handler>(node: &Acceptor<H>, servers: &[Server], mut arrival: Arrival) {
+    let has_room =
+        node.free_clients() >= node.options.inbound_clients_max / 2 && Descriptors::of_process().is_half_free();
+    let thread = match arrival.pipe.tls.alpn_protocol().and_then(thread_of) {
+        Some(thread) if has_room => thread,
+        Some(_) => return,
+        None => (0..servers.len()).min_by_key(|thread| servers[*thread].guests()).expect("a runtime has a thread"),
+    };
+    arrival.pipe.send(PING, 0, &[]);
+    arrival.pipe.send(PING, 0, &Greeting { thread: thread as u16, threads: servers.len() as u16 }.encode());
+    servers[thread].take(arrival);
+}
+
 async fn shake_hands<H: Handler>(
     node: &Acceptor<H>,
     socket: TcpStream,
     config: Arc<ServerConfig>,
-    file: OwnedSemaphorePermit,
+    file: [OwnedSemaphorePermit; 2],
 ) -> io::Result<Arrival> {
     let (connection, _handshake) = node.enter().ok_or_else(|| io::Error::other("too many connections are open"))?;
     let tls = ServerConnection::new(config).map_err(io::Error::other)?;
@@ -88,7 +122,7 @@ async fn shake_hands<H: Handler>(
             (PeerIdentity::ANONYMOUS, Some(Unauthenticated { since, attempts: 0, _slots: slots }))
         }
     };
-    let client = node.enter_client().ok_or_else(|| io::Error::other("too many client connections are open"))?;
+    let client = node.enter_client().ok_or_else(|| io::Error::other(Refusal::Limit.reason()))?;
     let socket = mio::net::TcpStream::from_std(socket.into_std()?);
     Ok(Arrival {
         socket,

@@ -18,6 +18,8 @@ pub const PING: u16 = 0;
 pub const FRAME: u16 = 1;
 /// There is no answer; the body is the u64 code with which a stream of QUIC would be reset.
 pub const RESET: u16 = 2;
+/// A client has no calls, and suspends keepalives until its next message. The node replies with one [`PING`].
+pub const IDLE: u16 = 3;
 
 /// What stands before a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

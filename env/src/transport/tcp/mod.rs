@@ -5,6 +5,7 @@
 //! | `messages.rs` | messages in a stream of bytes |
 //! | `pipe.rs` | TLS around them; the handshake |
 //! | `dial.rs`, `link.rs` | a client's connections; calls on one of them |
+//! | `dial/spread.rs`, `greeting.rs` | additional connections to a node's other threads |
 //! | `listen.rs` | a node takes connections, and hands each to a thread |
 //! | `server.rs`, `guest.rs` | such a thread; one of its connections |
 //! | `bulk.rs`, `run_delay.rs` | its partner for bulk responses; how long it waits for a core |
@@ -14,6 +15,7 @@
 mod bulk;
 pub(super) mod dial;
 mod errands;
+mod greeting;
 mod guest;
 mod link;
 pub(super) mod listen;
@@ -23,3 +25,6 @@ mod precedence;
 mod queue;
 mod run_delay;
 mod server;
+
+#[doc(hidden)]
+pub use queue::Queue;

@@ -1,6 +1,7 @@
 //! TLS around the messages of one connection. It owns no socket, so a task and a thread use it alike.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
+use std::time::Duration;
 
 use rustls::Connection;
 use tokio::net::TcpStream;
@@ -14,6 +15,9 @@ const RECORD_OVERHEAD_BYTES: usize = 22;
 
 /// Messages up to this size wait for others to share a record with: a copy of them costs less than one of their own.
 const SHARING_BYTES_MAX: usize = 4 << 10;
+
+/// The time between the keepalives of an idle connection: well below the timeouts of NAT gateways and load balancers.
+pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Pipe {
     pub tls: Connection,
@@ -121,6 +125,16 @@ impl Pipe {
         }
         (self.has_sent, self.silent_ticks) = (false, self.silent_ticks + 1);
         Ok(())
+    }
+
+    /// Whether anything has arrived since the last tick.
+    pub fn has_heard(&self) -> bool {
+        self.silent_ticks == 0
+    }
+
+    /// Frees the buffer that earlier messages have needed.
+    pub fn shrink(&mut self) {
+        self.staged.shrink_to_fit();
     }
 
     fn seal(&mut self, more: &[u8]) {

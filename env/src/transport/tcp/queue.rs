@@ -21,7 +21,8 @@ const LENGTH_MAX: usize = 2_048;
 /// Of these, so many may be aside.
 const ASIDE_MAX: usize = LENGTH_MAX / 2;
 
-pub(super) struct Queue<T> {
+/// The HTTP server sheds load with this queue too.
+pub struct Queue<T> {
     waiting: VecDeque<(T, Haste, BootTime)>,
     /// How many of them are patient.
     patient: usize,
@@ -34,8 +35,14 @@ pub(super) struct Queue<T> {
     overloaded_until: BootTime,
 }
 
+impl<T> Default for Queue<T> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<T> Queue<T> {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
             waiting: VecDeque::new(),
             patient: 0,
@@ -47,18 +54,23 @@ impl<T> Queue<T> {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub fn any(&self, matches: impl Fn(&T) -> bool) -> bool {
+    pub(super) fn any(&self, matches: impl Fn(&T) -> bool) -> bool {
         self.waiting.iter().chain(&self.aside).any(|(request, ..)| matches(request))
+    }
+
+    /// The expected wait of a request that arrives now.
+    pub fn wait(&self) -> Duration {
+        self.cost * self.waiting.len() as u32
     }
 
     /// Whether one that comes now may [wait](Self::push).
     pub fn lets_in(&mut self, haste: Haste, now: BootTime) -> bool {
         let length = self.waiting.len();
-        let wait = self.cost * length as u32;
+        let wait = self.wait();
         if length + self.aside.len() >= LENGTH_MAX {
             return false;
         } else if haste == Haste::Patient {
@@ -74,6 +86,7 @@ impl<T> Queue<T> {
         true
     }
 
+    /// Adds a request.
     pub fn push(&mut self, request: T, haste: Haste, now: BootTime) {
         if haste == Haste::Patient && self.patient == PATIENT_MAX {
             return self.aside.push_back((request, haste, now));
@@ -83,7 +96,7 @@ impl<T> Queue<T> {
     }
 
     /// Those aside, if the thread is to be left to urgent ones.
-    pub fn displace(&mut self) -> impl Iterator<Item = T> {
+    pub(super) fn displace(&mut self) -> impl Iterator<Item = T> {
         let count = if self.is_needed() { self.aside.len() } else { 0 };
         self.aside.drain(..count).map(|(request, ..)| request)
     }

@@ -32,6 +32,8 @@ const STAY: Duration = Duration::from_millis(20);
 const READ_BYTES: usize = 256 << 10;
 /// Connections that are heard of in a turn.
 const EVENTS_MAX: usize = 1_024;
+/// Connections whose keepalives and timeouts are handled at once. Reads wait meanwhile.
+const TICKS_MAX: usize = 64;
 const INBOX: Token = Token(0);
 
 /// A connection, a call on it, and its seat if it is an errand.
@@ -160,6 +162,8 @@ struct Thread<'a, H> {
     run_delay: RunDelay,
     now: BootTime,
     tick_at: BootTime,
+    /// The next connection of an unfinished round of ticks, and when that round began.
+    tick_round: Option<(Token, BootTime)>,
 }
 
 /// Where a thread takes things in.
@@ -198,6 +202,7 @@ impl<'a, H: Handler> Thread<'a, H> {
             run_delay,
             now,
             tick_at: now,
+            tick_round: None,
         }
     }
 
@@ -287,10 +292,24 @@ impl<'a, H: Handler> Thread<'a, H> {
             self.with(token, Guest::flush);
         }
         if self.now >= self.tick_at {
-            self.tick_at = self.now.plus(self.node.options.keep_alive);
-            for token in self.guests.keys().copied().collect::<Vec<_>>() {
-                self.with(token, Guest::tick);
-            }
+            self.tick();
+        }
+    }
+
+    /// Ticks some connections. A round over all of them is spread over half of the keepalive interval.
+    fn tick(&mut self) {
+        let interval = self.node.options.keep_alive;
+        let due = if self.tick_round.is_some() { self.tick_at } else { self.now };
+        let (first, began) = self.tick_round.unwrap_or((INBOX, self.now));
+        let mut tokens = self.guests.range(first..).map(|(token, _)| *token);
+        let slice = Vec::from_iter(tokens.by_ref().take(TICKS_MAX));
+        self.tick_round = tokens.next().map(|next| (next, began));
+        self.tick_at = match self.tick_round {
+            Some(_) => due.plus(interval / 2 / self.guests.len().div_ceil(TICKS_MAX) as u32),
+            None => began.plus(interval),
+        };
+        for token in slice {
+            self.with(token, Guest::tick);
         }
     }
 

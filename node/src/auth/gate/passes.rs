@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use serde_json::{Value, json};
 use stoa_catalog::{Catalog, Who};
-use stoa_env::{BootTime, PeerIdentity, planted};
+use stoa_env::{BootTime, PeerIdentity, Sharded, planted};
 use stoa_protocol::read::{ReadBody, ReadRequest};
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, FeatureView, MapVersion};
 use stoa_raft::root::RootState;
@@ -20,30 +20,58 @@ use crate::data_health::coverage::{CoverageTable, RowCounters};
 use crate::metadata::dropped::{refuse_dropped, refuse_dropped_view};
 use crate::telemetry::metrics::{Answered, Metrics, ViewMetrics};
 
-/// Bytes of all passes: some ten thousand callers with a view each. Beyond, all are judged anew.
-const PASSES_BYTES_MAX: usize = 16 << 20;
+/// Bytes of all passes: over ten thousand callers with a token and a view each. Beyond, all are judged anew.
+const PASSES_BYTES_MAX: usize = 32 << 20;
+/// Bytes of the passes that one thread refers to.
+const LOCAL_BYTES_MAX: usize = 2 << 20;
 /// Bytes of one that is kept: the longest token with the widest view. A few larger ones must not take the place of all.
 const PASS_BYTES_MAX: usize = 128 << 10;
 
-/// The passes that were given, by a hash of what they are for, and their bytes.
+/// The passes that were given. A pass is validated on every use, whichever cache it comes from.
 #[derive(Default)]
-pub(super) struct Passes(RwLock<(BTreeMap<u64, Arc<Pass>>, usize)>);
+pub(super) struct Passes {
+    shared: Cache<Arc<Pass>, PASSES_BYTES_MAX>,
+    local: Sharded<Cache<Arc<LocalPass>, LOCAL_BYTES_MAX>>,
+}
 
-impl Passes {
-    fn get(&self, hash: u64) -> Option<Arc<Pass>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).0.get(&hash).cloned()
+/// One thread's handle, so that threads do not share a reference count.
+#[derive(Debug)]
+struct LocalPass(Arc<Pass>);
+
+impl std::ops::Deref for LocalPass {
+    type Target = Pass;
+
+    fn deref(&self) -> &Pass {
+        &self.0
+    }
+}
+
+/// Passes by a hash of what they are for, and their total size.
+struct Cache<P, const BYTES_MAX: usize>(RwLock<(Entries<P>, usize)>);
+
+type Entries<P> = BTreeMap<u64, (P, usize)>;
+
+impl<P, const BYTES_MAX: usize> Default for Cache<P, BYTES_MAX> {
+    fn default() -> Self {
+        Self(RwLock::default())
+    }
+}
+
+impl<P: Clone, const BYTES_MAX: usize> Cache<P, BYTES_MAX> {
+    fn get(&self, hash: u64) -> Option<P> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).0.get(&hash).map(|(pass, _)| pass.clone())
     }
 
-    fn keep(&self, hash: u64, pass: Arc<Pass>) {
-        if pass.bytes > PASS_BYTES_MAX {
+    fn keep(&self, hash: u64, pass: P, bytes: usize) {
+        if bytes > PASS_BYTES_MAX {
             return;
         }
         let mut kept = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        if kept.1 + pass.bytes > PASSES_BYTES_MAX {
+        if kept.1 + bytes > BYTES_MAX {
             *kept = Default::default();
         }
-        kept.1 += pass.bytes;
-        kept.1 -= kept.0.insert(hash, pass).map_or(0, |replaced| replaced.bytes);
+        kept.1 += bytes;
+        kept.1 -= kept.0.insert(hash, (pass, bytes)).map_or(0, |(_, replaced)| replaced);
     }
 }
 
@@ -88,7 +116,7 @@ impl Audited {
 /// A read that was let through, for as long as it is being answered.
 #[derive(Debug)]
 pub struct Admitted {
-    pass: Arc<Pass>,
+    pass: Arc<LocalPass>,
     charged: Option<Charged>,
     at: BootTime,
     /// How many reads under an audit its reader had before.
@@ -164,7 +192,7 @@ impl Gate {
     #[inline]
     fn admit_by(
         &self,
-        pass: Arc<Pass>,
+        pass: Arc<LocalPass>,
         charge: impl FnOnce(&Account, BootTime) -> Result<Charged, ErrorBody>,
     ) -> Result<Admitted, ErrorBody> {
         let at = self.clock.boot();
@@ -184,25 +212,34 @@ impl Gate {
         self.pass(from, read, state).map(drop)
     }
 
-    fn pass(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Arc<Pass>, ErrorBody> {
+    fn pass(&self, from: &PeerIdentity, read: &ReadBody<'_>, state: &RootState) -> Result<Arc<LocalPass>, ErrorBody> {
         let of_peer = match from {
             PeerIdentity::Node(id) => *id,
             PeerIdentity::Client(principal) => xxh3_64(principal.as_bytes()),
         };
         let hash = read.claim.iter().fold(of_peer, |seed, bytes| xxh3_64_with_seed(bytes, seed));
         // The hash finds a pass and proves nothing: whoever asks chooses the bytes.
-        let is_good = |pass: &Arc<Pass>| {
+        let is_good = |pass: &Pass| {
             (pass.version == state.map.version || planted!(KeepAllowed))
                 && pass.issuers == self.issuers.load(Ordering::Acquire)
                 && pass.from == *from
                 && pass.claim == read.claim
                 && !self.is_over(pass.proven.until_us)
         };
-        if let Some(pass) = self.passes.get(hash).filter(is_good) {
+        let local = self.passes.local.local();
+        if let Some(pass) = local.get(hash).filter(|pass| is_good(pass)) {
             return Ok(pass);
         }
-        let pass = Arc::new(self.judge(from, read, state)?);
-        self.passes.keep(hash, pass.clone());
+        let shared = match self.passes.shared.get(hash).filter(|pass| is_good(pass)) {
+            Some(pass) => pass,
+            None => {
+                let pass = Arc::new(self.judge(from, read, state)?);
+                self.passes.shared.keep(hash, pass.clone(), pass.bytes);
+                pass
+            }
+        };
+        let pass = Arc::new(LocalPass(shared));
+        local.keep(hash, pass.clone(), pass.bytes);
         Ok(pass)
     }
 

@@ -1,14 +1,15 @@
 //! Who has read what at this node since its start, and how often of late: what an owner wants to know before something ends.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use stoa_env::BootTime;
+use stoa_env::{BootTime, Sharded};
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::facts::ReaderFacts;
 
-/// Bytes of the readers that are remembered: some 60,000, and four times what passes hold. Beyond, the half that has been silent longest
+/// Bytes of the readers that are remembered: some 60,000, and twice what passes hold. Beyond, the half that has been silent longest
 /// is forgotten.
 const READERS_BYTES_MAX: usize = 64 << 20;
 /// What one takes with its names, and for each of its groups.
@@ -41,10 +42,10 @@ impl Readers {
     pub(super) fn meter(&self, reader: Reader) -> Arc<Meter> {
         let (all, bytes) = &mut *lock(&self.0);
         if *bytes >= READERS_BYTES_MAX {
-            let mut lasts: Vec<_> = all.values().map(|meter| lock(&meter.0).last).collect();
+            let mut lasts: Vec<_> = all.values().map(|meter| meter.last()).collect();
             let middle = *lasts.select_nth_unstable(all.len() / 2).1;
             // One that a pass holds may count again at any time.
-            all.retain(|_, meter| Arc::strong_count(meter) > 1 || lock(&meter.0).last > middle);
+            all.retain(|_, meter| Arc::strong_count(meter) > 1 || meter.last() > middle);
             *bytes = all.keys().map(Reader::bytes).sum();
         }
         if !all.contains_key(&reader) {
@@ -56,12 +57,11 @@ impl Readers {
     /// Those that are meant.
     pub(crate) fn told(&self, is_meant: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderFacts> {
         let told = |(reader, meter): (&Reader, &Arc<Meter>)| {
-            let mut pace = lock(&meter.0);
-            let idle_us = now.since(pace.last?).as_micros() as u64;
+            let idle_us = now.since(meter.last()?).as_micros() as u64;
             Some(ReaderFacts {
                 who: reader.who.clone(),
                 view: reader.view.clone(),
-                per_minute: pace.per_minute(now),
+                per_minute: meter.paces.iter().map(|pace| lock(pace).per_minute(now)).sum(),
                 idle_us,
             })
         };
@@ -71,18 +71,23 @@ impl Readers {
 
 /// Counts the reads of one reader.
 #[derive(Debug, Default)]
-pub(super) struct Meter(Mutex<Pace>);
+pub(super) struct Meter {
+    paces: Sharded<Mutex<Pace>>,
+    audited: AtomicU64,
+}
 
 impl Meter {
     /// Counts one that an audit may want, and gives how many of those there were before.
     pub(super) fn count_audited(&self) -> u64 {
-        let mut pace = lock(&self.0);
-        pace.audited += 1;
-        pace.audited - 1
+        self.audited.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn last(&self) -> Option<BootTime> {
+        self.paces.iter().filter_map(|pace| lock(pace).last).max()
     }
 
     pub(super) fn count(&self, now: BootTime) {
-        let mut pace = lock(&self.0);
+        let mut pace = lock(self.paces.local());
         pace.turn(now);
         pace.reads[1] += 1;
         pace.last = Some(now);
@@ -92,7 +97,6 @@ impl Meter {
 #[derive(Debug, Default)]
 struct Pace {
     last: Option<BootTime>,
-    audited: u64,
     /// When this window began.
     began: BootTime,
     /// Of the window before, and of this one.

@@ -86,7 +86,7 @@ async fn run(config: Config, added: AddedConfig, clock: Arc<dyn Clock>, over: Wr
             _ = interrupt.recv() => {}
         }
     };
-    let mut startup = Box::pin(RealNode::start(&config, clock, over));
+    let mut startup = Box::pin(RealNode::start(&config, &added, clock, over));
     let node = tokio::select! {
         biased;
         () = stop_requested() => {

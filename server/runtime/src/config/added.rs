@@ -6,9 +6,26 @@ use super::{ConfigProblem, check_range};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AddedConfig {
+    pub connections: ConnectionsConfig,
     pub erasure: ErasureConfig,
     pub background: BackgroundConfig,
     pub scaling: stoa_node::Scaling,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ConnectionsConfig {
+    /// Client connections on `listen`, over TCP and QUIC together.
+    pub native_max: usize,
+    /// Connections on `http.listen`.
+    pub http_max: usize,
+}
+
+impl Default for ConnectionsConfig {
+    /// Room for 10,000 clients. A native client may have a second connection for large requests, and one to its seed.
+    fn default() -> Self {
+        Self { native_max: 32_768, http_max: 16_384 }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -46,6 +63,8 @@ impl AddedConfig {
             check_range("background.disk_mib_per_s", rate, 16, 1 << 20)?;
         }
         check_range("capacity.keys_per_core_per_s", self.scaling.keys_per_core_per_s.unwrap_or(1), 1, 1 << 30)?;
+        check_range("connections.native_max", self.connections.native_max as u64, 16, 1 << 20)?;
+        check_range("connections.http_max", self.connections.http_max as u64, 16, 1 << 20)?;
         check_range("erasure.purge_within_s", self.erasure.purge_within_s, 10, 1 << 30)
     }
 }

@@ -16,10 +16,15 @@ impl DevNode {
     #[inline(never)]
     pub fn start(config: &Config) -> LocalBoxFuture<'_, anyhow::Result<Self>> {
         Box::pin(async {
-            RealNode::start(config, Arc::new(RealClock), Box::new(|_, real| Ok(NodeTransport::Real(real))))
-                .await
-                .inspect(|real| real.node.follow_clock_jumps())
-                .map(Self)
+            RealNode::start(
+                config,
+                &Default::default(),
+                Arc::new(RealClock),
+                Box::new(|_, real| Ok(NodeTransport::Real(real))),
+            )
+            .await
+            .inspect(|real| real.node.follow_clock_jumps())
+            .map(Self)
         })
     }
 

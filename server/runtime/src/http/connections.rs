@@ -1,5 +1,7 @@
-//! The connections of the port. Anybody may open one, so each has a time for what it is doing, and when there are too many, the oldest of
-//! those whose callers have not proven themselves makes room.
+//! The connections of the port. Anybody may open one, so each has a time limit for what it is doing.
+//!
+//! Beyond the connection limit, a new connection gets one of a few spare slots, where probes are still served. Once its
+//! caller authenticates, it replaces the oldest unauthenticated connection, or is refused if there is none.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -9,10 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use stoa_env::transport::Descriptors;
+use stoa_protocol::ErrorCode;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::lock;
+use super::problem::Problem;
 
 /// Seconds without a request: more than the minute after which balancers give up theirs.
 const IDLE_S: u32 = 75;
@@ -20,6 +25,8 @@ const IDLE_S: u32 = 75;
 const HEAD_S: u32 = 5;
 /// Seconds for which nothing of an answer is taken.
 const STUCK_S: u32 = 10;
+/// Spare slots. They come out of the reserved descriptors, so there is at most one per 32 open files.
+const SPARES_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -30,9 +37,24 @@ pub(super) enum Phase {
     Stuck,
 }
 
+/// A permit of the port and, unless it is a spare one, a descriptor of the process.
+type Slot = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Spare,
+    Unproven,
+    Proven,
+}
+
+type Open = BTreeMap<(Class, u64), Arc<Connection>>;
+
 pub(super) struct Connection {
     number: u64,
     is_proven: AtomicBool,
+    is_refused: AtomicBool,
+    /// Held until the socket is closed.
+    slot: Mutex<Option<Slot>>,
     /// With the seconds that it has lasted.
     phase: Mutex<(Phase, u32)>,
     /// Is told when it has to end.
@@ -40,6 +62,10 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    pub fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
+    }
+
     pub fn enter(&self, phase: Phase) {
         *lock(&self.phase) = (phase, 0);
     }
@@ -65,49 +91,131 @@ impl Connection {
 }
 
 pub(super) struct Connections {
+    /// The configured limit.
     pub max: usize,
+    descriptors: &'static Descriptors,
+    slots: Arc<Semaphore>,
+    spares: Arc<Semaphore>,
     next: AtomicU64,
-    /// In the order in which they make room.
-    open: Mutex<BTreeMap<(bool, u64), Arc<Connection>>>,
+    open: Mutex<Open>,
+    pub refused_at_limit: AtomicU64,
+    pub refused_for_files: AtomicU64,
     /// Is told when no more are to be accepted.
     pub closed: Notify,
 }
 
+/// Ends the oldest connection of a class.
+fn evict(open: &mut Open, class: Class) -> Option<Arc<Connection>> {
+    let oldest = *open.range((class, 0)..=(class, u64::MAX)).next()?.0;
+    open.remove(&oldest).inspect(|oldest| oldest.end.notify_one())
+}
+
 impl Connections {
-    pub fn new(max: usize) -> Self {
-        Self { max, next: AtomicU64::new(0), open: Mutex::default(), closed: Notify::new() }
+    pub fn new(max: usize, descriptors: &'static Descriptors) -> Self {
+        Self {
+            max,
+            descriptors,
+            slots: Arc::new(Semaphore::new(max.min(descriptors.listener_max()))),
+            spares: Arc::new(Semaphore::new((descriptors.limit() / 32).clamp(1, SPARES_MAX))),
+            next: AtomicU64::new(0),
+            open: Mutex::default(),
+            refused_at_limit: AtomicU64::new(0),
+            refused_for_files: AtomicU64::new(0),
+            closed: Notify::new(),
+        }
     }
 
     pub fn count(&self) -> usize {
         lock(&self.open).len()
     }
 
-    pub fn add(&self) -> Arc<Connection> {
-        let (number, mut open) = (self.next.fetch_add(1, Ordering::Relaxed), lock(&self.open));
-        if open.len() >= self.max
-            && let Some((_, oldest)) = open.pop_first()
-        {
-            oldest.end.notify_one();
-        }
-        let new = Connection {
-            number,
+    /// Adds a connection, and returns whether it is beyond the limit. Waits only for an evicted one to close.
+    pub async fn add(&self) -> (Arc<Connection>, bool) {
+        let (class, slot) = match self.take_slot() {
+            Some(slot) => (Class::Unproven, slot),
+            None => {
+                if self.spares.available_permits() == 0 {
+                    evict(&mut lock(&self.open), Class::Spare);
+                }
+                (Class::Spare, (self.spares.clone().acquire_owned().await.expect("it is never closed"), None))
+            }
+        };
+        let new = Arc::new(Connection {
+            number: self.next.fetch_add(1, Ordering::Relaxed),
             is_proven: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
+            slot: Mutex::new(Some(slot)),
             phase: Mutex::new((Phase::Idle, 0)),
             end: Notify::new(),
-        };
-        open.entry((false, number)).or_insert(Arc::new(new)).clone()
+        });
+        lock(&self.open).insert((class, new.number), new.clone());
+        (new, class == Class::Spare)
     }
 
-    pub fn prove(&self, connection: &Connection) {
-        if !connection.is_proven.swap(true, Ordering::Relaxed) {
-            let mut open = lock(&self.open);
-            let known = open.remove(&(false, connection.number));
-            open.extend(known.map(|known| ((true, connection.number), known)));
+    /// Notes that a connection's caller has authenticated. False if there is no room for it.
+    pub fn prove(&self, connection: &Arc<Connection>) -> bool {
+        if connection.is_proven.load(Ordering::Relaxed) {
+            return true;
+        }
+        let (mut open, spare) = (lock(&self.open), (Class::Spare, connection.number));
+        if open.contains_key(&spare) {
+            let own = &mut *lock(&connection.slot);
+            if let Some(slot) = self.take_slot() {
+                *own = Some(slot);
+            } else if let Some(evicted) = evict(&mut open, Class::Unproven) {
+                std::mem::swap(own, &mut *lock(&evicted.slot));
+            } else {
+                return false;
+            }
+            open.remove(&spare);
+        } else if open.remove(&(Class::Unproven, connection.number)).is_none() {
+            // It has just been evicted.
+            return false;
+        }
+        connection.is_proven.store(true, Ordering::Relaxed);
+        open.insert((Class::Proven, connection.number), connection.clone());
+        true
+    }
+
+    /// The last response on a connection for which there is no room.
+    pub fn refuse(&self, connection: &Connection) -> Problem {
+        connection.is_refused.store(true, Ordering::Relaxed);
+        let count = if self.lacks_files() { &self.refused_for_files } else { &self.refused_at_limit };
+        count.fetch_add(1, Ordering::Relaxed);
+        let mut problem = Problem::new(ErrorCode::Overloaded, self.why_full());
+        problem.may_have_written = Some(false);
+        problem
+    }
+
+    /// The limit that is reached, and how to raise it.
+    pub fn why_full(&self) -> String {
+        match self.lacks_files() {
+            true => format!(
+                "this node accepts no more HTTP connections because of the limit on open files, {}; raise it \
+                 (LimitNOFILE, ulimit -n)",
+                self.descriptors.limit()
+            ),
+            false => format!(
+                "this node has reached its limit of {} HTTP connections; raise `connections.http_max`",
+                self.max
+            ),
         }
     }
 
     pub fn remove(&self, connection: &Connection) {
-        lock(&self.open).remove(&(connection.is_proven.load(Ordering::Relaxed), connection.number));
+        let mut open = lock(&self.open);
+        for class in [Class::Spare, Class::Unproven, Class::Proven] {
+            open.remove(&(class, connection.number));
+        }
+        *lock(&connection.slot) = None;
+    }
+
+    fn take_slot(&self) -> Option<Slot> {
+        Some((self.slots.clone().try_acquire_owned().ok()?, Some(self.descriptors.take()?)))
+    }
+
+    fn lacks_files(&self) -> bool {
+        self.max > self.descriptors.listener_max() || self.descriptors.take().is_none()
     }
 
     /// Once a second.
@@ -179,18 +287,32 @@ mod tests {
         connection.end.notified().now_or_never().is_some()
     }
 
+    /// Two slots and one spare.
+    fn connections() -> Connections {
+        Connections::new(2, Box::leak(Box::new(Descriptors::new(32, 1))))
+    }
+
+    fn add(all: &Connections) -> Arc<Connection> {
+        all.add().now_or_never().unwrap().0
+    }
+
     #[test]
-    fn strangers_make_room_for_each_other_and_a_proven_caller_stays() {
-        let all = Connections::new(3);
-        let proven = all.add();
-        all.prove(&proven);
-        assert_eq!([proven, all.add(), all.add(), all.add()].each_ref().map(has_ended), [false, true, false, false]);
+    fn strangers_make_room_and_proven_callers_stay() {
+        let all = connections();
+        let (proven, stranger, late) = (add(&all), add(&all), add(&all));
+        assert!(all.prove(&proven) && all.prove(&late));
+        assert_eq!([&proven, &stranger, &late].map(has_ended), [false, true, false]);
+        all.remove(&stranger);
+        let spare = add(&all);
+        assert!(!all.prove(&spare));
+        assert!(all.add().now_or_never().is_none(), "the descriptor is not free yet");
+        assert_eq!([&proven, &late, &spare].map(has_ended), [false, false, true]);
     }
 
     #[test]
     fn a_byte_a_second_does_not_keep_a_request_open() {
-        let all = Connections::new(3);
-        let (slow, idle) = (all.add(), all.add());
+        let all = connections();
+        let (slow, idle) = (add(&all), add(&all));
         for _ in 0..=HEAD_S {
             assert!(!has_ended(&slow));
             slow.change(Phase::Idle, Phase::Head);

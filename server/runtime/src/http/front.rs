@@ -20,6 +20,7 @@ use tower_service::Service;
 use super::connections::Connection;
 use super::input::{accepts, has_tag, text};
 use super::problem::Problem;
+use super::shedding::{self, Shedding};
 use super::{Door, api, console, health, login, openapi, rondb};
 
 pub(super) const DEADLINE: &str = "stoa-deadline-ms";
@@ -70,6 +71,7 @@ pub(super) struct Front {
     answer_bytes: Arc<Semaphore>,
     pub door: Arc<Door>,
     router: Router,
+    shedding: Shedding,
 }
 
 impl Front {
@@ -91,6 +93,7 @@ impl Front {
             answer_bytes: Arc::new(Semaphore::new(ANSWERS_BYTES_MAX)),
             router: router.method_not_allowed_fallback(wrong).fallback(none).with_state(door.clone()),
             door,
+            shedding: Shedding::default(),
         }
     }
 
@@ -110,6 +113,13 @@ impl Front {
         request.extensions_mut().insert(call.clone());
         let handled = async {
             checked?;
+            let on_wait = |waited| self.door.inside.get().into_iter().for_each(|of| of.host().note_read_delay(waited));
+            if shedding::is_read(request.uri().path())
+                && !self.shedding.admit(deadline.unwrap_or(api::read::DEADLINE_DEFAULT), call.came, on_wait).await
+            {
+                self.door.inside()?.host().count_shed_read();
+                return Ok(Box::pin(shedding::refuse(request)).await);
+            }
             let Ok(answer) =
                 tokio::time::timeout(deadline.unwrap_or(DEADLINE_DEFAULT) + GRACE, self.router.clone().call(request))
                     .await
@@ -134,6 +144,9 @@ impl Front {
             answer = Box::pin(self.count(answer)).await.into_response();
         }
         self.guard(answer.headers_mut());
+        if call.connection.is_refused() {
+            set(answer.headers_mut(), header::CONNECTION, "close");
+        }
         let (route, status) = (call.route.get().map_or("other", MatchedPath::as_str), answer.status());
         self.door.metrics.count(route, status, RealClock.boot().since(call.came));
         if let Some(mut span) = span {

@@ -1,6 +1,8 @@
 //! For machines: the probes of Kubernetes, and metrics for Prometheus.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
@@ -8,14 +10,18 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts, Registry, TextEncoder};
+use prometheus::local::{LocalHistogram, LocalIntCounter};
+use prometheus::proto::MetricFamily;
+use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
+use stoa_env::Sharded;
+use stoa_env::transport::Descriptors;
 use stoa_protocol::traffic::DURATIONS_S;
 use stoa_protocol::{ClusterId, ErrorCode, NodeId};
 
-use super::Door;
 use super::metrics_filter::{hide_closed_projects, sees_all};
 use super::problem::Problem;
 use super::visitors::{Asker, names_this_machine};
+use super::{Door, lock};
 use crate::node::metrics::register;
 
 /// A node whose threads take up nothing for so long hangs.
@@ -71,7 +77,8 @@ async fn metrics(
         Some(inside) => inside.metrics().await,
         None => Vec::new(),
     };
-    all.extend(own.registry.gather());
+    all.extend(own.gather());
+    all.extend(connection_metrics(&door));
     if let Some(asker) = asker.filter(|asker| !sees_all(&door.http, &asker.who)) {
         hide_closed_projects(&mut all, &asker.inside().state().catalog, &asker.who);
     }
@@ -79,7 +86,39 @@ async fn metrics(
     Ok(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response())
 }
 
+fn connection_metrics(door: &Door) -> Vec<MetricFamily> {
+    let (registry, http) = (Registry::new(), &door.connections);
+    let native = door.inside.get().map(|inside| inside.native.connection_stats()).unwrap_or_default();
+    let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
+    gauge("stoa_native_connections", "Number of open client connections on the native port.").set(native.open as i64);
+    let limits = Opts::new(
+        "stoa_connections_max",
+        "Limit on client connections, for the protocols `native` and `http`. The latter allows for the open file limit.",
+    );
+    let limits = register(&registry, IntGaugeVec::new(limits, &["protocol"]));
+    limits.with_label_values(&["native"]).set(native.max as i64);
+    limits.with_label_values(&["http"]).set(http.max.min(Descriptors::of_process().listener_max()) as i64);
+    let refused = Opts::new(
+        "stoa_refused_connections_total",
+        "Number of client connections refused, by cause: the configured `limit`, or `open_files`.",
+    );
+    let refused = register(&registry, IntCounterVec::new(refused, &["protocol", "cause"]));
+    for (labels, count) in [
+        (["native", "limit"], native.refused_at_limit),
+        (["native", "open_files"], native.refused_for_files),
+        (["http", "limit"], http.refused_at_limit.load(Ordering::Relaxed)),
+        (["http", "open_files"], http.refused_for_files.load(Ordering::Relaxed)),
+    ] {
+        refused.with_label_values(&labels).inc_by(count);
+    }
+    registry.gather()
+}
+
+/// What one thread has counted since the last scrape, by status and route.
+type Pending = BTreeMap<StatusCode, BTreeMap<String, (LocalIntCounter, LocalHistogram)>>;
+
 pub(super) struct HttpMetrics {
+    pending: Sharded<Mutex<Pending>>,
     registry: Registry,
     requests: IntCounterVec,
     durations: HistogramVec,
@@ -107,13 +146,33 @@ impl Default for HttpMetrics {
                 "Earliest expiry time in the node's certificate chain, including its CA.",
             ),
             registry,
+            pending: Sharded::default(),
         }
     }
 }
 
 impl HttpMetrics {
     pub fn count(&self, route: &str, status: StatusCode, took: Duration) {
-        self.requests.with_label_values(&[route, status.as_str()]).inc();
-        self.durations.with_label_values(&[route]).observe(took.as_secs_f64());
+        let mut pending = lock(self.pending.local());
+        let routes = pending.entry(status).or_default();
+        let (requests, durations) = match routes.get(route) {
+            Some(series) => series,
+            None => routes.entry(route.into()).or_insert((
+                self.requests.with_label_values(&[route, status.as_str()]).local(),
+                self.durations.with_label_values(&[route]).local(),
+            )),
+        };
+        requests.inc();
+        durations.observe(took.as_secs_f64());
+    }
+
+    fn gather(&self) -> Vec<MetricFamily> {
+        for pending in self.pending.iter().map(lock) {
+            for (requests, durations) in pending.values().flat_map(BTreeMap::values) {
+                requests.flush();
+                durations.flush();
+            }
+        }
+        self.registry.gather()
     }
 }

@@ -10,8 +10,8 @@ use stoa_catalog::Who;
 use stoa_client::Client;
 use stoa_env::trace::SpanSink;
 use stoa_env::{
-    Channel, Credentials, Handler, OsEntropy, Peer, PeerIdentity, QuicOptions, RealClock, RealDisk, RealTransport,
-    Transport, TransportError,
+    Channel, Clock, Credentials, Handler, OsEntropy, Peer, PeerIdentity, QuicOptions, RealClock, RealDisk,
+    RealTransport, Sharded, Transport, TransportError,
 };
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::Caller;
@@ -31,6 +31,10 @@ const HEALTH_LIMIT: Duration = Duration::from_millis(4_500);
 pub(super) trait Host: Send + Sync {
     fn info(&self) -> &NodeInfo;
     fn state(&self) -> Arc<RootState>;
+    fn map_version(&self) -> MapVersion;
+    fn count_shed_read(&self);
+    /// Slows background work down while reads wait.
+    fn note_read_delay(&self, waited: Duration);
     fn subscribe(&self) -> watch::Receiver<Arc<RootState>>;
     /// Who somebody is; a refusal is written down.
     fn who(&self, caller: &Caller) -> Result<Who, ErrorBody>;
@@ -81,6 +85,18 @@ impl<T: Transport> Host for Node<RealDisk, T> {
         Box::pin(self.gather_data_health())
     }
 
+    fn map_version(&self) -> MapVersion {
+        Node::map_version(self)
+    }
+
+    fn note_read_delay(&self, waited: Duration) {
+        Node::background(self).note_read(RealClock.boot(), waited);
+    }
+
+    fn count_shed_read(&self) {
+        self.metrics.refused(ErrorCode::Overloaded);
+    }
+
     fn lack(&self) -> Option<String> {
         Node::lack(self)
     }
@@ -129,6 +145,13 @@ impl Transport for Way {
         answer.map_err(|error| TransportError::Broken { addr: to.addr, reason: error.to_string() })
     }
 
+    async fn call_unordered(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        match self.is_this_node(to) {
+            true => self.call(to, Channel::Client, request, limit).await,
+            false => Box::pin(self.others.call_unordered(to, request, limit)).await,
+        }
+    }
+
     fn is_connected(&self, to: Peer, channel: Channel) -> bool {
         self.is_this_node(to) || self.others.is_connected(to, channel)
     }
@@ -147,11 +170,16 @@ pub(super) struct Inside {
     way: Way,
     /// With the rights of a node, so it never leaves this file.
     client: OnceCell<Client<Way>>,
+    /// Its forks, through which each thread reads views.
+    readers: Sharded<Client<Way>>,
+    /// The transport that serves the native protocol.
+    pub native: RealTransport,
 }
 
 impl Inside {
     pub fn new(
         host: Arc<dyn Host>,
+        native: RealTransport,
         of_node: Handle,
         mut credentials: watch::Receiver<Credentials>,
     ) -> anyhow::Result<Self> {
@@ -162,7 +190,12 @@ impl Inside {
                 renewed.renew(credentials.borrow_and_update().clone());
             }
         });
-        Ok(Self { way: Way { host, of_node, others, is_foreign: false }, client: OnceCell::new() })
+        Ok(Self {
+            way: Way { host, of_node, others, is_foreign: false },
+            client: OnceCell::new(),
+            readers: Sharded::default(),
+            native,
+        })
     }
 
     pub fn host(&self) -> &dyn Host {
@@ -220,5 +253,16 @@ impl Inside {
             client.take_map(state.map.clone());
         }
         Ok(client.on_behalf(caller))
+    }
+
+    /// As [`client`](Self::client), which must have succeeded, but with this thread's own routing state.
+    pub fn reader(&self, caller: Caller) -> Client<Way> {
+        assert!(!caller.principal.is_empty(), "who names nobody has the rights of a node");
+        let reader = self.readers.local_or(|| self.client.get().expect("the caller has a client").fork());
+        let state = self.state();
+        if reader.map().version < state.map.version {
+            reader.take_map(state.map.clone());
+        }
+        reader.on_behalf(caller)
     }
 }

@@ -10,12 +10,10 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use stoa_env::transport::{caller_of, https_config};
-use stoa_env::{Clock, Credentials, PeerIdentity, QuicOptions, RealClock};
+use stoa_env::{Clock, Credentials, PeerIdentity, RealClock};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use super::Door;
@@ -23,10 +21,6 @@ use super::connections::{Connection, Phase, Watched};
 use super::front::Front;
 use super::input::BODY_BYTES_MAX;
 
-/// Connections at the most; an idle one takes some KiB.
-const CONNECTIONS_MAX: u64 = 16_384;
-/// Open files that are left to log and snapshots.
-const FILES_KEPT: u64 = 1_024;
 /// Bytes of a request's line and headers: twice the longest token.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Connections that wait to be accepted.
@@ -38,36 +32,6 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The shortest time between two warnings about the connection limit.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nThis port requires TLS: use https://\n";
-
-/// File descriptors that HTTP connections must leave to the rest of the node.
-fn reserved_files() -> u64 {
-    FILES_KEPT + QuicOptions::default().inbound_connections_max as u64
-}
-
-/// As many as leave the node its own files and connections, once the process has taken all files that it may.
-pub(super) fn connections_max() -> usize {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let _stays = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let left = files.saturating_sub(reserved_files());
-    left.clamp((files / 8).min(128), CONNECTIONS_MAX) as usize
-}
-
-/// Logs that connections are being closed to make room, and which limit is the cause.
-fn warn_of_eviction(connections_max: usize) {
-    if (connections_max as u64) < CONNECTIONS_MAX {
-        tracing::warn!(
-            target: "stoa::http::listen",
-            connections_max,
-            open_files = getrlimit(Resource::Nofile).current,
-            "closing the oldest HTTP connections because of the limit on open files; raise it (LimitNOFILE, ulimit -n) \
-             to {} to allow {CONNECTIONS_MAX} connections",
-            reserved_files() + CONNECTIONS_MAX
-        );
-    } else {
-        tracing::warn!(target: "stoa::http::listen", connections_max, "closing the oldest HTTP connections because the connection limit is reached");
-    }
-}
 
 pub(super) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
@@ -82,8 +46,6 @@ pub(super) async fn listen(listener: TcpListener, door: Arc<Door>) {
         |of: &Credentials| door.http.has_tls().then(|| TlsAcceptor::from(Arc::new(https_config(of, &clock))));
     let mut credentials = door.credentials.clone();
     let mut tls = accepting(&credentials.borrow_and_update());
-    // One that makes room has its file until its task has run.
-    let files = Arc::new(Semaphore::new(door.connections.max + 1));
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut warned_at = None;
@@ -93,16 +55,14 @@ pub(super) async fn listen(listener: TcpListener, door: Arc<Door>) {
             () = door.connections.closed.notified() => return,
             _ = seconds.tick() => door.connections.tick(),
             Ok(()) = credentials.changed() => tls = accepting(&credentials.borrow_and_update()),
-            (file, accepted) = async { (files.clone().acquire_owned().await, listener.accept().await) } => match accepted {
+            accepted = listener.accept() => match accepted {
                 Ok((socket, _)) => {
-                    if door.connections.count() >= door.connections.max
-                        && warned_at.is_none_or(|at| clock.boot().since(at) >= WARNING_INTERVAL)
-                    {
+                    let (connection, is_full) = door.connections.add().await;
+                    if is_full && warned_at.is_none_or(|at| clock.boot().since(at) >= WARNING_INTERVAL) {
                         warned_at = Some(clock.boot());
-                        warn_of_eviction(door.connections.max);
+                        tracing::warn!(target: "stoa::http::listen", "{}", door.connections.why_full());
                     }
-                    let served = serve(socket, tls.clone(), door.connections.add(), front.clone());
-                    stoa_env::task::spawn_unwatched(served.map(|()| drop(file)));
+                    stoa_env::task::spawn_unwatched(serve(socket, tls.clone(), connection, front.clone()));
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             },

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `listen.rs`, `connections.rs` | sockets and TLS; how many there may be, and how slow |
 //! | `front.rs` | what every request passes: cross-site checks, the deadline, traces, compression, headers |
+//! | `shedding.rs` | refusing reads under overload |
 //! | `visitors.rs`, `sessions.rs`, `login.rs` | who asks; cookies; signing in at an issuer |
 //! | `oidc_client.rs`, `session_token.rs` | requests to the issuer; renewing a session's token |
 //! | `metrics_filter.rs` | which metrics a caller sees |
@@ -30,6 +31,7 @@ mod problem;
 mod rondb;
 mod session_token;
 mod sessions;
+mod shedding;
 mod visitors;
 
 use std::net::SocketAddr;
@@ -38,7 +40,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use stoa_env::{Credentials, RealDisk, Transport};
+use stoa_env::transport::Descriptors;
+use stoa_env::{Credentials, RealDisk, RealTransport, Transport};
 use stoa_protocol::ErrorCode;
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
@@ -76,14 +79,19 @@ struct Door {
 
 impl Port {
     /// Opens it before the node starts, which may take its time: it says so meanwhile.
-    pub fn open(config: &Config, http: &HttpConfig, credentials: watch::Receiver<Credentials>) -> anyhow::Result<Self> {
+    pub fn open(
+        config: &Config,
+        http: &HttpConfig,
+        connections_max: usize,
+        credentials: watch::Receiver<Credentials>,
+    ) -> anyhow::Result<Self> {
         let door = Arc::new(Door {
             config: config.clone(),
             http: http.clone(),
             credentials,
             inside: OnceLock::new(),
             is_draining: AtomicBool::new(false),
-            connections: connections::Connections::new(listen::connections_max()),
+            connections: connections::Connections::new(connections_max, Descriptors::of_process()),
             visitors: Default::default(),
             sessions: Default::default(),
             logins: Arc::new(Semaphore::new(login::AT_ONCE_MAX)),
@@ -96,6 +104,7 @@ impl Port {
             .max_blocking_threads(threads)
             .thread_name("http")
             .on_thread_start(|| stoa_env::priority::Priority::Reads.apply())
+            .on_thread_unpark(shedding::note_wakeup)
             .enable_all()
             .build()?;
         let handle = runtime.handle().clone();
@@ -115,10 +124,10 @@ impl Port {
     }
 
     /// Answers for this node from now on. To be called on the node's runtime.
-    pub fn serve<T: Transport>(&self, node: Arc<Node<RealDisk, T>>) -> anyhow::Result<()> {
+    pub fn serve<T: Transport>(&self, node: Arc<Node<RealDisk, T>>, native: RealTransport) -> anyhow::Result<()> {
         let of_node = tokio::runtime::Handle::current();
         let _inside = self.runtime.as_ref().map(Runtime::enter);
-        let inside = Inside::new(node, of_node, self.door.credentials.clone())?;
+        let inside = Inside::new(node, native, of_node, self.door.credentials.clone())?;
         assert!(self.door.inside.set(inside).is_ok(), "a port has one node");
         Ok(())
     }

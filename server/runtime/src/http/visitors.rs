@@ -1,7 +1,7 @@
 //! Who asks. What a key, token or certificate stands for is remembered for a second, and until the catalog changes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use axum::extract::{FromRequestParts, MatchedPath};
@@ -19,12 +19,12 @@ use super::front::Call;
 use super::host::{Inside, Way};
 use super::input::text;
 use super::problem::Problem;
-use super::{Door, digest, lock};
+use super::{Door, digest};
 
 /// The principal of those who bring nothing, where they are let in.
 pub(super) const GUEST: &str = "guest";
 /// Beyond so many, all are forgotten.
-const VISITORS_MAX: usize = 1_024;
+const VISITORS_MAX: usize = 16_384;
 /// So long after its end a key or token may still find things in the catalog. Rows and changes are judged by the node, each time.
 const PROOF_LASTS: Duration = Duration::from_secs(1);
 /// After so long without a request somebody's open views are given up.
@@ -32,15 +32,16 @@ const KEPT: Duration = Duration::from_secs(60);
 /// Covers the pause between two fetches of the issuer's keys, and one fetch.
 const KEY_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Each with the end of its proof.
+/// Each with the end of its proof, and when idle ones are next removed.
 #[derive(Default)]
-pub(super) struct Visitors(Mutex<BTreeMap<[u8; 32], Proven>>);
+pub(super) struct Visitors(RwLock<(BTreeMap<[u8; 32], Proven>, BootTime)>);
 
 type Proven = (Arc<Visitor>, BootTime);
 
 /// Somebody under one version of the catalog.
 pub(super) struct Visitor {
     pub who: Who,
+    pub caller: Caller,
     pub client: Client<Way>,
     pub views: OpenViews,
     version: MapVersion,
@@ -49,8 +50,15 @@ pub(super) struct Visitor {
 impl Visitors {
     /// `principal` is as a [`Caller`] has it.
     pub async fn find(&self, inside: &Inside, principal: String) -> Result<Arc<Visitor>, Problem> {
-        let (key, now, version) = (digest(&principal), RealClock.boot(), inside.state().map.version);
-        let known = lock(&self.0).get(&key).filter(|(known, _)| known.version == version).cloned();
+        let (key, now, version) = (digest(&principal), RealClock.boot(), inside.host().map_version());
+        let known = self
+            .0
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .0
+            .get(&key)
+            .filter(|(known, _)| known.version == version)
+            .cloned();
         let known = match known {
             Some((known, until)) if now < until => return Ok(known),
             other => other.map(|(known, _)| known),
@@ -64,14 +72,18 @@ impl Visitors {
             Some(known) => known,
             None => Arc::new(Visitor {
                 who,
-                client: Box::pin(inside.client(caller)).await?,
+                client: Box::pin(inside.client(caller.clone())).await?,
+                caller,
                 views: OpenViews::default(),
                 version,
             }),
         };
-        let mut all = lock(&self.0);
+        let (all, sweep_at) = &mut *self.0.write().unwrap_or_else(PoisonError::into_inner);
         let has_room = all.len() < VISITORS_MAX;
-        all.retain(|_, (_, until)| has_room && now < until.plus(KEPT));
+        if !has_room || now >= *sweep_at {
+            *sweep_at = now.plus(PROOF_LASTS);
+            all.retain(|_, (_, until)| has_room && now < until.plus(KEPT));
+        }
         all.insert(key, (visitor.clone(), now.plus(PROOF_LASTS)));
         Ok(visitor)
     }
@@ -118,8 +130,8 @@ impl Asker {
         let version = self.inside().state().map.version;
         let has_changed = version != self.version;
         if has_changed {
-            let (who, client) = (self.who.clone(), self.client.clone());
-            self.visitor = Arc::new(Visitor { who, client, views: OpenViews::default(), version });
+            let (who, caller, client) = (self.who.clone(), self.caller.clone(), self.client.clone());
+            self.visitor = Arc::new(Visitor { who, caller, client, views: OpenViews::default(), version });
         }
         has_changed
     }
@@ -166,7 +178,10 @@ impl FromRequestParts<Arc<Door>> for Asker {
                 )
             })?;
         let visitor = door.visitors.find(door.inside()?, principal).await?;
-        door.connections.prove(&call.connection);
+        // Monitoring must go on at the connection limit.
+        if !door.connections.prove(&call.connection) && parts.uri.path() != "/metrics" {
+            return Err(door.connections.refuse(&call.connection));
+        }
         if let Some(route) = parts.extensions.get::<MatchedPath>() {
             call.route.get_or_init(|| route.clone());
         }

@@ -40,7 +40,7 @@ use stoa_env::{Bounds, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, T
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_raft::wal::WalOptions;
 
-use crate::config::Config;
+use crate::config::{AddedConfig, Config};
 use crate::http::Port;
 use crate::node::audit::AuditOptions;
 use crate::node::{Fit, Node, NodeOptions, RepartitionOptions, World};
@@ -66,6 +66,9 @@ const SNAPSHOT_LOG_BYTES: u64 = 32 << 20;
 /// Logical bytes of one partition: 2^32 row numbers would be exhausted near it by the smallest rows.
 const PARTITION_BYTES_MAX: u64 = 64 << 30;
 
+/// Inbound connections that clients cannot take: four from each node of the largest cluster.
+const PEER_CONNECTIONS: usize = 4_096;
+
 /// A node that runs in this process.
 pub struct RealNode {
     pub(crate) node: Arc<Node<RealDisk, NodeTransport>>,
@@ -81,14 +84,32 @@ impl RealNode {
     ///
     /// # Errors
     /// Whatever keeps the node from starting, in the operator's words.
-    pub async fn start(config: &Config, clock: Arc<dyn Clock>, over: WrapTransport<'_>) -> anyhow::Result<Self> {
+    pub(crate) async fn start(
+        config: &Config,
+        added: &AddedConfig,
+        clock: Arc<dyn Clock>,
+        over: WrapTransport<'_>,
+    ) -> anyhow::Result<Self> {
         if let Some(doubt) = config.raft.doubt() {
             tracing::warn!(target: "stoa::machine", "{doubt}");
         }
+        // This raises the limit on open files, so it precedes recovery.
+        stoa_env::transport::Descriptors::of_process();
+        // The read threads and the HTTP threads.
+        stoa_node::reserve_readers(2 * tokio::runtime::Handle::current().metrics().num_workers());
         let certificates = Certificates::of(config)?;
-        let port = config.http.as_ref().map(|http| Port::open(config, http, certificates.watch())).transpose()?;
+        let port = config
+            .http
+            .as_ref()
+            .map(|http| Port::open(config, http, added.connections.http_max, certificates.watch()))
+            .transpose()?;
         let bounds = Bounds::default();
-        let transport_options = QuicOptions { bounds: bounds.clone(), ..QuicOptions::default() };
+        let transport_options = QuicOptions {
+            bounds: bounds.clone(),
+            inbound_clients_max: added.connections.native_max,
+            inbound_connections_max: added.connections.native_max + PEER_CONNECTIONS,
+            ..QuicOptions::default()
+        };
         let transport =
             QuicTransport::bind(config.listen, certificates.credentials(), transport_options).context("listen")?;
         let data_dir = DataDir::take(&config.data_dir)?;
@@ -114,7 +135,7 @@ impl RealNode {
             node.spans.get_or_init(|| spans);
         }
         transport.serve_with(node.clone(), config.client_certificates);
-        port.iter().try_for_each(|port| port.serve(node.clone()))?;
+        port.iter().try_for_each(|port| port.serve(node.clone(), transport.clone()))?;
         upkeep.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
         upkeep.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
         upkeep.spawn("keep the last hour", telemetry::turn(Arc::downgrade(&node)));
@@ -132,7 +153,7 @@ impl RealNode {
     }
 
     /// Applies the settings that [`Config`] does not have. Call it right after the start.
-    pub(crate) fn configure(&self, added: &crate::config::AddedConfig) {
+    pub(crate) fn configure(&self, added: &AddedConfig) {
         self.node.set_scaling(added.scaling);
         self.node.set_purge_period(Duration::from_secs(added.erasure.purge_within_s));
         let background = added.background;

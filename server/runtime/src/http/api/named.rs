@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use serde::Deserialize;
 use stoa_catalog::Catalog;
 use stoa_client::{Client, View};
+use stoa_env::Sharded;
 use stoa_protocol::about::FullName;
 use stoa_protocol::lookup::HIDDEN;
 use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
@@ -21,7 +22,7 @@ use crate::http::lock;
 use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 
-/// Views that are kept open for one caller; beyond, all are opened anew.
+/// Views that are kept open for one caller on one thread; beyond, all are opened anew.
 const OPEN_MAX: usize = 64;
 
 #[derive(Clone, Deserialize, IntoParams, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +43,7 @@ impl Named {
 }
 
 #[derive(Default)]
-pub struct OpenViews(Mutex<BTreeMap<Named, Arc<Open>>>);
+pub struct OpenViews(Sharded<Mutex<BTreeMap<Named, Arc<Open>>>>);
 
 /// A view that is ready to be read.
 pub struct Open {
@@ -83,11 +84,11 @@ impl Asker {
     }
 
     pub async fn open_view(&self, named: &Named) -> Result<Arc<Open>, Problem> {
-        if let Some(open) = lock(&self.views.0).get(named) {
+        if let Some(open) = lock(self.views.0.local()).get(named) {
             return Ok(open.clone());
         }
         let open = Arc::new(Box::pin(self.open_anywhere(named)).await?);
-        let mut all = lock(&self.views.0);
+        let mut all = lock(self.views.0.local());
         if all.len() >= OPEN_MAX {
             all.clear();
         }
@@ -110,7 +111,7 @@ impl Asker {
     /// A mirror of the project comes first, so that reads do not depend on another cluster.
     async fn open_anywhere(&self, named: &Named) -> Result<Open, Problem> {
         let found = self.view(named).await?;
-        let (local, state) = (open(&self.client, &found)?, self.inside().state());
+        let (local, state) = (open(&self.inside().reader(self.caller.clone()), &found)?, self.inside().state());
         let is_here = state.catalog.federation().is_none_or(|of| state.catalog.hosts(&of.name, &named.project))
             && found.message.groups.iter().all(|group| state.catalog.check_readable(group.id, &[]).is_ok());
         let Some(member) = self.member_for(&named.project).filter(|_| !is_here) else { return Ok(local) };

@@ -60,6 +60,11 @@ pub(super) fn routes() -> Router<Arc<Door>> {
         .route("/0.1.0/batch", post(async |mut asked: Asked| across_switches!(asked.asker, tables::many(&asked))))
 }
 
+/// An error in the format of these routes.
+pub(super) fn refuse(problem: Problem) -> Response {
+    Refusal::from(problem).into_response()
+}
+
 async fn health(State(door): State<Arc<Door>>, body: Body) -> (StatusCode, &'static str) {
     match health::ready(&door) {
         _ if !body.is_end_stream() => (StatusCode::BAD_REQUEST, "this request takes no body"),

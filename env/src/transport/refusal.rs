@@ -1,0 +1,52 @@
+//! Connections that a node refuses because it has too many.
+
+use std::io::{Read, Write};
+
+use tokio::net::TcpStream;
+
+/// The limit that a connection has reached. The values are TLS alerts from the range for private use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum Refusal {
+    Limit = 224,
+    /// The client can still use QUIC, which needs no descriptor.
+    OpenFiles = 225,
+}
+
+impl Refusal {
+    pub fn of_alert(alert: u8) -> Option<Self> {
+        [Self::Limit, Self::OpenFiles].into_iter().find(|refusal| *refusal as u8 == alert)
+    }
+
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Limit => "the node has too many client connections; raise `connections.native_max`",
+            Self::OpenFiles => {
+                "the node has too many TCP connections; raise its open file limit (LimitNOFILE, ulimit -n)"
+            }
+        }
+    }
+
+    /// Sends a fatal alert and closes the connection, without a handshake and without waiting.
+    pub fn send(self, socket: TcpStream) {
+        const FATAL_ALERT: [u8; 6] = [21, 3, 3, 0, 2, 2];
+        let Ok(mut socket) = socket.into_std() else { return };
+        // Unread data would turn the close into a reset.
+        let _client_hello = socket.read(&mut [0; 4 << 10]);
+        let _client_has_gone = socket.write_all(&[&FATAL_ALERT[..], &[self as u8]].concat());
+    }
+}
+
+/// A node's client connections, over TCP and QUIC.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct ConnectionStats {
+    /// Open connections.
+    pub open: u64,
+    /// The configured limit.
+    pub max: u64,
+    /// Connections refused at that limit.
+    pub refused_at_limit: u64,
+    /// TCP connections refused for lack of file descriptors.
+    pub refused_for_files: u64,
+}

@@ -1,0 +1,155 @@
+//! Load shedding for reads, with the queue of the native protocol.
+//!
+//! A read normally runs to its end as soon as its connection is polled, so a backlog would stay hidden in the sockets.
+//! A busy thread therefore lets each read wait until it has polled the other ready connections. That moves the backlog
+//! into a queue whose delay is known, and lets probes and refusals pass it.
+
+use std::cell::Cell;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::Request;
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use hyper::body::Incoming;
+use stoa_env::transport::tcp::Queue;
+use stoa_env::{BootTime, Clock, Haste, RealClock, Sharded};
+use stoa_protocol::read::DEADLINE_URGENT_MAX;
+use tokio::sync::Semaphore;
+
+use super::problem::Problem;
+use super::{lock, rondb};
+
+/// The reads that a thread serves after waking up, before it counts as busy.
+const DIRECT_READS_MAX: u32 = 16;
+/// The reads with a long deadline that may be ahead of any other request of their thread.
+const PATIENT_TURNS: usize = 16;
+/// Under overload, such reads may wait for one part in this many of their deadline.
+const PATIENT_SHARE: u32 = 4;
+/// The time to discard the body of a refused read. Otherwise the connection would close, and cost a new handshake.
+const DISCARD_LIMIT: Duration = Duration::from_millis(100);
+
+thread_local! {
+    static DIRECT_READS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// To be called when a thread has been idle.
+pub(super) fn note_wakeup() {
+    DIRECT_READS.set(0);
+}
+
+/// Whether a path reads feature values.
+pub(super) fn is_read(path: &str) -> bool {
+    match path.rsplit('/').next() {
+        Some("read" | "row" | "examples") => path.starts_with("/v1/views/") || path.starts_with("/v1/groups/"),
+        Some("feature_store" | "batch_feature_store" | "pk-read" | "batch") => path.starts_with("/0.1.0/"),
+        _ => false,
+    }
+}
+
+/// The response to a read that is shed.
+pub(super) async fn refuse(request: Request<Incoming>) -> Response {
+    let problem = Problem::from(stoa_node::too_many_reads());
+    let response =
+        if request.uri().path().starts_with("/v1/") { problem.into_response() } else { rondb::refuse(problem) };
+    let mut body = Body::new(request.into_body()).into_data_stream();
+    let _closes = tokio::time::timeout(DISCARD_LIMIT, async { while let Some(Ok(_)) = body.next().await {} }).await;
+    response
+}
+
+/// The waiting reads. A connection has at most one.
+#[derive(Default)]
+pub(super) struct Shedding(Sharded<Queues>);
+
+struct Queues {
+    urgent: Mutex<Queue<()>>,
+    patient: Mutex<Queue<()>>,
+    patient_turns: Semaphore,
+}
+
+impl Default for Queues {
+    fn default() -> Self {
+        Self { urgent: Mutex::default(), patient: Mutex::default(), patient_turns: Semaphore::new(PATIENT_TURNS) }
+    }
+}
+
+/// A read in a queue. It also leaves if its caller disconnects.
+struct Queued<'a>(&'a Mutex<Queue<()>>);
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        let mut queue = lock(self.0);
+        if let Some(((), came)) = queue.pop() {
+            queue.done(came, RealClock.boot());
+        }
+    }
+}
+
+impl Shedding {
+    /// Waits for a read's turn, or returns false at once if it would wait too long. Reports any wait to `on_wait`.
+    pub async fn admit(&self, deadline: Duration, now: BootTime, on_wait: impl FnOnce(Duration)) -> bool {
+        if DIRECT_READS.get() < DIRECT_READS_MAX {
+            DIRECT_READS.set(DIRECT_READS.get() + 1);
+            return true;
+        }
+        let (queues, is_patient) = (self.0.local(), deadline > DEADLINE_URGENT_MAX);
+        let queue = if is_patient { &queues.patient } else { &queues.urgent };
+        if !enter(&mut lock(queue), deadline, now) {
+            return false;
+        }
+        let _queued = Queued(queue);
+        let _turn = if is_patient { queues.patient_turns.acquire().await.ok() } else { None };
+        // hyper may poll a handler again without a wakeup, which would end a bare yield early.
+        FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
+        on_wait(RealClock.boot().since(now));
+        true
+    }
+}
+
+fn enter(queue: &mut Queue<()>, deadline: Duration, now: BootTime) -> bool {
+    let haste = Haste::Urgent(deadline);
+    let fits =
+        queue.lets_in(haste, now) || (deadline > DEADLINE_URGENT_MAX && queue.wait() <= deadline / PATIENT_SHARE);
+    if fits {
+        queue.push((), haste, now);
+    }
+    fits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// The refusals and the last wait, with callers that each keep one read in flight.
+    fn run(callers: usize, cost: Duration, deadline: Duration) -> (usize, Duration) {
+        let (mut queue, mut now) = (Queue::default(), BootTime(1));
+        let (mut waiting, mut refused, mut wait) = (0, 0, Duration::ZERO);
+        for _ in 0..5_000 {
+            waiting += (waiting..callers).take_while(|_| enter(&mut queue, deadline, now)).count();
+            refused += callers - waiting;
+            now = now.plus(cost);
+            let ((), came) = queue.pop().unwrap();
+            queue.done(came, now);
+            (waiting, wait) = (waiting - 1, now.since(came));
+        }
+        (refused, wait)
+    }
+
+    #[test]
+    fn the_wait_under_overload_is_bounded_according_to_the_deadline() {
+        for (cost, deadline, longest) in [(MS / 20, MS * 100, MS * 5), (MS, MS * 1_000, MS * 255)] {
+            let (refused, wait) = run(1_000, cost, deadline);
+            assert!(refused > 0 && wait <= longest, "{refused} and {wait:?}");
+        }
+    }
+
+    #[test]
+    fn neither_few_callers_of_a_slow_machine_nor_patient_ones_are_refused() {
+        assert_eq!(run(40, MS * 500, MS * 50).0, 0);
+        assert_eq!(run(1_000, MS, MS * 30_000).0, 0);
+    }
+}
