@@ -56,19 +56,31 @@ impl Counts {
         let mean = |sum: u64| (sum / calls.max(1)) as usize;
         CallBytes { up: mean(up), down: mean(down), calls }
     }
+
+    fn count_call(&self, up: usize, down: usize) {
+        if up >= READ_BYTES_MIN {
+            let add = |to: &AtomicU64, much: usize| to.fetch_add(much as u64, Ordering::Relaxed);
+            add(&self.calls, 1);
+            add(&self.up, up);
+            add(&self.down, down);
+        }
+    }
 }
 
 impl<T: Transport> Transport for Counted<T> {
     async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
         let up = request.len();
-        let answer = self.inner.call(to, channel, request, limit).await?;
-        if up >= READ_BYTES_MIN {
-            let add = |to: &AtomicU64, much: usize| to.fetch_add(much as u64, Ordering::Relaxed);
-            add(&self.counts.calls, 1);
-            add(&self.counts.up, up);
-            add(&self.counts.down, answer.len());
-        }
-        Ok(answer)
+        self.inner.call(to, channel, request, limit).await.inspect(|answer| self.counts.count_call(up, answer.len()))
+    }
+
+    async fn call_bulk(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        let up = request.len();
+        self.inner.call_bulk(to, request, limit).await.inspect(|answer| self.counts.count_call(up, answer.len()))
+    }
+
+    async fn call_unordered(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        let up = request.len();
+        self.inner.call_unordered(to, request, limit).await.inspect(|answer| self.counts.count_call(up, answer.len()))
     }
 
     fn is_connected(&self, to: Peer, channel: Channel) -> bool {

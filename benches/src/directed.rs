@@ -18,16 +18,31 @@ impl<T> Directed<T> {
     pub fn new(inner: T, only: Option<SocketAddr>) -> Self {
         Self { inner, only }
     }
-}
 
-impl<T: Transport> Transport for Directed<T> {
-    async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+    fn check(&self, to: Peer) -> Result<(), TransportError> {
         match self.only {
             Some(only) if only != to.addr => {
                 Err(TransportError::NotSent { addr: to.addr, reason: format!("this measurement asks {only} alone") })
             }
-            _ => self.inner.call(to, channel, request, limit).await,
+            _ => Ok(()),
         }
+    }
+}
+
+impl<T: Transport> Transport for Directed<T> {
+    async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        self.check(to)?;
+        self.inner.call(to, channel, request, limit).await
+    }
+
+    async fn call_bulk(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        self.check(to)?;
+        self.inner.call_bulk(to, request, limit).await
+    }
+
+    async fn call_unordered(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        self.check(to)?;
+        self.inner.call_unordered(to, request, limit).await
     }
 
     fn is_connected(&self, to: Peer, channel: Channel) -> bool {

@@ -39,21 +39,55 @@ impl<T: Transport> Delayed<T> {
         let n = self.shared.messages.fetch_add(1, Ordering::Relaxed);
         self.shared.plan.delay(&self.shared.here, to.addr, crate::rows::mix(n))
     }
-}
 
-impl<T: Transport> Transport for Delayed<T> {
-    async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+    /// Makes a call with what the delays leave of `limit`.
+    async fn with_delay<F: Future<Output = Result<Bytes, TransportError>>>(
+        &self,
+        to: Peer,
+        limit: Duration,
+        call: impl FnOnce(Duration) -> F,
+    ) -> Result<Bytes, TransportError> {
         let Some((there, back)) = self.delay(to).and_then(|there| Some((there, self.delay(to)?))) else {
-            return self.inner.call(to, channel, request, limit).await;
+            return call(limit).await;
         };
         let Some(left) = limit.checked_sub(there + back).filter(|left| !left.is_zero()) else {
             self.shared.line.wait(limit).await;
             return Err(TransportError::TimedOut { addr: to.addr, limit });
         };
         self.shared.line.wait(there).await;
-        let result = self.inner.call(to, channel, request, left).await;
+        let result = call(left).await;
         self.shared.line.wait(back).await;
         result
+    }
+}
+
+impl<T: Transport> Transport for Delayed<T> {
+    fn call(
+        &self,
+        to: Peer,
+        channel: Channel,
+        request: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
+        self.with_delay(to, limit, move |limit| self.inner.call(to, channel, request, limit))
+    }
+
+    fn call_bulk(
+        &self,
+        to: Peer,
+        request: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
+        self.with_delay(to, limit, move |limit| self.inner.call_bulk(to, request, limit))
+    }
+
+    fn call_unordered(
+        &self,
+        to: Peer,
+        request: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Bytes, TransportError>> + Send {
+        self.with_delay(to, limit, move |limit| self.inner.call_unordered(to, request, limit))
     }
 
     fn is_connected(&self, to: Peer, channel: Channel) -> bool {

@@ -145,6 +145,13 @@ impl Transport for Way {
         answer.map_err(|error| TransportError::Broken { addr: to.addr, reason: error.to_string() })
     }
 
+    async fn call_bulk(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        match self.is_this_node(to) {
+            true => self.call(to, Channel::Client, request, limit).await,
+            false => self.others.call_bulk(to, request, limit).await,
+        }
+    }
+
     async fn call_unordered(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
         match self.is_this_node(to) {
             true => self.call(to, Channel::Client, request, limit).await,
