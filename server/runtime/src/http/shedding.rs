@@ -19,12 +19,13 @@ use stoa_env::{BootTime, Clock, Haste, RealClock, Sharded};
 use stoa_protocol::read::DEADLINE_URGENT_MAX;
 use tokio::sync::Semaphore;
 
+use super::api::read::DEADLINE_DEFAULT;
 use super::problem::Problem;
 use super::{lock, rondb};
 
 /// The reads that a thread serves after waking up, before it counts as busy.
 const DIRECT_READS_MAX: u32 = 16;
-/// The reads with a long deadline that may be ahead of any other request of their thread.
+/// The reads of each [`Patient`] queue that may be ahead of any other request of their thread.
 const PATIENT_TURNS: usize = 16;
 /// Under overload, such reads may wait for one part in this many of their deadline.
 const PATIENT_SHARE: u32 = 4;
@@ -63,15 +64,22 @@ pub(super) async fn refuse(request: Request<Incoming>) -> Response {
 #[derive(Default)]
 pub(super) struct Shedding(Sharded<Queues>);
 
+#[derive(Default)]
 struct Queues {
     urgent: Mutex<Queue<()>>,
-    patient: Mutex<Queue<()>>,
-    patient_turns: Semaphore,
+    normal: Patient,
+    /// Reads with more than the default deadline. Their backlog may be long enough to get all normal reads refused.
+    batch: Patient,
 }
 
-impl Default for Queues {
+struct Patient {
+    queue: Mutex<Queue<()>>,
+    turns: Semaphore,
+}
+
+impl Default for Patient {
     fn default() -> Self {
-        Self { urgent: Mutex::default(), patient: Mutex::default(), patient_turns: Semaphore::new(PATIENT_TURNS) }
+        Self { queue: Mutex::default(), turns: Semaphore::new(PATIENT_TURNS) }
     }
 }
 
@@ -95,12 +103,13 @@ impl Shedding {
             return true;
         }
         let (queues, is_patient) = (self.0.local(), deadline > DEADLINE_URGENT_MAX);
-        let queue = if is_patient { &queues.patient } else { &queues.urgent };
+        let patient = if deadline > DEADLINE_DEFAULT { &queues.batch } else { &queues.normal };
+        let queue = if is_patient { &patient.queue } else { &queues.urgent };
         if !enter(&mut lock(queue), deadline, now) {
             return false;
         }
         let _queued = Queued(queue);
-        let _turn = if is_patient { queues.patient_turns.acquire().await.ok() } else { None };
+        let _turn = if is_patient { patient.turns.acquire().await.ok() } else { None };
         // hyper may poll a handler again without a wakeup, which would end a bare yield early.
         FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
         on_wait(RealClock.boot().since(now));
@@ -120,6 +129,8 @@ fn enter(queue: &mut Queue<()>, deadline: Duration, now: BootTime) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
@@ -145,6 +156,17 @@ mod tests {
             let (refused, wait) = run(1_000, cost, deadline);
             assert!(refused > 0 && wait <= longest, "{refused} and {wait:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_backlog_of_batch_reads_does_not_hold_up_a_read_with_the_default_deadline() {
+        let (shedding, now) = (Shedding::default(), RealClock.boot());
+        DIRECT_READS.set(DIRECT_READS_MAX);
+        let mut batch =
+            Vec::from_iter((0..2 * PATIENT_TURNS).map(|_| Box::pin(shedding.admit(MS * 30_000, now, |_| {}))));
+        assert!(batch.iter_mut().all(|read| read.now_or_never().is_none()));
+        let normal = tokio::time::timeout(MS * 10_000, shedding.admit(DEADLINE_DEFAULT, now, |_| {})).await;
+        assert_eq!(normal.ok(), Some(true));
     }
 
     #[test]
