@@ -494,6 +494,21 @@ async fn directories_of_version_19_open_with_a_chained_view() -> anyhow::Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_20_open_with_packed_log_entries() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let (view, mut rows) = (connect(dir).await?.view("rush/sales@1").await?, Rows::new(&["till_id"]));
+        (0..160i64).try_for_each(|id| rows.push(&[id.into()]))?;
+        let options = ReadOptions { deadline: Duration::from_secs(20), ..ReadOptions::default() }.linearizable();
+        let answer = view.get(&rows, &options).await?;
+        let units = answer.columns().next().context("the view has no column")?;
+        let found = Vec::from_iter((0..answer.rows()).map(|row| units.to_value(row)));
+        ensure!(found == Vec::from_iter((7_000..7_160).map(Value::Int)), "{found:?}");
+        Ok(())
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-20", more)).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_6_restores() -> anyhow::Result<()> {
     let cluster = start("released_backup_6", PROGRAM, 1).await?;
     let file = std::fs::File::open(repository("tests/fixtures/backup-6.tar.zst"))?;
