@@ -29,8 +29,8 @@ features: [{name: clicks, type: Int64}]
 ";
 const GROUP: &str = "shop/clicks@1";
 const SESSIONS: u64 = 8;
-/// The first batch of each session, and three without a session after each of its three attempts.
-const APPLIED: u64 = SESSIONS * 10;
+/// An initial batch, the first of each session, and three without a session after each of its three attempts.
+const APPLIED: u64 = 1 + SESSIONS * 10;
 /// Long enough for a definition or an entry to reach every replica.
 const SETTLE: Duration = Duration::from_secs(2);
 
@@ -78,12 +78,17 @@ async fn write(client: &SimClient, partition: PartitionId) -> Result<Rows, Box<d
     client.register_follower(GROUP, "history", 1 << 20, FORM_LIMIT).await?;
     tokio::time::sleep(SETTLE).await;
     let key = encode_number(KeyType::Int64, 1).ok_or("1 is no key")?;
-    let (mut calls, mut applied) = (Vec::new(), Rows::new());
+    let batch_of = |session| -> Result<_, Box<dyn Error>> {
+        let mut batch = RowBatchBuilder::new(group.definition(), &[0]);
+        batch.upsert(&key, 1, session, &[Value::Int(1)]).map_err(|(_, why)| why.to_string())?;
+        Ok(batch.finish().ok_or("the batch is empty")?)
+    };
+    // A quiescent partition gets a schema with its first write, and writes that carry a schema are not packed.
+    let first = client.write(partition, &batch_of(0)?, &WriteOptions::default()).await?;
+    let (mut calls, mut applied) = (Vec::new(), vec![(first.index, 0)]);
     for session in 1..=SESSIONS {
         for sequence in [1, 1, 3].into_iter().flat_map(|sequence: u64| [Some(sequence), None, None, None]) {
-            let mut batch = RowBatchBuilder::new(group.definition(), &[0]);
-            batch.upsert(&key, 1, session, &[Value::Int(1)]).map_err(|(_, why)| why.to_string())?;
-            let (client, batch) = (client.clone(), batch.finish().ok_or("the batch is empty")?);
+            let (client, batch) = (client.clone(), batch_of(session)?);
             let step = sequence.map(|sequence| SessionStep { session: session.into(), sequence });
             let options = WriteOptions { step, ..WriteOptions::default() };
             let call = spawn_unwatched(async move { client.write(partition, &batch, &options).await });
