@@ -203,3 +203,12 @@ os.wait() if os.fork() else add(100)
 """
     subprocess.run([sys.executable, "-c", script], env=variables(client), check=True, timeout=200)
     assert read(view, [1]) == [222]
+
+
+def test_errors_suggest_no_options_of_other_methods(define):
+    group, _ = define({"x": "Int64", "y": "Int64"})
+    with group.buffered_writer() as writer:
+        for row, cause in ({"x": 1.5}, "1.5"), ({"x": 1, "typo": 2}, "typo"):
+            with pytest.raises(stoa.InvalidInput, match=cause) as raised:
+                writer.write_row({"id": 1} | row)
+            assert "on_bad" not in str(raised.value) and "ignore_unknown" not in str(raised.value)

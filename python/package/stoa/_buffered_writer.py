@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from ._group import Group
 
 _SECONDS_MAX = 60
+# The loader suggests an option that a buffered writer does not have.
+_OPTION_ADVICE = '. Fix them or use on_bad="skip"'
 
 
 @dataclass(frozen=True)
@@ -208,8 +210,18 @@ def _encode(frame: Any, group: _native.Group, at_us: int | None = None) -> list[
     if isinstance(frame, list | tuple) and not frame:
         return batches
     # The native writer applies the checks.
-    options = {"dry_run": False, "is_copy": True, "at": group.now_us() if at_us is None else at_us}
+    options = {
+        "dry_run": False,
+        "is_copy": True,
+        "ignore_unknown": True,
+        "at": group.now_us() if at_us is None else at_us,
+    }
     outcome = _native.convert_frame(group, to_batch(group, frame, {}), options, lambda *_: None, batches.append)
-    if unknown := report_of(outcome, {}).ignored_columns:
+    try:
+        report = report_of(outcome, {})
+    except InvalidInput as error:
+        error.args = (str(error).replace(_OPTION_ADVICE, ""), *error.args[1:])
+        raise
+    if unknown := report.ignored_columns:
         raise InvalidInput(f"the feature group has no column {', '.join(unknown)}")
     return batches
