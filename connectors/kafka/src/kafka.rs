@@ -15,6 +15,7 @@ use stoa_protocol::ClusterId;
 use stoa_protocol::source::SourceDefinition;
 use stoa_records::{Record, Registry};
 
+use crate::bootstrap::Bootstrap;
 use crate::cluster::DEADLINE;
 use crate::job::KafkaOptions;
 use crate::login::{KafkaClient, Login};
@@ -136,8 +137,8 @@ fn create<T: KafkaClient + FromClientConfigAndContext<Events>>(
     config: &ClientConfig,
     login: Option<&Arc<Login>>,
 ) -> KafkaResult<Arc<T>> {
-    let client: Arc<T> =
-        Arc::new(config.create_with_context(Events { seen: Mutex::default(), login: login.cloned() })?);
+    let events = Events { seen: Mutex::default(), login: login.cloned(), bootstrap: Bootstrap::new(config)? };
+    let client: Arc<T> = Arc::new(config.create_with_context(events)?);
     if let Some(login) = login {
         login.supply(client.clone());
     }
@@ -178,6 +179,7 @@ fn read_properties(options: &KafkaOptions) -> anyhow::Result<Properties> {
 pub struct Events {
     seen: Mutex<Seen>,
     login: Option<Arc<Login>>,
+    pub bootstrap: Bootstrap,
 }
 
 #[derive(Default)]

@@ -4,6 +4,7 @@
 //! partitions. Start reading at `worker.rs` and `reader.rs`; `docs/internals/ingestion.md` explains the design.
 
 mod batches;
+mod bootstrap;
 mod capture;
 mod checkpoints;
 mod checks;

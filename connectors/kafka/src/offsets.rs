@@ -14,6 +14,7 @@ use stoa_protocol::source_status::{Checkpoint, PartitionProgress, TOPIC_RECREATE
 use stoa_records::Record;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::bootstrap::rebootstrap;
 use crate::kafka::Consumer;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -152,6 +153,7 @@ impl Topic<'_> {
     }
 
     fn unreachable(self, error: &KafkaError) -> anyhow::Error {
+        rebootstrap(self.consumer);
         match self.consumer.context().cause() {
             Some(cause) => anyhow!("cannot reach Kafka: {cause}"),
             None => anyhow!("cannot reach Kafka or query topic {}: {error}", self.name),

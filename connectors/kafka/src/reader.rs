@@ -13,6 +13,7 @@ use rdkafka::consumer::Consumer as _;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use stoa_protocol::source_status::Checkpoint;
 
+use crate::bootstrap::{SILENCE, rebootstrap};
 use crate::checkpoints::Checkpoints;
 use crate::cluster::Cluster;
 use crate::kafka::{Kafka, is_connection_error};
@@ -205,7 +206,11 @@ impl<'a> Reader<'a> {
             ))) => bail!("cannot join the source's consumer group: {code}"),
             _ => {}
         }
-        if self.joining_since.is_some_and(|since| since.elapsed() > JOIN_MAX) {
+        let waited = self.joining_since.map_or(Duration::ZERO, |since| since.elapsed());
+        if waited > SILENCE {
+            rebootstrap(self.topic.consumer);
+        }
+        if waited > JOIN_MAX {
             let problem = || "cannot join the source's consumer group; check its coordinator and permissions".into();
             self.run.progress().stalled.get_or_insert_with(problem);
         }

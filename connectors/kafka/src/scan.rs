@@ -9,6 +9,7 @@ use rdkafka::Message;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use stoa_records::Record;
 
+use crate::bootstrap::{SILENCE, rebootstrap};
 use crate::kafka::{self, is_connection_error};
 use crate::offsets::{Topic, TopicDenied};
 
@@ -41,6 +42,7 @@ pub fn scan(
                 bail!(TopicDenied(topic.name.to_owned()))
             }
             Some(Err(error)) => ensure!(is_connection_error(&error), "reading topic {}: {error}", topic.name),
+            None if heard.elapsed() > SILENCE => rebootstrap(topic.consumer),
             None => {}
         }
         ensure!(heard.elapsed() < SILENCE_MAX, "Kafka sent no record of topic {} for {SILENCE_MAX:?}", topic.name);

@@ -86,18 +86,24 @@ class Stream:
     def __init__(self, pipeline):
         self.pipeline = pipeline
         self.sent = self.burst_end = 0
+        self.records = generate(seed=1)
         self.errors = []
         self.finished = threading.Event()
 
     @contextmanager
     def flowing(self):
+        self.finished.clear()
         with ThreadPoolExecutor(1) as pool:
             self.task = pool.submit(self._produce)
             try:
                 yield
             finally:
-                self.finished.set()
-            self.task.result()
+                self.finish()
+
+    def finish(self):
+        """Returns when the broker has all records, including the rest of a burst."""
+        self.finished.set()
+        self.task.result()
 
     def burst(self, count):
         """Returns when half of the records have been sent."""
@@ -109,7 +115,7 @@ class Stream:
     def _produce(self):
         properties = {"compression.type": "lz4", "enable.idempotence": True, "message.timeout.ms": 0}
         producer = self.pipeline.broker.producer(properties)
-        for record in generate(seed=1):
+        for record in self.records:
             record.produce(producer, self.pipeline.topic, lambda error, _: error and self.errors.append(error))
             self.sent += 1
             if self.sent % 100 == 0:
@@ -145,6 +151,8 @@ def test_values_and_dead_letters_are_exact_while_workers_the_broker_and_nodes_fa
             pass
 
     def freeze_broker():
+        # The broker wakes up fenced, which can make this producer forget its address.
+        stream.finish()
         with broker.frozen():
             # Longer than the workers' sessions.
             time.sleep(7)
@@ -172,6 +180,8 @@ def test_values_and_dead_letters_are_exact_while_workers_the_broker_and_nodes_fa
             began, sent = time.monotonic(), stream.sent
             fault()
             print(f"{fault.__name__}: {time.monotonic() - began:.1f} s, from record {sent} to {stream.sent}")
+    with stream.flowing():
+        stream.burst(1000)
     status = pipeline.drain()
 
     rows, bad = compute(broker.read(pipeline.topic))

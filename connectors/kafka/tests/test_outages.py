@@ -6,6 +6,7 @@ import time
 import pytest
 
 from harness.pipeline import PAST_MS, Pipeline, Record, offsets, price, prices
+from harness.tools import full
 
 SHORT_SESSION = ("-X", "session.timeout.ms=6000", "-X", "heartbeat.interval.ms=500")
 
@@ -51,6 +52,20 @@ def test_a_stalled_partition_that_moves_away_and_back_continues_at_its_checkpoin
     status = pipeline.drain()
     assert (status["records"], status["dead_letters"]) == (20, 0)
     assert set(pipeline.rows()) == set(range(20))
+
+
+@full
+def test_a_worker_reconnects_after_metadata_without_brokers(pipeline):
+    pipeline.create()
+    pipeline.send(price(1))
+    pipeline.start(*SHORT_SESSION, "-X", "topic.metadata.refresh.interval.ms=500")
+    pipeline.drain()
+    with pipeline.broker.unregistered():
+        pipeline.reach("stalled", "cannot reach kafka")
+    pipeline.send(price(2))
+    pipeline.drain()
+    pipeline.reach("running")
+    assert pipeline.prices() == {1: 1, 2: 2}
 
 
 def test_registry_failures_are_retried_and_never_cached(pipeline, proxy, serialize):

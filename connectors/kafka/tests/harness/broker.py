@@ -4,6 +4,8 @@ import logging
 import os
 import shutil
 import signal
+import socket
+import struct
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -107,6 +109,21 @@ class Broker:
             yield
         finally:
             self._signal(signal.SIGCONT)
+
+    @contextmanager
+    def unregistered(self) -> Iterator[None]:
+        """Makes the broker list no brokers in its metadata, like a fenced one, until it is restarted."""
+        # UnregisterBroker for broker 1, which the admin client cannot send.
+        request = struct.pack(">hhihbib", 64, 0, 0, 0, 0, 1, 0)
+        try:
+            with socket.create_connection(("127.0.0.1", int(self.env["STOA_KAFKA_PORT"])), timeout=60) as connection:
+                connection.sendall(struct.pack(">i", len(request)) + request)
+                *_, error_code = struct.unpack(">iibih", connection.makefile("rb").read(15))
+            assert error_code == 0
+            yield
+        finally:
+            with self.killed():
+                self.admin = AdminClient(self.client)
 
     def producer(self, properties: dict[str, Any] | None = None) -> Producer:
         # This keeps the order of records, and starts half a second sooner than idempotence.
