@@ -1,8 +1,8 @@
 //! Reconnects a consumer that has forgotten all brokers.
 //!
 //! While all brokers are fenced, for example after a pause of their controller, their metadata lists none. librdkafka
-//! then drops every address, including the bootstrap servers, and never connects again. Producers and admin clients are
-//! replaced after an error, but consumers are long-lived.
+//! then drops every address, including the bootstrap servers, and may never connect again. Producers and admin clients
+//! are replaced after an error, but consumers are long-lived.
 
 use std::ffi::CString;
 use std::sync::{Mutex, PoisonError};

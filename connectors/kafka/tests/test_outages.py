@@ -58,7 +58,9 @@ def test_a_stalled_partition_that_moves_away_and_back_continues_at_its_checkpoin
 def test_a_worker_reconnects_after_metadata_without_brokers(pipeline):
     pipeline.create()
     pipeline.send(price(1))
-    pipeline.start(*SHORT_SESSION, "-X", "topic.metadata.refresh.interval.ms=500")
+    # Whether librdkafka recovers by itself depends on a race, so turn that off.
+    properties = ("-X", "metadata.recovery.strategy=none", "-X", "topic.metadata.refresh.interval.ms=500")
+    pipeline.start(*SHORT_SESSION, *properties)
     pipeline.drain()
     with pipeline.broker.unregistered():
         pipeline.reach("stalled", "cannot reach kafka")
