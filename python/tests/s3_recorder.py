@@ -1,6 +1,7 @@
 """An in-memory S3 server on loopback that records requests and can reject or hold them.
 
-It runs in its own process, because deltalake holds the interpreter lock during some requests.
+It runs in its own process, because deltalake holds the interpreter lock during some requests. The bucket
+`locked` requires checksums, as one with a default Object Lock retention does.
 """
 
 import json
@@ -96,6 +97,10 @@ class _Handler(BaseHTTPRequestHandler):
             [key] = re.findall("<Key>(.*?)</Key>", body.decode()) or [key]
             objects.pop(key, None)
             return 200, f"<DeleteResult><Deleted><Key>{key}</Key></Deleted></DeleteResult>", {}
+        # A part can only have the checksum that its upload has announced.
+        checksum = "algorithm" if "uploads" in query else "sha256" if method == "PUT" else None
+        if self.path.startswith("/locked/") and checksum and f"x-amz-checksum-{checksum}" not in self.headers:
+            return 400, "<Error><Code>InvalidRequest</Code><Message>Object Lock needs a checksum</Message></Error>", {}
         if "uploads" in query:
             parts[key] = {}
         elif "partNumber" in query:

@@ -78,6 +78,12 @@ pub(crate) fn explain(error: &object_store::Error, endpoint: &str) -> io::Error 
         (_, "ExpiredToken" | "InvalidToken") => "the session token is invalid or has expired",
         (_, "RequestTimeTooSkewed") => "the clock of this machine differs too much from the server's",
         (_, "InvalidObjectState") => "the object is archived; restore it in the bucket first",
+        (400, _)
+            if code == "MissingContentMD5"
+                || field(error, "Message").is_some_and(|text| text.contains("Object Lock")) =>
+        {
+            "the bucket requires a checksum for Object Lock; set AWS_CHECKSUM_ALGORITHM=sha256"
+        }
         (301, _) | (_, "AuthorizationHeaderMalformed") => WRONG_REGION,
         (507, _) | (_, "QuotaExceeded") => "the storage is full",
         (401 | 403, _) => "access denied; check the credentials and their permissions",

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::{Certificate, ClientOptions, RetryConfig};
 
 use crate::error::root_cause;
@@ -38,6 +38,7 @@ pub fn s3_options(variables: impl Iterator<Item = (String, String)>) -> Result<B
         options.extend([("AWS_ENDPOINT_URL", endpoint), ("allow_http", allow_http)]);
     }
     options.extend(settings.get("AWS_CA_BUNDLE").map(|path| ("certificate_path", path)));
+    options.extend(settings.checksum()?.map(|algorithm| ("AWS_CHECKSUM_ALGORITHM", algorithm)));
     match settings.credentials().or_else(|error| settings.delta_role().ok_or(error))? {
         Credentials::Anonymous => options.push(("AWS_SKIP_SIGNATURE", "true")),
         Credentials::Static => {
@@ -74,6 +75,9 @@ impl Settings {
                 builder = builder.with_config(key, value);
             }
         }
+        if let Some(algorithm) = self.checksum()? {
+            builder = builder.with_config(AmazonS3ConfigKey::Checksum, algorithm);
+        }
         let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
         builder.with_bucket_name(bucket).build().map_err(|error| match root_cause(&error) {
             cause if cause.contains("CA certificates") => format!("{cause}; install them or set AWS_CA_BUNDLE"),
@@ -95,6 +99,18 @@ impl Settings {
         let seconds = self.get("STOA_S3_RETRY_SECONDS").map_or(Ok(RETRY_SECONDS), str::parse);
         let seconds = seconds.map_err(|_| "STOA_S3_RETRY_SECONDS must be a whole number of seconds")?;
         Ok(Duration::from_secs(seconds.into()))
+    }
+
+    /// The checksum of uploads. Object Lock requires one, but some compatible servers reject it.
+    fn checksum(&self) -> Result<Option<&str>, String> {
+        let url = self.endpoint()?.and_then(|endpoint| reqwest::Url::parse(endpoint).ok());
+        let host = url.as_ref().and_then(|url| url.host_str());
+        // Other servers can be behind an AWS host name, such as that of a load balancer.
+        let is_amazon = host.is_none_or(|host| {
+            host.trim_end_matches(".cn").ends_with(".amazonaws.com")
+                && host.split('.').any(|label| label == "s3" || label.starts_with("s3-"))
+        });
+        Ok(self.get("AWS_CHECKSUM_ALGORITHM").or(is_amazon.then_some("sha256")))
     }
 
     /// These values are sent in HTTP headers.
@@ -217,6 +233,20 @@ mod tests {
             assert!(message.starts_with("AWS_ENDPOINT_URL must"));
         }
         assert!(settings("STOA_S3_RETRY_SECONDS=1m").retry_time().unwrap_err().contains("STOA_S3_RETRY_SECONDS"));
+    }
+
+    #[test]
+    fn uploads_have_a_checksum_by_default_only_on_amazon_s3() {
+        for (variables, expected) in [
+            ("", Some("sha256")),
+            ("AWS_ENDPOINT_URL=https://bucket.vpce-1.s3.eu-north-1.vpce.amazonaws.com", Some("sha256")),
+            ("AWS_ENDPOINT_URL=https://minio.elb.eu-north-1.amazonaws.com", None),
+            ("AWS_ENDPOINT_URL=https://s3.example.com", None),
+            ("AWS_ENDPOINT_URL=https://s3.example.com AWS_CHECKSUM_ALGORITHM=sha256", Some("sha256")),
+        ] {
+            let options = s3_options(settings(&format!("AWS_SKIP_SIGNATURE=true {variables}")).0.into_iter()).unwrap();
+            assert_eq!(options.get("AWS_CHECKSUM_ALGORITHM").map(String::as_str), expected, "{variables}");
+        }
     }
 
     #[test]
