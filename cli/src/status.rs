@@ -147,6 +147,8 @@ fn successes<V>(answers: BTreeMap<NodeId, Result<V, String>>) -> BTreeMap<NodeId
 fn summary(overview: &Overview) -> String {
     let mut lines = Vec::from_iter(overview.placement().map(|placement| placement.to_string()));
     lines.extend(overview.health.iter().filter_map(|health| health.planner.as_ref()).map(capacity::summary));
+    let planners = overview.health.iter().filter_map(|health| health.planner.as_ref());
+    lines.extend(planners.flat_map(|planner| planner.stalled_drains()).map(|drain| format!("warning: {drain}")));
     for node in overview.nodes.keys() {
         lines.extend(overview.faults(*node).iter().map(|fault| format!("node {node}: {fault}")));
     }

@@ -101,6 +101,21 @@ pub struct PlannerStatus {
 }
 crate::wire_struct!(PlannerStatus { map_version, moves_left, bytes_left, seconds_left, waiting: list, capacity: list });
 
+/// [`PlannerStatus`] cannot gain fields, so these words identify a stalled drain. They must never change.
+const NO_PROGRESS: &str = "has made no progress";
+
+impl PlannerStatus {
+    /// Reports that no replica has left a draining node for so many minutes.
+    pub fn note_stalled_drain(&mut self, node: NodeId, minutes: u64) {
+        self.waiting.push(format!("the drain of node {node} {NO_PROGRESS} for {minutes} min"));
+    }
+
+    /// The entries of `waiting` that report a stalled drain.
+    pub fn stalled_drains(&self) -> impl Iterator<Item = &String> {
+        self.waiting.iter().filter(|entry| entry.contains(NO_PROGRESS))
+    }
+}
+
 /// The recommended size of a pool in one zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ZoneCapacity {

@@ -23,6 +23,8 @@ pub struct History {
     stalled: BTreeMap<ReplicaId, Duration>,
     /// Running nodes on which moves got stuck: the time since, and how long they are avoided.
     backoff: BTreeMap<NodeId, (Duration, Duration)>,
+    /// Draining nodes: the replicas left, and the time since one last moved away.
+    drains: BTreeMap<NodeId, (usize, Duration)>,
     /// Keys per second, and the time that the average covers.
     load: BTreeMap<PartitionId, (f64, Duration)>,
 }
@@ -47,6 +49,18 @@ impl History {
         advance(&mut self.absent, &|node| survey.report(node).is_none());
         advance(&mut self.usable, &|node| survey.is_usable(node));
         self.observe_moves(survey, elapsed);
+        self.observe_drains(survey, elapsed);
+    }
+
+    fn observe_drains(&mut self, survey: &Survey<'_>, elapsed: Duration) {
+        let before = std::mem::take(&mut self.drains);
+        for node in &survey.placement.draining {
+            let left = survey.state.replica_count(*node);
+            if left > 0 {
+                let stalled = before.get(node).filter(|(earlier, _)| left >= *earlier);
+                self.drains.insert(*node, (left, stalled.map_or(Duration::ZERO, |(_, idle)| *idle + elapsed)));
+            }
+        }
     }
 
     fn observe_moves(&mut self, survey: &Survey<'_>, elapsed: Duration) {
@@ -81,6 +95,11 @@ impl History {
 
     pub(super) fn usable_for(&self, node: NodeId) -> Option<Duration> {
         self.usable.get(&node).copied()
+    }
+
+    /// The draining nodes, each with the time since a replica last left it.
+    pub(super) fn drains(&self) -> impl Iterator<Item = (NodeId, Duration)> {
+        self.drains.iter().map(|(node, (_, idle))| (*node, *idle))
     }
 
     pub(super) fn is_stuck(&self, replica: ReplicaId) -> bool {

@@ -28,6 +28,8 @@ use crate::refuse;
 const MOVES_MAX: usize = 128;
 /// Entries in [`PlannerStatus::waiting`].
 const WAITING_MAX: usize = 32;
+/// How long a drain may go without finishing a move, in addition to the time for its transfers.
+const DRAIN_IDLE_MAX: Duration = Duration::from_secs(300);
 
 /// The planner's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +87,9 @@ pub fn plan(survey: &Survey<'_>, history: &History, policy: &Policy) -> Plan {
         status.bytes_left += zone.bytes_left;
         status.seconds_left = status.seconds_left.max(zone.seconds_left(policy));
     }
+    for (node, idle) in history.drains().filter(|(node, idle)| *idle >= run.drain_idle_max(*node)).take(WAITING_MAX) {
+        status.note_stalled_drain(node, idle.as_secs() / 60);
+    }
     if survey.placement.paused {
         run.actions.clear();
         status.waiting.push("placement is paused; run `stoa placement resume`".into());
@@ -127,6 +132,13 @@ impl<'a> Run<'a> {
 
     fn is_settled(&self, node: NodeId) -> bool {
         self.history.usable_for(node).is_some_and(|usable| usable >= self.policy.settle)
+    }
+
+    /// Allows for transfers at half of the rate limit.
+    fn drain_idle_max(&self, node: NodeId) -> Duration {
+        let leaving = self.survey.groups.iter().filter(|group| group.moving.is_some_and(|of| of.from.node == node));
+        let bytes: u64 = leaving.map(|group| group.bytes).sum();
+        DRAIN_IDLE_MAX + Duration::from_secs(2 * bytes / self.policy.transfer_bytes_per_s.max(1))
     }
 
     fn review_nodes(&mut self) {

@@ -5,7 +5,7 @@ use stoa_cluster::planner::{History, check_drain};
 use stoa_cluster::repartitions::Repartitioning;
 use stoa_protocol::NodeId;
 use stoa_protocol::health::{Cause, Fault};
-use stoa_protocol::message::ReplaceNode;
+use stoa_protocol::message::{MoveStep, ReplaceNode};
 use stoa_protocol::placement::LifecycleRequest::{Drain, Pause, Resume, Undrain};
 use stoa_protocol::placement::{MoveReason, NodeState};
 use stoa_protocol::repartition::RepartitionRequest;
@@ -113,6 +113,24 @@ fn nothing_moves_while_a_zone_is_down() {
         waiting.contains("cannot leave node 1 until node 3 is healthy") && waiting.contains("in zone c"),
         "{waiting}"
     );
+}
+
+#[test]
+fn a_drain_is_reported_while_no_replica_leaves() {
+    let mut model = Model::new(6, 6);
+    (model.policy.moves_per_node, model.policy.transfer_bytes_per_s) = (1, MIB);
+    model.request(Drain, 1).unwrap();
+    // The metadata replica moves first. The next one has 100 MiB, and gets another 200 s.
+    for (steps, minutes) in [(30, 5), (50, 8)] {
+        (0..steps).for_each(|_| assert_eq!(model.plan().status.stalled_drains().count(), 0));
+        assert_eq!(
+            model.plan().status.waiting[0],
+            format!("the drain of node 1 has made no progress for {minutes} min")
+        );
+        model.advance(&[MoveStep::CaughtUp, MoveStep::Switched]);
+    }
+    model.settle();
+    (0..40).for_each(|_| assert_eq!(model.plan().status.stalled_drains().count(), 0));
 }
 
 #[test]

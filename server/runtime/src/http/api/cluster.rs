@@ -133,6 +133,12 @@ pub(super) async fn get_cluster(door: State<Arc<Door>>, asker: Asker) -> Answer<
         what: format!("The cluster is unhealthy: {problem}."),
         advice: "Do not stop a node until `stoa node can-stop` allows it.".into(),
     }));
+    let planners = overview.health.iter().filter_map(|health| health.planner.as_ref());
+    findings.extend(planners.flat_map(|planner| planner.stalled_drains()).map(|drain| Finding {
+        critical: false,
+        what: format!("Placement is stalled: {drain}."),
+        advice: "Check `stoa placement status` for the reason, or cancel the drain with `stoa node undrain`.".into(),
+    }));
     findings.sort_by_key(|finding| !finding.critical);
     Ok(Json(Cluster {
         name: door.config.cluster_name.clone(),
