@@ -11,7 +11,7 @@ use stoa_erasure::{Erasure, ErasureError, KEYS_MAX, Request, Status, by_ids};
 use stoa_protocol::ErrorCode;
 use stoa_protocol::erasure_status::{ErasureQuery, STATUS_PAGE_MAX};
 use stoa_protocol::key::encode_key;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Answer;
@@ -21,7 +21,10 @@ use crate::http::problem::Problem;
 use crate::http::visitors::Asker;
 
 /// Erasures that a process runs at a time. Each holds its keys in memory, and can outlive its request.
-static RUNNING: Semaphore = Semaphore::const_new(32);
+const RUNNING_MAX: usize = 32;
+static RUNNING: Semaphore = Semaphore::const_new(RUNNING_MAX);
+/// How long a request waits for one of them to finish.
+const PERMIT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a response waits for the online rows to be deleted.
 const ROWS_WAIT: Duration = Duration::from_secs(3);
 
@@ -118,7 +121,7 @@ pub(super) async fn request_erasure(asker: Asker, sent: Sent) -> Result<Response
     let id = stoa_erasure::new_id();
     // This fails in a cluster that is too old to finish the erasure.
     asker.client.erasure_statuses(&by_ids(vec![id])).await?;
-    let permit = RUNNING.acquire().await.expect("it is never closed");
+    let permit = admit(&RUNNING, asker.call.left(Duration::MAX)?).await?;
     let mut task = stoa_env::spawn("erasure", async move {
         let (_permit, keys) = (permit, Vec::from_iter(distinct));
         erasure.submit(id, &keys).await
@@ -135,6 +138,18 @@ pub(super) async fn request_erasure(asker: Asker, sent: Sent) -> Result<Response
         }
     }
     Ok((StatusCode::ACCEPTED, Json(Status::get(&asker.client, id).await?)).into_response())
+}
+
+/// Leaves at least half of the caller's time for the erasure, or for a retry on another node.
+async fn admit(running: &Semaphore, left: Duration) -> Result<SemaphorePermit<'_>, Problem> {
+    let Ok(permit) = tokio::time::timeout(PERMIT_WAIT_MAX.min(left / 2), running.acquire()).await else {
+        let message =
+            format!("this node is already running {RUNNING_MAX} erasures; nothing was erased, so retry later");
+        let mut problem = Problem::new(ErrorCode::Overloaded, message);
+        problem.may_have_written = Some(false);
+        return Err(problem);
+    };
+    Ok(permit.expect("it is never closed"))
 }
 
 /// List erasures
@@ -166,5 +181,20 @@ impl From<ErasureError> for Problem {
                 error.to_string().replace("--include", "`include` with").replace("--exclude", "`exclude` with"),
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_erasure_without_a_permit_is_refused_and_can_be_retried() {
+        let (running, left) = (Semaphore::new(1), Duration::from_millis(2));
+        let first = admit(&running, left).await;
+        let Err(refusal) = admit(&running, left).await else { panic!("both were admitted") };
+        assert_eq!((refusal.error.code, refusal.may_have_written), (ErrorCode::Overloaded, Some(false)));
+        drop(first);
+        assert!(admit(&running, left).await.is_ok());
     }
 }
