@@ -69,7 +69,7 @@ pub(crate) struct Inner<T> {
 
 impl<T: Transport> Client<T> {
     /// Makes first contact through any of `seeds` and fetches the map. Replicas in `zone` are read first; a name that no
-    /// node has is allowed. Runs on the tokio runtime around it.
+    /// node has gets a [warning](Self::zone_warning). Runs on the tokio runtime around it.
     ///
     /// # Errors
     /// [`ConnectError`] if no seed answers within [`CONNECT_DEADLINE`], or one refuses for good.
@@ -110,8 +110,13 @@ impl<T: Transport> Client<T> {
         entropy: Arc<dyn Entropy>,
         bounds: Bounds,
     ) -> Result<Self, ConnectError> {
-        let map = first_contact(&transport, &seeds, &caller, &*clock, &*entropy).await?;
-        Ok(Self::start(Shared::new(transport, clock, entropy, watch::Sender::new(caller), zone, map, bounds), seeds))
+        let (map, zone) = first_contact(&transport, &seeds, zone, &caller, &*clock, &*entropy).await?;
+        let shared = Shared::new(transport, clock, entropy, watch::Sender::new(caller), zone, map, bounds);
+        let client = Self::start(shared, seeds);
+        if let Some(warning) = client.zone_warning() {
+            tracing::warn!("{warning}");
+        }
+        Ok(client)
     }
 
     pub(crate) fn start(shared: Shared<T>, seeds: Vec<Address>) -> Self {
@@ -138,7 +143,7 @@ impl<T: Transport> Client<T> {
         let (transport, clock, entropy) = (of.transport.clone(), of.clock.clone(), of.entropy.clone());
         let map = ClusterMap::clone(&self.map());
         Self::start(
-            Shared::new(transport, clock, entropy, of.caller.clone(), &of.zone, map, Bounds::default()),
+            Shared::new(transport, clock, entropy, of.caller.clone(), of.zone.clone(), map, Bounds::default()),
             Vec::new(),
         )
     }

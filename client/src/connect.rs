@@ -49,7 +49,7 @@ impl Client<QuicTransport> {
     /// let file = |name: &str| Path::new("certs").join(name);
     /// let now = RealClock.wall();
     /// let me = Credentials::from_pem_files(&file("ca.pem"), &file("ranker.pem"), &file("ranker.key"), now)?;
-    /// let client = Client::connect(vec!["10.0.0.1:7400".parse()?], "zone-a", "shop", me).await?;
+    /// let client = Client::connect(vec!["10.0.0.1:7400".parse()?], "eu-north-1a", "shop", me).await?;
     /// # Ok(()) }
     /// ```
     ///

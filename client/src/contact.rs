@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use bytes::Bytes;
 use stoa_env::{Address, Clock, Entropy, Peer, Transport};
 use stoa_protocol::message::{Caller, Empty, Kind, encode_request};
 use stoa_protocol::{ClusterId, ClusterMap, ErrorClass, MapVersion, Wire};
@@ -12,6 +13,7 @@ use crate::error::{CallError, ConnectError};
 use crate::exchange::{Ask, exchange};
 use crate::retry::Backoff;
 use crate::shared::Shared;
+use crate::zone::CallerZone;
 
 /// Between two looks at whether any node is left.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -20,10 +22,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) async fn first_contact<T: Transport>(
     transport: &T,
     seeds: &[Address],
+    zone: &str,
     caller: &Caller,
     clock: &dyn Clock,
     entropy: &dyn Entropy,
-) -> Result<ClusterMap, ConnectError> {
+) -> Result<(ClusterMap, CallerZone), ConnectError> {
     if seeds.is_empty() {
         return Err(ConnectError::NoSeeds);
     }
@@ -54,8 +57,13 @@ pub(crate) async fn first_contact<T: Transport>(
                 if !tried.contains(&addr) {
                     tried.push(addr);
                 }
-                match ask_for_map(transport, addr, caller, entropy, limit).await {
-                    Ok(map) => return Ok(map),
+                let contact = async {
+                    let map = ask_for_map(transport, addr, caller, entropy, limit).await?;
+                    let zone = CallerZone::resolve(zone, &map, transport, addr, caller, entropy).await?;
+                    Ok::<_, CallError>((map, zone))
+                };
+                match contact.await {
+                    Ok(found) => return Ok(found),
                     Err(error) if error.class() == ErrorClass::Reject => return Err(ConnectError::Refused(error)),
                     // That our own time has run out says less than what was heard before.
                     Err(_) if last.is_some() && clock.boot() >= deadline => {}
@@ -83,6 +91,18 @@ pub(crate) async fn ask_for_map<T: Transport>(
     entropy: &dyn Entropy,
     limit: Duration,
 ) -> Result<ClusterMap, CallError> {
+    let (cluster, body) = send_map_request(transport, addr, &encode_request(caller, &Empty), entropy, limit).await?;
+    check_map(addr, cluster, &body)
+}
+
+/// Returns the cluster that responded, and the body of its response.
+pub(crate) async fn send_map_request<T: Transport>(
+    transport: &T,
+    addr: SocketAddr,
+    body: &[u8],
+    entropy: &dyn Entropy,
+    limit: Duration,
+) -> Result<(ClusterId, Bytes), CallError> {
     let ask = Ask {
         kind: Kind::Map.into(),
         request_id: entropy.next_u64(),
@@ -90,10 +110,9 @@ pub(crate) async fn ask_for_map<T: Transport>(
         map_version: MapVersion(0),
         remaining: None,
     };
-    let body = encode_request(caller, &Empty);
     let (header, body) =
-        exchange(transport, Peer { addr, node: None }, ask, body[..].into(), limit, &mut Default::default()).await?;
-    check_map(addr, header.cluster, &body)
+        exchange(transport, Peer { addr, node: None }, ask, body.into(), limit, &mut Default::default()).await?;
+    Ok((header.cluster, body))
 }
 
 /// A map from the wire: of the cluster that its frame names, and with a node at all.

@@ -141,6 +141,7 @@ mod timeline;
 mod turns;
 pub mod view;
 pub mod writer;
+mod zone;
 
 pub use answer::{Column, ValueStatus, ViewAnswer};
 pub use buffered_writer::{BufferStatus, BufferedWriter};

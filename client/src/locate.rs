@@ -17,6 +17,7 @@ use crate::contact::ask_for_map;
 use crate::error::{AdminError, CallError};
 use crate::shared::Shared;
 use crate::writer::nobody_asked;
+use crate::zone::CallerZone;
 
 /// How long another cluster's nodes get to respond. They are all asked at once.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -218,9 +219,11 @@ impl<T: Transport> Client<T> {
             known.inner.shared.take_first_map(seed, map).await;
             return Ok(known);
         }
+        let caller = shared.clusters.owner.borrow().clone();
+        let zone =
+            CallerZone::resolve(&shared.zone.given, &map, &transport, seed.addr, &caller, &*shared.entropy).await?;
         let (clock, entropy, owner) = (shared.clock.clone(), shared.entropy.clone(), shared.clusters.owner.clone());
-        let new =
-            Self::start(Shared::new(transport, clock, entropy, owner, &shared.zone, map, Bounds::default()), seeds);
+        let new = Self::start(Shared::new(transport, clock, entropy, owner, zone, map, Bounds::default()), seeds);
         let other = shared.clusters.lock().connected.entry(cluster.id).or_insert(new.inner).clone();
         Ok(self.through(&other, Some(self.inner.clone())))
     }

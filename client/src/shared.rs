@@ -29,6 +29,7 @@ use crate::peers::{PeerFailure, Peers};
 use crate::retry::CALL_ATTEMPTS_MAX;
 use crate::routes::Routes;
 use crate::timeline::{Basis, KnownTimelines, is_leap};
+use crate::zone::CallerZone;
 
 /// Reads of one client that are under way. A connection carries 256 at a time, and others wait for it: at a millisecond
 /// each, 12,800 have their turn within the default deadline of 50 ms, and what is beyond would only be late. More are
@@ -68,7 +69,7 @@ pub(crate) struct Common<T> {
     pub(crate) cluster: ClusterId,
     pub(crate) clusters: Clusters<T>,
     pub(crate) timelines: KnownTimelines,
-    pub(crate) zone: String,
+    pub(crate) zone: CallerZone,
     salt: u64,
     routes: watch::Sender<Arc<Routes>>,
     nodes: Mutex<NodesState>,
@@ -136,7 +137,7 @@ impl<T: Transport> Shared<T> {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
         caller: watch::Sender<Caller>,
-        zone: &str,
+        zone: CallerZone,
         map: ClusterMap,
         bounds: Bounds,
     ) -> Self {
@@ -144,10 +145,10 @@ impl<T: Transport> Shared<T> {
         let common = Common {
             cluster: map.cluster,
             clusters: Clusters::new(caller.clone()),
-            routes: watch::Sender::new(Arc::new(Routes::new(map, zone, salt))),
+            routes: watch::Sender::new(Arc::new(Routes::new(map, &zone.resolved, salt))),
             next_request: AtomicU64::new(entropy.next_u64()),
             timelines: KnownTimelines::default(),
-            zone: zone.to_owned(),
+            zone,
             nodes: Mutex::default(),
             leaders: Mutex::default(),
             patience: Patience::default(),
@@ -369,7 +370,7 @@ impl<T: Transport> Shared<T> {
         if map.cluster != self.cluster {
             return;
         }
-        let new = Arc::new(Routes::new(map, &self.zone, self.salt));
+        let new = Arc::new(Routes::new(map, &self.zone.resolved, self.salt));
         // Compared under the lock: two fetches may end in either order.
         let taken = self.routes.send_if_modified(|present| {
             let newer = new.map().version > present.map().version;
@@ -394,7 +395,7 @@ impl<T: Transport> Shared<T> {
         self.root_silent.store(0, Ordering::Relaxed);
         self.nodes().peers.retain(|node| map.node(node).is_some());
         self.leaders().clear();
-        self.routes.send_replace(Arc::new(Routes::new(map, &self.zone, self.salt)));
+        self.routes.send_replace(Arc::new(Routes::new(map, &self.zone.resolved, self.salt)));
     }
 
     /// The last known leader of each partition. Bounded by the partitions of the map.

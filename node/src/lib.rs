@@ -41,6 +41,7 @@ use stoa_env::{BootTime, Bounded, Bounds, Channel, Clock, Disk, Entropy, Gauge, 
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX, WRITER_SESSIONS_MAX};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::LogHeight;
+use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId};
 use stoa_raft::root::RootState;
 use stoa_raft::wal::{RecoveredGroup, Wal, WalIdentity, WalOptions};
@@ -413,6 +414,8 @@ pub struct Node<D: Disk, T: Transport> {
     pub metrics: metrics::Metrics,
     /// Where spans go, if anywhere.
     pub spans: OnceLock<SpanSink>,
+    /// Other names for the zones, which clients ask for. Set them before the node serves.
+    pub zone_aliases: OnceLock<ZoneAliases>,
     pub(crate) audit: Audit<D>,
     pub(crate) fatal: watch::Sender<Option<String>>,
     tasks: TaskGroup,
@@ -533,6 +536,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             gate,
             metrics: metrics::Metrics::default(),
             spans: OnceLock::new(),
+            zone_aliases: OnceLock::new(),
             audit: Audit::default(),
             fatal: watch::Sender::new(None),
             tasks: TaskGroup::new(),

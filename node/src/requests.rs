@@ -733,7 +733,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let mut message = "the cluster has not been formed yet: not all initial members are connected, or fewer than \
              bootstrap.nodes nodes have joined"
             .to_owned();
-        if let Some(trouble) = self.neighbours.trouble() {
+        if let Some(trouble) = self.neighbours.trouble().or_else(|| self.udp_fault().map(|fault| fault.detail)) {
             message += &format!("; {trouble}");
         }
         Err(ErrorBody { retry_after_ms: 100, ..ErrorBody::new(ErrorCode::NotFormed, message) })

@@ -96,6 +96,7 @@ pub mod value;
 pub mod versions;
 pub mod view;
 pub mod widen;
+pub mod zone;
 
 pub use batch::{BatchColumn, BatchSize, ColumnValues, RowBatch, RowBatchBuilder, RowOp};
 pub use catalog::{Entity, FeatureGroup, FeatureView, KeyColumn, OnExpired, Ttl};

@@ -77,6 +77,10 @@ impl Connection {
         Ok(Self { client: client.into(), engine: engine.into() })
     }
 
+    fn zone_warning(&self) -> Option<String> {
+        self.client.zone_warning()
+    }
+
     fn set_token(&self, token: &str) {
         self.client.set_token(token);
     }

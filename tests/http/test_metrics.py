@@ -141,7 +141,7 @@ def test_the_runbook_explains_every_fault_cause(served: str) -> None:
     explained = re.findall(r"^\| `(\w+)` \| .+ \| .+ \|$", (REPOSITORY / RUNBOOK).read_text(), re.MULTILINE)
     exported = {labels["cause"] for name, labels, _ in samples(served) if name == "stoa_node_fault"}
     # A node cannot detect these three in itself.
-    assert set(explained) == exported | {"unreachable", "network", "other"}
+    assert set(explained) == exported | {"unreachable", "other"}
 
 
 def test_every_query_of_the_dashboard_parses(tmp_path):

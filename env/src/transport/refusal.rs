@@ -20,9 +20,12 @@ impl Refusal {
 
     pub fn reason(self) -> &'static str {
         match self {
-            Self::Limit => "the node has too many client connections; raise `connections.native_max`",
+            Self::Limit => {
+                "the node has too many client connections; raise `connections.native_max` and restart the node"
+            }
             Self::OpenFiles => {
-                "the node has too many TCP connections; raise its open file limit (LimitNOFILE, ulimit -n)"
+                "the node has too many TCP connections; raise its open file limit (LimitNOFILE, ulimit -n) and \
+                 restart the node"
             }
         }
     }

@@ -8,11 +8,15 @@ pub(crate) mod monitor;
 mod report;
 mod status;
 pub(crate) mod survey;
+mod udp;
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use stoa_env::BootTime;
+use stoa_protocol::NodeId;
 use stoa_protocol::health::{ClusterHealth, ClusterSummary, Load};
 
 /// What the health checks share.
@@ -23,6 +27,8 @@ pub(crate) struct Health {
     log_wait: Mutex<Option<([u64; 2], BootTime)>>,
     load: Mutex<Load>,
     hydration: Mutex<hydration::Progress>,
+    /// Peers that answer on TCP but not on UDP.
+    tcp_only: Mutex<BTreeMap<NodeId, SocketAddr>>,
     stopping: AtomicBool,
     /// The metadata leader's latest summary, and when it arrived.
     summary: Mutex<Option<(ClusterSummary, BootTime)>>,

@@ -31,6 +31,8 @@ const TOLERATED: Duration = Duration::from_secs(4);
 pub(super) struct Findings {
     pub replicas: BTreeMap<(PartitionId, ReplicaId), Finding>,
     pub unreachable: Vec<NodeId>,
+    /// Those, and the metadata nodes that do not answer, which are known before the cluster has formed.
+    pub silent: BTreeSet<NodeId>,
     /// False until peers have been probed: an empty `unreachable` says nothing before that.
     pub probed: bool,
     /// Why the metadata may be out of date.
@@ -89,8 +91,8 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
         let reaches_all = findings.unreachable.is_empty();
         *lock(&node.health.findings) = findings;
         let mut faults = node.faults();
-        // A node with a wrong clock still serves, so it can stand in for a peer.
-        let healthy = faults.iter().all(|fault| fault.is_clock_skew());
+        // A node with a wrong clock or a blocked link still serves, so it can stand in for a peer.
+        let healthy = faults.iter().all(|fault| fault.is_clock_skew() || fault.cause == Cause::Network);
         lock(&node.health.findings).healthy = healthy;
 
         faults.retain(|fault| {
@@ -173,8 +175,10 @@ impl Monitor {
         self.heard.extend(answers.keys().map(|peer| (*peer, now)));
         self.heard.retain(|_, at| now.since(*at) < TOLERATED);
         let silent = self.shared.1.keys().filter(|peer| !self.heard.contains_key(peer) && !planted!(IgnoreBrokenLinks));
+        let needed = self.shared.1.keys().copied().chain(node.root_nodes());
         let mut findings = Findings {
             unreachable: silent.copied().collect(),
+            silent: needed.filter(|peer| *peer != node.info.id && !self.heard.contains_key(peer)).collect(),
             probed: !self.shared.1.is_empty(),
             stale_metadata: self.check_metadata(node, answers),
             has_healthy_peer: answers.values().any(|(_, answer)| answer.healthy),

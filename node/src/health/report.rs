@@ -43,6 +43,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
         faults.extend(self.metadata_fault());
         faults.extend(self.clock_fault());
+        faults.extend(self.udp_fault());
         faults.sort_by_key(|fault| fault.cause);
         faults
     }
@@ -150,7 +151,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
             None => (Cause::NotJoined, "it has not joined the cluster"),
         };
-        Some(Fault::new(cause, detail))
+        let udp = self.udp_fault().map(|fault| format!("; {fault}")).unwrap_or_default();
+        Some(Fault::new(cause, format!("{detail}{udp}")))
     }
 
     /// One fault per cause, over the voters assigned to this node. An incoming replica is expected to be behind.

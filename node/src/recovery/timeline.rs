@@ -15,6 +15,7 @@ use stoa_protocol::operations::Right;
 use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
 use stoa_protocol::timeline::{SKIPPED_VERSIONS_MIN, TIMELINES, TimelineId, Verdict, WANTS_TIMELINES};
 use stoa_protocol::versions::{FIRST_VERSION, GENERATIONS_VERSION};
+use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, PartitionId, Wire};
 use stoa_raft::root::{RootCommand, RootState};
 use stoa_raft::wal::RecoveredGroup;
@@ -171,6 +172,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub(crate) fn answer_map(&self, state: &RootState, asked: &TaggedFields) -> Result<Vec<u8>, ErrorBody> {
         let (mut answer, mut fields) = (self.formed_map(state)?.to_bytes(), TaggedFields::default());
         fields.set(TIMELINES, asked.value(WANTS_TIMELINES)?.map(|Empty| state.timelines()).as_ref());
+        fields.set(ZONE_ALIASES, asked.value(WANTS_ZONE_ALIASES)?.and(self.zone_aliases.get()));
         fields.put(&mut answer);
         Ok(answer)
     }

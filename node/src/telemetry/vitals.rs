@@ -120,8 +120,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let (faults, placement) = (self.faults(), self.state().placement());
         gauges.one("stoa_node_healthy", "1 if this node has no faults, otherwise 0.", faults.is_empty().into());
         // Only an observer of several nodes can tell the others.
-        let local =
-            Cause::ALL.iter().filter(|cause| !matches!(cause, Cause::Unreachable | Cause::Network | Cause::Other));
+        let local = Cause::ALL.iter().filter(|cause| !matches!(cause, Cause::Unreachable | Cause::Other));
         let names = local.map(|cause| cause.name()).chain([Fault::CLOCK_SKEW]);
         let present = names.map(|name| (name, faults.iter().any(|fault| fault.name() == name).into()));
         gauges.by("cause", "stoa_node_fault", "1 while this node is unhealthy for this cause, otherwise 0.", present);

@@ -2,6 +2,7 @@
 
 import json
 import os
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from operator import methodcaller
@@ -70,7 +71,8 @@ class Client:
 
     def __init__(self, settings: Settings) -> None:
         self._link = Link(settings)
-        self._link.connection()
+        if warning := self._link.connection().zone_warning():
+            warnings.warn(warning, stacklevel=3)
 
     @property
     def seeds(self) -> list[str]:

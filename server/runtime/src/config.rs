@@ -25,6 +25,7 @@ mod placement;
 mod scaling;
 mod tls;
 mod variables;
+mod zone_aliases;
 
 use std::fs::File;
 use std::io::Read;
@@ -38,6 +39,7 @@ use stoa_protocol::codec::{DecodeError, check_name};
 use stoa_protocol::limits::SET_PARTITIONS_MAX;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::zone::stored_name;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{RaftTiming, TimingError};
 
@@ -534,8 +536,14 @@ impl Config {
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(error.to_string()))?;
         let invalid = |problem| ConfigError::Invalid { path: path.to_owned(), problem };
         let scaling = file.scaling().map_err(malformed)?;
-        let added =
-            AddedConfig { connections: file.connections, erasure: file.erasure, background: file.background, scaling };
+        let zone_aliases = zone_aliases::from_env().map_err(malformed)?;
+        let added = AddedConfig {
+            connections: file.connections,
+            erasure: file.erasure,
+            background: file.background,
+            scaling,
+            zone_aliases,
+        };
         let config = file.resolve(base).map_err(invalid)?;
         config.check().and_then(|()| added.check()).map_err(invalid)?;
         Ok((config, added))
@@ -734,14 +742,17 @@ impl ConfigFile {
         let cluster = ClusterId::parse(&self.cluster.id)
             .filter(|_| self.cluster.id.bytes().all(|b| b.is_ascii_hexdigit()))
             .ok_or(ConfigProblem::ClusterId { given: self.cluster.id })?;
-        let member =
-            |member: RootFile| RootMember { node: NodeId(member.node), zone: member.zone, addr: member.addr.0 };
+        let member = |member: RootFile| RootMember {
+            node: NodeId(member.node),
+            zone: stored_name(&member.zone),
+            addr: member.addr.0,
+        };
         Ok(Config {
             cluster_name: self.cluster.name,
             cluster,
             version_max: self.cluster.version_max.unwrap_or(SPOKEN_VERSIONS.1),
             node: NodeId(self.node),
-            zone: self.zone,
+            zone: stored_name(&self.zone),
             pool: self.pool.unwrap_or_else(|| SHARED_POOL.to_owned()),
             listen: self.listen.0,
             advertise: self.advertise.map_or_else(|| self.listen.0.into(), |called| called.0),

@@ -1,6 +1,7 @@
 //! Settings that are not in [`Config`](super::Config), because another field would break programs that construct it.
 
 use serde::Deserialize;
+use stoa_protocol::zone::ZoneAliases;
 
 use super::{ConfigProblem, check_range};
 
@@ -10,6 +11,7 @@ pub(crate) struct AddedConfig {
     pub erasure: ErasureConfig,
     pub background: BackgroundConfig,
     pub scaling: stoa_node::Scaling,
+    pub zone_aliases: ZoneAliases,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]

@@ -15,6 +15,7 @@ use stoa_env::{
 };
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::Caller;
+use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
 use stoa_raft::root::RootState;
 use tokio::runtime::Handle;
@@ -45,6 +46,7 @@ pub(super) trait Host: Send + Sync {
     fn wait_for_time(&self, limit: Duration) -> BoxFuture<'_, Result<i64, ErrorBody>>;
     fn metrics(&self) -> BoxFuture<'_, Vec<MetricFamily>>;
     fn spans(&self) -> Option<&SpanSink>;
+    fn zone_aliases(&self) -> Option<&ZoneAliases>;
 }
 
 impl<T: Transport> Host for Node<RealDisk, T> {
@@ -95,6 +97,10 @@ impl<T: Transport> Host for Node<RealDisk, T> {
 
     fn count_shed_read(&self) {
         self.metrics.refused(ErrorCode::Overloaded);
+    }
+
+    fn zone_aliases(&self) -> Option<&ZoneAliases> {
+        self.zone_aliases.get()
     }
 
     fn lack(&self) -> Option<String> {

@@ -8,6 +8,7 @@
 //! - [`federation`]: other clusters, and the federation agent.
 //! - [`drift`]: periodic comparisons with training sets.
 //! - [`names`]: where this node and its neighbours are.
+//! - [`udp`]: peers that answer on TCP only.
 //! - [`memory`]: what the process has, and may have.
 //! - [`load`]: its traffic and CPU use.
 //! - [`code`]: the program's pages stay in memory.
@@ -31,6 +32,7 @@ mod memory;
 mod names;
 mod telemetry;
 mod transport;
+mod udp;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,6 +136,7 @@ impl RealNode {
         if let Some(spans) = spans {
             node.spans.get_or_init(|| spans);
         }
+        node.zone_aliases.get_or_init(|| added.zone_aliases.clone());
         transport.serve_with(node.clone(), config.client_certificates);
         port.iter().try_for_each(|port| port.serve(node.clone(), transport.clone()))?;
         upkeep.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
@@ -142,6 +145,7 @@ impl RealNode {
         upkeep.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
         upkeep.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
         upkeep.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
+        upkeep.spawn("detect blocked UDP", udp::watch(Arc::downgrade(&node), config.cluster, certificates.watch()));
         upkeep.spawn("renew certificates", certificates.renew(transport.clone()));
         upkeep.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
         upkeep.spawn("look up names", names::watch(Arc::downgrade(&node), config.clone()));

@@ -1,5 +1,6 @@
 //! Node discovery for HTTP clients. Every client polls it, so it uses only this node's copy of the metadata.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -19,6 +20,8 @@ pub struct Endpoints {
     caller: String,
     /// The nodes that are not draining, drained or lost.
     nodes: Vec<Endpoint>,
+    /// The zone of each alias in `STOA_ZONE_ALIASES`. Both have underscores in place of hyphens.
+    zone_aliases: BTreeMap<String, String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -52,5 +55,7 @@ pub(super) async fn list_endpoints(State(door): State<Arc<Door>>, asker: Asker) 
             instance: instance(state.map.cluster, node.id),
         })
         .collect();
-    Ok(Json(Endpoints { caller: asker.who.to_string(), nodes }))
+    let aliases = asker.inside().host().zone_aliases();
+    let zone_aliases = aliases.map(|aliases| aliases.pairs.iter().cloned().collect()).unwrap_or_default();
+    Ok(Json(Endpoints { caller: asker.who.to_string(), nodes, zone_aliases }))
 }

@@ -26,6 +26,8 @@ final class Discovery {
 
     private record Endpoint(URI url, String zone, String instance, String caller) {}
 
+    private record Listed(List<Endpoint> endpoints, Map<String, String> zoneAliases) {}
+
     private static final class Candidate {
         /** It has identified itself as the listed node, and accepted the credentials. */
         volatile boolean verified;
@@ -48,7 +50,9 @@ final class Discovery {
     private final boolean requiresTls;
     private volatile Map<Endpoint, Candidate> candidates = Map.of();
     private volatile List<URI> inUse = List.of();
+    private volatile Set<String> nearZones;
     private boolean hasResponded;
+    private boolean hasWarned;
 
     Discovery(Transport transport, Options options, Nodes nodes, Credentials credentials) {
         this.transport = transport;
@@ -58,7 +62,10 @@ final class Discovery {
         listing = new Call.Policy(Nodes.of(options.seeds), credentials, new HedgeBudget(1), REQUEST_NS);
         requiresTls = Stream.concat(options.seeds.stream(), options.configured.keySet().stream())
                 .anyMatch(Route::isSecure);
-        if (!options.seeds.isEmpty()) {
+        if (options.seeds.isEmpty()) {
+            matchZone(new Listed(List.of(), Map.of()));
+        } else {
+            nearZones = Zones.near(options.zone, options.configured.values(), Map.of());
             publish();
             loop.execute(this::refresh);
         }
@@ -81,12 +88,15 @@ final class Discovery {
         return ns - ThreadLocalRandom.current().nextLong(ns / 5 + 1);
     }
 
-    private CompletableFuture<Void> update(List<Endpoint> listed, Throwable error) {
+    private CompletableFuture<Void> update(Listed listed, Throwable error) {
         hasResponded |= error == null
                 || (error instanceof StoaException refusal && refusal.problem().isPresent());
         if (error == null) {
             Map<Endpoint, Candidate> next = new LinkedHashMap<>();
-            listed.forEach(endpoint -> next.put(endpoint, candidates.getOrDefault(endpoint, new Candidate())));
+            for (Endpoint endpoint : listed.endpoints) {
+                next.put(endpoint, candidates.getOrDefault(endpoint, new Candidate()));
+            }
+            matchZone(listed);
             candidates = next;
             publish();
         } else {
@@ -95,6 +105,16 @@ final class Discovery {
         return CompletableFuture.allOf(candidates.entrySet().stream()
                 .map(entry -> probe(entry.getKey(), entry.getValue()))
                 .toArray(CompletableFuture<?>[]::new));
+    }
+
+    private void matchZone(Listed listed) {
+        List<String> zones = new ArrayList<>(options.configured.values());
+        listed.endpoints.forEach(endpoint -> zones.add(endpoint.zone));
+        nearZones = Zones.near(options.zone, zones, listed.zoneAliases);
+        if (nearZones.isEmpty() && !zones.isEmpty() && !hasWarned) {
+            hasWarned = true;
+            Zones.warnUnknown(options.zone, zones);
+        }
     }
 
     private CompletableFuture<?> probe(Endpoint endpoint, Candidate candidate) {
@@ -107,7 +127,8 @@ final class Discovery {
                 .thenCompose(instance -> {
                     boolean matches = instance.equals(endpoint.instance);
                     return matches && !candidate.verified
-                            ? list(only(endpoint, listing.credentials())).thenApply(own -> own.contains(endpoint))
+                            ? list(only(endpoint, listing.credentials()))
+                                    .thenApply(own -> own.endpoints.contains(endpoint))
                             : CompletableFuture.completedFuture(matches);
                 })
                 .whenComplete((verified, error) -> conclude(endpoint, candidate, verified, error));
@@ -128,11 +149,11 @@ final class Discovery {
         List<URI> near = new ArrayList<>(), far = new ArrayList<>(), unready = new ArrayList<>();
         candidates.forEach((endpoint, candidate) -> {
             if (candidate.verified) {
-                (!candidate.ready ? unready : endpoint.zone.equals(options.zone) ? near : far).add(endpoint.url);
+                (!candidate.ready ? unready : nearZones.contains(endpoint.zone) ? near : far).add(endpoint.url);
             }
         });
         List<URI> ready = Stream.concat(near.stream(), far.stream()).toList();
-        options.configured.forEach((url, zone) -> (zone.equals(options.zone) ? near : far).add(url));
+        options.configured.forEach((url, zone) -> (nearZones.contains(zone) ? near : far).add(url));
         List<URI> seeds =
                 options.seeds.stream().filter(seed -> !unready.contains(seed)).toList();
         // A few reachable nodes must not take all the traffic that a load balancer would spread.
@@ -143,11 +164,11 @@ final class Discovery {
         inUse = ready;
     }
 
-    private CompletableFuture<List<Endpoint>> list(Call.Policy from) {
+    private CompletableFuture<Listed> list(Call.Policy from) {
         return call(from, Request.get("v1/cluster/endpoints", this::parse));
     }
 
-    private List<Endpoint> parse(Response response) throws IOException {
+    private Listed parse(Response response) throws IOException {
         JsonNode body = Json.parseOrMissing(response.copyBody());
         if (!body.path("nodes").isArray()) {
             throw new IOException("the response is not a list of nodes");
@@ -166,7 +187,11 @@ final class Discovery {
                         body.path("caller").asText()));
             }
         }
-        return listed;
+        Map<String, String> aliases = new LinkedHashMap<>();
+        for (var alias : body.path("zone_aliases").properties()) {
+            aliases.put(alias.getKey(), alias.getValue().asText());
+        }
+        return new Listed(listed, aliases);
     }
 
     private <T> CompletableFuture<T> call(Call.Policy policy, Request<T> request) {

@@ -23,7 +23,8 @@ final class Nodes {
 
     Nodes(Map<URI, String> zones, String own, Duration avoidFor, LongSupplier nowNs) {
         List<URI> near = new ArrayList<>(), far = new ArrayList<>();
-        zones.forEach((node, zone) -> (zone.equals(own) ? near : far).add(node));
+        Set<String> nearZones = Zones.near(own, zones.values(), Map.of());
+        zones.forEach((node, zone) -> (nearZones.contains(zone) ? near : far).add(node));
         this.tiers = List.of(near, far);
         this.avoidNs = avoidFor.toNanos();
         this.nowNs = nowNs;

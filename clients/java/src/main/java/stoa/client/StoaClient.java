@@ -215,7 +215,7 @@ public final class StoaClient implements AutoCloseable {
             return this;
         }
 
-        /** Where the caller runs. Without it, all nodes take turns. */
+        /** Where the caller runs, such as {@code eu-north-1a}. Without it, all nodes take turns. */
         public Builder zone(String zone) {
             this.zone = zone;
             return this;

@@ -10,6 +10,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.logging.Logger;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -18,6 +20,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 class DiscoveryTest extends MockFixture {
     private final Map<MockNode, String> listed = new ConcurrentHashMap<>();
     private final Set<String> unready = ConcurrentHashMap.newKeySet();
+    private final Map<String, String> aliases = new ConcurrentHashMap<>();
 
     @Test
     void readsPreferTheZoneAndFollowTheClusterWithoutTheSeed() throws Exception {
@@ -31,6 +34,42 @@ class DiscoveryTest extends MockFixture {
         assertRouting(client, near, far);
         listed.remove(near);
         assertRouting(client, member("a2"), far);
+    }
+
+    @Test
+    void aCloudZoneMatchesByItsLetterUnlessTheNodesHaveAliases() throws Exception {
+        MockNode b = member("b1"), c = member("c1");
+        builder.zone("ap-northeast-1c");
+        StoaClient client = discover(b.url());
+        assertRouting(client, c, b);
+        aliases.put("ap_northeast_1c", "b");
+        assertRouting(client, b, c);
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"eu-north-1b", "eu_north_1b", "b"})
+    void aCloudZoneMatchesAConfiguredNode(String zone) throws Exception {
+        node("a", MockFixture::well);
+        MockNode near = node(zone, MockFixture::well);
+        builder.zone("eu-north-1b");
+        StoaClient client = client();
+        readWell(client);
+        readWell(client);
+        assertEquals(2, near.count("POST"));
+    }
+
+    @Test
+    void anUnknownZoneGetsOneWarning() throws Exception {
+        List<String> logged = new CopyOnWriteArrayList<>();
+        Logger logger = Logger.getLogger(Reloading.LOG.getName());
+        logger.setFilter(entry -> logged.add(entry.getLevel() + " " + entry.getMessage()));
+        opened.push(() -> logger.setFilter(null));
+        MockNode node = member("a1");
+        builder.zone("eu-north-1d");
+        assertRouting(discover(node.url()), node);
+        until(() -> node.count("endpoints") >= 4);
+        logged.removeIf(line -> !line.startsWith("WARNING no node is in zone \"eu-north-1d\""));
+        assertEquals(1, logged.size());
     }
 
     @Test
@@ -120,7 +159,7 @@ class DiscoveryTest extends MockFixture {
         listed.forEach((node, id) ->
                 nodes.add(Map.of("url", node.url(), "zone", id.substring(0, 1), "pool", "shared", "instance", id)));
         return request.startsWith("GET")
-                ? MockNode.reply(200, Json.encode(Map.of("caller", "anna", "nodes", nodes)))
+                ? MockNode.reply(200, Json.encode(Map.of("caller", "anna", "nodes", nodes, "zone_aliases", aliases)))
                 : well();
     }
 }
