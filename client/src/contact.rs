@@ -59,7 +59,7 @@ pub(crate) async fn first_contact<T: Transport>(
                 }
                 let contact = async {
                     let map = ask_for_map(transport, addr, caller, entropy, limit).await?;
-                    let zone = CallerZone::resolve(zone, &map, transport, addr, caller, entropy).await?;
+                    let zone = CallerZone::resolve(zone, &map, transport, addr, caller, entropy, limit).await?;
                     Ok::<_, CallError>((map, zone))
                 };
                 match contact.await {

@@ -220,8 +220,8 @@ impl<T: Transport> Client<T> {
             return Ok(known);
         }
         let caller = shared.clusters.owner.borrow().clone();
-        let zone =
-            CallerZone::resolve(&shared.zone.given, &map, &transport, seed.addr, &caller, &*shared.entropy).await?;
+        let (given, entropy) = (&shared.zone.given, &*shared.entropy);
+        let zone = CallerZone::resolve(given, &map, &transport, seed.addr, &caller, entropy, CONNECT_LIMIT).await?;
         let (clock, entropy, owner) = (shared.clock.clone(), shared.entropy.clone(), shared.clusters.owner.clone());
         let new = Self::start(Shared::new(transport, clock, entropy, owner, zone, map, Bounds::default()), seeds);
         let other = shared.clusters.lock().connected.entry(cluster.id).or_insert(new.inner).clone();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use stoa_env::{Entropy, Transport};
 use stoa_protocol::message::{Caller, Empty, encode_request};
@@ -9,7 +10,7 @@ use stoa_protocol::tagged::Tagged;
 use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases, stored_name};
 use stoa_protocol::{ClusterMap, Wire};
 
-use crate::client::{Client, SEED_LIMIT};
+use crate::client::Client;
 use crate::contact::send_map_request;
 use crate::error::CallError;
 use crate::writer::rejects_tagged_fields;
@@ -45,6 +46,7 @@ impl CallerZone {
         seed: SocketAddr,
         caller: &Caller,
         entropy: &dyn Entropy,
+        limit: Duration,
     ) -> Result<Self, CallError> {
         let (given, name) = (given.to_owned(), stored_name(given));
         if name.is_empty() || has_zone(map, &name) {
@@ -53,7 +55,7 @@ impl CallerZone {
         let mut request = Tagged::from(Empty);
         request.fields.set(WANTS_ZONE_ALIASES, Some(&Empty));
         let body = encode_request(caller, &request);
-        let aliases = match Box::pin(send_map_request(transport, seed, &body, entropy, SEED_LIMIT)).await {
+        let aliases = match Box::pin(send_map_request(transport, seed, &body, entropy, limit)).await {
             Ok((_, body)) => Tagged::<ClusterMap>::from_bytes(&body)
                 .and_then(|response| response.fields.value(ZONE_ALIASES))
                 .map_err(|error| CallError::Unfit { from: seed, what: error.to_string() })?

@@ -140,7 +140,7 @@ def test_every_alert_links_to_its_own_runbook_section() -> None:
 def test_the_runbook_explains_every_fault_cause(served: str) -> None:
     explained = re.findall(r"^\| `(\w+)` \| .+ \| .+ \|$", (REPOSITORY / RUNBOOK).read_text(), re.MULTILINE)
     exported = {labels["cause"] for name, labels, _ in samples(served) if name == "stoa_node_fault"}
-    # A node cannot detect these three in itself.
+    # A node cannot detect these two in itself.
     assert set(explained) == exported | {"unreachable", "other"}
 
 

@@ -12,11 +12,12 @@ from .firewall import Firewall
 from .testbed import Testbed
 from .waiting import poll, until
 
+pytestmark = pytest.mark.full
+
 BLOCKED = "on TCP but not on UDP"
 
 
-@pytest.mark.parametrize("again", [False, pytest.param(True, marks=pytest.mark.full)])
-def test_blocked_udp_is_named_until_it_is_allowed(testbed: Testbed, again: bool) -> None:
+def test_blocked_udp_is_named_until_it_is_allowed(testbed: Testbed) -> None:
     cluster = testbed.cluster(start=False)
     firewalls = {node: testbed.enter_context(Firewall(cluster.addr(node))) for node in cluster.nodes}
     cluster.config["root"] = [{"node": n, "zone": "abc"[n - 1], "addr": firewalls[n].addr} for n in cluster.nodes]
@@ -33,8 +34,6 @@ def test_blocked_udp_is_named_until_it_is_allowed(testbed: Testbed, again: bool)
         firewall.allows_udp = True
     cluster.start(2, advertise=firewalls[2].addr)
     assert BLOCKED not in cluster.until_ok("status")
-    if not again:
-        return
 
     for firewall in firewalls.values():
         firewall.allows_udp = False

@@ -10,6 +10,7 @@ from .documents import CUSTOMER, ago, project, table
 from .testbed import Testbed
 
 
+@pytest.mark.full
 def test_backups_and_history_work_with_checksums(testbed: Testbed, monkeypatch: pytest.MonkeyPatch) -> None:
     testbed.enter_context(closing(Recorder(monkeypatch)))
     testbed.history = "s3://locked/history"

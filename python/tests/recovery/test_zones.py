@@ -30,7 +30,7 @@ def assert_reads_from(cluster: Cluster, zone: str, node: int) -> None:
         return keys_read(cluster, node) - before
 
     # A client avoids a stalled node for a while, but never changes its preferred zone.
-    until(served, lambda keys: keys >= 40, 30)
+    until(served, lambda keys: keys >= 40)
 
 
 def assert_zones(cluster: Cluster, zones: list[str], unknown: str) -> None:
