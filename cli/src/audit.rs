@@ -14,7 +14,7 @@ use stoa_protocol::access::{AuditChain, AuditRequest};
 
 use super::locate::warn_of_missing;
 use super::{Connect, note, say};
-use stoa_node::audit::check_line;
+use stoa_node::audit::{COPIED, COPIES, check_line};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 /// For all pages of one member.
@@ -123,10 +123,21 @@ fn unlabelled(line: &str) -> (Option<&str>, String) {
 }
 
 async fn fetch_cluster(client: &Client<QuicTransport>) -> anyhow::Result<Vec<(String, String)>> {
+    let mut all = fetch_pages(client, 0).await?;
+    // Several nodes can have a copy of a removed node's log, and so does a node that reuses its volume.
+    let mut copies = BTreeSet::from_iter(fetch_pages(client, COPIES.start).await?);
+    for record in &all {
+        copies.remove(record);
+    }
+    all.extend(copies);
+    Ok(all)
+}
+
+async fn fetch_pages(client: &Client<QuicTransport>, start: u64) -> anyhow::Result<Vec<(String, String)>> {
     let mut all = Vec::new();
     let nodes: Vec<_> = client.map().nodes.iter().map(|node| node.id).collect();
     for (node, chain) in nodes.iter().flat_map(|node| [(*node, AuditChain::Changes), (*node, AuditChain::Reads)]) {
-        let mut from = 0;
+        let mut from = start;
         loop {
             let answer = client.audit(node, &AuditRequest { chain, from }, DEADLINE).await;
             let answer = answer.with_context(|| format!("fetching audit records from node {node}"))?;
@@ -172,35 +183,81 @@ impl VerifyCommand {
 /// The node with its cluster, and which of its chains.
 type Chain = (String, String);
 
-/// The last number and hash of each chain, and what is wrong.
-fn verify(lines: &[String]) -> (BTreeMap<Chain, (u64, String)>, Vec<String>) {
-    let mut records = Vec::new();
-    let mut wrong = Vec::new();
+/// Records that each follow the one before.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Run {
+    /// The time of the first record, in whole seconds.
+    began: String,
+    first: u64,
+    last: u64,
+    last_hash: String,
+}
+
+/// The runs of each chain by their last hash.
+type Runs = BTreeMap<Chain, BTreeMap<String, Run>>;
+
+/// Also returns what is wrong.
+fn verify(lines: &[String]) -> (Runs, Vec<String>) {
+    let (mut records, mut wrong, mut removals) = (Vec::new(), Vec::new(), BTreeSet::<String>::new());
     for (at, line) in lines.iter().enumerate() {
         let (cluster, line) = unlabelled(line);
         let of_cluster = cluster.map(|cluster| format!(" of cluster {cluster}")).unwrap_or_default();
         match check_line(&line) {
             Some((record, hash, true)) => {
                 let number = |name: &str| record[name].as_u64().unwrap_or(0);
-                let prev = record["prev"].as_str().unwrap_or_default().to_owned();
-                let node = format!("{}{of_cluster}", number("node"));
-                let chain = (node, record["chain"].as_str().unwrap_or_default().to_owned());
-                records.push((chain, number("number"), prev, hash));
+                let text = |name: &str| record[name].as_str().unwrap_or_default().to_owned();
+                let chain = (format!("{}{of_cluster}", number("node")), text("chain"));
+                records.push((chain, number("number"), text("prev"), hash, format!("{:.19}", text("time"))));
+                if let Some(ends) = record["ends"].as_array().filter(|_| record["what"] == COPIED) {
+                    removals.extend(ends.iter().filter_map(Value::as_str).map(str::to_owned));
+                }
             }
             _ => wrong.push(format!("line {}: the record was changed", at + 1)),
         }
     }
     records.sort();
-    let mut chains: BTreeMap<Chain, (u64, String)> = BTreeMap::new();
-    for (chain, number, prev, hash) in records {
-        // The first one that is here may have had others before it, which are too old by now.
-        if let Some((last, known)) = chains.get(&chain)
-            && (number != last + 1 || prev != *known)
-        {
-            let (node, of) = &chain;
-            wrong.push(format!("node {node}, {of}: records are missing between {last} and {number}"));
+    let mut chains = Runs::new();
+    for (chain, number, prev, hash, time) in records {
+        let runs = chains.entry(chain.clone()).or_default();
+        if runs.contains_key(&hash) {
+            wrong.push(format!("node {}, {}: records are missing or repeated at {number}", chain.0, chain.1));
+            continue;
         }
-        chains.insert(chain, (number, hash));
+        let follows = runs.get(&prev).is_some_and(|run| run.last.checked_add(1) == Some(number));
+        let before = if follows { runs.remove(&prev) } else { None };
+        let (began, first) = before.map_or((time, number), |run| (run.began, run.first));
+        runs.insert(hash.clone(), Run { began, first, last: number, last_hash: hash });
+    }
+    for ((node, of), runs) in &chains {
+        let mut runs = Vec::from_iter(runs.values());
+        runs.sort();
+        // Records before the first run may have expired. After a removal, another node may have taken the ID.
+        for pair in runs.windows(2).filter(|pair| !removals.contains(&pair[0].last_hash)) {
+            wrong
+                .push(format!("node {node}, {of}: records are missing between {} and {}", pair[0].last, pair[1].first));
+        }
     }
     (chains, wrong)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chain_may_start_again_only_where_its_node_was_removed() {
+        // Three records of node 4, the record of their copy, and three records of a new node 4.
+        let export = include_str!("../../tests/fixtures/audit-reused-id.jsonl");
+        let lines = Vec::from_iter(export.lines().map(str::to_owned));
+        assert_eq!(verify(&lines).1, Vec::<String>::new());
+        for (at, gap) in [(1, "1 and 3"), (2, "2 and 1"), (3, "3 and 1"), (5, "1 and 3")] {
+            let mut rest = lines.clone();
+            rest.remove(at);
+            assert_eq!(verify(&rest).1, [format!("node 4, changes: records are missing between {gap}")]);
+        }
+        assert_eq!(
+            verify(&[&lines[..], &lines[1..2]].concat()).1,
+            ["node 4, changes: records are missing or repeated at 2"]
+        );
+    }
 }

@@ -81,7 +81,7 @@ impl Action {
                 let is_drained = progress.state == NodeState::Drained.name();
                 let status = report(progress, wait)?;
                 if is_drained {
-                    crate::note("its audit log does not move; run `stoa audit export` before you remove the node");
+                    crate::note("keep the node running until `stoa node remove` has copied its audit log");
                 }
                 Ok(status)
             }

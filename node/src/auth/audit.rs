@@ -10,6 +10,8 @@
 //! after it. A change is on disk before it is proposed, and a second record says so if nothing came of it. Records go when they are old, or
 //! too many; reads push out no changes.
 
+mod copies;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,6 +33,8 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use crate::Node;
 use crate::auth::gate::Admitted;
 use stoa_catalog::{write_definition, write_extensions};
+
+pub use copies::{COPIED, COPIES};
 
 /// The directories, and what records call the chains.
 const CHAINS: [(AuditChain, &str); 2] = [(AuditChain::Changes, "changes"), (AuditChain::Reads, "reads")];
@@ -94,6 +98,8 @@ struct Trail<D: Disk> {
 /// The records of a node.
 pub(crate) struct Audit<D: Disk> {
     trails: [tokio::sync::Mutex<Option<Trail<D>>>; CHAINS.len()],
+    /// Also guards the files of the copies.
+    copying: tokio::sync::Mutex<copies::Progress>,
     waiting: Mutex<Vec<Value>>,
     lost: AtomicU64,
     refusals: AtomicU64,
@@ -102,7 +108,13 @@ pub(crate) struct Audit<D: Disk> {
 impl<D: Disk> Default for Audit<D> {
     fn default() -> Self {
         let zero = AtomicU64::default;
-        Self { trails: Default::default(), waiting: Mutex::default(), lost: zero(), refusals: zero() }
+        Self {
+            trails: Default::default(),
+            copying: Default::default(),
+            waiting: Mutex::default(),
+            lost: zero(),
+            refusals: zero(),
+        }
     }
 }
 
@@ -304,6 +316,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.write_waiting().await;
         let failed =
             |error: std::io::Error| ErrorBody::new(ErrorCode::NotReady, format!("cannot read the audit log: {error}"));
+        if COPIES.contains(&asked.from) {
+            return Box::pin(self.read_audit_copy(asked)).await.map_err(failed);
+        }
         self.write_audit(asked.chain, Vec::new(), false).await.map_err(failed)?;
         let parts = {
             let trail = self.audit.trails[asked.chain as usize].lock().await;

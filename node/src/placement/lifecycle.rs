@@ -27,7 +27,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     let (state, reports) = self.survey(None).await?;
                     check_drain(&Survey::new(&state, &reports), node)?;
                 }
-                LifecycleRequest::Remove(node) => self.unblock_upgrade(node).await?,
+                LifecycleRequest::Remove(node) => {
+                    self.unblock_upgrade(node).await?;
+                    Box::pin(self.copy_audit_log(&who, node)).await?;
+                }
                 LifecycleRequest::Undrain(_) | LifecycleRequest::Pause | LifecycleRequest::Resume => {}
             }
             self.change_catalog(RootCommand::Lifecycle(request), attempt).await

@@ -1,5 +1,6 @@
 //! A node's assembly under test: whole nodes in one process, with real files and a network in memory.
 
+mod audit;
 mod catalog;
 mod cluster;
 mod cuts;
