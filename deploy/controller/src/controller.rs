@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use crate::cluster::Connection;
 use crate::kubernetes::events::Events;
 use crate::kubernetes::lease::Election;
+use crate::kubernetes::machines::Machines;
 use crate::kubernetes::{Kubernetes, describe, is_conflict};
 use crate::observation::Observation;
 use crate::plan::{self, Decision, Effect};
@@ -33,6 +34,7 @@ pub struct Controller {
     settings: String,
     election: Election,
     connection: Connection,
+    machines: Machines,
     events: Events,
     failures: BTreeMap<Key, Failure>,
     report: watch::Sender<Report>,
@@ -52,8 +54,8 @@ fn key(decision: &Decision) -> Key {
 
 impl Controller {
     pub fn new(kubernetes: Kubernetes, settings: String, pod: String, report: watch::Sender<Report>) -> Self {
-        let (connection, events, failures) = Default::default();
-        Self { kubernetes, settings, election: Election::new(pod), connection, events, failures, report }
+        let (connection, machines, events, failures) = Default::default();
+        Self { kubernetes, settings, election: Election::new(pod), connection, machines, events, failures, report }
     }
 
     pub async fn run(&mut self) {
@@ -92,10 +94,11 @@ impl Controller {
             self.report.send_modify(|report| report.warnings.clear());
             return Ok(INTERVAL);
         }
-        let seen = Observation::take(&self.kubernetes, &mut self.connection, settings).await?;
+        let seen = Observation::take(&self.kubernetes, &mut self.connection, &mut self.machines, settings).await?;
         let world = &seen.world;
         let mut decisions = plan::certificates::plan(&seen.pki, &world.settings.tls, world.now);
         decisions.extend(plan::cluster(world));
+        decisions.extend(seen.machine_error.iter().map(|why| Decision::warn("MachinesUnreadable", why)));
         let delay = self.act(&seen, &decisions, &stored.object).await?;
 
         decisions.extend(self.failures.values().map(|failure| failure.notice.clone()));

@@ -7,7 +7,8 @@ use stoa_env::{Entropy, OsEntropy};
 use stoa_protocol::placement::LifecycleRequest;
 
 use crate::cluster::Connection;
-use crate::kubernetes::Kubernetes;
+use crate::kubernetes::machines::Machines;
+use crate::kubernetes::{Kubernetes, describe};
 use crate::pki::{Authority, Holder, Pki, Subject};
 use crate::plan::Action;
 use crate::settings::Settings;
@@ -17,6 +18,8 @@ use crate::world::{Object, World};
 pub struct Observation {
     pub world: World,
     pub pki: Pki,
+    /// Why the machines cannot be read. That must not stop anything else.
+    pub machine_error: Option<String>,
     state: Object,
     trust: Object,
 }
@@ -25,6 +28,7 @@ impl Observation {
     pub async fn take(
         kubernetes: &Kubernetes,
         connection: &mut Connection,
+        machines: &mut Machines,
         settings: Settings,
     ) -> anyhow::Result<Self> {
         let invalid = |object: &Object| format!("the ConfigMap {} is invalid", object.name);
@@ -41,6 +45,10 @@ impl Observation {
             settings,
             cluster: Err("no node has started".into()),
         };
+        let machine_error = match world.settings.inspect_volumes {
+            true => machines.observe(kubernetes, &mut world.sets).await.err().map(|error| describe(&error.into())),
+            false => None,
+        };
         let pki = Pki {
             authority: (!ca.data.is_empty()).then(|| Authority::decode(&ca.data).map_err(|error| format!("{error:#}"))),
             ca_secret: ca.object,
@@ -56,7 +64,7 @@ impl Observation {
                 None => Err("the admin certificate has not been issued".into()),
             };
         }
-        Ok(Self { world, pki, state: state.object, trust: trust.object })
+        Ok(Self { world, pki, machine_error, state: state.object, trust: trust.object })
     }
 
     pub async fn apply(

@@ -22,6 +22,19 @@ pub struct Settings {
     pub pools: BTreeMap<String, Pool>,
     /// Whether the service account may read persistent volumes and machines.
     pub inspect_volumes: bool,
+    #[serde(default)]
+    pub zone_separation: Separation,
+}
+
+/// What the pods of different zones must not share.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Separation {
+    /// Also with an earlier chart, which has no value to turn the warning off.
+    #[default]
+    None,
+    Machine,
+    AvailabilityZone,
 }
 
 #[derive(Debug, Clone, Deserialize)]

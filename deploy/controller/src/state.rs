@@ -71,6 +71,8 @@ pub struct Trust(pub BTreeMap<String, Trusted>);
 #[serde(rename_all = "camelCase")]
 pub struct Trusted {
     pub pem: String,
+    /// The CAs above it. Absent if an earlier controller wrote the entry.
+    pub parents: Option<String>,
     pub expires_at: i64,
     /// When it had been written to every Secret.
     pub distributed_at: Option<i64>,
@@ -79,8 +81,11 @@ pub struct Trusted {
 }
 
 impl Trust {
-    pub fn bundle(&self) -> String {
-        self.0.values().map(|trusted| trusted.pem.as_str()).collect()
+    /// By file name. Stoa trusts only `ca.pem`. OpenSSL also needs the root of an intermediate CA.
+    pub fn bundles(&self) -> Data {
+        let own: String = self.0.values().map(|trusted| trusted.pem.as_str()).collect();
+        let parents: String = self.0.values().filter_map(|trusted| trusted.parents.as_deref()).collect();
+        Data::from([("https-ca.pem".into(), format!("{own}{parents}")), ("ca.pem".into(), own)])
     }
 
     pub fn decode(data: &Data) -> anyhow::Result<Self> {
@@ -88,7 +93,9 @@ impl Trust {
     }
 
     pub fn encode(&self) -> anyhow::Result<Data> {
-        Ok(Data::from([("ca.pem".into(), self.bundle()), ("trust.json".into(), serde_json::to_string(&self.0)?)]))
+        let mut data = self.bundles();
+        data.insert("trust.json".into(), serde_json::to_string(&self.0)?);
+        Ok(data)
     }
 }
 

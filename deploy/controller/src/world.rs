@@ -79,7 +79,14 @@ pub struct Pod {
     pub deleted_at: Option<i64>,
     /// Whether the node's container is running and has passed its startup probe.
     pub started: bool,
-    pub scheduled: bool,
+    /// The name of its machine, once it is scheduled.
+    pub machine: Option<String>,
+    /// From its machine's label, or else from its node selector.
+    pub availability_zone: Option<String>,
+    /// Whether Karpenter is removing its machine.
+    pub must_move: bool,
+    /// Whether its replacement could be scheduled on a machine that is being removed.
+    pub tolerates_removal: bool,
     /// Whether its container has exited or cannot be created, which is usually due to the template.
     pub failing: bool,
     /// False while it is terminating.
@@ -136,7 +143,7 @@ impl World {
     /// replicas have been rebuilt elsewhere.
     pub fn is_idle(&self, set: &Set, pod: &Pod) -> bool {
         let is_empty = match self.node(set, pod.ordinal) {
-            None => !pod.scheduled && pod.ordinal > 0,
+            None => pod.machine.is_none() && pod.ordinal > 0,
             Some(node) => !node.is_in_service() && !set.is_current(pod),
         };
         !pod.ready && is_empty && self.health().is_some()

@@ -55,7 +55,12 @@ fn says_gone(event: &Event, volume: &str, now: i64) -> bool {
     // The status code NotFound is not enough: drivers also use it for a missing machine or device.
     let cause = cause.to_lowercase();
     let words: Vec<&str> = cause.rsplit([':', '=']).next().unwrap_or_default().split_whitespace().collect();
-    let is_named = matches!(words[..], ["path", _, "does", "not", "exist"] | ["volume" | "disk", _, "not", "found"]);
+    let is_named = match words[..] {
+        ["path", _, "does", "not", "exist"] => true,
+        // The EBS driver says this when the machine is missing.
+        ["volume" | "disk", id, "not", "found"] => !id.contains("vol-"),
+        _ => false,
+    };
     is_mount && persists && (is_named || cause.contains("invalidvolume.notfound"))
 }
 
@@ -101,6 +106,7 @@ mod tests {
         assert!(gone("pv-1", "path \"/mnt/a\" does not exist"));
         assert!(!gone("pv-10", "path \"/mnt/a\" does not exist"));
         assert!(!gone("pv-1", "rpc error: code = NotFound desc = Instance \"i-1\" not found"));
+        assert!(!gone("pv-1", "rpc error: code = NotFound desc = Volume \"vol-0a1b\" not found"));
         assert!(!gone("pv-1", "timed out"));
     }
 }

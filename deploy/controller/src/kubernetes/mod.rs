@@ -1,8 +1,9 @@
-//! Access to the Kubernetes API. Every read is consistent: there is no cache that could be stale.
+//! Access to the Kubernetes API. Every read is consistent, and only [`machines`] are cached.
 
 pub mod events;
 pub mod lease;
 mod lost_volumes;
+pub mod machines;
 mod stored;
 mod workloads;
 
@@ -18,6 +19,7 @@ use crate::settings::Settings;
 use crate::world::Object;
 
 const MANAGER: &str = "stoa-controller";
+const INSTANCE_LABEL: &str = "app.kubernetes.io/instance";
 /// Objects per list request. It bounds the controller's memory.
 const PAGE: u32 = 50;
 
@@ -52,16 +54,17 @@ impl Kubernetes {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
-    /// Visits the objects of one kind that belong to the release's nodes.
+    /// Visits the objects of one kind that belong to the release's nodes. Argo CD may overwrite the instance label of
+    /// a StatefulSet, so those of all releases are visited.
     async fn each<K: Kind>(
         &self,
         settings: &Settings,
         mut visit: impl FnMut(K) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let labels = format!(
-            "app.kubernetes.io/name=stoa,app.kubernetes.io/component=node,app.kubernetes.io/instance={}",
-            settings.instance
-        );
+        let mut labels = "app.kubernetes.io/name=stoa,app.kubernetes.io/component=node".to_owned();
+        if K::KIND != "StatefulSet" {
+            labels += &format!(",{INSTANCE_LABEL}={}", settings.instance);
+        }
         let mut params = ListParams::default().labels(&labels).limit(PAGE);
         loop {
             let page = self.api().list(&params).await?;

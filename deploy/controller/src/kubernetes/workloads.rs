@@ -13,7 +13,8 @@ use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, Preconditions};
 use serde_json::json;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 
-use super::{Kind, Kubernetes, object};
+use super::machines::{ZONE_LABEL, tolerates_removal};
+use super::{INSTANCE_LABEL, Kind, Kubernetes, object};
 use crate::settings::Settings;
 use crate::state::Data;
 use crate::units::Bytes;
@@ -99,9 +100,13 @@ fn changed_at(of: &impl ResourceExt) -> i64 {
     of.managed_fields().iter().filter_map(|change| seconds(change.time.as_ref())).max().unwrap_or_default()
 }
 
-/// Absent while Helm is adding or deleting it.
+/// Absent if it belongs to another release, or while Helm is adding or deleting it.
 fn set(set: &StatefulSet, settings: &Settings) -> anyhow::Result<Option<Set>> {
-    let (pool, spec) = (field::<String>(set.labels(), "pool")?, set.spec.as_ref().context("it has no spec")?);
+    let spec = set.spec.as_ref().context("it has no spec")?;
+    if spec.selector.match_labels.as_ref().and_then(|labels| labels.get(INSTANCE_LABEL)) != Some(&settings.instance) {
+        return Ok(None);
+    }
+    let pool = field::<String>(set.labels(), "pool")?;
     let Some(limits) = settings.pools.get(&pool).filter(|_| set.metadata.deletion_timestamp.is_none()) else {
         return Ok(None);
     };
@@ -141,7 +146,10 @@ fn pod(mut pod: core::Pod, ordinal: u32) -> Pod {
         created_at,
         deleted_at,
         started: container.is_some_and(|container| container.ready || container.started == Some(true)),
-        scheduled: pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()),
+        machine: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
+        availability_zone: pod.spec.as_ref().and_then(|spec| spec.node_selector.as_ref()?.get(ZONE_LABEL).cloned()),
+        must_move: false,
+        tolerates_removal: pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten()).any(tolerates_removal),
         failing: container.and_then(|container| container.state.as_ref()).is_some_and(|state| {
             let waiting = state.waiting.as_ref().and_then(|waiting| waiting.reason.as_deref());
             state.terminated.is_some()

@@ -26,6 +26,10 @@ pub struct Authority {
     /// Only its own certificate, even if it is an intermediate CA. Trusting the root would admit every certificate of
     /// the organization.
     pub pem: String,
+    /// The intermediate CAs that a server presents after its certificate. Empty for a root CA.
+    pub chain: String,
+    /// The CAs above it, from the rest of `tls.crt` and from `ca.crt`.
+    pub parents: String,
     pub valid_from: i64,
     pub expires_at: i64,
     issuer: Issuer<'static, Key>,
@@ -58,9 +62,23 @@ impl Authority {
             Some(Key { signer: pair.key.choose_scheme(&[scheme])?, algorithm, public })
         });
         let fingerprint = ring::digest::digest(&ring::digest::SHA256, &der);
+        let (mut chain, mut parents) = (String::new(), String::new());
+        let files = ["tls.crt", "ca.crt"].into_iter().filter_map(|key| data.get(key));
+        for each in files.flat_map(|file| CertificateDer::pem_slice_iter(file.as_bytes()).map_while(Result::ok)) {
+            let Ok((_, parsed)) = x509_parser::parse_x509_certificate(&each) else { continue };
+            let pem = encode(&each);
+            if parsed.subject().as_raw() != parsed.issuer().as_raw() && !chain.contains(&pem) {
+                chain += &pem;
+            }
+            if each != der && !parents.contains(&pem) {
+                parents += &pem;
+            }
+        }
         Ok(Self {
             id: fingerprint.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
-            pem: pem::encode(&pem::Pem::new("CERTIFICATE", der.to_vec())).replace('\r', ""),
+            pem: encode(&der),
+            chain,
+            parents,
             valid_from: certificate.validity().not_before.timestamp(),
             expires_at: certificate.validity().not_after.timestamp(),
             issuer: Issuer::from_ca_cert_der(&der, key.context("tls.key has an unsupported type")?)?,
@@ -79,6 +97,10 @@ impl Authority {
             .with_context(|| format!("Stoa would reject {}", subject.file))?;
         Ok([cert, key])
     }
+}
+
+fn encode(der: &[u8]) -> String {
+    pem::encode(&pem::Pem::new("CERTIFICATE", der.to_vec())).replace('\r', "")
 }
 
 fn params(name: &str, hosts: &[String], now: i64, validity: Seconds) -> anyhow::Result<CertificateParams> {

@@ -15,6 +15,8 @@ pub use authority::Authority;
 
 const BUNDLE: &str = "ca.pem";
 const ISSUED: &str = "issued.json";
+/// For all copies of the chain in one Secret. A Secret holds 1 MiB, and 333 certificates need most of that.
+const CHAINS_BYTES_MAX: usize = 256 << 10;
 
 pub struct Pki {
     pub ca_secret: Object,
@@ -82,7 +84,12 @@ impl Holder {
     }
 
     pub fn has_bundle(&self, trust: &Trust) -> bool {
-        self.secret.data.get(BUNDLE) == Some(&trust.bundle())
+        trust.bundles().iter().all(|(file, bundle)| self.secret.data.get(file) == Some(bundle))
+    }
+
+    pub fn has_chain(&self, authority: &Authority) -> bool {
+        let first = self.subjects.first().and_then(|subject| subject.credentials(&self.secret.data));
+        first.is_none_or(|[_, cert, _]| cert.ends_with(self.chain(authority)))
     }
 
     /// The number of subjects before the first one without a certificate.
@@ -102,11 +109,19 @@ impl Holder {
         self.fill(self.secret.data.clone(), pki, tls, now)
     }
 
+    /// What follows each certificate.
+    fn chain<'a>(&self, authority: &'a Authority) -> &'a str {
+        let fits = self.subjects.len() * authority.chain.len() <= CHAINS_BYTES_MAX;
+        if fits && self.subjects.iter().all(|subject| subject.is_server) { authority.chain.as_str() } else { "" }
+    }
+
     fn fill(&self, mut data: Data, pki: &Pki, tls: &Tls, now: i64) -> anyhow::Result<Data> {
-        data.insert(BUNDLE.into(), pki.trust.bundle());
+        data.extend(pki.trust.bundles());
         for subject in &self.subjects {
             if subject.credentials(&data).is_none() {
-                data.extend(subject.files().into_iter().zip(pki.signer()?.issue(subject, now, tls.validity)?));
+                let signer = pki.signer()?;
+                let [cert, key] = signer.issue(subject, now, tls.validity)?;
+                data.extend(subject.files().into_iter().zip([cert + self.chain(signer), key]));
             }
         }
         Ok(data)

@@ -107,6 +107,20 @@ fn certificates_that_are_about_to_expire_do_not_wait_for_the_delay() {
 }
 
 #[test]
+fn existing_secrets_get_the_chain_and_the_https_bundle() {
+    let mut fixture = Fixture::new();
+    let before = fixture.files();
+    let authority = fixture.pki.authority.as_mut().unwrap().as_mut().unwrap();
+    let own = authority.pem.clone();
+    (authority.chain, authority.parents) = (own.clone(), "root".into());
+    fixture.advance(1);
+    let after = fixture.files();
+    assert!(after[0][1].ends_with(&own) && fixture.accepts(&before, &after));
+    assert_eq!(after[1], before[1], "the client's certificate and ca.pem");
+    assert_eq!(fixture.pki.holders[1].secret.data["https-ca.pem"], own + "root");
+}
+
+#[test]
 fn a_users_ca_is_never_replaced() {
     let mut fixture = Fixture::new();
     fixture.tls.ca_secret = "company".into();
@@ -142,6 +156,7 @@ fn intermediate_cas_from_openssl_work_with_every_key_format() {
     for (algorithm, format) in [("RSA", "-traditional"), (p256, "-traditional"), (p384, ""), ("ED25519", "")] {
         let authority = decode(script(algorithm, format, true)).unwrap();
         assert_eq!(authority.pem.matches("BEGIN").count(), 1, "the root must not be trusted");
+        assert_eq!((&authority.chain, authority.parents.matches("BEGIN").count()), (&authority.pem, 1));
         authority.issue(&Subject::client("app"), RealClock.wall().0 / 1_000_000, Seconds(60)).unwrap();
     }
     assert!(decode(script(p256, "", false)).err().unwrap().to_string().contains("isCA"));

@@ -46,11 +46,15 @@ fn update_trust(pki: &Pki, authority: &Authority, tls: &Tls, now: i64) -> Option
         trust.0.extend(entry.map(|entry| (id.to_owned(), entry)));
         Some(Decision::act("TrustUpdated", format!("CA {id} {message}"), Action::SaveTrust(trust)))
     };
+    let parents = Some(authority.parents.clone());
     let Some(current) = pki.trust.0.get(&authority.id).filter(|current| current.replaced_at.is_none()) else {
         let (pem, expires_at) = (authority.pem.clone(), authority.expires_at);
-        let entry = Trusted { pem, expires_at, distributed_at: None, replaced_at: None };
+        let entry = Trusted { pem, parents, expires_at, distributed_at: None, replaced_at: None };
         return save(&authority.id, Some(entry), "is added to the bundle");
     };
+    if current.parents != parents {
+        return save(&authority.id, Some(Trusted { parents, ..current.clone() }), "is published in https-ca.pem");
+    }
     if current.distributed_at.is_none() && pki.holders.iter().all(|holder| holder.has_bundle(&pki.trust)) {
         return save(
             &authority.id,
@@ -94,6 +98,8 @@ fn update_secret(pki: &Pki, authority: &Authority, holder: &Holder, tls: &Tls, n
         return renew("two thirds of its lifetime have passed");
     } else if lifetime != tls.validity.0 || issued.hosts != holder.hosts() {
         return renew("its validity or host names have changed");
+    } else if !holder.has_chain(authority) {
+        return renew("the CA's chain has changed");
     }
     if !holder.has_bundle(&pki.trust) {
         return Some(Decision::act(

@@ -2,6 +2,7 @@
 //! actions that have just failed, so each must be safe whether or not the others happen.
 
 pub mod certificates;
+mod diagnosis;
 mod lifecycle;
 mod rollout;
 mod scaling;
@@ -78,12 +79,14 @@ impl Decision {
 /// Everything except certificates, most urgent first.
 pub fn cluster(world: &World) -> Vec<Decision> {
     let Some(supported) = world.sets.iter().map(|set| set.cluster_version).min() else {
-        return vec![Decision::wait("ClusterStarting", "Waiting for the StatefulSets")];
+        let message = format!("The release {} has no StatefulSets", world.settings.instance);
+        return vec![Decision::warn("StatefulSetsMissing", message)];
     };
     if world.state.cluster_id.is_empty() {
         return vec![lifecycle::create(world, supported)];
     }
     let mut decisions = Vec::from_iter(lifecycle::form(world));
+    decisions.extend(diagnosis::blocked_udp(world));
     if !world.settings.paused {
         decisions.extend(lifecycle::pin_version(world, supported));
         decisions.extend(volumes::plan(world));
@@ -91,5 +94,8 @@ pub fn cluster(world: &World) -> Vec<Decision> {
         decisions.extend(rollout::plan(world));
     }
     decisions.extend(lifecycle::report(world));
+    decisions.extend(diagnosis::stalled_drain(world));
+    decisions.extend(diagnosis::stranded_pod(world));
+    decisions.extend(diagnosis::shared_failure_domain(world));
     decisions
 }

@@ -1,4 +1,5 @@
-//! Replaces outdated pods: one at a time, zone by zone, and only when Stoa says that the node can stop.
+//! Replaces pods that are outdated, or whose machine is being removed: one at a time, zone by zone, and only when Stoa
+//! says that the node can stop.
 
 use stoa_protocol::NodeId;
 use stoa_protocol::health::{Cause, Fault};
@@ -20,7 +21,7 @@ pub fn plan(world: &World) -> Option<Decision> {
     }
     let mut outdated = world.pods().filter(|(set, pod)| {
         let stays = pod.deleted_at.is_none() && pod.ordinal < world.size(set);
-        stays && (!set.is_current(pod) || has_old_pin(world, set, pod))
+        stays && (!set.is_current(pod) || has_old_pin(world, set, pod) || is_moving(pod))
     });
     // A failed pod may recover on its old template, so at first it is not traded for one that may be bad.
     let is_replaceable = |set, pod: &Pod| {
@@ -29,7 +30,7 @@ pub fn plan(world: &World) -> Option<Decision> {
     if let Some((_, pod)) = outdated.clone().find(|(set, pod)| has_failed(world, set, pod) && is_replaceable(set, pod))
     {
         let why = pod.problem.as_deref().unwrap_or("not ready");
-        let message = format!("Replacing {}, which is outdated and has failed: {why}", pod.object.name);
+        let message = format!("Replacing {}, which is due for a restart and has failed: {why}", pod.object.name);
         return Some(Decision::act("ReplacingFailedPod", message, Action::DeletePod).on(&pod.object));
     }
 
@@ -52,6 +53,7 @@ pub fn plan(world: &World) -> Option<Decision> {
     // A large node may hydrate for longer than `stalled_after`. It blocks others only while it makes progress.
     let is_stuck = is_stalled && !Hydration::is_stop_blocker(&why);
     let decision = match is_stuck && world.pods().all(|(_, pod)| !is_stopping(world, pod)) {
+        true if world.pods().any(|(_, pod)| is_moving(pod)) => Decision::warn("MachineDrainStalled", message),
         true => Decision::warn("RolloutStalled", message),
         false => Decision::wait("RolloutWaiting", message),
     };
@@ -81,13 +83,21 @@ pub fn is_viable(world: &World, set: &Set) -> bool {
 }
 
 fn restart(world: &World, set: &Set, pod: &Pod) -> Decision {
-    let purpose = if set.is_current(pod) { "finalize the upgrade" } else { "apply the new pod template" };
+    let (reason, purpose) = match (is_moving(pod), set.is_current(pod)) {
+        (true, _) => ("MovingPod", "leave a machine that is being removed"),
+        (false, true) => ("RestartingPod", "finalize the upgrade"),
+        (false, false) => ("RestartingPod", "apply the new pod template"),
+    };
     let (name, zone, node) = (&pod.object.name, &set.zone, set.node_id(pod.ordinal));
     let message = format!("Restarting {name} in zone {zone} to {purpose}; node {node} can stop");
     // An idle pod uses up the disruption budget. That also keeps everyone else from evicting a pod.
     let action =
         if world.pods().any(|(set, pod)| world.is_idle(set, pod)) { Action::DeletePod } else { Action::EvictPod };
-    Decision::act("RestartingPod", message, action).on(&pod.object)
+    Decision::act(reason, message, action).on(&pod.object)
+}
+
+fn is_moving(pod: &Pod) -> bool {
+    pod.must_move && !pod.tolerates_removal
 }
 
 fn too_old(world: &World, set: &Set) -> Option<String> {

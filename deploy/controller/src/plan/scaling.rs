@@ -2,11 +2,11 @@
 //!
 //! 1. Record the node with the highest ordinal as draining.
 //! 2. Drain it.
-//! 3. Remove it. The metadata group refuses that while it has replicas.
+//! 3. Remove it. The metadata group refuses that while it has replicas, and first copies its audit log.
 //! 4. Record the smaller size and the removed data directory.
 //! 5. Lower the StatefulSet's replica count.
 
-use stoa_protocol::health::ClusterHealth;
+use stoa_protocol::health::{Cause, ClusterHealth};
 use stoa_protocol::placement::NodeState;
 
 use super::target::{Target, draining, target, track_overload};
@@ -104,7 +104,7 @@ fn continue_drain(world: &World, set: &Set, ordinal: u32, target: &Target, neede
     let remove = || {
         let mut state = State { removed_at: world.now, ..with_size(world, set, ordinal) };
         state.removed.extend(state.draining.remove_entry(&id.0));
-        let message = format!("Removing node {id}, which has no replicas. Its volume and audit log are kept");
+        let message = format!("Removing node {id}, which has no replicas. Its volume is kept");
         Decision::act("RemovingNode", message, Action::Remove(id, state))
     };
     let cancel = |why: &str| {
@@ -112,6 +112,8 @@ fn continue_drain(world: &World, set: &Set, ordinal: u32, target: &Target, neede
         Decision::act("ScaleInCancelled", format!("Keeping node {id} ({why})"), Action::Undrain(id, state))
     };
     let Some(node) = world.node(set, ordinal) else { return remove() };
+    let is_restarting = |pod: &Pod| !pod.ready && !world.elapsed(pod.since, world.settings.upgrade.stalled_after);
+    let is_unreachable = node.faults.iter().any(|fault| fault.cause == Cause::Unreachable);
     match node.state {
         _ if target.size > ordinal => cancel(&target.why),
         _ if needed > ordinal + 1 => cancel("a node with a higher ordinal has joined"),
@@ -124,6 +126,9 @@ fn continue_drain(world: &World, set: &Set, ordinal: u32, target: &Target, neede
             let waiting = world.health().and_then(|health| health.planner.as_ref()?.waiting.first());
             let why = waiting.map(|why| format!(": {why}")).unwrap_or_default();
             Decision::wait("ScaleInWaiting", format!("Node {id} still has {} replicas{why}", node.replicas))
+        }
+        NodeState::Drained if is_unreachable && set.pod(ordinal).is_some_and(is_restarting) => {
+            Decision::wait("ScaleInWaiting", format!("Node {id} must be running for its audit log to be copied"))
         }
         NodeState::Drained => remove(),
     }

@@ -3,14 +3,25 @@ pub mod model;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use stoa_protocol::NodeId;
-use stoa_protocol::health::Cause;
+use stoa_protocol::health::{Cause, Fault};
 use stoa_protocol::placement::NodeState;
 
+use crate::settings::Separation;
 use crate::state::State;
 use crate::units::{Bytes, GIB};
 use model::Model;
 
 const NONE: [&str; 0] = [];
+
+fn expire_machines(model: &mut Model) {
+    let pods = model.world.sets.iter_mut().flat_map(|set| &mut set.pods);
+    pods.for_each(|pod| pod.must_move = pod.machine.is_some());
+}
+
+fn warnings(model: &Model) -> Vec<&'static str> {
+    let decisions = super::cluster(&model.world).into_iter();
+    decisions.filter(|decision| decision.effect == super::Effect::Warn).map(|decision| decision.reason).collect()
+}
 
 #[test]
 fn an_upgrade_goes_zone_by_zone_and_is_finalized_later() {
@@ -276,12 +287,92 @@ fn a_new_volume_grows_to_fit_its_share_of_the_rows() {
     assert_eq!(model.world.sets[0].claims[1].requested, Bytes(36 * GIB));
 }
 
+#[test]
+fn pods_leave_expired_machines_zone_by_zone_and_wait_for_hydration() {
+    let mut model = Model::install("v1", 2);
+    model.hydrating = Some(NodeId(1));
+    expire_machines(&mut model);
+    model.run(1_000);
+    assert_eq!(model.decided("MovingPod"), ["a-1", "a-0"]);
+    model.hydrating = None;
+    model.run(1_000);
+    assert_eq!(model.decided("MovingPod"), ["a-1", "a-0", "b-1", "b-0", "c-1", "c-0"]);
+    assert_eq!(model.decided("MachineDrainStalled"), NONE);
+    model.assert_settled(2);
+}
+
+#[test]
+fn a_pod_that_cannot_leave_an_expired_machine_is_reported() {
+    let obstacles: [fn(&mut Model); 3] = [
+        |model| model.stuck = [NodeId(2)].into(),
+        |model| model.world.settings.paused = true,
+        |model| model.world.sets[0].pods[0].tolerates_removal = true,
+    ];
+    for obstacle in obstacles {
+        let mut model = Model::install("v1", 1);
+        obstacle(&mut model);
+        model.world.sets[0].pods[0].must_move = true;
+        model.run(600);
+        assert_eq!(model.decided("MovingPod"), NONE);
+        assert!(warnings(&model).contains(&"MachineDrainStalled"));
+    }
+}
+
+#[test]
+fn zones_that_share_a_failure_domain_are_reported_at_the_chosen_level() {
+    let mut model = Model::install("v1", 2);
+    let mut place = |set: usize, ordinal: usize, machine: &str| {
+        let pod = &mut model.world.sets[set].pods[ordinal];
+        (pod.machine, pod.availability_zone) = (Some(machine.into()), Some("eu-north-1a".into()));
+        [Separation::None, Separation::Machine, Separation::AvailabilityZone].map(|level| {
+            model.world.settings.zone_separation = level;
+            warnings(&model) == ["ZonesNotSeparated"]
+        })
+    };
+    assert_eq!([place(0, 0, "x"), place(0, 1, "x")], [[false; 3]; 2]);
+    assert_eq!(place(2, 1, "y"), [false, false, true]);
+    assert_eq!(place(2, 1, "x"), [false, true, true]);
+}
+
+#[test]
+fn blocked_udp_is_reported_before_its_symptoms() {
+    let mut model = Model::install("v1", 1);
+    let text = "node 2 (10.0.0.2:7001) answers on TCP but not on UDP";
+    model.world.cluster.as_mut().unwrap().health.nodes[2].faults.push(Fault::new(Cause::Network, text));
+    assert_eq!(warnings(&model), ["UdpBlocked", "ClusterUnhealthy"]);
+    model.world.cluster = Err(format!("the cluster has not been formed yet; {text}"));
+    assert_eq!(warnings(&model), ["UdpBlocked", "ClusterUnreachable"]);
+}
+
+#[test]
+fn a_waiting_drain_is_a_warning_once_it_has_stalled() {
+    let mut model = Model::install("v1", 2);
+    let mut wait_for = |why: &str| {
+        model.world.cluster.as_mut().unwrap().health.planner.as_mut().unwrap().waiting.push(why.into());
+        warnings(&model)
+    };
+    assert_eq!(wait_for("placement is paused"), NONE);
+    assert_eq!(wait_for("the drain of node 4 has made no progress for 5 min"), ["DrainStalled"]);
+}
+
+#[test]
+fn the_removal_of_a_drained_node_waits_a_while_for_its_pod() {
+    let mut model = Model::install("v1", 2);
+    model.wanted = 1;
+    model.run(15);
+    model.stuck.extend(model.world.state.draining.keys().copied().map(NodeId));
+    model.run(250);
+    assert_eq!(model.decided("RemovingNode"), NONE);
+    model.run(1_000);
+    model.assert_settled(1);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn any_sequence_of_changes_and_faults_is_safe_and_converges(
-        steps in prop::collection::vec((0..9_u8, 0..12_usize, prop_oneof![5..30_i64, 5..400_i64]), 1..25),
+        steps in prop::collection::vec((0..10_u8, 0..12_usize, prop_oneof![5..30_i64, 5..400_i64]), 1..25),
     ) {
         let mut model = Model::install("v0", 2);
         for (kind, choice, seconds) in steps {
@@ -294,6 +385,7 @@ proptest! {
                 5 => model.stuck.clear(),
                 6 => model.crashes ^= true,
                 7 => set.replicas = 1 + choice as u32 / 3,
+                8 => expire_machines(&mut model),
                 _ => model.world.sets[1].claims.iter_mut().take(choice % 3).for_each(|of| of.lost = Some("gone".into())),
             }
             model.run(seconds);

@@ -158,8 +158,8 @@ impl Model {
                 }
                 self.pin = if id.0 == 1 { state.version_pin } else { self.pin };
             }
-            pod.scheduled = !self.stuck.contains(&id);
-            pod.failing = pod.scheduled && pod.revision.starts_with("crash");
+            pod.machine = (!self.stuck.contains(&id)).then(|| format!("m{id}"));
+            pod.failing = pod.machine.is_some() && pod.revision.starts_with("crash");
             let joins = runs && pod.deleted_at.is_none() && !self.removed.contains(&self.disks[&id]);
             let ready = joins && !pod.revision.starts_with("unready");
             if ready {
