@@ -19,6 +19,8 @@ Environment:
   STOA_PROGRAM             A built `stoa` [default: a debug build]
   STOA_CONTROLLER_PROGRAM  A built `stoa-controller` [default: a debug build]
   STOA_WORKLOAD_PROGRAM    The controller's example `workload` [default: a debug build]
+  STOA_TEST_RELEASED_V13   The `stoa` of commit 636266f1 [default: built from Git history]
+  STOA_OLD_CONTROLLER      The controller that runs with it [default: STOA_CONTROLLER_PROGRAM]
 
 Needs Linux, root, Python 3.11 or later, iproute2, util-linux, OpenSSL, and micromamba to install the tools.
 END
@@ -49,13 +51,20 @@ build() {
   export "$1=$CARGO_TARGET_DIR/debug/$2"
 }
 
+build_released() {
+  [ -z "${STOA_TEST_RELEASED_V13:-}" ] || return 0
+  (cd "$repository" && . .ci/steps.sh && . .ci/releases.sh && build_release STOA_TEST_RELEASED_V13 636266f1)
+  export STOA_TEST_RELEASED_V13=$repository/target/stoa-636266f1
+}
+
 case "${1:-}" in
   --help | -h) usage ;;
   --list) python3 -m e2e --list ;;
   --prepare) install_tools ;;
   *)
-    python3 -m e2e --dry-run "$@"
+    namespaces=$(python3 -m e2e --dry-run "$@")
     install_tools
+    [[ $namespaces != *released-upgrade* ]] || build_released
     build STOA_PROGRAM stoa . --bin stoa
     build STOA_CONTROLLER_PROGRAM stoa-controller deploy/controller --bins --examples
     build STOA_WORKLOAD_PROGRAM examples/workload deploy/controller --examples

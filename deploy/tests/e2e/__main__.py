@@ -16,8 +16,9 @@ from harness.kubelet import Kubelet
 from . import steps, workload
 from .faults import FAULTS
 from .scenario import LENIENT, STRICT, Scenario
+from .steps.lifecycle import programs
 
-STEPS = {step.__name__: step for step in steps.FULL}
+STEPS = {step.__name__: step for step in steps.STANDALONE + steps.FULL}
 
 
 def main() -> None:
@@ -32,6 +33,7 @@ def main() -> None:
     if not sandbox.available():
         sys.exit(f"error: {sandbox.REQUIREMENT}")
     if options.dry_run:
+        print(*choose(options))
         return
     if missing := [name for name in ControlPlane.PROGRAMS if not shutil.which(name)]:
         sys.exit(f"error: cannot find {', '.join(missing)}")
@@ -51,7 +53,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     parser.add_argument("--inject", choices=FAULTS)
     parser.add_argument("--list", action="store_true")
-    # Reports mistakes before the script spends minutes on building.
+    # Reports mistakes before the script spends minutes on building, and prints the namespaces.
     parser.add_argument("--dry-run", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_intermixed_args()
     if unknown := [name for name in options.steps if name not in STEPS]:
@@ -59,23 +61,34 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def run(options: argparse.Namespace, plane: ControlPlane, kubelet: Kubelet) -> None:
-    chosen = [step for name, step in STEPS.items() if name in ("install", *options.steps)]
+def choose(options: argparse.Namespace) -> dict[str, list[steps.Step]]:
+    """The steps of each release, by its namespace."""
+    chosen = [step for name, step in STEPS.items() if name in options.steps]
     if options.inject:
         chosen.append(FAULTS[options.inject])
-    elif not options.steps:
-        chosen = steps.SHORT if options.short else steps.FULL
+    elif not chosen:
+        chosen = steps.SHORT if options.short else list(STEPS.values())
+    releases = {step.__name__.replace("_", "-"): [step] for step in chosen if step in steps.STANDALONE}
+    if shared := [step for step in chosen if step not in steps.STANDALONE]:
+        releases["features"] = list(dict.fromkeys([STEPS["install"], *shared]))
+    return releases
+
+
+def run(options: argparse.Namespace, plane: ControlPlane, kubelet: Kubelet) -> None:
     plane.add_machine(workload.MACHINE, "a", {"unschedulable": True})
     kubelet.add_image(workload.IMAGE, {"workload": Path(os.environ["STOA_WORKLOAD_PROGRAM"])})
-    scenario = Scenario(plane, kubelet, options.seed, LENIENT if options.short else STRICT)
-    try:
-        for step in chosen:
-            scenario.run(step)
-    except Exception:
-        scenario.print_diagnosis()
-        print(f"Failed with seed {options.seed}. Logs are in {plane.logs}.")
-        raise
-    scenario.print_summary()
+    kubelet.add_image("stoa:old", programs())
+    for namespace, chosen in choose(options).items():
+        scenario = Scenario(plane, kubelet, namespace, options.seed, LENIENT if options.short else STRICT)
+        try:
+            for step in chosen:
+                scenario.run(step)
+        except Exception:
+            scenario.print_diagnosis()
+            print(f"Failed with seed {options.seed}. Logs are in {plane.logs}.")
+            raise
+        scenario.print_summary()
+        scenario.close()
 
 
 if __name__ == "__main__":

@@ -35,15 +35,19 @@ class Release:
     def __init__(self, plane: ControlPlane, kubelet: Kubelet, namespace: str) -> None:
         plane.create_namespace(namespace)
         self.namespace = namespace
+        self.zones: tuple[str, ...] = ZONES
         self.service = f"stoa.{namespace}.svc.cluster.local"
-        self.seeds = ",".join(f"{self.host(f'stoa-shared-{zone}-0')}:7001" for zone in ZONES)
         self._plane, self._kubelet = plane, kubelet
         self._revisions: list[Json] = [{}]
 
-    def apply(self, changes: Json) -> None:
+    @property
+    def seeds(self) -> str:
+        return ",".join(f"{self.host(f'stoa-shared-{zone}-0')}:7001" for zone in self.zones)
+
+    def apply(self, changes: Json, chart: Path = CHART) -> None:
         """Installs or upgrades the release, keeping the earlier values."""
         self._revisions.append(merged(self._revisions[-1], changes))
-        self.helm("upgrade", "--install", "stoa", str(CHART), "--values=-", stdin=json.dumps(self._revisions[-1]))
+        self.helm("upgrade", "--install", "stoa", str(chart), "--values=-", stdin=json.dumps(self._revisions[-1]))
 
     def roll_back(self) -> None:
         self._revisions.append(self._revisions[-2])
@@ -105,8 +109,12 @@ class Release:
         """Stoa's own list of nodes, or `None` if it is unavailable."""
         return self._report("nodes")
 
+    def capacity(self) -> list[Json]:
+        """The recommendation for each zone."""
+        return list((self._report("capacity") or {}).get("zones", []))
+
     def wanted_nodes(self) -> set[int]:
-        return {zone["wanted"] for zone in (self._report("capacity") or {}).get("zones", [])}
+        return {zone["wanted"] for zone in self.capacity()}
 
     def cluster_versions(self) -> set[int]:
         return {node["cluster_version"] for node in json.loads(self.stoa("status", "--json", "--wait=120"))["nodes"]}
@@ -115,12 +123,17 @@ class Release:
         with self._credentials("admin") as certs:
             return run(os.environ["STOA_PROGRAM"], *arguments, f"--seeds={self.seeds}", f"--certs={certs}")
 
-    def https(self, path: str, principal: str | None, host: str | None = None) -> tuple[int, bytes]:
-        tls = ssl.create_default_context(cadata=self.get("configmaps", "stoa-trust")["data"]["ca.pem"])
+    def connect(self, principal: str | None, host: str | None = None) -> HTTPSConnection:
+        trust = self.get("configmaps", "stoa-trust")["data"]
+        # Earlier controllers publish only ca.pem.
+        tls = ssl.create_default_context(cadata=trust.get("https-ca.pem", trust["ca.pem"]))
         if principal:
             with self._credentials(principal) as certs:
                 tls.load_cert_chain(certs / f"client-{principal}.pem", certs / f"client-{principal}.key")
-        with closing(HTTPSConnection(host or self.service, 8080, context=tls, timeout=30)) as connection:
+        return HTTPSConnection(host or self.service, 8080, context=tls, timeout=30)
+
+    def https(self, path: str, principal: str | None, host: str | None = None) -> tuple[int, bytes]:
+        with closing(self.connect(principal, host)) as connection:
             connection.request("GET", path)
             response = connection.getresponse()
             return response.status, response.read()

@@ -38,9 +38,9 @@ def say(text: str) -> None:
 
 
 class Scenario:
-    def __init__(self, plane: ControlPlane, kubelet: Kubelet, seed: int, rigor: Rigor) -> None:
+    def __init__(self, plane: ControlPlane, kubelet: Kubelet, namespace: str, seed: int, rigor: Rigor) -> None:
         self.plane, self.kubelet = plane, kubelet
-        self.release = Release(plane, kubelet, "features")
+        self.release = Release(plane, kubelet, namespace)
         self.workloads: list[Workload] = []
         self.figures: list[str] = []
         # How many nodes a settled cluster has.
@@ -49,6 +49,7 @@ class Scenario:
         self.first_expiry = 0.0
         self._read_deadline_ms = rigor.read_deadline_ms
         self._zones, self._killer = ZoneMonitor(self.release), Killer(self.release, seed, rigor.kill_chance_per_event)
+        self._closed = threading.Event()
         self._errors: list[Exception] = []
         self._subjects: set[str] = set()
         self._printed = self._earlier_events = 0
@@ -68,6 +69,14 @@ class Scenario:
             workload.verify()
         self._check()
         say(f"   passed in {time.monotonic() - start:.0f} s; slowest read {slowest} ms")
+
+    def close(self) -> None:
+        """Deletes the release and its workloads."""
+        self._closed.set()
+        self.plane.api.delete(f"/api/v1/namespaces/{self.release.namespace}")
+        for pod in self.kubelet.pods(self.release.namespace):
+            pod.halt()
+            pod.force_delete()
 
     def start_workload(self, pool: str) -> None:
         self.workloads.append(Workload(self.plane, self.release, pool, self._read_deadline_ms))
@@ -158,8 +167,7 @@ class Scenario:
 
     def _repeat(self, sample: Callable[[], None]) -> None:
         try:
-            while True:
-                time.sleep(_SAMPLE_SECONDS)
+            while not self._closed.wait(_SAMPLE_SECONDS):
                 sample()
         except Exception as error:
             self._errors.append(error)

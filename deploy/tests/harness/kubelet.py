@@ -21,6 +21,8 @@ _THREADS_MAX = 256
 
 class Kubelet:
     def __init__(self, plane: ControlPlane) -> None:
+        # New pods cannot send datagrams to this port.
+        self.blocked_udp_port: int | None = None
         self._plane = plane
         self._images: dict[str, list[Mount]] = {}
         self._pods: dict[str, tuple[Pod, Future[None]]] = {}
@@ -82,6 +84,8 @@ class Kubelet:
                 for manifest in self._plane.watch("pods").items():
                     if "nodeName" in manifest["spec"] and manifest["metadata"]["uid"] not in self._pods:
                         pod = Pod(self._plane, manifest, self._images)
+                        if port := self.blocked_udp_port:
+                            pod.network.block_udp(port)
                         self._pods[pod.uid] = pod, self._threads.submit(pod.run)
         finally:
             for pod in self.pods():

@@ -8,6 +8,7 @@ from .tools import run
 # The address of the API server, the DNS server and the test itself.
 GATEWAY = "10.244.0.1"
 
+_NOWHERE = "10.244.255.254"
 _numbers = itertools.count(1)
 
 
@@ -39,6 +40,16 @@ class PodNetwork:
 
     def unplug(self) -> None:
         run("ip", "link", "set", self._name, "down")
+
+    def block_udp(self, port: int) -> None:
+        """Routes outgoing datagrams to a neighbor that does not exist, so that they vanish as in a firewall."""
+        commands = f"""neighbor replace {_NOWHERE} lladdr 02:00:00:00:00:02 dev eth0
+            route replace default via {_NOWHERE} table 1
+            rule add ipproto udp dport {port} table 1"""
+        run("ip", "-netns", self._name, "-batch", "-", stdin=commands)
+
+    def unblock_udp(self) -> None:
+        run("ip", "-netns", self._name, "rule", "delete", "table", "1")
 
     def close(self) -> None:
         run("ip", "-batch", "-", stdin=f"link delete {self._name}\nnetns delete {self._name}")

@@ -1,11 +1,11 @@
-"""The default storage class: size-limited, expandable volumes in memory, each tied to one machine."""
+"""Size-limited, expandable volumes in memory. The default class ties them to a machine, and `zonal` to a zone."""
 
 import json
 import string
 from pathlib import Path
 
 from .api import Json, path_of
-from .control_plane import HOSTNAME_LABEL, ControlPlane
+from .control_plane import HOSTNAME_LABEL, ZONE_LABEL, ControlPlane
 from .sandbox import SCRATCH
 from .tools import run
 
@@ -37,7 +37,8 @@ class Provisioner:
             "volumeBindingMode": "WaitForFirstConsumer",
             "allowVolumeExpansion": True,
         }
-        run("kubectl", "apply", "--server-side", "--validate=false", "-f", "-", stdin=json.dumps(storage_class))
+        classes = json.dumps(storage_class) + json.dumps(storage_class | {"metadata": {"name": "zonal"}})
+        run("kubectl", "apply", "--server-side", "--validate=false", "-f", "-", stdin=classes)
 
     def reconcile(self) -> None:
         for claim in self._claims.items():
@@ -58,7 +59,9 @@ class Provisioner:
             run("mount", "--mkdir", "-t", "tmpfs", "-o", f"size={quantity(size):.0f},mode=755", "volume", path)
             # As on a new ext4 file system.
             (path / "lost+found").mkdir(0o700)
-        term = {"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [machine]}]}
+        key = ZONE_LABEL if claim["spec"]["storageClassName"] == "zonal" else HOSTNAME_LABEL
+        place = self._api.get(f"/api/v1/nodes/{machine}")["metadata"]["labels"][key]
+        term = {"matchExpressions": [{"key": key, "operator": "In", "values": [place]}]}
         spec = {
             "capacity": {"storage": size},
             "accessModes": claim["spec"]["accessModes"],

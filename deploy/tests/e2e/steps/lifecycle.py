@@ -40,13 +40,22 @@ def programs() -> dict[str, Path | str]:
 
 def install(test: Scenario) -> None:
     """The chart forms a cluster, and an application reads and writes with the chart's client Secret."""
-    test.kubelet.add_image("stoa:old", programs())
     test.release.apply(VALUES)
     test.settle()
     test.first_expiry = time.time() + VALIDITY_SECONDS
     for reason in ("ClusterCreated", "AuthorityCreated", "CertificateIssued", "ClusterFormed"):
         test.expect(reason)
     test.start_workload("shared")
+
+
+def tracking_labels(test: Scenario) -> None:
+    """The controller still finds its StatefulSets after Argo CD has labeled them with another application name."""
+    relabel = ("label", "statefulsets", "--all", "--overwrite")
+    test.release.kubectl(*relabel, "app.kubernetes.io/instance=prod-stoa")
+    test.release.kubectl("scale", "statefulset/stoa-shared-a", "--replicas=0")
+    test.expect("SettingReplicas", about="stoa-shared-a from 0")
+    test.settle()
+    test.release.kubectl(*relabel, "app.kubernetes.io/instance=stoa")
 
 
 def pod_deletion(test: Scenario) -> None:

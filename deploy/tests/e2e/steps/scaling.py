@@ -1,14 +1,21 @@
 """Scaling with the load, and node pools."""
 
+import json
+import os
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from harness import provisioner
 from harness.control_plane import ZONES
 
-from ..scenario import Scenario
-from .lifecycle import KEYS_PER_SECOND, claim_ids
+from .. import pressure
+from ..scenario import Scenario, say
+from .lifecycle import KEYS_PER_SECOND, VALUES, claim_ids
+from .upgrades import roll_out
 
 _SETS = [f"stoa-shared-{zone}" for zone in ZONES]
+_LOADED_POD = f"{_SETS[0]}-0"
 
 
 def scale_out(test: Scenario) -> None:
@@ -30,10 +37,15 @@ def scale_out(test: Scenario) -> None:
 
 
 def scale_in(test: Scenario) -> None:
-    """A falling read rate drains and removes the added nodes. Their claims remain."""
+    """A falling read rate drains and removes the added nodes. Their claims and audit records remain."""
     if f"{_SETS[0]}-1" not in test.release.pods():
         scale_out(test)
     claims = claim_ids(test)
+    for name in _SETS:
+        # Each node records the refusal.
+        assert test.release.https("/v1/audit", "app", test.release.host(f"{name}-1"))[0] == 403
+    records = _audit_records(test)
+    assert {4, 5, 6} <= {json.loads(record)["node"] for record in records}
     test.release.apply({"minNodes": 1})
     test.workloads[0].ask("rate 0")
     for name in _SETS:
@@ -42,7 +54,22 @@ def scale_in(test: Scenario) -> None:
     test.nodes -= len(ZONES)
     test.settle()
     assert claim_ids(test) == claims, "a claim was deleted"
+    assert records <= _audit_records(test), "audit records are no longer exported"
+    test.release.stoa("audit", "verify")
     test.release.apply({"maxNodes": 1})
+
+
+def scale_out_on_cpu(test: Scenario) -> None:
+    """CPU usage above its target adds a node."""
+    with _targets(test, cores=0.4, read_p99_ms=60_000):
+        _scale_out_on(test, "cpu", pressure.cpu(test.release, _LOADED_POD, 0.5))
+
+
+def scale_out_on_latency(test: Scenario) -> None:
+    """So do slow reads on a node that uses more than half of its CPU target, but not all of it."""
+    with _targets(test, cores=0.7, read_p99_ms=5):
+        busy = pressure.cpu(test.release, _LOADED_POD, 0.45)
+        _scale_out_on(test, "latency", busy, *pressure.slow_reads(test.release, _LOADED_POD))
 
 
 def scale_out_again(test: Scenario) -> None:
@@ -71,6 +98,40 @@ def dedicated_pool(test: Scenario) -> None:
     nodes = test.wait("the list of nodes", test.release.members)["nodes"]
     assert {node["node"] for node in nodes if node["pool"] == "fraud_scores" and node["replicas"]} == {1001, 1002, 1003}
     assert pods.items() <= test.release.pods().items(), "a pod was restarted"
+
+
+@contextmanager
+def _targets(test: Scenario, cores: float, read_p99_ms: int) -> Iterator[None]:
+    if f"{_SETS[0]}-1" in test.release.pods():
+        scale_in(test)
+    # With `threads: 2`, a node counts up to four cores.
+    percent = round(100 * cores / min(len(os.sched_getaffinity(0)), 4))
+    roll_out(test, {"config": {"capacity": {"keys_per_s": 10**9, "cpu_percent": percent, "read_p99_ms": read_p99_ms}}})
+    yield
+    roll_out(test, {"config": VALUES["config"]})
+
+
+def _scale_out_on(test: Scenario, signal: str, *loads: pressure.Load) -> None:
+    def filled() -> bool:
+        return any(node["node"] == 4 and node["replicas"] for node in (test.release.members() or {}).get("nodes", []))
+
+    test.wait("the load to be low", lambda: test.release.wanted_nodes() == {1})
+    test.release.apply({"maxNodes": 2})
+    with pressure.applied(*loads):
+        try:
+            test.expect("ScalingOut", about=_SETS[0])
+        finally:
+            # Shows whether the machine was too busy to apply the load.
+            say(f"   {test.release.capacity()[:1]}")
+        decisions = [event["message"] for event in test.events("ScalingOut")]
+        assert any(f"{_SETS[0]} from 1 to 2 nodes ({signal}:" in each for each in decisions), decisions
+        test.wait("replicas on the new node", filled)
+    test.release.apply({"maxNodes": 1})
+    test.settle()
+
+
+def _audit_records(test: Scenario) -> set[str]:
+    return set(test.release.stoa("audit", "export").splitlines())
 
 
 def _await_new_nodes(test: Scenario) -> None:

@@ -5,11 +5,12 @@ import socket
 import ssl
 import time
 
+from harness.sandbox import SCRATCH
 from harness.tools import run
 
-from ..release import CHART, Release
+from ..release import CHART, Release, merged
 from ..scenario import Scenario
-from .lifecycle import programs
+from .lifecycle import VALUES, programs
 
 # Verb, API group, resource and name.
 _FORBIDDEN = [
@@ -93,6 +94,27 @@ def ca_retirement(test: Scenario) -> None:
     names = ("stoa-client-app", "stoa-shared-a-tls")
     test.wait("only the new CA", lambda: all(release.secret(name)["ca.pem"].split() == current for name in names))
     _connect_to_all(release)
+
+
+def intermediate_ca(test: Scenario) -> None:
+    """Under an intermediate CA, OpenSSL verifies a node with the root or with `https-ca.pem`."""
+    release, root, issuer = test.release, SCRATCH / "root", SCRATCH / "issuer"
+    create = ("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-addext", "keyUsage=critical,keyCertSign")
+    for ca, signer in {root: [], issuer: ["-CA", f"{root}.pem", "-CAkey", f"{root}.key"]}.items():
+        run(*create, "-subj", f"/CN={ca.name}", "-keyout", f"{ca}.key", "-out", f"{ca}.pem", *signer)
+    # As cert-manager writes it.
+    files = (f"tls.crt={issuer}.pem", f"tls.key={issuer}.key", f"ca.crt={root}.pem")
+    release.kubectl("create", "secret", "generic", "company", *(f"--from-file={file}" for file in files))
+    release.apply(merged(VALUES, {"tls": {"caSecret": "company"}}))
+    test.settle()
+    test.start_workload("shared")
+
+    for anchors in (root.with_suffix(".pem").read_text(), release.secret("stoa-client-app")["https-ca.pem"].decode()):
+        tls = ssl.create_default_context(cadata=anchors)
+        tls.verify_flags &= ~ssl.VERIFY_X509_PARTIAL_CHAIN
+        tls.wrap_socket(socket.create_connection((release.service, 8080)), server_hostname=release.service).close()
+    trusted = release.secret("stoa-shared-a-tls")["ca.pem"]
+    assert trusted == issuer.with_suffix(".pem").read_bytes(), "the nodes trust more than the intermediate CA"
 
 
 def default_values(test: Scenario) -> None:

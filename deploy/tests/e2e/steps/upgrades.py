@@ -1,9 +1,17 @@
 """Rolling upgrades, configuration changes and rollbacks."""
 
+import json
+import os
+from pathlib import Path
+
 from harness.api import Json
+from harness.sandbox import SCRATCH
+from harness.tools import REPOSITORY, run
 
 from ..scenario import CRASHING_IMAGE, Scenario
-from .lifecycle import OLD_VERSION, programs
+from .lifecycle import OLD_VERSION, VALUES, claim_ids, programs
+
+_RELEASE, _RELEASED_VERSION = "636266f1", 13
 
 
 def upgrade(test: Scenario) -> None:
@@ -11,7 +19,7 @@ def upgrade(test: Scenario) -> None:
     release, version = test.release, OLD_VERSION + 1
     assert release.cluster_versions() == {OLD_VERSION}
     test.kubelet.add_image("stoa:new", programs())
-    _roll_out(test, {"image": {"tag": "new"}, "clusterVersion": version})
+    roll_out(test, {"image": {"tag": "new"}, "clusterVersion": version})
     assert {pod.containers[0].spec["image"] for pod in release.pods().values()} == {"stoa:new"}
     test.expect("UpgradeComplete")
     assert release.cluster_versions() == {OLD_VERSION}, "the version rose before the upgrade was finalized"
@@ -30,9 +38,40 @@ def upgrade(test: Scenario) -> None:
     assert release.pods() == pods, "a pod was restarted for the refused rollback"
 
 
+def released_upgrade(test: Scenario) -> None:
+    """The chart and the nodes of 636266f1 are upgraded, rolled back, upgraded again and finalized."""
+    release, chart = test.release, SCRATCH / "released.tgz"
+    run("git", "-C", REPOSITORY, "archive", "--prefix=stoa/", f"--output={chart}", f"{_RELEASE}:deploy/helm/stoa")
+    old = programs() | {"stoa": Path(os.environ["STOA_TEST_RELEASED_V13"])}
+    if controller := os.environ.get("STOA_OLD_CONTROLLER"):
+        old["stoa-controller"] = Path(controller)
+    test.kubelet.add_image("stoa:released", old)
+    test.kubelet.add_image("stoa:new", programs())
+    values = {key: value for key, value in VALUES.items() if key != "clusterVersion"}
+    release.apply(values | {"image": {"tag": "released"}}, chart)
+    test.settle()
+    test.start_workload("shared")
+    claims = claim_ids(test)
+
+    roll_out(test, {"image": {"tag": "new"}})
+    test.expect("UpgradeComplete")
+    assert release.cluster_versions() == {_RELEASED_VERSION}
+    upgraded = set(release.pods().values())
+    release.roll_back()
+    test.wait("all pods to be rolled back", lambda: upgraded.isdisjoint(test.kubelet.pods()))
+    test.settle()
+
+    roll_out(test, {"image": {"tag": "new"}, "upgrade": {"finalizeAfter": "0s"}})
+    newest = json.loads(release.helm("get", "values", "stoa", "--all", "--output=json"))["clusterVersion"]
+    test.wait("the version to rise", lambda: release.status()["cluster-version"] == str(newest))
+    test.settle()
+    assert release.cluster_versions() == {newest}
+    assert claim_ids(test) == claims, "a claim was replaced"
+
+
 def configuration_change(test: Scenario) -> None:
     """A changed setting restarts every node."""
-    _roll_out(test, {"config": {"audit": {"days": 321}}})
+    roll_out(test, {"config": {"audit": {"days": 321}}})
     for pod in test.release.pods().values():
         assert "days: 321" in (pod.volumes.paths["config"] / "node.yaml").read_text()
 
@@ -48,7 +87,7 @@ def missing_image(test: Scenario) -> None:
     _stall_and_roll_back(test, "missing")
 
 
-def _roll_out(test: Scenario, values: Json) -> None:
+def roll_out(test: Scenario, values: Json) -> None:
     old = set(test.release.pods().values())
     test.release.apply(values)
     for pod in old:
