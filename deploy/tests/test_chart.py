@@ -18,6 +18,7 @@ REFUSALS = {
     "resources: {limits: {cpu: 1500m}}": "resources.limits.cpu: 1500m",
     "resources: {limits: {memory: 2G}}": "resources.requests.memory: 2Gi",
     "zones: [{name: a}, {name: b}, {name: a}]": "zones: the name a",
+    "zones: [{name: a-1}, {name: b}, {name: a_1}]": "zones: the name a_1",
     "pools: {shared: {id: 1}}": "pools.shared:",
     "pools: {p: {id: 1}, q: {id: 1}}": "pools.q.id: 1 is also the id of pools.p",
     "pools: {p: {id: 1, storage: {maxSize: 1Gi}}}": "pools.p.storage.initialSize:",
@@ -43,6 +44,7 @@ REFUSALS = {
     JOIN + "homeSecret: s}\nclusterVersion: 12": "join.enabled: needs clusterVersion 13",
     "ingest: {enabled: true}": "ingest.brokers:",
     AUTOSCALED + "autoscaling: {enabled: true}}": "ingest.autoscaling.prometheusUrl:",
+    AUTOSCALED + "autoscaling: {enabled: true, prometheusUrl: 'http://p', metadata: {query: up}}}": "metadata.query:",
     AUTOSCALED + "replicas: 0, autoscaling: {enabled: true, prometheusUrl: 'http://p'}}": "ingest.replicas:",
 }
 
@@ -179,6 +181,35 @@ def test_the_service_prefers_the_callers_zone_where_kubernetes_can(version, valu
     assert service["spec"].get("trafficDistribution") == expected
 
 
+def test_a_cloud_zone_name_pins_its_zone():
+    objects = render(values="zones: [{name: eu-north-1a}, {name: rack-2, nodeSelector: {rack: '2'}}, {name: c}]")
+    nodes = objects["StatefulSet/stoa-shared-eu-north-1a"]
+    assert pod(nodes)["nodeSelector"] == {"topology.kubernetes.io/zone": "eu-north-1a"}
+    assert pod(objects["StatefulSet/stoa-shared-rack-2"])["nodeSelector"] == {"rack": "2"}
+    config = yaml.safe_load(nodes["spec"]["template"]["metadata"]["annotations"]["stoa.internal/config"])
+    # The controller looks up the capacity recommendation by this label.
+    label = nodes["metadata"]["labels"]["stoa.internal/zone"]
+    selector = objects["Service/stoa-zone-eu-north-1a"]["spec"]["selector"]["stoa.internal/zone"]
+    assert {config["zone"], config["root"][0]["zone"], label, selector} == {"eu_north_1a"}
+
+
+def test_pinned_zones_have_their_availability_zones_as_aliases():
+    env = pod(render("-f", VARIANTS["eks"])["StatefulSet/stoa-shared-b"])["containers"][0]["env"]
+    assert {"name": "STOA_ZONE_ALIASES", "value": "eu-north-1a=a,eu-north-1b=b,eu-north-1c=c"} in env
+
+
+@pytest.mark.parametrize(("component", "service"), [("node", "stoa-nodes"), ("controller", "stoa-controller")])
+def test_metrics_are_scraped_under_argo_cds_tracking_label(everything, component, service):
+    labels = everything[f"Service/{service}"]["metadata"]["labels"] | {"app.kubernetes.io/instance": "prod-stoa"}
+    assert everything[f"ServiceMonitor/stoa-{component}"]["spec"]["selector"]["matchLabels"].items() <= labels.items()
+
+
+def test_keda_gets_the_credentials_for_prometheus(everything):
+    (trigger,) = everything["ScaledObject/stoa-ingest"]["spec"]["triggers"]
+    assert trigger["authenticationRef"] == {"name": "aws", "kind": "ClusterTriggerAuthentication"}
+    assert {"awsRegion": "eu-north-1", "timeout": "1000"}.items() < trigger["metadata"].items()
+
+
 def test_large_numbers_stay_integers():
     text = template("-f", VARIANTS["all"])
     assert "keys_per_s: 3000000000\n" in text
@@ -214,8 +245,8 @@ def test_the_join_job_is_replaced_only_when_its_pod_changes():
     assert job("--set=maxNodes=9") == job() != job("--set=image.tag=next")
 
 
-def test_values_of_a_release_without_federation_still_render():
-    assert render(values="{join: null, networkPolicy: {federation: null}}") == render()
+def test_values_of_earlier_releases_still_render():
+    assert render(values="{join: null, zoneSeparation: null, networkPolicy: {federation: null}}") == render()
 
 
 def test_the_alerts_are_a_copy_of_those_for_prometheus():

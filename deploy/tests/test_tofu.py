@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from chart import full, program, settings
+from chart import full, program, render, settings
 from harness.tools import REPOSITORY, CommandError, run
 
 ROOT_MODULE = """
@@ -61,7 +61,17 @@ def tofu(need, control_plane, namespace, tmp_path, monkeypatch):
 
 
 def test_the_module_is_formatted(need):
-    assert ".tf" not in run(need("tofu"), "fmt", "-write=false", REPOSITORY / "deploy/tofu")
+    assert ".tf" not in run(need("tofu"), "fmt", "-write=false", "-recursive", REPOSITORY / "deploy/tofu")
+
+
+def test_the_eks_rules_open_the_native_ports_between_machines(need, tmp_path):
+    shutil.copytree(REPOSITORY / "deploy/tofu/eks", tmp_path, dirs_exist_ok=True)
+    tofu = (need("tofu"), f"-chdir={tmp_path}")
+    run(*tofu, "apply", "-auto-approve")
+    rules = json.loads(run(*tofu, "output", "-json", "node_security_group_rules")).values()
+    native = [port for port in render()["Service/stoa-nodes"]["spec"]["ports"] if port["name"] != "metrics"]
+    opened = {(rule["protocol"].upper(), rule["from_port"], rule["to_port"]) for rule in rules if rule["self"]}
+    assert opened == {(port["protocol"], port["port"], port["port"]) for port in native}
 
 
 @full

@@ -1,4 +1,5 @@
 # Amazon EKS. Change the region, and set image.repository to your registry.
+# docs/operations/eks.md lists the prerequisites, such as UDP 7001 between machines.
 zones:
   - {name: a, nodeSelector: {topology.kubernetes.io/zone: eu-north-1a}}
   - {name: b, nodeSelector: {topology.kubernetes.io/zone: eu-north-1b}}
@@ -11,7 +12,7 @@ resources:
   limits: {cpu: 7, memory: 54Gi}
 
 storage:
-  # EKS does not create this class. docs/reference/helm-values.md defines it, with the throughput that nodes need.
+  # EKS does not create this class. docs/operations/eks.md defines it, with the throughput that nodes need.
   className: gp3
   initialSize: 150Gi
   maxSize: 1Ti
@@ -20,7 +21,8 @@ storage:
   growByPercent: 100
 
 node:
-  # A moved node must load its rows again, so do not move nodes to consolidate machines.
+  # A moved node must load its rows again, so do not move nodes to consolidate machines. When machines expire,
+  # the controller moves the pods one at a time.
   podAnnotations:
     karpenter.sh/do-not-disrupt: "true"
     cluster-autoscaler.kubernetes.io/safe-to-evict: "false"

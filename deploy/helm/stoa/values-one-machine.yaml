@@ -1,4 +1,5 @@
 # For development on kind, minikube or k3s. All three zones share the machine, so the data does not survive its loss.
+zoneSeparation: none
 maxNodes: 1
 
 resources:

@@ -17,11 +17,15 @@ clusterDomain: cluster.local
 
 # Exactly three. Their names and order are fixed after installation. In production, pin each to an availability zone:
 #   {name: a, nodeSelector: {topology.kubernetes.io/zone: eu-north-1a}}
+# A name with a hyphen and no nodeSelector is pinned to the availability zone of that name:
+#   {name: eu-north-1a}
 # Otherwise the scheduler keeps them apart only while it has room.
 zones:
   - name: a
   - name: b
   - name: c
+# What two zones must not share: availabilityZone, machine or none. The controller warns if they do.
+zoneSeparation: availabilityZone
 
 # The keys from here to `pools` configure the shared pool, and are the defaults of the other pools.
 
@@ -109,7 +113,8 @@ tls:
   clientCertificates: required
 
 rbac:
-  # Lets the controller read PersistentVolumes and Nodes, to recognize a local volume whose machine is gone.
+  # Lets the controller read PersistentVolumes and Nodes, to move pods off machines that Karpenter removes, check
+  # zoneSeparation, and recognize a local volume whose machine is gone.
   clusterRole: true
 
 logging:
@@ -222,6 +227,10 @@ ingest:
     lagPerWorker: 100000
     # The Prometheus that scrapes the nodes.
     prometheusUrl: ""
+    # KEDA's credentials for it: {name: NAME}, or {name: NAME, kind: ClusterTriggerAuthentication}.
+    authenticationRef: {}
+    # More metadata of the Prometheus trigger, such as awsRegion, authModes or customHeaders.
+    metadata: {}
   # More options of `stoa ingest`.
   extraArgs: []
   resources:

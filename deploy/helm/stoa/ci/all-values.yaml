@@ -48,7 +48,12 @@ ingest:
   brokers: ["kafka-0:9092", "kafka-1:9092"]
   configSecret: kafka
   sources: [shop/prices, stoa_shop/up]
-  autoscaling: {enabled: true, lagPerWorker: 2000000, prometheusUrl: "http://prometheus:9090"}
+  autoscaling:
+    enabled: true
+    lagPerWorker: 2000000
+    prometheusUrl: http://prometheus:9090
+    authenticationRef: {name: aws, kind: ClusterTriggerAuthentication}
+    metadata: {awsRegion: eu-north-1, timeout: "1000"}
 networkPolicy: {federation: [{ipBlock: {cidr: 10.8.0.0/16}}]}
 join:
   enabled: true

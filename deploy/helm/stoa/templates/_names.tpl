@@ -27,10 +27,31 @@ namespace: {{ $root.Release.Namespace | quote }}
 labels:
   {{- include "stoa.labels" (slice . 0 2) | nindent 2 }}
   app.kubernetes.io/managed-by: {{ $root.Release.Service }}
+  stoa.internal/release: {{ $root.Release.Name | quote }}
 {{- end }}
 
 {{- define "stoa.nodeDomain" -}}
 {{ include "stoa.fullname" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* The zones under the names that Stoa stores. A name such as eu-north-1a is also the default node selector. */}}
+{{- define "stoa.zones" -}}
+{{- $zones := list -}}
+{{- range .Values.zones -}}
+  {{- $selector := .nodeSelector | default (contains "-" .name | ternary (dict "topology.kubernetes.io/zone" .name) dict) -}}
+  {{- $zones = append $zones (dict "name" (replace "-" "_" .name) "nodeSelector" $selector) -}}
+{{- end -}}
+{{- toJson $zones -}}
+{{- end }}
+
+{{/* AVAILABILITY-ZONE=ZONE for each zone that is pinned under another name, separated by commas. */}}
+{{- define "stoa.zoneAliases" -}}
+{{- $aliases := dict -}}
+{{- range include "stoa.zones" . | fromJsonArray -}}
+  {{- $alias := get .nodeSelector "topology.kubernetes.io/zone" -}}
+  {{- if and $alias (ne (replace "-" "_" $alias) .name) }}{{ $_ := set $aliases $alias (print $alias "=" .name) }}{{ end -}}
+{{- end -}}
+{{- values $aliases | sortAlpha | join "," -}}
 {{- end }}
 
 {{/* Takes (list ROOT ZONE). */}}
@@ -62,7 +83,7 @@ labels:
 {{- define "stoa.statefulSets" -}}
 {{- $sets := list -}}
 {{- range $pool := include "stoa.pools" . | fromJson -}}
-  {{- range $index, $zone := $.Values.zones -}}
+  {{- range $index, $zone := include "stoa.zones" $ | fromJsonArray -}}
     {{- $name := printf "%s-%s-%s" (include "stoa.fullname" $) $pool.name $zone.name | replace "_" "-" -}}
     {{- $firstNode := add (mul 1000 $pool.id) $index 1 | toString -}}
     {{- $sets = append $sets (dict "name" $name "pool" $pool "zone" $zone "firstNode" $firstNode) -}}

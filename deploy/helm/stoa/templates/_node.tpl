@@ -31,6 +31,9 @@ spec:
         - {name: STOA_BOOTSTRAP_NODES, valueFrom: {configMapKeyRef: {name: {{ $state }}, key: bootstrap-nodes}}}
         - {name: STOA_VERSION_PIN, valueFrom: {configMapKeyRef: {name: {{ $state }}, key: version-pin}}}
         - {name: STOA_REMOVED, valueFrom: {configMapKeyRef: {name: {{ $state }}, key: removed}}}
+      {{- with include "stoa.zoneAliases" $root }}
+        - {name: STOA_ZONE_ALIASES, value: {{ quote . }}}
+      {{- end }}
       {{- if $root.Values.node.lowLatencyCapabilities }}
         # A non-root process gets capabilities only from its file, and only if privilege escalation is allowed.
         - {name: STOA_BINARY, value: /usr/local/libexec/stoa}
@@ -88,7 +91,7 @@ data_dir: /var/lib/stoa/data
 tls: {dir: /etc/stoa/tls{{ if eq (toString $root.Values.tls.clientCertificates) "optional" }}, client_certificates: optional{{ end }}}
 root:
   {{- range $index, $seed := include "stoa.seeds" $root | splitList "," }}
-  - {node: {{ add1 $index }}, zone: {{ (index $root.Values.zones $index).name | quote }}, addr: {{ quote $seed }}}
+  - {node: {{ add1 $index }}, zone: {{ (index $root.Values.zones $index).name | replace "-" "_" | quote }}, addr: {{ quote $seed }}}
   {{- end }}
 {{ mergeOverwrite (deepCopy $root.Values.config) (dict
   "bootstrap" (dict "nodes" "${STOA_BOOTSTRAP_NODES}")
@@ -103,7 +106,7 @@ root:
 {{- $ownZone := dict "matchLabels" (merge (dict "stoa.internal/zone" $set.zone.name) $nodes) | toJson -}}
 {{- $notOwn := dict "key" "stoa.internal/zone" "operator" "NotIn" "values" (list $set.zone.name) -}}
 {{- $otherZones := dict "matchLabels" $nodes "matchExpressions" (list $notOwn) | toJson -}}
-{{- with merge dict ($set.zone.nodeSelector | default dict) $set.pool.nodeSelector }}
+{{- with merge dict $set.zone.nodeSelector $set.pool.nodeSelector }}
 nodeSelector: {{ toJson . }}
 {{- end }}
 {{- with $set.pool.tolerations }}

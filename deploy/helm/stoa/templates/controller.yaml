@@ -48,6 +48,7 @@ pools:
     maxNodes: {{ .maxNodes }}
     storage: {{ omit .storage "className" "initialSize" | toJson }}
   {{- end }}
+zoneSeparation: {{ .Values.zoneSeparation | default "availabilityZone" }}
 inspectVolumes: {{ .Values.rbac.clusterRole }}
 {{- end }}
 

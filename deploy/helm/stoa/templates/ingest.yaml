@@ -41,5 +41,9 @@ spec:
         serverAddress: {{ quote $ingest.autoscaling.prometheusUrl }}
         query: {{ printf $query (join "|" $ingest.sources | default ".+") | quote }}
         threshold: {{ int $ingest.autoscaling.lagPerWorker | quote }}
+        {{- with $ingest.autoscaling.metadata }}{{ toYaml . | nindent 8 }}{{ end }}
+      {{- with $ingest.autoscaling.authenticationRef }}
+      authenticationRef: {{ toJson . }}
+      {{- end }}
 {{- end }}
 {{- end }}

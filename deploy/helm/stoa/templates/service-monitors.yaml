@@ -21,7 +21,9 @@ metadata:
 spec:
   selector:
     matchLabels:
-      {{- include "stoa.labels" (list $ $component) | nindent 6 }}
+      # Argo CD may overwrite app.kubernetes.io/instance on the Services.
+      stoa.internal/release: {{ quote $.Release.Name }}
+      app.kubernetes.io/component: {{ $component }}
   endpoints:
     - port: metrics
       interval: {{ $monitor.interval }}

@@ -30,7 +30,7 @@ spec:
     {{- include "stoa.labels" (list . "node") | nindent 4 }}
   ports:
     - {name: https, port: 8080, protocol: TCP, appProtocol: https}
-{{- range .Values.zones }}
+{{- range include "stoa.zones" . | fromJsonArray }}
 ---
 apiVersion: v1
 kind: Service

@@ -13,7 +13,7 @@
   {{- fail (printf "fullnameOverride: the prefix %s must start with a letter and have up to 43 letters, digits and hyphens" $name) -}}
 {{- end -}}
 {{- $zones := list -}}
-{{- range .Values.zones -}}
+{{- range include "stoa.zones" . | fromJsonArray -}}
   {{- if has .name $zones }}{{ fail (printf "zones: the name %s is used twice" .name) }}{{ end -}}
   {{- $zones = append $zones .name -}}
 {{- end -}}
@@ -110,6 +110,9 @@
   {{- if and .enabled .autoscaling.enabled -}}
     {{- if not $scraped }}{{ fail "ingest.autoscaling.enabled: needs serviceMonitor.enabled" }}{{ end -}}
     {{- if not .autoscaling.prometheusUrl }}{{ fail "ingest.autoscaling.prometheusUrl: required for autoscaling" }}{{ end -}}
+    {{- range $key, $_ := pick (.autoscaling.metadata | default dict) "serverAddress" "query" "threshold" -}}
+      {{- fail (printf "ingest.autoscaling.metadata.%s: the chart manages this key" $key) -}}
+    {{- end -}}
     {{- /* Workers report the lag, so there is no scaling up from zero. */ -}}
     {{- if or (lt (int .replicas) 1) (gt (int .replicas) (int .autoscaling.maxReplicas)) -}}
       {{- fail "ingest.replicas: must be from 1 to ingest.autoscaling.maxReplicas" -}}
@@ -139,7 +142,7 @@
 {{- range include "stoa.statefulSets" . | fromJsonArray }}{{ $_ := set $sets .name . }}{{ end -}}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
   {{- $firstNode := dig "annotations" "stoa.internal/first-node" "" .metadata -}}
-  {{- if and $firstNode (eq (dig "labels" "app.kubernetes.io/instance" "" .metadata) $.Release.Name) -}}
+  {{- if and $firstNode (eq (dig "selector" "matchLabels" "app.kubernetes.io/instance" "" .spec) $.Release.Name) -}}
     {{- $set := get $sets .metadata.name -}}
     {{- if not $set -}}
       {{- fail (printf "fullnameOverride, pools, zones: this change would stop all nodes of the StatefulSet %s; if you intend that, delete it first" .metadata.name) -}}

@@ -1,0 +1,13 @@
+# A module of its own, because the EKS cluster must not depend on the release that runs in it. See docs/operations/eks.md.
+
+output "node_security_group_rules" {
+  description = "For node_security_group_additional_rules of terraform-aws-modules/eks, whose defaults block UDP between machines."
+  value = { for protocol in ["tcp", "udp"] : "stoa_${protocol}" => {
+    description = "Stoa between machines"
+    type        = "ingress"
+    protocol    = protocol
+    from_port   = 7001
+    to_port     = 7001
+    self        = true
+  } }
+}
