@@ -81,7 +81,10 @@ impl Action {
                 let is_drained = progress.state == NodeState::Drained.name();
                 let status = report(progress, wait)?;
                 if is_drained {
-                    crate::note("keep the node running until `stoa node remove` has copied its audit log");
+                    crate::note(
+                        "keep the node running until `stoa node remove` has copied its audit log; if any node runs an \
+                         earlier release, run `stoa audit export` first",
+                    );
                 }
                 Ok(status)
             }

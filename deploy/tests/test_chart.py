@@ -246,7 +246,8 @@ def test_the_join_job_is_replaced_only_when_its_pod_changes():
 
 
 def test_values_of_earlier_releases_still_render():
-    assert render(values="{join: null, zoneSeparation: null, networkPolicy: {federation: null}}") == render()
+    earlier = render(values="zoneSeparation: none")
+    assert render(values="{join: null, zoneSeparation: null, networkPolicy: {federation: null}}") == earlier
 
 
 def test_the_alerts_are_a_copy_of_those_for_prometheus():

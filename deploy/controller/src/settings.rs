@@ -50,6 +50,10 @@ pub struct Upgrade {
 pub struct Tls {
     /// Empty if the controller generates the CA.
     pub ca_secret: String,
+    /// Whether nodes present their intermediate CAs. A cluster that trusts one of those, or their root, then takes these
+    /// nodes for its own.
+    #[serde(default)]
+    pub serve_chain: bool,
     pub validity: Seconds,
     /// How long a changed Secret may take to reach every process.
     pub trust_delay: Seconds,

@@ -100,6 +100,9 @@ upgrade:
 tls:
   # A Secret with a CA's tls.crt and tls.key, for example from cert-manager. Default: the controller creates a CA.
   caSecret: ""
+  # Nodes present that CA's chain, so that HTTP clients need only your root. Leave it off if another Stoa cluster's
+  # ca.pem has a CA above this one: that cluster would take these nodes for its own.
+  serveChain: false
   # Certificates are renewed after two thirds of this. At least five times trustDelay.
   validity: 90d
   # How long a new CA is distributed before it signs certificates. Federated clusters must synchronize in this time.

@@ -7,7 +7,7 @@ use stoa_cluster::planner::check_drain;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::versions::PLACEMENT_VERSION;
-use stoa_protocol::{ErrorBody, NodeId};
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::root::{RootCommand, RootState};
 
 use crate::metadata::propose::Attempt;
@@ -27,10 +27,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     let (state, reports) = self.survey(None).await?;
                     check_drain(&Survey::new(&state, &reports), node)?;
                 }
-                LifecycleRequest::Remove(node) => {
-                    self.unblock_upgrade(node).await?;
-                    Box::pin(self.copy_audit_log(&who, node)).await?;
-                }
+                LifecycleRequest::Remove(node) => Box::pin(self.prepare_removal(&who, node)).await?,
                 LifecycleRequest::Undrain(_) | LifecycleRequest::Pause | LifecycleRequest::Resume => {}
             }
             self.change_catalog(RootCommand::Lifecycle(request), attempt).await
@@ -43,6 +40,21 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Brings this node's copy of the metadata up to date; fails unless it leads the metadata group.
     pub(crate) async fn catch_up_as_leader(&self) -> Result<(), ErrorBody> {
         self.wait_version(self.newest_version(NODE_CALL_LIMIT).await?.version, NODE_CALL_LIMIT).await
+    }
+
+    async fn prepare_removal(&self, who: &Who, node: NodeId) -> Result<(), ErrorBody> {
+        self.unblock_upgrade(node).await?;
+        let status = |state: &RootState| {
+            state.map.node(node).map(|info| (info.incarnation, state.placement().draining.contains(&node)))
+        };
+        let before = status(&self.state());
+        self.copy_audit_log(who, node).await?;
+        // The copy can outlast the request, and the caller may since have undrained the node.
+        if status(&self.state()).is_some_and(|after| Some(after) != before) {
+            let message = format!("node {node} changed while its audit log was being copied; repeat the request");
+            return Err(ErrorBody::new(ErrorCode::Conflict, message));
+        }
+        Ok(())
     }
 
     /// Removing a node needs cluster version 9, which a dead node with an older release would block for ever. If only

@@ -87,9 +87,10 @@ impl Holder {
         trust.bundles().iter().all(|(file, bundle)| self.secret.data.get(file) == Some(bundle))
     }
 
-    pub fn has_chain(&self, authority: &Authority) -> bool {
+    pub fn has_chain(&self, authority: &Authority, tls: &Tls) -> bool {
         let first = self.subjects.first().and_then(|subject| subject.credentials(&self.secret.data));
-        first.is_none_or(|[_, cert, _]| cert.ends_with(self.chain(authority)))
+        let Some([_, cert, _]) = first else { return true };
+        cert.split_once("-----END CERTIFICATE-----\n").is_none_or(|(_, rest)| rest == self.chain(authority, tls))
     }
 
     /// The number of subjects before the first one without a certificate.
@@ -110,9 +111,10 @@ impl Holder {
     }
 
     /// What follows each certificate.
-    fn chain<'a>(&self, authority: &'a Authority) -> &'a str {
+    fn chain<'a>(&self, authority: &'a Authority, tls: &Tls) -> &'a str {
         let fits = self.subjects.len() * authority.chain.len() <= CHAINS_BYTES_MAX;
-        if fits && self.subjects.iter().all(|subject| subject.is_server) { authority.chain.as_str() } else { "" }
+        let is_wanted = tls.serve_chain && self.subjects.iter().all(|subject| subject.is_server);
+        if is_wanted && fits { authority.chain.as_str() } else { "" }
     }
 
     fn fill(&self, mut data: Data, pki: &Pki, tls: &Tls, now: i64) -> anyhow::Result<Data> {
@@ -121,7 +123,7 @@ impl Holder {
             if subject.credentials(&data).is_none() {
                 let signer = pki.signer()?;
                 let [cert, key] = signer.issue(subject, now, tls.validity)?;
-                data.extend(subject.files().into_iter().zip([cert + self.chain(signer), key]));
+                data.extend(subject.files().into_iter().zip([cert + self.chain(signer, tls), key]));
             }
         }
         Ok(data)

@@ -114,10 +114,15 @@ fn existing_secrets_get_the_chain_and_the_https_bundle() {
     let own = authority.pem.clone();
     (authority.chain, authority.parents) = (own.clone(), "root".into());
     fixture.advance(1);
+    assert_eq!(fixture.files(), before);
+    fixture.tls.serve_chain = true;
+    fixture.advance(1);
     let after = fixture.files();
     assert!(after[0][1].ends_with(&own) && fixture.accepts(&before, &after));
     assert_eq!(after[1], before[1], "the client's certificate and ca.pem");
     assert_eq!(fixture.pki.holders[1].secret.data["https-ca.pem"], own + "root");
+    fixture.tls.serve_chain = false;
+    assert_eq!(fixture.advance(1), ["CertificateRenewed"]);
 }
 
 #[test]

@@ -98,7 +98,7 @@ fn update_secret(pki: &Pki, authority: &Authority, holder: &Holder, tls: &Tls, n
         return renew("two thirds of its lifetime have passed");
     } else if lifetime != tls.validity.0 || issued.hosts != holder.hosts() {
         return renew("its validity or host names have changed");
-    } else if !holder.has_chain(authority) {
+    } else if !holder.has_chain(authority, tls) {
         return renew("the CA's chain has changed");
     }
     if !holder.has_bundle(&pki.trust) {

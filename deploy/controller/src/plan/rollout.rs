@@ -52,7 +52,9 @@ pub fn plan(world: &World) -> Option<Decision> {
     let message = format!("Not restarting {} yet: {why}", pod.object.name);
     // A large node may hydrate for longer than `stalled_after`. It blocks others only while it makes progress.
     let is_stuck = is_stalled && !Hydration::is_stop_blocker(&why);
-    let decision = match is_stuck && world.pods().all(|(_, pod)| !is_stopping(world, pod)) {
+    // A pod is briefly absent between its deletion and its replacement.
+    let all_exist = world.sets.iter().all(|set| set.pods.len() >= world.size(set) as usize);
+    let decision = match is_stuck && all_exist && world.pods().all(|(_, pod)| !is_stopping(world, pod)) {
         true if world.pods().any(|(_, pod)| is_moving(pod)) => Decision::warn("MachineDrainStalled", message),
         true => Decision::warn("RolloutStalled", message),
         false => Decision::wait("RolloutWaiting", message),

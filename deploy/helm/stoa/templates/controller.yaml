@@ -37,7 +37,7 @@ paused: {{ .Values.controller.paused }}
 seeds: {{ include "stoa.seeds" . | splitList "," | toJson }}
 upgrade: {{ toJson .Values.upgrade }}
 tls:
-  {{- pick .Values.tls "caSecret" "validity" "trustDelay" | toYaml | nindent 2 }}
+  {{- pick .Values.tls "caSecret" "serveChain" "validity" "trustDelay" | toYaml | nindent 2 }}
   domain: {{ include "stoa.nodeDomain" . }}
   hosts: {{ concat $hosts .Values.tls.extraHosts | uniq | toJson }}
   clients: {{ include "stoa.clients" . }}
@@ -48,7 +48,7 @@ pools:
     maxNodes: {{ .maxNodes }}
     storage: {{ omit .storage "className" "initialSize" | toJson }}
   {{- end }}
-zoneSeparation: {{ .Values.zoneSeparation | default "availabilityZone" }}
+zoneSeparation: {{ .Values.zoneSeparation | default "none" }}
 inspectVolumes: {{ .Values.rbac.clusterRole }}
 {{- end }}
 

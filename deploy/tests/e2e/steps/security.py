@@ -105,7 +105,7 @@ def intermediate_ca(test: Scenario) -> None:
     # As cert-manager writes it.
     files = (f"tls.crt={issuer}.pem", f"tls.key={issuer}.key", f"ca.crt={root}.pem")
     release.kubectl("create", "secret", "generic", "company", *(f"--from-file={file}" for file in files))
-    release.apply(merged(VALUES, {"tls": {"caSecret": "company"}}))
+    release.apply(merged(VALUES, {"tls": {"caSecret": "company", "serveChain": True}}))
     test.settle()
     test.start_workload("shared")
 

@@ -52,6 +52,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return self.audit(who, "audit log not copied", json!({"from": node.0})).await.map(drop);
         }
         let mut progress = self.audit.copying.lock().await;
+        // An earlier attempt may have finished meanwhile.
+        if self.state().map.node(node).is_none() {
+            return Ok(());
+        }
         if progress.source.replace((node, incarnation)) != Some((node, incarnation)) {
             let starts = [COPIES.start, 0].map(|from| CHAINS.map(|(chain, _)| AuditRequest { chain, from }));
             progress.requests = starts.concat();
@@ -65,7 +69,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             })?;
             ends.extend(end.filter(|_| !COPIES.contains(&request.from)));
         }
-        progress.source = None;
+        // The page numbers of copies can shift before another request.
+        progress.requests.iter_mut().filter(|of| COPIES.contains(&of.from)).for_each(|of| of.from = COPIES.start);
         self.audit(who, COPIED, json!({"from": node.0, "ends": ends})).await.map(drop)
     }
 
