@@ -41,6 +41,7 @@ mod rebuild;
 mod redis;
 mod report;
 mod rows;
+mod sales_day;
 mod scene;
 mod smoke;
 mod stalls;
@@ -118,6 +119,12 @@ enum What {
     Python(python::PythonBench),
     /// Compare training sets with a hand-written DuckDB join and Feast, and the archiver with `stoa load`.
     Training(training::TrainingBench),
+    /// Rehearse a sales day on the whole platform, with faults, and check every value that is read.
+    #[command(disable_help_flag = true)]
+    SalesDay(sales_day::SalesDay),
+    /// Read a view and record the responses. Used by `sales-day`.
+    #[command(hide = true)]
+    Ranker(sales_day::Ranker),
     /// Measure a large catalog: searches, updates, startup time and memory.
     Catalog(catalog::CatalogBench),
     /// Measure each workload's peak throughput, and its latency at half that rate.
@@ -174,6 +181,8 @@ fn main() -> ExitCode {
         What::HttpEcho(server) => server.run(),
         What::Python(bench) => bench.run(),
         What::Training(bench) => bench.run(),
+        What::SalesDay(day) => day.run(),
+        What::Ranker(ranker) => ranker.run(),
         What::Catalog(bench) => bench.run(),
         What::Workloads(command) => command.run(),
         What::Smoke(command) => command.run(),
