@@ -31,10 +31,8 @@ def install(release: Path) -> Path:
         sys.exit(f"{release} has no release; build one with deploy/packaging/release")
     installed = REPOSITORY / "target/sales-day-release"
     shutil.rmtree(installed, ignore_errors=True)
-    subprocess.run([REPOSITORY / "deploy/packaging/install", release, installed], check=True)
     pins = [f"--constraint={REPOSITORY}/python/{name}.txt" for name in ("requirements", "requirements-full")]
-    pip = [f"{installed}/python/bin/python", "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*pip, *pins, *HARNESS_PACKAGES], check=True)
+    subprocess.run([REPOSITORY / "deploy/packaging/install", release, installed, *pins, *HARNESS_PACKAGES], check=True)
     return installed
 
 
