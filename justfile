@@ -26,7 +26,7 @@ sim SEED:
 bench:
     cargo run --release -p stoa-bench -- store
 
-# Compares all benchmarks with their performance targets, and with Redis in the same run. Allow an hour.
+# Compares all benchmarks with their performance targets, and with Redis in the same run. Takes about 35 minutes.
 bars:
     cargo run --release -p stoa-bench -- bars --json bars.json
 
