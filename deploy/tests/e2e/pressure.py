@@ -71,7 +71,7 @@ def slow_reads(release: Release, pod: str) -> list[Load]:
                 threading.Timer(0.02, send, [signal.SIGCONT]).start()
                 _read(connection, keys=16, linearizable=True)
 
-    return [read] * 6 + [stall]
+    return [stall, *[read] * 6]
 
 
 def _read(connection: HTTPSConnection, *, keys: int, linearizable: bool) -> None:
