@@ -23,6 +23,7 @@ import stoa.client.StoaClient;
 /** The Java ranker of the sales day. It only reads and records; rankers.py describes its arguments and files. */
 final class Ranker {
     private static final Duration DEADLINE = Duration.ofSeconds(2);
+    private static final int WARM_UP_READS = 100;
     /** Reads that are not yet recorded. Beyond this, new ones are sent late, which counts as latency. */
     private static final int PENDING_MAX = 16_384;
 
@@ -41,6 +42,7 @@ final class Ranker {
         try (StoaClient client = connect()) {
             Thread recorder = new Thread(() -> save(Path.of(arguments[4])));
             recorder.start();
+            warmUp(client, Read.view(arguments[0]).key("customer_id", 0).keys("product_id", new long[candidates]));
             followIntervals();
             for (long dueUs = nowUs(); intervalUs > 0; dueUs += intervalUs) {
                 long customer = (requests.hasRemaining() ? requests : requests.rewind()).get();
@@ -66,6 +68,13 @@ final class Ranker {
                 .tls(Pem.context(Path.of(System.getenv("STOA_CERTS"), "ca.pem")))
                 .key(System.getenv("STOA_API_KEY"))
                 .build();
+    }
+
+    /** As the client's manual advises. A cold JVM would open a connection for each read, and fall further behind. */
+    private static void warmUp(StoaClient client, Read read) {
+        for (int n = 0; n < WARM_UP_READS; n++) {
+            client.read(read, Duration.ofSeconds(30)).close();
+        }
     }
 
     private static void followIntervals() throws IOException {

@@ -16,7 +16,7 @@ def main() -> int:
     options = parse()
     installed = options.installed or install(options.release)
     if Path(sys.prefix).resolve() != (installed / "python").resolve():
-        python = installed / "python/bin/python"
+        python = f"{installed}/python/bin/python"
         os.execv(python, [python, "-m", "sales_day", *sys.argv[1:], f"--installed={installed}"])
 
     from .rehearsal import rehearse

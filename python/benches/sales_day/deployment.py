@@ -83,6 +83,7 @@ class Deployment:
         self.nodes.until_ok("apply", HERE / "shop.yaml")
         self.client = self.nodes.client()
         self._services = [self.nodes.archiver(), self.nodes.spawn("worker", "ingest", "--brokers", self.kafka.address)]
+        self.nodes.until_ok("history", "status")
 
     def start_rankers(self, rust_requests: Array, java_requests: Array) -> list[Ranker]:
         """Both prefer the zone that will be lost."""

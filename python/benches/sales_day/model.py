@@ -51,7 +51,8 @@ class Verdict(NamedTuple):
 
 
 def key_of(group: str, customer: Array, product: Array, brand: Array) -> Array:
-    return {"customer_orders": customer, "brand_orders": customer * shop.BRANDS + brand}.get(group, product)
+    keys: dict[str, Array] = {"customer_orders": customer, "brand_orders": customer * shop.BRANDS + brand}
+    return keys.get(group, product)
 
 
 class Ledger:
@@ -73,7 +74,7 @@ class Ledger:
         return np.asarray(self._sums[first + count] - self._sums[first])
 
     def _position(self, keys: Array, order: Array | np.intp | int) -> Array:
-        return np.searchsorted(self._index, keys * self._stride + order)
+        return np.asarray(np.searchsorted(self._index, keys * self._stride + order))
 
 
 @dataclass

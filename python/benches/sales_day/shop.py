@@ -63,7 +63,7 @@ def profile(customers: Array, load: int) -> dict[str, Array]:
 
 
 def price(products: Array) -> Array:
-    return 1 + _hash(products, 8) % 500
+    return np.asarray(1 + _hash(products, 8) % 500)
 
 
 def brand(products: Array) -> Array:

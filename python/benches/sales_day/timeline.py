@@ -23,8 +23,8 @@ STYLE = {
 }
 
 
-@matplotlib.rc_context(STYLE)
 def draw(path: Path, record: Record, figures: Figures, errors: Mapping[str, Sequence[int]]) -> None:
+    matplotlib.rcParams.update(STYLE)
     start, end = record.span
     edges = np.linspace(start, end, 1 + min(SLOTS_MAX, (end - start) // SLOT_MIN))
     slots, seconds = [Span(*pair) for pair in pairwise(edges)], (edges[1] - edges[0]) / SECOND
@@ -54,7 +54,9 @@ def draw(path: Path, record: Record, figures: Figures, errors: Mapping[str, Sequ
 
     spans = (np.array([phase.span for phase in record.phases]) - start) / MINUTE
     for phase, span in zip(record.phases, spans, strict=True):
-        traffic.text(span.mean(), 1.05, phase.name, ha="center", transform=traffic.get_xaxis_transform())
+        traffic.text(
+            span.mean(), 1.05, phase.name.replace(" ", "\n"), ha="center", transform=traffic.get_xaxis_transform()
+        )
     for panel in panels:
         panel.legend(loc="upper left", bbox_to_anchor=(1, 1), frameon=False)
         for span in spans[1::2]:
