@@ -4,16 +4,16 @@ import os
 import signal
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from threading import Event, Thread
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
 import stoa
-from recovery.waiting import until
+from recovery.waiting import WAIT_SECONDS_MAX, until
 
 from . import shop
 from .deployment import COMMAND_SECONDS_MAX, Deployment
@@ -139,23 +139,23 @@ class Day:
             file.writelines(f"{trial},x{os.urandom(500).hex()}\n" for trial in range(50_000))
         code, output = self.nodes.run("load", "lab/trials@1", trials, "--api-key", key)
         assert code != 0 and "memory quota" in output, f"the memory quota did not stop the load: {output}"
-        view, end = (
-            self.nodes.client(api_key=key, zone="a").view("lab/trials@1"),
-            now() + self.phase_seconds / 2 * SECOND,
-        )
+        view, rejected, done = self.nodes.client(api_key=key, zone="a").view("lab/trials@1"), Event(), Event()
 
-        def count_rejections(trial: int) -> int:
-            rejections = 0
-            while now() < end:
+        def read() -> None:
+            while not done.wait(0.05):
                 try:
-                    view.get([trial], timeout=0.05)
+                    view.get([0], timeout=0.1)
                 except stoa.StoaError as error:
-                    rejections += "quota" in str(error)
-                time.sleep(0.02)
-            return rejections
+                    if "quota" in str(error):
+                        rejected.set()
 
-        with ThreadPoolExecutor(LAB_READERS) as readers:
-            assert sum(readers.map(count_rejections, range(LAB_READERS))), "the request quota rejected no read"
+        for _ in range(LAB_READERS):
+            Thread(target=read).start()
+        try:
+            assert rejected.wait(WAIT_SECONDS_MAX), "the request quota rejected no read"
+            time.sleep(self.phase_seconds / 2)
+        finally:
+            done.set()
 
     def zone_lost(self) -> None:
         # A lost machine does not close its connections.

@@ -21,12 +21,14 @@ from .writers import TOPICS
 HERE = Path(__file__).parent
 PARTITIONS, KAFKA_PARTITIONS = 12, 4
 # In production these have their own machines. Here they get a lower priority.
-BATCH_COMMANDS, BATCH_NICENESS = ("archive", "backup", "forget", "load"), 10
+BATCH_COMMANDS = ("archive", "backup", "forget", "load")
 COMMAND_SECONDS_MAX = 1_800
 
 
 class Nodes(Cluster):
     """As in the Helm chart: default timing, HTTPS, and one HTTP port on an IP address per node."""
+
+    batch_niceness = 0
 
     def addr(self, node: int) -> str:
         return f"127.0.0.{node}:{self._ports[1][0]}"
@@ -41,9 +43,9 @@ class Nodes(Cluster):
         process = super().spawn(log, *arguments, env=env, **options)
         if arguments[0] in BATCH_COMMANDS:
             with suppress(OSError):
-                os.setpriority(os.PRIO_PGRP, process.pid, BATCH_NICENESS)
+                os.setpriority(os.PRIO_PGRP, process.pid, self.batch_niceness)
                 # The process has its own session, which Linux may schedule as a group.
-                Path(f"/proc/{process.pid}/autogroup").write_text(str(BATCH_NICENESS))
+                Path(f"/proc/{process.pid}/autogroup").write_text(str(self.batch_niceness))
         return process
 
     def must(self, *arguments: object, **options: Any) -> str:
@@ -59,7 +61,7 @@ class Nodes(Cluster):
 
 
 class Deployment:
-    def __init__(self, installed: Path, work: Path, stack: ExitStack) -> None:
+    def __init__(self, installed: Path, work: Path, batch_niceness: int, stack: ExitStack) -> None:
         self.work, self._installed, self._stack = work, installed, stack
         variables = stack.enter_context(pytest.MonkeyPatch.context())
         for name in ("API_KEY", "TOKEN", "PRINCIPAL", "PROJECT", "ZONE", "INGEST_PROGRAM"):
@@ -78,7 +80,7 @@ class Deployment:
 
         self.nodes = Nodes(work / "cluster", "shop", s3.url("history"), PARTITIONS)
         stack.callback(self.nodes.close)
-        self.nodes.program = str(installed / "bin/stoa")
+        self.nodes.program, self.nodes.batch_niceness = str(installed / "bin/stoa"), batch_niceness
         self.nodes.up()
         self.nodes.until_ok("apply", HERE / "shop.yaml")
         self.client = self.nodes.client()

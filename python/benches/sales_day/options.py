@@ -17,6 +17,7 @@ class Options:
     orders: int
     labels: int
     seed: int
+    nice: int
     inject: list[str]
     release: Path
     installed: Path | None
@@ -37,6 +38,7 @@ def parse() -> Options:
     add("--orders", type=int, default=50, help="peak orders per second")
     add("--labels", type=int, default=1_000_000, help="most rows in the training set")
     add("--seed", type=int, default=1, help="seed of the requests and orders")
+    add("--nice", type=int, default=10, help="niceness of batch jobs and the archiver; use 0 on a busy machine")
     add("--inject", action="append", default=[], choices=["wrong-value", "lost-write"], help="make the run fail")
     add("--release", type=_path, default=REPOSITORY / "target/packages", help="output of deploy/packaging/release")
     add("--installed", type=_path, help="output of deploy/packaging/install, instead of --release")

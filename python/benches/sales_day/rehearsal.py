@@ -26,7 +26,7 @@ def rehearse(options: Options, installed: Path) -> bool:
     with ExitStack() as stack:
         work = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=out)))
         stack.callback(keep_logs, work, out)
-        deployment = Deployment(installed, work, stack)
+        deployment = Deployment(installed, work, options.nice, stack)
         record = Day(options, deployment, stack).run()
 
         print(time.strftime("%T"), "Checking", flush=True)

@@ -121,7 +121,7 @@ features:
 on_demand:
   - {name: headroom, expression: "budget - price"}
 ---
-{kind: project, name: lab, quota: {memory_mib: 8, requests_per_s: 50}}
+{kind: project, name: lab, quota: {memory_mib: 8, requests_per_s: 20}}
 ---
 {kind: entity, name: trial, keys: [{name: trial_id, type: Int64}]}
 ---
