@@ -1,5 +1,6 @@
 # One image for nodes, the Kubernetes controller, backups, the archiver and Kafka workers. Needs BuildKit or Buildah.
-#   docker build --tag REGISTRY/stoa:0.1.0 .
+#   From source:    docker build --tag REGISTRY/stoa:0.1.0 --build-arg STOA_COMMIT=$(git rev-parse --short=9 HEAD) .
+#   From a release: docker build --tag REGISTRY/stoa:0.1.0 --build-context packages=target/packages .
 
 FROM docker.io/library/rust:1.95-bookworm AS rust
 
@@ -10,20 +11,23 @@ COPY --from=rust /usr/local/rustup /usr/local/rustup
 ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup CARGO_TARGET_DIR=/target PATH=/usr/local/cargo/bin:$PATH
 WORKDIR /src
 COPY . .
+ARG STOA_COMMIT
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
-    cargo build --release --locked --package stoa \
-    && cargo build --release --locked --manifest-path connectors/kafka/Cargo.toml \
-    && cargo build --release --locked --package stoa-controller \
-    && install -D --target-directory /out/bin /target/release/stoa /target/release/stoa-ingest /target/release/stoa-controller \
-    && pip install --no-cache-dir --constraint python/requirements.txt maturin \
-    && STOA_PROGRAM=/out/bin/stoa maturin build --release --locked --manifest-path python/Cargo.toml --out /out \
-    && cp python/requirements.txt /out/constraints.txt
+    deploy/packaging/compile && deploy/packaging/assemble archive wheels && rm -rf /target
 
-FROM docker.io/library/python:3.11-slim-bookworm
+FROM scratch AS packages
+COPY --from=build /src/target/packages /
+
+FROM docker.io/library/python:3.11-slim-bookworm AS runtime
 # The native `stoa` replaces the Python package's launcher.
-RUN --mount=from=build,source=/out,target=/out \
-    pip install --no-cache-dir --constraint /out/constraints.txt "$(ls /out/stoa-*.whl)[offline]" \
-    && install /out/bin/* /usr/local/bin
+RUN --mount=type=bind,from=packages,target=/mnt \
+    pip install --no-cache-dir --only-binary :all: --constraint /mnt/constraints.txt "$(ls /mnt/stoa-*.whl)[offline]" \
+    && tar --extract --file /mnt/stoa-*-linux-*.tar.gz --directory /tmp \
+    && cd /tmp/stoa-* \
+    && install stoa stoa-ingest stoa-controller /usr/local/bin \
+    && install -D --mode 644 LICENSE /usr/share/doc/stoa/copyright \
+    && install --mode 644 THIRD-PARTY-LICENSES.txt /usr/share/doc/stoa \
+    && rm -r /tmp/stoa-*
 # The chart's node.lowLatencyCapabilities runs a copy, because a file with capabilities cannot start in a container that
 # lacks them. That option has to allow privilege escalation, so no setuid or setgid program may remain.
 RUN apt-get update \
@@ -35,9 +39,8 @@ RUN apt-get update \
     && groupadd --gid 10001 stoa \
     && useradd --no-log-init --uid 10001 --gid stoa --home-dir /var/lib/stoa stoa \
     && install --directory --owner stoa --group stoa /var/lib/stoa
-COPY LICENSE /usr/share/doc/stoa/copyright
 USER 10001:10001
 WORKDIR /var/lib/stoa
-RUN stoa --version && stoa-ingest --version && python3 -c 'import stoa.offline'
+RUN stoa --version && stoa-ingest --version && stoa-controller --version && python3 -c 'import stoa.offline'
 EXPOSE 7001/tcp 7001/udp 8080/tcp
 ENTRYPOINT ["stoa"]
