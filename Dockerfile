@@ -24,7 +24,7 @@ RUN --mount=type=bind,from=packages,target=/mnt \
     pip install --no-cache-dir --only-binary :all: --constraint /mnt/constraints.txt "$(ls /mnt/stoa-*.whl)[offline]" \
     && tar --extract --file /mnt/stoa-*-linux-*.tar.gz --directory /tmp \
     && cd /tmp/stoa-* \
-    && install stoa stoa-ingest stoa-controller /usr/local/bin \
+    && install ./stoa ./stoa-ingest ./stoa-controller /usr/local/bin \
     && install -D --mode 644 LICENSE /usr/share/doc/stoa/copyright \
     && install --mode 644 THIRD-PARTY-LICENSES.txt /usr/share/doc/stoa \
     && rm -r /tmp/stoa-*
