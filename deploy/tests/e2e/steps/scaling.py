@@ -61,14 +61,14 @@ def scale_in(test: Scenario) -> None:
 
 def scale_out_on_cpu(test: Scenario) -> None:
     """CPU usage above its target adds a node."""
-    with _targets(test, cores=0.4, read_p99_ms=60_000):
+    with _targets(test, cores=0.2, read_p99_ms=60_000):
         _scale_out_on(test, "cpu", pressure.cpu(test.release, _LOADED_POD, 0.5))
 
 
 def scale_out_on_latency(test: Scenario) -> None:
     """So do slow reads on a node that uses more than half of its CPU target, but not all of it."""
-    with _targets(test, cores=0.7, read_p99_ms=5):
-        busy = pressure.cpu(test.release, _LOADED_POD, 0.45)
+    with _targets(test, cores=0.32, read_p99_ms=5):
+        busy = pressure.cpu(test.release, _LOADED_POD, 0.21)
         _scale_out_on(test, "latency", busy, *pressure.slow_reads(test.release, _LOADED_POD))
 
 
