@@ -42,8 +42,8 @@ impl<H: Handler> Serve for H {
 /// Changes messages on their way: for planted bugs alone. Gets sender, receiver and bytes of a request or an answer.
 pub type Tamper = Box<dyn FnMut(&str, &str, Bytes) -> Bytes + Send>;
 
-/// Sees every answer at the moment at which a node gives it: its number, the request, the answer.
-pub type SeeAnswer = Arc<dyn Fn(u64, &Bytes, &Bytes) + Send + Sync>;
+/// Sees every answer at the moment at which a node gives it: its number, when it got the request, the request, the answer.
+pub type SeeAnswer = Arc<dyn Fn(u64, Instant, &Bytes, &Bytes) + Send + Sync>;
 
 /// How many messages met which fate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -375,10 +375,11 @@ impl Net {
         let net = self.clone();
         let (name, zone) = (listener.name.clone(), listener.zone.clone());
         listener.process.spawn("request", async move {
+            let received = now();
             let answer = listener.handler.serve(from.identity.clone(), channel, bytes.clone()).await;
             let see = net.lock().see_answer.clone();
             if let Some(see) = see {
-                see(listener.node, &bytes, &answer);
+                see(listener.node, received, &bytes, &answer);
             }
             let addr = to.addr;
             let back = |bytes: Bytes| Message::Answer {

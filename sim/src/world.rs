@@ -96,7 +96,7 @@ impl World {
             observer.ignore_leases();
         }
         let judges = observer.clone();
-        net.see_answers(Arc::new(move |node, request, answer| judges.answered(node, request, answer)));
+        net.see_answers(Arc::new(move |node, at, request, answer| judges.answered(node, at, request, answer)));
         let mut world = Self {
             placement: None,
             placement_counts: PlacementCounts { runs: plan.placement.into(), ..PlacementCounts::default() },

@@ -105,7 +105,7 @@ struct Eye {
 }
 
 /// Between the moment at which a quorum has an entry and the answer to the client a disk may be lost. Afterwards what was on
-/// it still counts for so long.
+/// it still counts for so long, and for the writes that were already in progress: a suspended leader can answer much later.
 const LOST_COUNTS: Duration = Duration::from_secs(1);
 
 struct Judges {
@@ -274,12 +274,12 @@ impl Observer {
     }
 
     /// Node `node` answers a request now.
-    pub fn answered(&self, node: u64, request: &Bytes, answer: &Bytes) {
+    pub fn answered(&self, node: u64, received: Instant, request: &Bytes, answer: &Bytes) {
         const KIND_AT: usize = 6;
         let Some(kind) = answer.get(KIND_AT..KIND_AT + 2) else { return };
         let kind = u16::from_le_bytes([kind[0], kind[1]]);
         if kind == Kind::Write as u16 | ANSWER {
-            self.acknowledged(node, request, answer);
+            self.acknowledged(node, received, request, answer);
         } else if kind == Kind::Raft as u16 | ANSWER || kind == Kind::Bundle as u16 | ANSWER {
             let parts = |frame| match decode_frame(frame) {
                 Ok((_, body)) if kind == Kind::Raft as u16 | ANSWER => vec![body],
@@ -387,13 +387,13 @@ impl Observer {
         }
     }
 
-    fn acknowledged(&self, node: u64, request: &Bytes, answer: &Bytes) {
+    fn acknowledged(&self, node: u64, received: Instant, request: &Bytes, answer: &Bytes) {
         let (Ok((_, request)), Ok((_, answer))) = (decode_frame(request), decode_frame(answer)) else { return };
         let Ok((_, request)) = decode_request::<WriteRequest>(&request) else { return };
         let Ok(answer) = WriteAnswer::from_bytes(&answer) else { return };
         let mut inner = self.lock();
         inner.refresh();
-        inner.judge_acknowledged(node, request.partition.0, answer.index.0);
+        inner.judge_acknowledged(node, received, request.partition.0, answer.index.0);
     }
 
     fn promised(&self, node: u64, request: &Bytes, answer: &Bytes) {
@@ -458,12 +458,12 @@ impl Inner {
         }
     }
 
-    fn judge_acknowledged(&mut self, by: u64, group: u64, index: u64) {
+    fn judge_acknowledged(&mut self, by: u64, received: Instant, group: u64, index: u64) {
         self.judged.acknowledged += 1;
         let Self { nodes, judges, .. } = self;
         let disks: BTreeMap<u64, &GroupLog> = nodes.iter().map(|(node, eye)| (*node, eye.log.group(group))).collect();
         let lost = nodes.iter().filter_map(|(node, eye)| {
-            let (_, log) = eye.lost.as_ref().filter(|(at, _)| now() - *at < LOST_COUNTS)?;
+            let (_, log) = eye.lost.as_ref().filter(|(at, _)| *at >= received || now() - *at < LOST_COUNTS)?;
             Some((*node, log.group(group)))
         });
         let mut before = disks.clone();
