@@ -12,8 +12,8 @@ pub use connect::{Connect, Found};
 pub use keys::parse_key;
 pub use node::NodeCommand;
 
-/// What the log holds unless `STOA_LOG` says otherwise.
-pub const LOG_FILTER: &str = "warn,stoa=info,openraft=error";
+/// The default of `STOA_LOG`. `raft_inner` logs only errors that it also returns, as for calls during a normal shutdown.
+pub const LOG_FILTER: &str = "warn,stoa=info,openraft=error,openraft::raft::raft_inner=off";
 
 /// Runs a command, whose number is the exit status, with a log on standard error (filtered by `STOA_LOG`) that never waits for
 /// its reader. `STOA_LOG_FORMAT` selects the format.
