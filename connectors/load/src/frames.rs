@@ -14,6 +14,7 @@ use stoa_env::Transport;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::judge::Judge;
+use super::lanes::is_denial;
 use super::pacer::HISTORY_TIMEOUT;
 use super::preview::{PreviewInput, preview_checked};
 use super::run::{NO_SESSION, partitions_of};
@@ -119,6 +120,8 @@ async fn write_directly<T: Transport>(
     let writer = group.writer(&[], options).map_err(LoadFailure::Group)?;
     let writes: Vec<_> = batches.into_values().map(|batches| write_in_order(&writer, batches)).collect();
     let outcomes: Vec<Vec<_>> = stream::iter(writes).buffer_unordered(BATCHES_IN_FLIGHT_MAX).collect().await;
+    let maybe_written =
+        outcomes.iter().flatten().any(|(_, outcome)| outcome.as_ref().err().is_none_or(WriteError::may_have_happened));
     let (mut judge, mut failed) = (Judge::new(group.clone(), now_us), None);
     for (ReadyBatch { partition, sequence, batch, .. }, outcome) in outcomes.into_iter().flatten() {
         match outcome {
@@ -132,6 +135,9 @@ async fn write_directly<T: Transport>(
     }
     if let Some((partition, sequence, error)) = failed {
         progress.write_failed(&error);
+        if is_denial(&error) && !maybe_written {
+            return Err(LoadFailure::Group(error));
+        }
         let counts_again = group.definition().has_aggregates() && !group.definition().has_event_id();
         let sequence = if counts_again { NO_SESSION } else { sequence };
         return Err(LoadFailure::Write { partition, sequence, error: error.to_string(), report: Box::new(report) });

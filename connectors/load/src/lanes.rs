@@ -10,8 +10,8 @@ use futures_util::{StreamExt, stream};
 use stoa_client::pipeline::{Order, Pipeline};
 use stoa_client::{Group, WriteError};
 use stoa_env::{Transport, spawn};
-use stoa_protocol::PartitionId;
 use stoa_protocol::message::WriteAnswer;
+use stoa_protocol::{ErrorCode, PartitionId};
 use tokio::sync::mpsc;
 
 use super::judge::Judge;
@@ -72,6 +72,14 @@ struct Sums {
     resent: usize,
     fates: Fates,
     first_failure: Option<LaneFailure>,
+    denial: Option<WriteError>,
+    /// Whether any batch was applied, or may have been.
+    maybe_written: bool,
+}
+
+/// Whether the caller lacks the permission to write, and the batch was certainly not applied.
+pub(crate) fn is_denial(error: &WriteError) -> bool {
+    matches!(error, WriteError::Rejected(_)) && error.code() == Some(ErrorCode::Forbidden)
 }
 
 impl<T: Transport> Lanes<T> {
@@ -112,6 +120,16 @@ impl<T: Transport> Lanes<T> {
 
     /// Waits for all batches, and adds up what became of them. The failure that was known first.
     pub async fn finish(mut self, report: &mut LoadReport) -> Option<LaneFailure> {
+        self.join(report).await
+    }
+
+    /// After [`Self::join`]: the permission error, if there was one and nothing was written.
+    pub(super) fn denial(self) -> Option<WriteError> {
+        let mut sums = self.told.sums();
+        sums.denial.take().filter(|_| !sums.maybe_written)
+    }
+
+    pub(super) async fn join(&mut self, report: &mut LoadReport) -> Option<LaneFailure> {
         self.batches = None;
         if let (Ok(None) | Err(_), Some(partition)) = ((&mut self.task).await, self.last) {
             self.told.fail(partition, FAULT.to_owned());
@@ -202,12 +220,17 @@ impl Told {
     fn take<T: Transport>(&self, judge: &mut Judge<T>, step: Step, outcome: Result<WriteAnswer, WriteError>) {
         let Step { ready: ReadyBatch { partition, sequence, lines, batch }, before, .. } = step;
         self.sums().bytes += batch.bytes().len() as u64;
+        self.sums().maybe_written |= outcome.as_ref().err().is_none_or(WriteError::may_have_happened);
         let older = match outcome {
             Err(error) => {
                 if !self.has_failed() {
                     self.progress.write_failed(&error);
                 }
-                return self.fail(partition, error.to_string());
+                self.fail(partition, error.to_string());
+                if is_denial(&error) {
+                    self.sums().denial = Some(error);
+                }
+                return;
             }
             // Behind a batch that has failed none counts, whatever became of one that was sent ahead.
             Ok(_) if self.has_failed() && sequence != self.next_of(partition) => return,

@@ -101,7 +101,7 @@ pub enum LoadFailure {
     /// Rows cannot be written, and the load was to abort then, or checks have refused it. Nothing was written.
     #[error("{}", describe_bad_rows(.0))]
     BadRows(Box<LoadReport>),
-    /// The group cannot be opened. Nothing was written.
+    /// The group cannot be opened, or the caller may not write to it. Nothing was written.
     #[error("{0}")]
     Group(WriteError),
     /// Whether an earlier run of the load has begun cannot be said. Nothing was written.
@@ -296,7 +296,10 @@ pub(super) async fn transfer<T: Transport>(
     }
     // Ends the reader if it is still at it.
     drop(items);
-    let failed = lanes.finish(&mut report).await.or(stalled);
+    let failed = lanes.join(&mut report).await.or(stalled);
+    if let Some(error) = lanes.denial() {
+        return Err(LoadFailure::Group(error));
+    }
     report.notes.extend(pacer.and_then(|(pacer, _)| pacer.note()));
     match (failed, failure) {
         (Some(LaneFailure { partition, sequence, error }), _) => {
