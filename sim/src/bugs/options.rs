@@ -37,6 +37,12 @@ pub fn build_and_start(options: &BugsOptions) -> std::io::Result<Child> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml");
     let mut command = Command::new(cargo);
+    // `cargo run` sets these. The build script of ring watches them, so all its dependents would be compiled again.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            command.env_remove(name);
+        }
+    }
     command.args(["run", "--quiet", "--release", "--features", "planted", "--bin", "stoa-sim-bugs", "--manifest-path"]);
     command.arg(manifest).arg("--").args(options.words()).stdout(Stdio::piped());
     command.spawn()
