@@ -61,14 +61,21 @@ def scale_in(test: Scenario) -> None:
 
 def scale_out_on_cpu(test: Scenario) -> None:
     """CPU usage above its target adds a node."""
-    with _targets(test, cores=0.2, read_p99_ms=60_000):
-        _scale_out_on(test, "cpu", pressure.cpu(test.release, _LOADED_POD, 0.5))
+    _shrink(test)
+    # A zone must also be able to take half of another's load, so an idle one counts 1.5 times its usage.
+    target = max(0.2, 2.2 * pressure.highest_usage(test.release))
+    with _targets(test, cores=target, read_p99_ms=60_000):
+        _scale_out_on(test, "cpu", pressure.cpu(test.release, _LOADED_POD, 1.25 * target))
 
 
 def scale_out_on_latency(test: Scenario) -> None:
     """So do slow reads on a node that uses more than half of its CPU target, but not all of it."""
-    with _targets(test, cores=0.32, read_p99_ms=5):
-        busy = pressure.cpu(test.release, _LOADED_POD, 0.21)
+    _shrink(test)
+    with pressure.applied(*pressure.slow_reads(test.release, _LOADED_POD)):
+        cores = max(0.25, 1.2 * pressure.highest_usage(test.release))
+    # The node is at 62% of the target. With half of another zone's load, it stays below 90%.
+    with _targets(test, cores=1.6 * cores, read_p99_ms=5):
+        busy = pressure.cpu(test.release, _LOADED_POD, cores)
         _scale_out_on(test, "latency", busy, *pressure.slow_reads(test.release, _LOADED_POD))
 
 
@@ -100,10 +107,13 @@ def dedicated_pool(test: Scenario) -> None:
     assert pods.items() <= test.release.pods().items(), "a pod was restarted"
 
 
-@contextmanager
-def _targets(test: Scenario, cores: float, read_p99_ms: int) -> Iterator[None]:
+def _shrink(test: Scenario) -> None:
     if f"{_SETS[0]}-1" in test.release.pods():
         scale_in(test)
+
+
+@contextmanager
+def _targets(test: Scenario, cores: float, read_p99_ms: int) -> Iterator[None]:
     # With `threads: 2`, a node counts up to four cores.
     percent = round(100 * cores / min(len(os.sched_getaffinity(0)), 4))
     roll_out(test, {"config": {"capacity": {"keys_per_s": 10**9, "cpu_percent": percent, "read_p99_ms": read_p99_ms}}})
