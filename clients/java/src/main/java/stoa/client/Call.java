@@ -21,7 +21,7 @@ final class Call<T> {
     record Policy(Nodes nodes, Credentials credentials, HedgeBudget budget, long patienceNs) {}
 
     /** Nodes that are waited for at once: more would add to the load that made them slow. */
-    private static final int WAITING_MAX = 4;
+    static final int WAITING_MAX = 4;
     /** The second is for a connection that was closed just as it was used, and for a node that was busy. */
     private static final int ROUNDS_MAX = 2;
     /** A load balancer keeps choosing a dead node until its health check notices. */
@@ -113,7 +113,7 @@ final class Call<T> {
             Attempt attempt = new Attempt(node);
             waiting.add(attempt);
             plan(patienceNs, this::hedge);
-            attempt.connection.start(attempt);
+            attempt.nodePool.submit(attempt);
         }
     }
 
@@ -243,7 +243,7 @@ final class Call<T> {
     }
 
     private void abandonAll() {
-        waiting.forEach(attempt -> attempt.connection.abandon(attempt));
+        waiting.forEach(attempt -> attempt.nodePool.abandon(attempt, attempt.connection));
         waiting.clear();
     }
 
@@ -271,20 +271,22 @@ final class Call<T> {
 
     private final class Attempt implements Exchange {
         final URI node;
-        final Connection connection;
-        private final long timeNs = leftNs();
+        final NodePool nodePool;
+        Connection connection;
 
         Attempt(URI node) {
             this.node = node;
-            connection = pool.take(node);
+            nodePool = pool.of(node);
+        }
+
+        @Override
+        public void assigned(Connection next) {
+            connection = next;
         }
 
         @Override
         public ByteBuffer[] begin(Route route) {
-            if (!request.isWrite()) {
-                return request.encode(route, authorization, timeNs);
-            }
-            return claim(this) ? request.encode(route, authorization, leftNs()) : null;
+            return !request.isWrite() || claim(this) ? request.encode(route, authorization, leftNs()) : null;
         }
 
         @Override

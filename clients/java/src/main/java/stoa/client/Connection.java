@@ -3,7 +3,6 @@ package stoa.client;
 import java.io.EOFException;
 import java.io.IOException;
 import java.net.StandardSocketOptions;
-import java.net.URI;
 import java.nio.ByteBuffer;
 import java.nio.channels.SelectionKey;
 import java.nio.channels.SocketChannel;
@@ -31,8 +30,8 @@ final class Connection {
         CLOSED
     }
 
-    final URI node;
     private final ConnectionPool pool;
+    private final NodePool nodePool;
     private State state = State.NEW;
     private Route route;
     private SocketChannel channel;
@@ -47,14 +46,15 @@ final class Connection {
     private volatile boolean outdated;
     private final Runnable lookup = () -> outdated = route.isOutdated();
 
-    Connection(ConnectionPool pool, URI node) {
+    Connection(ConnectionPool pool, NodePool nodePool) {
         this.pool = pool;
-        this.node = node;
+        this.nodePool = nodePool;
     }
 
     /** May call the exchange before it returns. */
     void start(Exchange next) {
         exchange = next;
+        next.assigned(this);
         pool.loop.cancel(expiry);
         if (state == State.IDLE) {
             state = State.READY;
@@ -63,9 +63,17 @@ final class Connection {
     }
 
     /**
-     * Closes the connection unless its exchange ends soon. If that happened at once, deadlines shorter than a handshake
-     * would never get a connection, and a slow node would be sent a handshake for every read.
+     * Takes the exchange from a connection that is not ready, which then closes unless it is ready soon. If it closed at
+     * once, deadlines shorter than a handshake would never get a connection.
      */
+    Exchange detach() {
+        Exchange detached = exchange;
+        exchange = null;
+        expiry = pool.loop.after(LINGER_NS, this::close);
+        return detached;
+    }
+
+    /** Closes the connection unless its exchange ends soon, so that a slow node is not sent a handshake per read. */
     void abandon(Exchange unwanted) {
         if (exchange != unwanted) {
             return;
@@ -90,7 +98,8 @@ final class Connection {
         state = State.CLOSED;
         exchange = null;
         pool.loop.cancel(expiry);
-        pool.remove(this);
+        pool.removeLingering(this);
+        nodePool.remove(this);
         pool.connects.remove(offloaded);
         pool.lookups.remove(lookup);
         if (channel != null) {
@@ -121,7 +130,7 @@ final class Connection {
 
     private void resolve() {
         state = State.CONNECTING;
-        offload(() -> route = Route.resolve(node, pool.tls));
+        offload(() -> route = Route.resolve(nodePool.node, pool.tls));
     }
 
     private void connect() throws IOException {
@@ -184,8 +193,11 @@ final class Connection {
     }
 
     private void begin() throws IOException {
+        if (state != State.READY) {
+            nodePool.connected(this);
+        }
         state = State.BUSY;
-        unsent = exchange.begin(route);
+        unsent = exchange == null ? null : exchange.begin(route);
         if (unsent == null) {
             wire.send();
             release();
@@ -230,7 +242,8 @@ final class Connection {
         pool.loop.cancel(expiry);
         expiry = pool.loop.after(IDLE_NS, this::close);
         key.interestOps(SelectionKey.OP_READ);
-        if (outdated || !pool.offerIdle(this)) {
+        pool.removeLingering(this);
+        if (outdated || !nodePool.offerIdle(this)) {
             close();
         } else if (System.nanoTime() - lookedUpNs > LOOKUP_NS) {
             // A connection in steady use never expires, so it would never follow a change in DNS.

@@ -12,8 +12,6 @@ import javax.net.ssl.SSLContext;
 
 /** The connections and buffers of one event loop. Only that loop uses it. */
 final class ConnectionPool {
-    /** Per node: enough for the bursts of a busy service. */
-    private static final int IDLE_MAX = 256;
     /** Each holds a socket, perhaps to a node that will never answer. */
     private static final int LINGERING_MAX = 64;
     /** With the size below, this bounds the memory that a burst of large responses leaves behind. */
@@ -25,48 +23,34 @@ final class ConnectionPool {
     final Workers connects;
     final Workers lookups;
     final SSLContext tls;
+    final long stalledNs;
     final ByteBuffer received = ByteBuffer.allocate(64 << 10);
-    private final Map<URI, Deque<Connection>> idle = new HashMap<>();
+    private final Map<URI, NodePool> nodes = new HashMap<>();
     private final Set<Connection> lingering = new HashSet<>();
     private final Deque<Response> spares = new ArrayDeque<>();
 
-    ConnectionPool(EventLoop loop, Workers connects, Workers lookups, SSLContext tls) {
+    ConnectionPool(EventLoop loop, Workers connects, Workers lookups, SSLContext tls, long stalledNs) {
         this.loop = loop;
         this.connects = connects;
         this.lookups = lookups;
         this.tls = tls;
+        this.stalledNs = stalledNs;
     }
 
-    /** The idle connection that responded last, or a new one. */
-    Connection take(URI node) {
-        for (var some = idle.get(node); some != null && !some.isEmpty(); ) {
-            Connection connection = some.pop();
-            // A write on a connection that the node has already closed would have an unknown outcome.
-            if (connection.isQuiet()) {
-                return connection;
-            }
-            connection.close();
-        }
-        return new Connection(this, node);
+    NodePool of(URI node) {
+        return nodes.computeIfAbsent(node, unknown -> new NodePool(this, unknown));
     }
 
-    /** Returns false if the pool is full. */
-    boolean offerIdle(Connection connection) {
-        lingering.remove(connection);
-        var some = idle.computeIfAbsent(connection.node, node -> new ArrayDeque<>());
-        return some.size() < IDLE_MAX && some.offerFirst(connection);
+    void retire(NodePool unused) {
+        nodes.remove(unused.node, unused);
     }
 
     boolean offerLingering(Connection connection) {
         return lingering.size() < LINGERING_MAX && lingering.add(connection);
     }
 
-    void remove(Connection connection) {
+    void removeLingering(Connection connection) {
         lingering.remove(connection);
-        idle.computeIfPresent(connection.node, (node, some) -> {
-            some.remove(connection);
-            return some.isEmpty() ? null : some;
-        });
     }
 
     Response newResponse() {

@@ -15,6 +15,8 @@ final class Transport {
     private static final int LOOPS_MAX = 8;
     private static final int CORES_PER_LOOP = 4;
     private static final long CLOSE_MS_MAX = 5_000;
+    /** A connect that takes longer stops counting toward the limit, so that a few lost ones cannot block an address. */
+    private static final long CONNECT_STALLED_NS = 2_000_000_000;
 
     final Workers tokens;
     final Workers callbacks;
@@ -31,7 +33,7 @@ final class Transport {
         callbacks = new Workers("callback", threadsMax, true);
         int loops = Math.max(1, Runtime.getRuntime().availableProcessors() / CORES_PER_LOOP);
         while (pools.size() < Math.min(loops, Math.min(LOOPS_MAX, threadsMax))) {
-            pools.add(new ConnectionPool(new EventLoop(), connects, lookups, tls));
+            pools.add(new ConnectionPool(new EventLoop(), connects, lookups, tls, CONNECT_STALLED_NS));
         }
     }
 

@@ -34,10 +34,15 @@ class StoaClientTest extends MockFixture {
     @ParameterizedTest
     @ValueSource(strings = {"silent", "stalled"})
     void anotherZoneOvertakesASilentNodeWhoseConnectionEnds(String fault) throws Exception {
-        MockNode bad = node("a", fault), far = node("b", "well");
+        MockNode bad = node("a", fault);
+        MockNode far = node("b", () -> {
+            until(() -> !bad.requests.isEmpty());
+            return well();
+        });
         builder.patience(Duration.ofMillis(200));
         readWell(client());
-        assertTrue(deadlineMs(far.requests.take()) < deadlineMs(bad.requests.take()));
+        // The patience has passed, and 100 ms are kept for the response.
+        assertTrue(deadlineMs(far.requests.take()) <= LONG.toMillis() - 200 - 100);
         bad.hangUps.acquire();
     }
 
