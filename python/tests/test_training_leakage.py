@@ -153,6 +153,40 @@ def test_event_times_that_are_coarser_than_the_labels_are_reported(define, joine
     assert joiner.report._warnings() == []
 
 
+def test_milliseconds_are_reported_for_few_labels_and_among_precise_events(define, joiner):
+    count = stoa.Aggregate("n", "count", window="lifetime")
+    group, view = define({"x": "Int8"}, aggregates=[count], event_time="at", history=True)
+    rounded, precise = (day(2) + timedelta(microseconds=us) for us in (123_000, 123_456))
+    group.history.backfill({"id": KEYS, "at": [rounded] + [precise] * 39, "x": KEYS})
+    definition, pins = view._open().definition(), pins_of(Table(Storage(group.history.location)))
+    labels = pd.DataFrame({"id": KEYS, "t": [precise] + [day(3)] * 39})
+    assert joiner(definition, pins, labels[:3], strictly_before=True)["n"].to_pylist() == [1, 1, 1]
+    [warning] = joiner.report._warnings()
+    assert "leakage in x, n" in warning and warning.endswith("at least 1ms")
+    assert joiner(definition, pins, labels[:3], delay="1ms")["n"].to_pylist() == [None, 1, 1]
+    assert joiner.report._warnings() == []
+    joiner(definition, pins, labels, strictly_before=True)
+    assert joiner.report._warnings() == [], "one label of 40 may be a coincidence"
+
+
+@pytest.mark.parametrize(
+    ("event_us", "labels_us", "expected"),
+    [
+        pytest.param(7000, [7001, 7999, 9000], {"x": "1ms"}, id="own rows"),
+        pytest.param(-7000, [-6500], {"x": "1ms"}, id="before 1970"),
+        pytest.param(7000, [7500, 8500, 9500], {}, id="a coincidence"),
+        pytest.param(7000, [7000, 8000, 8000], {}, id="labels in milliseconds"),
+        pytest.param(7001, [7500] * 3, {}, id="precise events"),
+        pytest.param(60 * 10**6, [60 * 10**6 + 1] * 3, {}, id="just after a snapshot"),
+    ],
+)
+def test_milliseconds_are_reported_without_aggregates(joiner, here, event_us, labels_us, expected):
+    table, keys = create_table(here, definition_of({"x": "Int8"})), KEYS[: len(labels_us)]
+    append(table, [write(event_us, id=key, x=1) for key in keys])
+    joiner(view_of(table), pins_of(table), {"id": keys, "t": times(labels_us)}, strictly_before=True)
+    assert joiner.report.rounded_times == expected
+
+
 @pytest.mark.full
 def test_a_replacing_load_is_delayed_like_an_event(define):
     group, view = define({"x": "Int64"}, history=True)

@@ -39,6 +39,10 @@ _INT64_MIN = f"CAST({-(1 << 63)} AS BIGINT)"
 _TIME_UNITS_US = (86_400 * 10**6, 3600 * 10**6, 60 * 10**6, 10**6, 10**3)
 # With fewer labels, the times could be round by chance.
 _ROUNDED_LABELS_MIN = 30
+_MILLISECOND_US = 1000
+# An event at a label's time rounded down to milliseconds is rarely chance, so a share of however few labels is enough.
+# With aggregates it is small, because often only the positive labels are events.
+_SAME_MS_SHARE, _SAME_MS_SHARE_AGGREGATED = 0.5, 0.05
 # A time that this many labels or keys share is that of a periodic snapshot, not of a label's own event.
 _SNAPSHOT_ROWS_MIN = 10
 _ROW_COLUMNS = ("_event_time", "_sequence", "_supplied", "_deleted")
@@ -77,7 +81,7 @@ class TrainingReport:
     mostly_null: dict[str, str] = field(default_factory=dict)
     """For each feature that is null for nearly all labels: the cause and the remedy."""
     rounded_times: dict[str, str] = field(default_factory=dict)
-    """By feature: the precision of its aggregated events' times, if that is too coarse for the labels."""
+    """By feature: the precision of its events' times, if that is too coarse for the labels."""
     changed: dict[str, str] = field(default_factory=dict)
     """By feature: its feature group, if `current_values` applies to it although it has changed since the labels."""
 
@@ -111,8 +115,8 @@ class TrainingReport:
 
     def _rounding_warnings(self) -> list[str]:
         return [
-            f"possible label leakage in {names}: all event times are multiples of {unit}, and labels use events from "
-            f"less than {unit} before them. If those times are rounded down, the events can include the label's own "
+            f"possible label leakage in {names}: labels use events from less than {unit} before them, at times that "
+            f"are multiples of {unit}. If those times are rounded down, the events can include the label's own "
             f"and later ones, even with strictly_before; pass a delay (--delay) of at least {unit}"
             for unit, names in _names_by_value(self.rounded_times).items()
         ]
@@ -256,6 +260,7 @@ class _Source:
         self._read_time = f"CAST({visibility.now_us} AS BIGINT)" if is_current else "l._time"
         self.name, self.has_aggregates, self.is_current = spec.name, bool(spec.aggregates), is_current
         self.may_leak = (self.has_aggregates or not self._lag_us) and not (as_served or is_current)
+        self.may_share_ms = self._lag_us < _MILLISECOND_US and not (as_served or is_current)
         self._keys = [f"_key_{at}" for at in range(len(spec.keys))]
         self._horizon_us = min(spec.late_horizon_us, _DURATION_US_MAX)
         # The greatest age of a live value. Online, it expires at the microsecond of its TTL. By event time that
@@ -515,6 +520,7 @@ class _Projection:
         self._defaults: dict[str, pa.Array] = {}
         self._origins: dict[str, tuple[str | None, str | None]] = {}
         self._may_leak: dict[str, _Source] = {}
+        self._may_share_ms: dict[str, _Source] = {}
         self._current: dict[str, _Source] = {}
         for role in dict.fromkeys(map(Role.of, columns)):
             source, rows, aggregates = chosen[role]
@@ -534,6 +540,7 @@ class _Projection:
         engine, origins = self._engine, self._origins
         totals = {f"_found_{head}": "count_if({})" for head, _ in origins.values() if head}
         totals |= {f"_same_{head}": "count_if({})" for head in self._may_leak}
+        totals |= {f"_same_ms_{head}": "count_if({})" for head in self._may_share_ms}
         totals |= {f"_after_{head}": "count_if({})" for head in self._current}
         aggregated = [head for head, source in self._may_leak.items() if source.has_aggregates]
         totals |= {f"_unit_{head}": "min({})" for head in aggregated}
@@ -577,16 +584,26 @@ class _Projection:
         return {name: groups[head] for name, (head, _) in self._origins.items() if head in groups}
 
     def _rounded_times(self, result: str, totals: Mapping[str, int]) -> dict[str, str]:
+        units = self._millisecond_units(totals) | self._common_units(result, totals)
+        return {name: format_duration(units[head]) for name, (head, _) in self._origins.items() if head in units}
+
+    def _millisecond_units(self, totals: Mapping[str, int]) -> dict[str, int]:
+        """The roles in which labels take events at their own time in milliseconds, however precise other events are."""
+        units = {}
+        for head, source in self._may_share_ms.items():
+            share = _SAME_MS_SHARE_AGGREGATED if source.has_aggregates else _SAME_MS_SHARE
+            if totals[f"_same_ms_{head}"] > share * self._labels.rows:
+                units[head] = _MILLISECOND_US
+        return units
+
+    def _common_units(self, result: str, totals: Mapping[str, int]) -> dict[str, int]:
+        """The roles whose aggregated events are all rounded to a unit, and within that unit of many labels."""
         units = {head: unit for head in self._may_leak if (unit := totals.get(f"_unit_{head}", 0)) > 1}
         if not units or self._labels.rows < _ROUNDED_LABELS_MIN:
             return {}
         within = ", ".join(f"count_if(_age_{head} BETWEEN 1 AND {unit - 1})" for head, unit in units.items())
         counts = dict(zip(units, self._engine.fetch(f"SELECT {within} FROM {result} j")[0], strict=True))
-        return {
-            name: format_duration(units[head])
-            for name, (head, _) in self._origins.items()
-            if head and (counts.get(head) or 0) >= _ROUNDED_LABELS_MIN
-        }
+        return {head: unit for head, unit in units.items() if (counts[head] or 0) >= _ROUNDED_LABELS_MIN}
 
     def _add_role(self, role: Role, source: _Source, chosen: Sequence[tuple[FeatureSet, str]]) -> None:
         head = f"r{len(self._relations)}"
@@ -614,6 +631,12 @@ class _Projection:
         if chosen and source.may_leak:
             self._inner.append(f"NOT {head}._deleted AND {head}._event = l._time AS _same_{head}")
             self._may_leak[head] = source
+        if chosen and source.may_share_ms:
+            # Periodic snapshots are at whole seconds.
+            is_rounded = f"{head}._event % {_MILLISECOND_US} = 0 AND {head}._event % {10**6} <> 0"
+            is_close = f"{head}._event > l._time - {_MILLISECOND_US} AND {head}._event < l._time"
+            self._inner.append(f"NOT {head}._deleted AND {is_rounded} AND {is_close} AS _same_ms_{head}")
+            self._may_share_ms[head] = source
         if chosen and source.may_leak and source.has_aggregates:
             units = " ".join(f"WHEN {head}._event % {unit} = 0 THEN {unit}" for unit in _TIME_UNITS_US)
             is_recent = f"{head}._event > l._time - {_TIME_UNITS_US[0]}"
