@@ -123,6 +123,14 @@ async fn a_writer_goes_by_name_when_its_schema_version_has_come_to_mean_other_fe
     }
 }
 
+async fn stored_rows(client: &TestClient) -> usize {
+    let (mut scan, mut rows) = (client.scan(NAME).await.unwrap(), 0);
+    while let Some(page) = scan.next().await.unwrap() {
+        rows += page.rows.count();
+    }
+    rows
+}
+
 #[tokio::test]
 async fn a_session_follows_a_recreated_group_only_to_the_same_names_and_types() {
     let cluster = Cluster::formed(2, 3).await;
@@ -142,8 +150,12 @@ async fn a_session_follows_a_recreated_group_only_to_the_same_names_and_types() 
         apply(&client, definition).await;
         let results = writer.write_rows(&Vec::from_iter((0..8).map(row))).await.unwrap();
         assert_eq!(results.iter().flat_map(|batch| &batch.rows).map(|at| 1 << at).sum::<u32>(), 0xff);
-        let applied = results.into_iter().map(|batch| batch.result.map(|answer| answer.applied));
-        assert_eq!(applied.sum::<Result<u32, _>>().map_err(|error| error.code()), expected);
+        // The response to a batch that was resent has no counts, so the stored rows are counted.
+        let stored = match results.into_iter().find_map(|batch| batch.result.err()) {
+            Some(error) => Err(error.code()),
+            None => Ok(stored_rows(&client).await),
+        };
+        assert_eq!(stored, expected);
     }
 }
 
