@@ -243,11 +243,13 @@ pub(super) fn read_batches(
 ) -> Result<(), ReadEnd> {
     let mut chunks = source.column_chunks()?;
     while let Some(chunk) = chunks.next().transpose()? {
-        batcher.push_as(&chunk, chunks.op()).into_iter().try_for_each(|batch| send.batch(batch))?;
+        let batches = batcher.push_as(&chunk, chunks.op());
         progress.bad_rows(&chunk.bad);
         let read = chunk.len() as u64;
         let bad = chunk.bad.len() as u64;
+        // First, so that a load that fails has counted every row that it sent.
         send.rows(read, bad, chunk.bad.into_iter().take(BAD_ROWS_SHOWN).collect())?;
+        batches.into_iter().try_for_each(|batch| send.batch(batch))?;
     }
     batcher.finish().into_iter().try_for_each(|batch| send.batch(batch))
 }

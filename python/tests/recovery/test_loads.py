@@ -32,6 +32,11 @@ def test_a_writer_replaces_rows_and_nothing_else(cluster):
     load(cluster, "shop/scores", {2: 20, 3: 30}, "--replace", "--api-key", writer)
     assert cluster.read("shop/scores", [1, 2, 3], key=reader) == ["not_found", "not_found", 30]
     assert "Forbidden" in cluster.run("load", "shop/scores@1", "rows.csv", "--replace", "--api-key", reader).output
+    code, denied = cluster.run("load", "shop/scores@1", "rows.csv", "--api-key", reader)
+    assert code == 1 and "Forbidden" in denied and "nconfirmed" not in denied and "resume" not in denied, denied
+    with pytest.raises(stoa.Forbidden) as refusal:
+        cluster.client(api_key=reader).group("shop/scores@1").write(rows({3: 31}), ignore_unknown=True)
+    assert "may have been written" not in str(refusal.value)
     for options in ([], ["--discard=previous"]):
         assert "Forbidden" in cluster.run("rollback", "shop/scores@1", "--yes", "--api-key", writer, *options).output
 

@@ -116,7 +116,7 @@ async fn a_load_that_failed_is_gone_on_with_and_tells_what_was_there() {
     let failure = load(&client, &whole, Arc::new(Silent)).await.unwrap_err();
     assert!(matches!(failure, LoadFailure::Write { .. }), "{failure}");
     let before = failure.report().unwrap().rows_acknowledged;
-    assert_eq!(before, 18);
+    assert_eq!((before, failure.report().unwrap().rows_read), (18, ROWS));
     cluster.state().refuse_after = None;
     let report = load(&client, &whole, Arc::new(Silent)).await.unwrap();
     assert_eq!((report.rows_read, report.rows_acknowledged, report.rows_before), (ROWS, ROWS, before));
