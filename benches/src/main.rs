@@ -125,6 +125,9 @@ enum What {
     /// Read a view and record the responses. Used by `sales-day`.
     #[command(hide = true)]
     Ranker(sales_day::Ranker),
+    /// Print the digests of all replicas. Used by `sales-day`.
+    #[command(hide = true)]
+    Digests(stoa::cli::Connect),
     /// Measure a large catalog: searches, updates, startup time and memory.
     Catalog(catalog::CatalogBench),
     /// Measure each workload's peak throughput, and its latency at half that rate.
@@ -183,6 +186,7 @@ fn main() -> ExitCode {
         What::Training(bench) => bench.run(),
         What::SalesDay(day) => day.run(),
         What::Ranker(ranker) => ranker.run(),
+        What::Digests(connect) => sales_day::print_digests(&connect),
         What::Catalog(bench) => bench.run(),
         What::Workloads(command) => command.run(),
         What::Smoke(command) => command.run(),

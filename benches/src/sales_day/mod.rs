@@ -1,5 +1,6 @@
 //! `stoa-bench sales-day`: runs the rehearsal in `python/benches/sales_day`, which starts [`Ranker`].
 
+mod digests;
 mod ranker;
 
 use std::ffi::OsString;
@@ -9,6 +10,7 @@ use std::process::{Command, ExitCode};
 use clap::Args;
 
 use crate::machine::{self, Cores};
+pub use digests::print_digests;
 pub use ranker::Ranker;
 
 const PYTHON_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../python");

@@ -1,5 +1,6 @@
 """The correctness checks. They run after the day, so that they take no CPU from it."""
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -17,6 +18,7 @@ from .shop import Array
 DEADLINE = 2 * SECOND
 READS_PER_CHUNK = 2_000
 EXAMPLES_MAX = 8
+REPLICAS, DIGEST_ATTEMPTS = 3, 20
 
 
 @dataclass
@@ -71,7 +73,8 @@ def writes(record: Record, client: stoa.Client) -> Check:
 
     def compare(what: str, found: pd.DataFrame, keys: Array, expected: dict[str, Array]) -> None:
         left, right = pd.DataFrame(expected, keys).align(found[list(expected)], axis=0)
-        check.add((left == right).all(axis=1).to_numpy(), partial(_describe, f"{what}, key", left.index))
+        equal = (left == right).all(axis=1).to_numpy() & ~left.index.duplicated()
+        check.add(equal, partial(_describe, f"{what}, key", left.index))
 
     def scan(group: str) -> pd.DataFrame:
         return client.group(f"shop/{group}@1").scan().to_arrow().to_pandas()
@@ -89,9 +92,25 @@ def writes(record: Record, client: stoa.Client) -> Check:
         compare(group, found, keys, {count: counts, total: ledger.total(keys, counts)})
     keys = record.acknowledged_parcels
     archived = client.group("shop/parcels@1").history.read(progress=False).to_arrow().to_pandas()
+    # History has a write twice if the client sent it again.
+    archived = archived.drop_duplicates(["parcel_id", "grams"])
     for what, found in {"parcels": scan("parcels"), "history of parcels": archived}.items():
         # A write that failed may have been applied.
-        compare(what, found[found.parcel_id.isin(keys)].set_index("parcel_id"), keys, {"grams": shop.grams(keys)})
+        certain = found[~found.parcel_id.isin(record.failed_parcels)]
+        compare(what, certain.set_index("parcel_id"), keys, {"grams": shop.grams(keys)})
+    return check
+
+
+def replicas(digests: Callable[[], dict[str, list[str]]]) -> Check:
+    """A scan reads one replica of each partition. This extends its result to the others."""
+    check, equal = Check("Replicas have equal digests"), dict[str, bool]()
+    # Replicas can be compared only at the same log position, and sweeps keep advancing it.
+    for _ in range(DIGEST_ATTEMPTS):
+        equal = {name: equal.get(name) or each == each[:1] * REPLICAS for name, each in digests().items()}
+        if all(equal.values()):
+            break
+        time.sleep(1)
+    check.add(np.array(list(equal.values())), partial(_describe, "partition", np.array(list(equal))))
     return check
 
 

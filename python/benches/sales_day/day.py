@@ -19,7 +19,7 @@ from . import shop
 from .deployment import COMMAND_SECONDS_MAX, Deployment
 from .model import SECOND, Model, Span, now
 from .options import Options
-from .record import Phase, Record
+from .record import Phase, Record, switch_of
 from .shop import Array, Shop
 from .writers import Orders, Parcels
 
@@ -62,12 +62,14 @@ class Day:
             start = phases[-1].span.end
         self.orders.stop()
         self.parcels.stop()
-        model = Model(self.orders.acknowledged(), self.shop.erased, **self.commands)
+        orders = self.orders.acknowledged()
         self.nodes.wait_for("source", "status")
         time.sleep(1)  # The rankers have yet to see the last orders.
         recordings = [ranker.finish() for ranker in self.rankers]
-        parcels, failures = np.array(self.parcels.acknowledged), np.array(self.parcels.failures)
-        return Record(self.shop, phases, model, recordings, self.orders.duplicates, parcels, failures)
+        self.commands["bad_load"] = switch_of(self.commands["bad_load"], recordings)
+        model = Model(orders, self.shop.erased, **self.commands)
+        parcels = map(np.array, (self.parcels.acknowledged, self.parcels.failed, self.parcels.failures))
+        return Record(self.shop, phases, model, recordings, self.orders.duplicates, *parcels)
 
     def load(self) -> None:
         print(time.strftime("%T"), f"Loading {self.shop.customers:,} customers", flush=True)

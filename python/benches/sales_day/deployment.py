@@ -54,6 +54,10 @@ class Nodes(Cluster):
     def wait_for(self, *arguments: object) -> None:
         self.must(*arguments, "--wait", COMMAND_SECONDS_MAX)
 
+    def digests(self) -> dict[str, list[str]]:
+        """By partition, those of its replicas."""
+        return dict(json.loads(subprocess.check_output([self.env["STOA_BENCH_PROGRAM"], "digests"], env=self.env)))
+
     def memory(self) -> dict[int, dict[str, int]]:
         """By node, its row count and the bytes of its process (`own`), `rows` and `log`."""
         nodes = json.loads(self.until_ok("status", "--memory", "--json"))["nodes"]

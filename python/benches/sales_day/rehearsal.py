@@ -37,10 +37,12 @@ def rehearse(options: Options, installed: Path) -> bool:
         errors = {"Failed reads": reads.times, "Wrong reads": values.times, "Failed writes": failed_writes}
         timeline.draw(out / "timeline.svg", record, figures, errors)
         writes = shown(checks.writes(record, deployment.client))
+        replicas = shown(checks.replicas(deployment.nodes.digests))
         training = shown(checks.training(record, deployment.client, options.labels))
         deployment.nodes.must("backup", "verify", deployment.backups)
 
-        passed = all(check.passed() for check in (reads, values, writes, training))
+        outcomes = reads, values, writes, replicas, training
+        passed = all(check.passed() for check in outcomes)
         results = {
             "passed": passed,
             "version": deployment.nodes.must("--version"),
@@ -49,7 +51,7 @@ def rehearse(options: Options, installed: Path) -> bool:
             "orders": len(record.model.orders),
             "duplicates": record.duplicates,
             "failed_writes": len(failed_writes),
-            "checks": [asdict(check) for check in (reads, values, writes, training)],
+            "checks": [asdict(check) for check in outcomes],
             "phases": [asdict(phase) | {"missed": phase.missed()} for phase in figures.phases],
         }
         (out / "results.json").write_text(json.dumps(results, indent=2) + "\n")

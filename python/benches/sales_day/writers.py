@@ -108,6 +108,7 @@ class Parcels(Writer):
         super().__init__()
         self._group, self._next = group, 0
         self.acknowledged: list[int] = []
+        self.failed: list[int] = []
         self.failures: list[int] = []
 
     def step(self) -> None:
@@ -119,4 +120,5 @@ class Parcels(Writer):
             self.acknowledged += keys.tolist()
         except stoa.Unavailable as error:
             print(f"a write failed: {error}")
+            self.failed += keys.tolist()
             self.failures.append(at)
