@@ -198,6 +198,21 @@ def test_pinned_zones_have_their_availability_zones_as_aliases():
     assert {"name": "STOA_ZONE_ALIASES", "value": "eu-north-1a=a,eu-north-1b=b,eu-north-1c=c"} in env
 
 
+def test_an_aws_zone_id_pins_its_zone_and_is_an_alias():
+    both = "{topology.k8s.aws/zone-id: use1-az4, topology.kubernetes.io/zone: us-east-1b}"
+    objects = render(values=f"zones: [{{name: use1-az1}}, {{name: b, nodeSelector: {both}}}, {{name: dc1-az1}}]")
+    nodes = pod(objects["StatefulSet/stoa-shared-use1-az1"])
+    assert nodes["nodeSelector"] == {"topology.k8s.aws/zone-id": "use1-az1"}
+    assert {"name": "STOA_ZONE_ALIASES", "value": "us-east-1b=b,use1-az4=b"} in nodes["containers"][0]["env"]
+    assert pod(objects["StatefulSet/stoa-shared-dc1-az1"])["nodeSelector"] == {"topology.kubernetes.io/zone": "dc1-az1"}
+
+
+def test_explicit_aliases_replace_those_of_the_chart():
+    objects = render("-f", VARIANTS["eks"], values="node: {extraEnv: [{name: STOA_ZONE_ALIASES, value: x=a}]}")
+    env = pod(objects["StatefulSet/stoa-shared-b"])["containers"][0]["env"]
+    assert [entry["value"] for entry in env if entry["name"] == "STOA_ZONE_ALIASES"] == ["x=a"]
+
+
 @pytest.mark.parametrize(("component", "service"), [("node", "stoa-nodes"), ("controller", "stoa-controller")])
 def test_metrics_are_scraped_under_argo_cds_tracking_label(everything, component, service):
     labels = everything[f"Service/{service}"]["metadata"]["labels"] | {"app.kubernetes.io/instance": "prod-stoa"}

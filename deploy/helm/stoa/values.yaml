@@ -17,7 +17,7 @@ clusterDomain: cluster.local
 
 # Exactly three. Their names and order are fixed after installation. In production, pin each to an availability zone:
 #   {name: a, nodeSelector: {topology.kubernetes.io/zone: eu-north-1a}}
-# A name with a hyphen and no nodeSelector is pinned to the availability zone of that name:
+# A name with a hyphen and no nodeSelector is pinned to the availability zone of that name or AWS zone ID:
 #   {name: eu-north-1a}
 # Otherwise the scheduler keeps them apart only while it has room.
 zones:

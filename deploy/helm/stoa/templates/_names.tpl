@@ -34,23 +34,27 @@ labels:
 {{ include "stoa.fullname" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{/* The zones under the names that Stoa stores. A name such as eu-north-1a is also the default node selector. */}}
+{{/* The zones under the names that Stoa stores. A name such as eu-north-1a or eun1-az1 is also the default node selector. */}}
 {{- define "stoa.zones" -}}
 {{- $zones := list -}}
 {{- range .Values.zones -}}
-  {{- $selector := .nodeSelector | default (contains "-" .name | ternary (dict "topology.kubernetes.io/zone" .name) dict) -}}
+  {{- $isAwsId := regexMatch "^[a-z]{2}g?[censw]{1,2}[0-9]-az[0-9]$" .name -}}
+  {{- $label := ternary "topology.k8s.aws/zone-id" "topology.kubernetes.io/zone" $isAwsId -}}
+  {{- $selector := .nodeSelector | default (contains "-" .name | ternary (dict $label .name) dict) -}}
   {{- $zones = append $zones (dict "name" (replace "-" "_" .name) "nodeSelector" $selector) -}}
 {{- end -}}
 {{- toJson $zones -}}
 {{- end }}
 
-{{/* AVAILABILITY-ZONE=ZONE for each zone that is pinned under another name, separated by commas. */}}
+{{/* AVAILABILITY-ZONE=ZONE for each zone that is pinned under another name, unless node.extraEnv has its own list. */}}
 {{- define "stoa.zoneAliases" -}}
 {{- $aliases := dict -}}
-{{- range include "stoa.zones" . | fromJsonArray -}}
-  {{- $alias := get .nodeSelector "topology.kubernetes.io/zone" -}}
-  {{- if and $alias (ne (replace "-" "_" $alias) .name) }}{{ $_ := set $aliases $alias (print $alias "=" .name) }}{{ end -}}
+{{- range $zone := include "stoa.zones" . | fromJsonArray -}}
+  {{- range pick .nodeSelector "topology.kubernetes.io/zone" "topology.k8s.aws/zone-id" -}}
+    {{- if and . (ne (replace "-" "_" .) $zone.name) }}{{ $_ := set $aliases . (print . "=" $zone.name) }}{{ end -}}
+  {{- end -}}
 {{- end -}}
+{{- range .Values.node.extraEnv }}{{ if eq .name "STOA_ZONE_ALIASES" }}{{ $aliases = dict }}{{ end }}{{ end -}}
 {{- values $aliases | sortAlpha | join "," -}}
 {{- end }}
 
