@@ -27,6 +27,8 @@ pub(crate) struct Health {
     log_wait: Mutex<Option<([u64; 2], BootTime)>>,
     load: Mutex<Load>,
     hydration: Mutex<hydration::Progress>,
+    /// The nodes that did not answer this node's last survey, and when that was.
+    unreported: Mutex<Vec<(NodeId, BootTime)>>,
     /// Peers that answer on TCP but not on UDP.
     tcp_only: Mutex<BTreeMap<NodeId, SocketAddr>>,
     stopping: AtomicBool,

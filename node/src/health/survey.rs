@@ -71,6 +71,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !legacy.is_empty() {
             self.add_legacy_reports(&state, &legacy, &mut reports).await;
         }
+        self.explain_missing(&mut reports);
         reports.insert(self.info.id, Ok(self.report()));
         hydrations.insert(self.info.id, self.hydration());
         let newest = reports.values().flatten().map(|report| report.map_version).max().unwrap_or_default();

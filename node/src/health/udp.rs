@@ -1,8 +1,10 @@
 //! The fault for peers that answer on TCP but not on UDP. The process runtime probes them, because that needs sockets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use stoa_cluster::health::Reports;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::NodeId;
 use stoa_protocol::health::{Cause, Fault};
@@ -10,10 +12,19 @@ use stoa_protocol::health::{Cause, Fault};
 use super::lock;
 use crate::Node;
 
+/// The Kubernetes controller looks for the words "on TCP but not on UDP".
+const BLOCKED: &str = "on TCP but not on UDP; allow UDP on that port between all nodes, in firewalls, security groups \
+                       and network policies";
+/// How long a node that missed a survey is probed. Only the metadata leader surveys without being asked.
+const UNREPORTED_FOR: Duration = Duration::from_secs(300);
+
 impl<D: Disk, T: Transport> Node<D, T> {
-    /// The peers that this node needs and that do not answer its health probes.
+    /// The peers that do not answer this node's health probes or surveys. Only surveys reach nodes without replicas.
     pub fn silent_peers(&self) -> Vec<(NodeId, SocketAddr)> {
-        let silent = lock(&self.health.findings).silent.clone();
+        let mut silent = BTreeSet::from_iter(lock(&self.health.findings).silent.iter().copied());
+        let unreported = lock(&self.health.unreported).clone();
+        silent
+            .extend(unreported.iter().filter(|(_, at)| self.now().since(*at) < UNREPORTED_FOR).map(|(peer, _)| *peer));
         silent.into_iter().filter_map(|peer| Some((peer, self.env.peers.addr(peer)?))).collect()
     }
 
@@ -25,16 +36,24 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    /// The Kubernetes controller looks for the words "on TCP but not on UDP".
+    /// Has the nodes without a report probed, and adds what earlier probes found to their errors.
+    pub(super) fn explain_missing(&self, reports: &mut Reports) {
+        let mut unreported = Vec::new();
+        for (peer, report) in reports {
+            let Err(why) = report else { continue };
+            unreported.push((*peer, self.now()));
+            if let Some(addr) = lock(&self.health.tcp_only).get(peer) {
+                *why = format!("node {peer} ({addr}) answers {BLOCKED}");
+            }
+        }
+        *lock(&self.health.unreported) = unreported;
+    }
+
     pub(crate) fn udp_fault(&self) -> Option<Fault> {
         let mut peers = lock(&self.health.tcp_only).clone();
         peers.retain(|peer, _| lock(&self.health.findings).silent.contains(peer));
         let (peer, addr) = peers.pop_first()?;
         let answer = if peers.is_empty() { "answers".to_owned() } else { format!("and {} more answer", peers.len()) };
-        let detail = format!(
-            "node {peer} ({addr}) {answer} on TCP but not on UDP; allow UDP on that port between all nodes, in \
-             firewalls, security groups and network policies"
-        );
-        Some(Fault::new(Cause::Network, detail))
+        Some(Fault::new(Cause::Network, format!("node {peer} ({addr}) {answer} {BLOCKED}")))
     }
 }

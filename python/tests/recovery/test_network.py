@@ -46,6 +46,15 @@ def test_blocked_udp_is_named_until_it_is_allowed(testbed: Testbed) -> None:
     assert not poll(lambda: BLOCKED in cluster.run("status").output, seconds=20)
 
 
+def test_blocked_udp_is_named_for_a_new_node_without_replicas(testbed: Testbed) -> None:
+    cluster = testbed.cluster()
+    firewall = testbed.enter_context(Firewall(cluster.addr(4)))
+    cluster.start(4, advertise=firewall.addr)
+    until(lambda: cluster.run("status").output, lambda output: f"node 4 ({firewall.addr}) answers {BLOCKED}" in output)
+    firewall.allows_udp = True
+    assert BLOCKED not in cluster.until_ok("status")
+
+
 def test_a_refused_client_connects_after_a_restart_with_a_higher_limit(testbed: Testbed) -> None:
     cluster = testbed.cluster(start=False)
     cluster.start(1, connections={"native_max": 16})
