@@ -16,17 +16,22 @@ use crate::error::CallError;
 use crate::writer::rejects_tagged_fields;
 
 impl<T: Transport> Client<T> {
-    /// A message for the user if the caller named a zone that has no node. It is also logged on connecting.
+    /// A message for the user if the caller named a zone that has no replica. It is also logged on connecting.
     pub fn zone_warning(&self) -> Option<String> {
         let (CallerZone { given, resolved }, map) = (&self.inner.shared.zone, self.map());
-        if given.is_empty() || has_zone(&map, resolved) {
+        let replicas = map.partitions_in_use().flat_map(|partition| &partition.replicas).chain(&map.root);
+        let zones: BTreeSet<&str> =
+            replicas.filter_map(|of| map.node(of.node)).map(|node| node.zone.as_str()).collect();
+        if given.is_empty() || zones.contains(resolved.as_str()) {
             return None;
         }
-        let zones: BTreeSet<&str> = map.nodes.iter().map(|node| node.zone.as_str()).collect();
-        Some(format!(
-            "no node is in zone {given:?}, so reads may cross zones; use one of {}, or set STOA_ZONE_ALIASES on the nodes",
-            Vec::from_iter(zones).join(", ")
-        ))
+        let zones = Vec::from_iter(zones).join(", ");
+        Some(match has_zone(&map, resolved) {
+            true => format!("no replica is in zone {given:?}, so reads cross zones; replicas are in {zones}"),
+            false => format!(
+                "no node is in zone {given:?}, so reads may cross zones; use one of {zones}, or set STOA_ZONE_ALIASES on the nodes"
+            ),
+        })
     }
 }
 

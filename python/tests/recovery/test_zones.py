@@ -82,3 +82,9 @@ def test_aliases_replace_the_match_by_letter(testbed: Testbed) -> None:
     assert_zones(cluster, ["us-east-1b", "us-east-1c", "us-east-1d"], unknown="us-east-1a")
     assert_reads_from(cluster, "b", 2)
     assert json.loads(cluster.http("/v1/cluster/endpoints").body)["zone_aliases"]["us_east_1c"] == "b"
+
+
+def test_a_zone_with_a_node_but_no_replicas_gets_a_warning(cluster: Cluster) -> None:
+    cluster.start(4, zone="d")
+    message = 'no replica is in zone "d", so reads cross zones; replicas are in a, b, c'
+    until(lambda: cluster.must("list", "--zone", "d"), lambda output: message in output)
