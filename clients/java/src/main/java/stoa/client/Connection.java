@@ -14,6 +14,8 @@ import javax.net.ssl.SSLException;
 final class Connection {
     /** Enough for a handshake with a far zone. */
     private static final long LINGER_NS = 1_000_000_000;
+    /** For a handshake that makes progress, on a JVM that is short of CPU. */
+    private static final long HANDSHAKE_NS = 5_000_000_000L;
     /** Load balancers close idle connections after 60 s, and nodes after 75 s. */
     private static final long IDLE_NS = 50_000_000_000L;
     /** Between lookups of the host name, most of which the JVM's cache answers. */
@@ -101,6 +103,7 @@ final class Connection {
         pool.removeLingering(this);
         nodePool.remove(this);
         pool.connects.remove(offloaded);
+        pool.handshakes.remove(offloaded);
         pool.lookups.remove(lookup);
         if (channel != null) {
             EventLoop.closeQuietly(channel);
@@ -130,7 +133,7 @@ final class Connection {
 
     private void resolve() {
         state = State.CONNECTING;
-        offload(() -> route = Route.resolve(nodePool.node, pool.tls));
+        offload(pool.connects, () -> route = Route.resolve(nodePool.node, pool.tls));
     }
 
     private void connect() throws IOException {
@@ -184,7 +187,12 @@ final class Connection {
         }
         if (wire.needsTasks()) {
             key.interestOps(0);
-            offload(Executors.callable(wire::runTasks));
+            if (exchange == null) {
+                // The node has responded. Closing now would waste the CPU time that the handshake has taken.
+                pool.loop.cancel(expiry);
+                expiry = pool.loop.after(HANDSHAKE_NS, this::close);
+            }
+            offload(pool.handshakes, Executors.callable(wire::runTasks));
         } else if (wire.isHandshaking()) {
             watch();
         } else {
@@ -278,7 +286,7 @@ final class Connection {
     }
 
     /** Runs a blocking step on a worker, and then continues on the loop. */
-    private void offload(Callable<?> step) {
+    private void offload(Workers workers, Callable<?> step) {
         offloaded = () -> {
             try {
                 step.call();
@@ -287,7 +295,7 @@ final class Connection {
                 pool.loop.execute(() -> fail(error));
             }
         };
-        pool.connects.execute(offloaded);
+        workers.execute(offloaded);
     }
 
     private void fail(Throwable error) {

@@ -21,6 +21,7 @@ final class ConnectionPool {
 
     final EventLoop loop;
     final Workers connects;
+    final Workers handshakes;
     final Workers lookups;
     final SSLContext tls;
     final long stalledNs;
@@ -29,9 +30,11 @@ final class ConnectionPool {
     private final Set<Connection> lingering = new HashSet<>();
     private final Deque<Response> spares = new ArrayDeque<>();
 
-    ConnectionPool(EventLoop loop, Workers connects, Workers lookups, SSLContext tls, long stalledNs) {
+    ConnectionPool(
+            EventLoop loop, Workers connects, Workers handshakes, Workers lookups, SSLContext tls, long stalledNs) {
         this.loop = loop;
         this.connects = connects;
+        this.handshakes = handshakes;
         this.lookups = lookups;
         this.tls = tls;
         this.stalledNs = stalledNs;

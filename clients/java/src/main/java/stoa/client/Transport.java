@@ -21,6 +21,7 @@ final class Transport {
     final Workers tokens;
     final Workers callbacks;
     private final Workers connects;
+    private final Workers handshakes;
     private final Workers lookups = new Workers("dns", 1, false);
     private final List<ConnectionPool> pools = new ArrayList<>();
     private final AtomicInteger turn = new AtomicInteger();
@@ -32,8 +33,10 @@ final class Transport {
         connects = new Workers("connect", threadsMax, false);
         callbacks = new Workers("callback", threadsMax, true);
         int loops = Math.max(1, Runtime.getRuntime().availableProcessors() / CORES_PER_LOOP);
+        // Handshakes are bound by CPU. More threads would finish none sooner, and would starve the event loops.
+        handshakes = new Workers("handshake", Math.min(loops, threadsMax), false);
         while (pools.size() < Math.min(loops, Math.min(LOOPS_MAX, threadsMax))) {
-            pools.add(new ConnectionPool(new EventLoop(), connects, lookups, tls, CONNECT_STALLED_NS));
+            pools.add(new ConnectionPool(new EventLoop(), connects, handshakes, lookups, tls, CONNECT_STALLED_NS));
         }
     }
 
@@ -47,7 +50,7 @@ final class Transport {
 
     void stop() {
         pools.forEach(pool -> pool.loop.stop());
-        List.of(tokens, connects, lookups, callbacks).forEach(Workers::stop);
+        List.of(tokens, connects, handshakes, lookups, callbacks).forEach(Workers::stop);
     }
 
     /** Waits until answers that nobody will receive have released their memory. */

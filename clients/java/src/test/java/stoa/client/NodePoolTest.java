@@ -79,7 +79,8 @@ class NodePoolTest extends MockFixture {
     @Test
     void everyWaiterLearnsThatItCannotConnect() throws Exception {
         // A context that was never initialized fails before a socket is opened.
-        var broken = new ConnectionPool(loop, connects, connects, SSLContext.getInstance("TLS"), NEVER.toNanos());
+        var broken =
+                new ConnectionPool(loop, connects, connects, connects, SSLContext.getInstance("TLS"), NEVER.toNanos());
         pool = broken.of(Nodes.address(withTls(mock(request -> null))));
         for (Get get : submit(BURST)) {
             assertInstanceOf(IllegalStateException.class, failure(get.status));
@@ -133,7 +134,7 @@ class NodePoolTest extends MockFixture {
     }
 
     private void createPool(String url, Duration stalled) {
-        pool = new ConnectionPool(loop, connects, connects, null, stalled.toNanos()).of(Nodes.address(url));
+        pool = new ConnectionPool(loop, connects, connects, connects, null, stalled.toNanos()).of(Nodes.address(url));
     }
 
     private List<Get> submit(int count) {
