@@ -53,6 +53,9 @@ class S3:
     def url(self, prefix):
         return f"s3://stoa/{prefix}"
 
+    def process_group(self):
+        return self._server.pid
+
     def kill(self):
         if self._server:
             self._server.communicate()

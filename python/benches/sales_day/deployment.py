@@ -22,7 +22,15 @@ HERE = Path(__file__).parent
 PARTITIONS, KAFKA_PARTITIONS = 12, 4
 # In production these have their own machines. Here they get a lower priority.
 BATCH_COMMANDS = ("archive", "backup", "forget", "load")
+# The priority of a node's read threads.
+RANKER_NICENESS = -5
 COMMAND_SECONDS_MAX = 1_800
+
+
+def renice(process_group: int, niceness: int) -> None:
+    """Without CAP_SYS_NICE, a higher priority is ignored."""
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PGRP, process_group, niceness)
 
 
 class Nodes(Cluster):
@@ -40,12 +48,10 @@ class Nodes(Cluster):
         super().start(node, raft={}, log={}, http={"listen": self.http_addr(node), "tls": True}, **overrides)
 
     def spawn(self, log: str, *arguments: object, env: Mapping[str, str] | None = None, **options: Any) -> Process:
-        process = super().spawn(log, *arguments, env=env, **options)
+        # In one session, because Linux may compare the priorities of threads only within a session.
+        process = super().spawn(log, *arguments, env=env, process_group=0, **options)
         if arguments[0] in BATCH_COMMANDS:
-            with suppress(OSError):
-                os.setpriority(os.PRIO_PGRP, process.pid, self.batch_niceness)
-                # The process has its own session, which Linux may schedule as a group.
-                Path(f"/proc/{process.pid}/autogroup").write_text(str(self.batch_niceness))
+            renice(process.pid, self.batch_niceness)
         return process
 
     def must(self, *arguments: object, **options: Any) -> str:
@@ -73,6 +79,7 @@ class Deployment:
         (work / "s3").mkdir()
         s3 = S3(work / "s3", variables)
         stack.callback(s3.close)
+        renice(s3.process_group(), batch_niceness)
         variables.delenv("STOA_S3_RETRY_SECONDS")
         self.backups: str = s3.url("backups")
 
@@ -107,6 +114,7 @@ class Deployment:
         ]
         for ranker in rankers:
             self._stack.callback(stop, ranker.process)
+            renice(ranker.process.pid, RANKER_NICENESS)
             self._services.append(ranker.process)
         return rankers
 

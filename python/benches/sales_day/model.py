@@ -127,7 +127,8 @@ class Model:
             expired = self.ledgers["product_sales"].count(rows.product, (at - WINDOW) // HOP * HOP)
             return np.asarray(np.maximum(rows.values["sales_1d"] - expired, 0))
 
-        early, late = in_window(rows.sent - CLOCK_SKEW_MAX), in_window(rows.done + CLOCK_SKEW_MAX)
+        # A replica takes its time from its log, so its windows lag as its rows do.
+        early, late = in_window(rows.sent - REPLICA_LAG_MAX), in_window(rows.done + CLOCK_SKEW_MAX)
         seen = rows.values["sales_1m"]
         return Verdict(same(seen, early) | same(seen, late), daily.settled & same(early, late))
 

@@ -48,7 +48,7 @@ class Ranker:
         arguments = map(str, (*command, VIEW, CANDIDATES, len(FEATURES), plan, self._records))
         with log.open("w") as file:
             self.process = subprocess.Popen(
-                list(arguments), env=env, stdin=subprocess.PIPE, stderr=file, text=True, start_new_session=True
+                list(arguments), env=env, stdin=subprocess.PIPE, stderr=file, text=True, process_group=0
             )
 
     def set_rate(self, per_second: float) -> None:

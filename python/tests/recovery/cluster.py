@@ -158,7 +158,7 @@ class Cluster:
                 cwd=self.dir,
                 env={**self.env, **(env or {})},
                 text=True,
-                start_new_session=True,
+                start_new_session="process_group" not in options,
                 **{"stdin": subprocess.DEVNULL, "stdout": file, "stderr": subprocess.STDOUT} | options,
             )
         self._cleanup.callback(stop, process)
