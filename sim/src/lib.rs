@@ -20,8 +20,6 @@ pub mod observe;
 pub mod panics;
 pub mod placement;
 pub mod plan;
-#[cfg(test)]
-mod reference;
 pub mod revive;
 pub mod rows;
 pub mod run;

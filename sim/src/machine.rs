@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_env::task::spawn_unwatched;
 use stoa_env::{Bounds, Clock, PeerIdentity, Process};
-use stoa_node::{Node, NodeOptions, PlacementOptions, RootMember, World};
+use stoa_node::{Node, NodeError, NodeOptions, PlacementOptions, RootMember, World};
 use stoa_protocol::ClusterId;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -22,6 +23,15 @@ use crate::trace::Trace;
 
 /// A node as simulated: the assembly that is shipped, on our world.
 pub type SimNode = Node<SimDisk, SimTransport>;
+
+/// Starts a node. The future is boxed, so that a test that calls this does not compile the whole node again.
+#[inline(never)]
+pub fn start_node(
+    options: NodeOptions,
+    world: World<SimDisk, SimTransport>,
+) -> Pin<Box<dyn Future<Output = Result<Arc<SimNode>, NodeError>> + Send>> {
+    Box::pin(Node::start(options, world))
+}
 
 /// How a process ends without notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -479,7 +489,7 @@ impl Machine {
         process.spawn("node", async move {
             let set = |change: &dyn Fn(&mut Started)| change(&mut started.lock().unwrap_or_else(|e| e.into_inner()));
             let (addr, zone) = (options.advertise, options.zone.clone());
-            let why: String = match Node::start(options, world).await {
+            let why: String = match start_node(options, world).await {
                 Ok(node) => {
                     trace.note(format_args!("serves n{id}"));
                     node.set_purge_period(crate::workload::eraser::PURGE_PERIOD);

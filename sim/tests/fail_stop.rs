@@ -7,24 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{BootTime, Channel, Clock, OsEntropy, Peer, Transport, TransportError, WallTime};
-use stoa_node::{Node, NodeOptions, RootMember, World};
+use stoa_env::{BootTime, Clock, OsEntropy, PeerIdentity, WallTime};
+use stoa_node::{NodeOptions, RootMember, World};
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::RaftTiming;
 use stoa_raft::wal::{Wal, WalIdentity, WalOptions};
 use stoa_sim::disk::SimDisk;
-
-/// Nobody is there.
-#[derive(Clone)]
-struct Alone;
-
-impl Transport for Alone {
-    async fn call(&self, to: Peer, _: Channel, _: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
-        tokio::time::sleep(limit).await;
-        Err(TransportError::TimedOut { addr: to.addr, limit })
-    }
-}
+use stoa_sim::machine::{SimNode, start_node};
+use stoa_sim::net::Net;
+use stoa_sim::trace::Trace;
+use stoa_sim::world::now;
 
 struct PausedClock;
 
@@ -66,16 +59,16 @@ fn options() -> NodeOptions {
     }
 }
 
-async fn start(disk: &SimDisk) -> Arc<Node<SimDisk, Alone>> {
+async fn start(disk: &SimDisk) -> Arc<SimNode> {
     let clock = Arc::new(PausedClock);
     let world = World {
         disk: disk.clone(),
-        transport: Alone,
+        transport: Net::new(1, Trace::new(now(), None).unwrap()).transport("n1", "a", PeerIdentity::Node(1)),
         clock,
         entropy: Arc::new(OsEntropy),
         bounds: stoa_env::Bounds::default(),
     };
-    let node = Node::start(options(), world).await.unwrap();
+    let node = start_node(options(), world).await.unwrap();
     let root = node.root_replica().unwrap();
     root.form(&[(root.id(), NodeId(1))]).await.unwrap();
     for _ in 0..1_000 {

@@ -1,6 +1,11 @@
 //! The integration tests are one binary, so that the generic code they share is compiled once.
+//!
+//! Every test that can reach a node belongs here, even if only through the table of bugs. As a unit test, it would
+//! compile the whole node again, which takes minutes.
 
 mod bounds;
+mod bugs;
+mod checker_table;
 mod cluster;
 mod expiry;
 mod fail_stop;
@@ -11,6 +16,7 @@ mod observer;
 mod placement_runs;
 mod planted;
 mod purges;
+mod reference;
 #[path = "replicas/main.rs"]
 mod replicas;
 mod scenarios;

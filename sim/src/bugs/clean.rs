@@ -56,7 +56,7 @@ pub fn bugs(options: &BugsOptions) -> std::io::Result<bool> {
     let mut report = Report::new(options.json);
     for line in lines.lines() {
         let mut hunted = Hunted::from_line(&line?).map_err(std::io::Error::other)?;
-        let bug = hunted.bug();
+        let bug = hunted.bug;
         for seed in hunted.from..hunted.from + hunted.seeds {
             let broken = live(bug.switch.world(false), || shaped(bug, seed))?;
             hunted.clean.extend(broken.iter().map(|broken| Told::new(seed, broken)));

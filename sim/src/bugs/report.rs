@@ -35,7 +35,8 @@ impl Told {
 
 /// What came of one bug.
 pub struct Hunted<'a> {
-    bug: &'a PlantedBug,
+    /// The injected bug.
+    pub bug: &'a PlantedBug,
     /// The first seed.
     pub from: u64,
     /// Seeds that were run with it, that one and those after it.
@@ -90,18 +91,13 @@ impl<'a> Hunted<'a> {
         parse(value).ok_or_else(|| format!("it tells of no bug: {line}"))
     }
 
-    /// The bug.
-    pub fn bug(&self) -> &'a PlantedBug {
-        self.bug
-    }
-
     fn is_proof(&self) -> bool {
         self.needed.is_some() && self.clean.is_empty()
     }
 
     /// The command that shows again what is wrong with it, if something is: the seeds in which it was not caught, or the
     /// first one that failed without it.
-    fn replay(&self) -> Option<String> {
+    pub fn replay(&self) -> Option<String> {
         let (from, seeds) = match self.clean.first() {
             Some(told) => (told.seed, 1),
             None if self.needed.is_none() => (self.from, self.seeds),
@@ -187,50 +183,5 @@ impl Hunted<'_> {
             "clean": told(&self.clean),
             "replay": self.replay(),
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use super::super::options::BugsOptions;
-    use super::super::table::BUGS;
-    use super::*;
-
-    #[derive(Parser)]
-    struct Asked {
-        #[command(flatten)]
-        options: BugsOptions,
-    }
-
-    fn replayed(hunted: &Hunted<'_>) -> Option<(String, u64, u64)> {
-        let command = hunted.replay()?;
-        let words = command.strip_prefix("cargo run --release -p stoa-sim -- ").expect("as all others are told");
-        let BugsOptions { only, from, seeds, .. } = Asked::try_parse_from(words.split(' ')).expect("it is one").options;
-        Some((only.expect("one bug is named"), from, seeds))
-    }
-
-    #[test]
-    fn a_bug_that_is_not_caught_or_not_needed_comes_with_the_command_that_shows_it_again() {
-        let name = BUGS[0].name.to_owned();
-        let mut hunted = Hunted { seeds: 40, ..Hunted::new(&BUGS[0], 3) };
-        assert_eq!(replayed(&hunted), Some((name.clone(), 3, 40)), "it was not caught");
-        hunted.needed = Some(2);
-        assert_eq!(replayed(&hunted), None);
-        hunted.clean.push(Told::new(17, &Broken { judge: "any", what: "thing".into() }));
-        assert_eq!(replayed(&hunted), Some((name, 17, 1)), "it was not needed");
-    }
-
-    #[test]
-    fn what_one_program_tells_the_other_is_what_was_seen() {
-        let others = vec![Told { seed: 4, judge: "any".into(), what: "a\nthing".into() }];
-        let hunted = Hunted { seeds: 9, reached: 8, caught: 7, needed: Some(2), others, ..Hunted::new(&BUGS[1], 3) };
-        let line = hunted.to_line();
-        assert!(!line.contains('\n'));
-        let again = Hunted::from_line(&line).unwrap();
-        assert_eq!((again.bug.name, again.from, again.to_line()), (BUGS[1].name, 3, line));
-        assert!(Hunted::from_line("{\"name\": \"NoSuchBug\"}").is_err());
-        assert!(Hunted::from_line("thread main panicked").is_err());
     }
 }

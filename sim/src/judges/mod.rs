@@ -34,8 +34,6 @@ pub mod root_state;
 pub mod rot_found;
 pub mod staleness;
 pub mod stays_out;
-#[cfg(test)]
-pub(crate) mod table;
 pub mod versions;
 pub mod voter_sets;
 pub mod whole_changes;

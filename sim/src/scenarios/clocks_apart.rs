@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use stoa_env::Clock;
+
 use super::stage::{BY_LEASE, long_lease, play as play_on};
 use crate::judges::Broken;
 use crate::world::World;
@@ -20,7 +22,14 @@ pub fn play(seed: u64) -> Vec<Broken> {
     play_on(seed, timing, set_clocks, async |stage| {
         let cast = stage.cast(Some(slow(seed))).await?;
         stage.write_at_last(cast.leader).await?;
+        let clocks = |world: &World| [cast.heir, cast.leader].map(|place| world.machines[place].clock().boot());
+        let before = clocks(&stage.world);
         stage.world.pass(Duration::from_millis(500)).await;
+        let after = clocks(&stage.world);
+        let ratio = after[0].since(before[0]).div_duration_f64(after[1].since(before[1]));
+        if !(1.219..1.221).contains(&ratio) {
+            return Err(format!("the clocks are not a fifth apart: their ratio is {ratio}"));
+        }
         stage.cut(cast.leader, cast.heir);
         stage.keep_lease(cast.leader, timing.lease() * 2 + timing.election_max).await?;
         if !stage.leads(cast.leader) {
@@ -45,27 +54,5 @@ fn set_clocks(world: &mut World) {
     let slow = slow(world.plan.seed);
     for (place, machine) in world.machines.iter_mut().enumerate() {
         machine.set_clock_rate(if place == slow { -RATE_PPM } else { RATE_PPM });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use stoa_env::Clock;
-
-    use super::*;
-    use crate::plan::Plan;
-    use crate::trace::Trace;
-    use crate::world::now;
-
-    #[tokio::test(flavor = "current_thread", start_paused = true)]
-    async fn the_clocks_of_two_machines_are_a_fifth_apart() {
-        let plan = Plan { timing: long_lease(DECLARED_PPM), ..Plan::calm(1, 1, Duration::ZERO) };
-        let mut world = World::new(plan, Trace::new(now(), None).expect("no file"), now());
-        set_clocks(&mut world);
-        let boot = |place: usize| world.machines[place].clock().boot();
-        let (fast, slow) = (boot(0), boot(slow(1)));
-        tokio::time::sleep(Duration::from_secs(10)).await;
-        let counted = [boot(0).since(fast), boot(super::slow(1)).since(slow)];
-        assert_eq!(counted, [Duration::from_millis(10_990), Duration::from_millis(9_010)]);
     }
 }

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
-use crate::bugs::table::BUGS;
-use crate::judges::table::{CHECKERS, Checker};
+use stoa_sim::bugs::table::BUGS;
+
+use crate::checker_table::{CHECKERS, Checker};
 
 const PAGE: &str = "docs/internals/simulation-checkers.md";
-const UPDATE: &str = "STOA_UPDATE_DOCS=1 cargo test --workspace --lib reference::";
+const UPDATE: &str = "STOA_UPDATE_DOCS=1 cargo test --workspace --tests reference::";
 
 fn tables() -> String {
     let mut page = String::from("\n## Invariant checkers\n\n| Module | Reported as | Invariant |\n|---|---|---|\n");

@@ -1,9 +1,11 @@
 //! Describes every checker for the manual. The tests compare this table with the names that the simulator reports.
 
+#![allow(clippy::unwrap_used)] // in functions that only tests call
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::READ_JUDGES;
+use stoa_sim::judges::READ_JUDGES;
 
 pub(crate) struct Checker {
     /// The file that implements it, relative to `sim/src` and without its extension.
@@ -297,7 +299,7 @@ pub(crate) const CHECKERS: &[Checker] = &[
 
 const SOURCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
 
-/// The source under `path`, without unit tests and the tables, which only refer to checkers.
+/// The source under `path`, without unit tests and the table of bugs, which only refers to checkers.
 fn source(path: &Path) -> String {
     if path.is_dir() {
         let entries = std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
