@@ -44,6 +44,7 @@ final class Connection {
     private Response response;
     private EventLoop.Timer expiry;
     private Runnable offloaded;
+    private long lingerNs = LINGER_NS;
     private long lookedUpNs = System.nanoTime();
     private volatile boolean outdated;
     private final Runnable lookup = () -> outdated = route.isOutdated();
@@ -65,13 +66,13 @@ final class Connection {
     }
 
     /**
-     * Takes the exchange from a connection that is not ready, which then closes unless it is ready soon. If it closed at
-     * once, deadlines shorter than a handshake would never get a connection.
+     * Takes the exchange from a connection that is not ready, which then closes unless it is ready soon. If it closed
+     * at once, deadlines shorter than a handshake would never get a connection.
      */
     Exchange detach() {
         Exchange detached = exchange;
         exchange = null;
-        expiry = pool.loop.after(LINGER_NS, this::close);
+        expiry = pool.loop.after(lingerNs, this::close);
         return detached;
     }
 
@@ -187,10 +188,11 @@ final class Connection {
         }
         if (wire.needsTasks()) {
             key.interestOps(0);
+            // The node has responded. Closing soon would waste the CPU time that the handshake has taken.
+            lingerNs = HANDSHAKE_NS;
             if (exchange == null) {
-                // The node has responded. Closing now would waste the CPU time that the handshake has taken.
                 pool.loop.cancel(expiry);
-                expiry = pool.loop.after(HANDSHAKE_NS, this::close);
+                expiry = pool.loop.after(lingerNs, this::close);
             }
             offload(pool.handshakes, Executors.callable(wire::runTasks));
         } else if (wire.isHandshaking()) {
