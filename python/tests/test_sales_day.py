@@ -6,7 +6,7 @@ import pytest
 from sales_day import checks, figures, shop
 from sales_day.model import ORDER, SECOND, Model, Rows, Span
 from sales_day.rankers import RECORD, Recording
-from sales_day.record import Phase, Record
+from sales_day.record import Phase, Record, switch_of
 
 CUSTOMER, PRODUCT = 7, 3
 BRAND, PRICE = shop.brand(np.array(PRODUCT)), shop.price(np.array(PRODUCT))
@@ -97,6 +97,21 @@ def test_late_reads_fail_and_an_order_that_is_never_seen_is_not_fresh():
     records["failed"][3] = 1
     records["values"][1:3, PRODUCT, shop.FEATURES.index("sales_1d")] = 1
     recording, empty = Recording("Rust", np.empty(0), records), np.empty(0)
-    record = Record(shop.Shop(10), [Phase("", Span(0, 600 * SECOND), {})], model(), [recording], 0, empty, empty)
+    phases = [Phase("", Span(0, 600 * SECOND), {})]
+    record = Record(shop.Shop(10), phases, model(), [recording], 0, empty, empty, empty)
     assert checks.reads(record).times == [101 * SECOND, 103 * SECOND]
     assert figures.freshness(recording, ORDERS).ms.tolist() == [3_000, np.inf]
+
+
+def test_the_first_read_of_a_bad_row_marks_the_switch():
+    records = np.zeros(3, RECORD)
+    records["done"] = np.array([301, 304, 309]) * SECOND
+    records["values"][1:, :, shop.FEATURES.index("budget")] = read(0, load=shop.BAD_LOAD).values["budget"]
+    recording = Recording("Rust", np.array([[CUSTOMER]]), records)
+    assert switch_of(model().bad_load, [recording]) == Span(303 * SECOND, 304 * SECOND)
+
+
+def test_a_replica_that_differs_or_is_missing_fails(monkeypatch):
+    monkeypatch.setattr(checks, "DIGEST_ATTEMPTS", 1)
+    check = checks.replicas(lambda: {"1": ["a"] * 3, "2": ["a", "a", "b"], "3": ["a"] * 2})
+    assert (check.checked, check.failed, check.examples) == (3, 2, ["partition 2"])
