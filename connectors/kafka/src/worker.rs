@@ -26,6 +26,8 @@ use crate::source::Source;
 const TICK: Duration = Duration::from_millis(500);
 /// How long a failed run waits before it is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(10);
+/// The least time between two log lines for one stall. Its cause, such as a TLS error, may be known only after the first.
+const STALL_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a shutdown waits for writes in flight, and then for the consumers to leave their groups.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(7);
 /// The counters in one report, which becomes one log entry. Further ones wait for the next tick.
@@ -125,6 +127,8 @@ struct Running {
     started: Instant,
     /// The last report that the cluster stored, and when.
     reported: Option<(SourceReport, i64)>,
+    /// The last problem that was logged, and when.
+    logged: Option<(String, Instant)>,
     /// Sent unchanged until the cluster confirms it, so that it counts once.
     counts: Option<CountsReport>,
 }
@@ -216,7 +220,10 @@ impl Worker<'_> {
             let (must_end, has_ended, progress) = Default::default();
             let run = Arc::new(Run { source, is_active: AtomicBool::new(is_active), must_end, has_ended, progress });
             let thread = self.spawn(&name, run.clone())?;
-            self.running.insert(name, Running { run, thread, started: Instant::now(), reported: None, counts: None });
+            self.running.insert(
+                name,
+                Running { run, thread, started: Instant::now(), reported: None, logged: None, counts: None },
+            );
         }
         self.version = Some(details.answer.version);
         Ok(())
@@ -283,6 +290,9 @@ impl Running {
     fn was_reported(&mut self, name: &str, report: SourceReport, now_us: i64) {
         let had_problem =
             self.reported.as_ref().is_some_and(|(last, _)| last.kind == ReportKind::Progress && last.problem.is_some());
+        let is_new = |problem: &String| {
+            self.logged.as_ref().is_none_or(|(last, at)| last != problem && at.elapsed() >= STALL_LOG_INTERVAL)
+        };
         match (&report.problem, report.kind) {
             (Some(reason), ReportKind::Stop) => {
                 tracing::error!("source {name} stopped: {reason}");
@@ -290,7 +300,10 @@ impl Running {
                 self.run.is_active.store(false, Ordering::Relaxed);
                 self.run.progress().must_stop = None;
             }
-            (Some(problem), _) if !had_problem => tracing::warn!("source {name} is stalled: {problem}"),
+            (Some(problem), _) if !had_problem || is_new(problem) => {
+                tracing::warn!("source {name} is stalled: {problem}");
+                self.logged = Some((problem.clone(), Instant::now()));
+            }
             (None, _) if had_problem => tracing::info!("source {name} is no longer stalled"),
             _ => {}
         }
