@@ -23,7 +23,8 @@ use crate::chance::Chance;
 use crate::world::World;
 
 pub use lost_disk::rebuild;
-pub use timeline::{Strikes, strike};
+pub use timeline::Strikes;
+pub(crate) use timeline::strike;
 pub use upgrade::finish;
 
 /// What happens next, after a pause.

@@ -37,7 +37,7 @@ const REST: Duration = Duration::from_secs(60);
 
 /// Lets the plan's time pass with the plan's faults in it, and more of it until clients have done `enough`; if that takes
 /// too long, some time without new faults. At the end some of their marks may be left: the caller heals.
-pub async fn strike(world: &mut World, enough: &dyn Fn() -> bool) -> Strikes {
+pub(crate) async fn strike(world: &mut World, enough: &dyn Fn() -> bool) -> Strikes {
     let latest = now() + world.plan.chaos * LONGEST;
     let mut end = now() + world.plan.chaos;
     let mut strikes = Strikes::new();
