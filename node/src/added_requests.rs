@@ -53,7 +53,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 request.fields.value(CLIENT_VERSION)?
             }};
         }
-        match kind {
+        let response = match kind {
             AddedKind::ChangeExtended => self.change(request!(ChangeExtended), attempt).await,
             AddedKind::PlanExtended => self.plan(request!(PlanExtended), limit).await,
             AddedKind::BackupExtended => {
@@ -112,7 +112,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
             AddedKind::ListUnserved => self.list_unserved(request!(ListUnserved)).await,
             AddedKind::FinishRefill => self.finish_refill(request!(FinishRefill), attempt).await,
             _ => Err(ErrorBody::new(ErrorCode::BadRequest, format!("there is no handler for {kind:?} requests"))),
-        }
+        };
+        self.or_earlier_response(response, attempt).await
     }
 }
 

@@ -722,7 +722,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 hosted.map(|hosted| hosted.view.digest().to_bytes())
             }
         };
-        answer.map(|body| body[..].into())
+        self.or_earlier_response(answer, attempt).await.map(|body| body[..].into())
     }
 
     /// The map, once there is one.

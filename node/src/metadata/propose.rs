@@ -6,7 +6,7 @@ use stoa_cluster::outcomes::Once;
 use stoa_env::{Disk, Transport};
 use stoa_protocol::message::{ApplyRequest, VersionAnswer};
 use stoa_protocol::versions::{FIRST_VERSION, PLACEMENT_VERSION};
-use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode};
 use stoa_raft::root::command::Definitions;
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
 
@@ -69,6 +69,24 @@ impl<D: Disk, T: Transport> Node<D, T> {
         };
         let answer = Box::pin(self.propose_to_root(command, limit)).await;
         answer.map(|bytes| bytes.to_vec()).map_err(|error| self.hint_root(error))
+    }
+
+    /// Replaces a rejection by the response to an earlier attempt, if that was applied while this one was being checked.
+    /// The checks have then seen the request's own effect.
+    pub(crate) async fn or_earlier_response(
+        &self,
+        response: Result<Vec<u8>, ErrorBody>,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let is_rejected = response.as_ref().is_err_and(|error| error.code.class() == ErrorClass::Reject);
+        let Some(id) = attempt.id.filter(|_| is_rejected) else { return response };
+        // Checks read the node's copy or the state machine, and either can be ahead.
+        let mut earlier = self.state().outcome(id);
+        if let (None, Some(root)) = (&earlier, self.root_replica()) {
+            let lookup = root.ask_machine(move |machine: &RootMachine| machine.state().outcome(id));
+            earlier = stoa_env::timeout(attempt.limit, lookup).await.ok().and_then(Result::ok).flatten();
+        }
+        earlier.map_or(response, Ok)
     }
 
     /// The version of map and catalog that has all that was taken before this call, as a quorum of the root group confirms it.

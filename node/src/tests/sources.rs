@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use stoa_client::{AdminError, Client};
 use stoa_env::{OsEntropy, PeerIdentity, RealClock};
 use stoa_protocol::access::{AuditChain, AuditRequest};
@@ -11,7 +12,8 @@ use stoa_protocol::change::{ChangeRequest, DefinitionsAnswer, DefinitionsRequest
 use stoa_protocol::extension::{Extended, Extensions};
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::listing::{ListAnswer, ListRequest};
-use stoa_protocol::message::{Caller, Kind, encode_request};
+use stoa_protocol::message::{ANSWER, Caller, KIND_ERROR, Kind, encode_request};
+use stoa_protocol::operations::REQUEST_ID;
 use stoa_protocol::search::{SearchAnswer, SearchRequest};
 use stoa_protocol::source::StartPosition;
 use stoa_protocol::source_shape::SourceFilter;
@@ -20,9 +22,11 @@ use stoa_protocol::source_status::{
     Checkpoint, PROBLEM_BYTES_MAX, PartitionProgress, ReportKind, SOURCE_PARTITIONS_MAX, SourceAction, SourceControl,
     SourceReport, SourceState, SourceStatus, WorkerReport,
 };
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, MapVersion, Wire};
 
 use super::cluster::{CLUSTER, Cluster, addr, until};
+use super::fixture::shop;
 use super::schemas::{CATALOG, LIMIT, TestClient, apply, client};
 
 const NAME: &str = "shop/rows";
@@ -136,6 +140,41 @@ async fn a_rewind_fences_the_previous_epoch_and_is_applied_once() {
 
     send(&client, progress(rewound.epoch, Start, &[0; SOURCE_PARTITIONS_MAX + 1])).await;
     assert!(status(&client).await.stopped.unwrap().contains("more than 4096 partitions"));
+}
+
+#[tokio::test]
+async fn a_retry_that_overlaps_the_first_attempt_gets_its_response() {
+    let cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    let counted = shop!(
+        "event_time: at
+features: [{name: number, type: Int64}]
+aggregates: [{name: events, function: count, window: 1h}]
+"
+    );
+    apply(&client, &format!("{counted}---\n{SOURCE}")).await;
+    let map_version = send(&client, progress(status(&client).await.epoch, Stop, &[])).await;
+    let leader = cluster.root_leader().await;
+    leader.wait_version(map_version, LIMIT).await.unwrap();
+    let (admin, kind) = (PeerIdentity::Client("admin".into()), Kind::ControlSource as u16);
+    let rewind = async |id: u128| {
+        let action = SourceAction::Rewind(StartPosition::Latest);
+        let mut request = Tagged::from(SourceControl { name: NAME.into(), action });
+        request.fields.set(REQUEST_ID, Some(&id));
+        let header = FrameHeader { kind, request_id: 1, cluster: CLUSTER, map_version, remaining_us: 30_000_000 };
+        let frame = encode_frame(&header, &encode_request(&Caller::default(), &request));
+        let response = leader.handle_frame(&admin, frame).await;
+        let (header, body) = decode_frame(&response).unwrap();
+        (header.kind, body.to_vec())
+    };
+
+    // The retry arrives before the rewind, but checks that the source has stopped only afterwards.
+    let mut retry = Box::pin(rewind(7));
+    assert_eq!((&mut retry).now_or_never(), None);
+    let first = Box::pin(rewind(7)).await;
+    assert_eq!(first.0, kind | ANSWER);
+    assert_eq!(retry.await, first);
+    assert_eq!(Box::pin(rewind(8)).await.0, KIND_ERROR, "another request must still be rejected");
 }
 
 #[tokio::test]
