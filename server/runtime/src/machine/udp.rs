@@ -26,22 +26,34 @@ pub(super) async fn watch<T: Transport>(
     credentials: watch::Receiver<Credentials>,
 ) {
     let mut suspects: BTreeMap<NodeId, SocketAddr> = BTreeMap::new();
-    loop {
+    for round in 0.. {
         tokio::time::sleep(ROUND_PAUSE).await;
-        let Some(mut silent) = node.upgrade().map(|node| node.silent_peers()) else { return };
-        silent.truncate(PEERS_MAX);
-        // A node alternates between the addresses of a silent peer. Keep the one that has answered.
-        for (peer, addr) in &mut silent {
-            *addr = suspects.get(peer).copied().unwrap_or(*addr);
-        }
+        let Some(silent) = node.upgrade().map(|node| node.silent_peers()) else { return };
         let credentials = credentials.borrow().clone();
-        let mut found = find_tcp_only(silent, cluster, credentials).await;
+        let mut found = find_tcp_only(select(silent, &suspects, round), cluster, credentials).await;
         // A peer that stops or stalls between the two pings looks the same, but not twice in a row.
         let before = std::mem::replace(&mut suspects, found.clone());
         found.retain(|peer, _| before.contains_key(peer));
         let Some(node) = node.upgrade() else { return };
         node.note_tcp_only(found);
     }
+}
+
+/// Selects the suspects, and the other peers in turn, so that dead nodes cannot hide a blocked one.
+fn select(
+    mut silent: Vec<(NodeId, SocketAddr)>,
+    suspects: &BTreeMap<NodeId, SocketAddr>,
+    round: usize,
+) -> Vec<(NodeId, SocketAddr)> {
+    let first = round % silent.len().max(1);
+    silent.rotate_left(first);
+    silent.sort_by_key(|(peer, _)| !suspects.contains_key(peer));
+    silent.truncate(PEERS_MAX);
+    // A node alternates between the addresses of a silent peer. Keep the one that has answered.
+    for (peer, addr) in &mut silent {
+        *addr = suspects.get(peer).copied().unwrap_or(*addr);
+    }
+    silent
 }
 
 async fn find_tcp_only(
@@ -73,4 +85,19 @@ async fn probe(
     let error = peers.call(peer, Channel::Liveness, Kind::Ping, &[], PING_LIMIT).await.err()?;
     matches!(error, CallError::Transport(TransportError::NotSent { .. } | TransportError::TimedOut { .. }))
         .then_some((peer, addr))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_silent_peer_gets_a_turn_and_a_suspect_gets_all() {
+        let addr = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let silent = Vec::from_iter((1..=40).map(|id| (NodeId(id), addr(1))));
+        let suspect = (NodeId(30), addr(2));
+        let rounds = Vec::from_iter((0..40).map(|round| select(silent.clone(), &BTreeMap::from([suspect]), round)));
+        assert!(rounds.iter().all(|peers| peers.len() == PEERS_MAX && peers.contains(&suspect)));
+        assert_eq!(BTreeMap::from_iter(rounds.concat()).len(), silent.len());
+    }
 }
