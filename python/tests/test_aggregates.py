@@ -98,6 +98,7 @@ def test_writes_count_once_and_what_would_miscount_is_refused(client, define, he
         group.write([events(1)[0] | {"item": "x" * 257}])
 
 
+@pytest.mark.full
 def test_a_new_version_is_refilled_from_history_once(client, define):
     old, old_view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
     old.write(events(1, 1, 20), name="events")
@@ -155,6 +156,7 @@ def test_a_grantee_trains_on_an_aggregate_whose_inputs_are_hidden(client, define
         assert not granted.compare().differences
 
 
+@pytest.mark.full
 def test_erasure_restore_and_a_load_after_a_split(here):
     client = stoa.local()
     try:

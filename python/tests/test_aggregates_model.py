@@ -122,7 +122,7 @@ def draw(seed, now_us):
     return aggregates, events, labels
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2, 3, *(pytest.param(seed, marks=pytest.mark.full) for seed in (4, 5))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 6))])
 def test_serving_and_training_agree_with_the_model(define, joiner, here, seed):
     aggregates, events, labels = draw(seed, time.time_ns() // 1000)
     types = {name: kind for name, (kind, _) in FIELDS.items()}

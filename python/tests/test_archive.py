@@ -212,6 +212,7 @@ def test_the_first_history_format_opens():
     assert ([gap.cause for gap in table.state.gaps], len(table.state.backfills)) == (["late_start"], 1)
 
 
+@pytest.mark.full
 def test_a_few_kills_lose_and_repeat_nothing():
     survive(kills=4, to="history", victims=["archiver"] * 3 + ["node"])
 

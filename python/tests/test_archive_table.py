@@ -119,6 +119,7 @@ def test_other_engines_read_the_table_and_the_log_holds_no_values(table):
     assert "numRecords" in text and "confidential" not in text and "987654321" not in text
 
 
+@pytest.mark.full
 def test_cleanup_keeps_what_readers_and_writers_may_need(table):
     for key in range(70):
         append(table, [row(key, 1, x=1.0)])

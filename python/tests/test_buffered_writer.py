@@ -187,6 +187,7 @@ def test_an_unclosed_writer_reports_lost_rows(client, define, caplog):
     assert [(one.is_delete, type(one.error)) for one in kept.take_failed()] == [(True, stoa.NotFound)]
 
 
+@pytest.mark.full
 def test_each_process_writes_its_own_rows_at_exit(client, define):
     group, view = define({"n": "Int64"}, event_time="at", aggregates=[stoa.Aggregate("x", "sum", of="n", window="1d")])
     script = f"""

@@ -133,6 +133,7 @@ def labels_at(moments):
     return pa.table({"customer_id": customers, "product_id": products, "t": times(at)})
 
 
+@pytest.mark.full
 @pytest.mark.filterwarnings("ignore::UserWarning")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in (1, 2))])
 def test_reads_and_training_sets_agree_with_the_model(client, joiner, pytestconfig, seed):

@@ -22,6 +22,7 @@ def ago(**duration):
     return datetime.now(timezone.utc) - timedelta(**duration)
 
 
+@pytest.mark.full
 def test_values_agree_while_they_are_being_written(client, define):
     features = {"x": "Float32", "v": "FixedArray<Float32, 2>", "text": "String"}
     group, view = define(features, {"name": "String", "day": "Date"}, history=True)

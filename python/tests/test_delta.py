@@ -81,6 +81,7 @@ def mapped_tables():
         log.write_text(log.read_text().replace('"typeWidening",', ""))
 
 
+@pytest.mark.full
 def test_the_guide(client):
     guide, scope, states = (ROOT / "docs/guides/nightly-refresh.md").read_text(), {}, []
     for language, code in re.findall(r"```(\w+)\n(.*?)```", guide, re.DOTALL):
@@ -98,6 +99,7 @@ def test_the_guide(client):
     assert states == [{}, first, good, {1: 100, 3: 100}, good, first, good]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("table", ["by_name", pytest.param("by_id", marks=full)])
 def test_deletion_vectors_and_column_mapping(define, mapped_tables, table):
     group, _ = define({"price": "Int64", "note": "String", "details": "Json", "country": "String"}, event_time="at")
@@ -195,6 +197,7 @@ def test_changes_survive_the_loss_of_change_data_files_and_a_rollback(client, de
     assert stored(group) == {1: 1, 3: 3}
 
 
+@pytest.mark.full
 def test_an_interrupted_load_is_completed_before_later_changes(define):
     group, _ = define(X)
     put(id=[-1], x=[1])
@@ -266,6 +269,7 @@ def test_aggregates_count_each_event_once(define):
     assert total() == 2
 
 
+@pytest.mark.full
 def test_changes_need_a_starting_point_if_there_are_rows(define):
     group, _ = define(X)
     group.write(put(id=[1, 2], x=[1, 2]).to_pyarrow_table())
@@ -350,6 +354,7 @@ def test_offline_changes_need_a_starting_point_if_there_are_rows(define):
     assert trained(view, 1, 2, 3) == [1, None, 3]
 
 
+@pytest.mark.full
 def test_a_key_that_returns_older_than_its_delete_is_refused_until_a_replacement(define):
     group, _ = define(X, event_time="at")
     table = put(id=[1, 2], x=[1, 2], at=ago(2, 2))

@@ -199,6 +199,7 @@ def test_a_profile_holds_no_value_of_an_individual(load):  # noqa: F811
     assert _statistics.profile(load(table(columns)), view) == text
 
 
+@pytest.mark.full
 def test_lost_and_expired_rows_are_drift_but_growth_and_few_labels_are_not(client, define):
     group, view = define({"x": "Int64"}, event_time="at", ttl="1d")
 
@@ -218,6 +219,7 @@ def test_lost_and_expired_rows_are_drift_but_growth_and_few_labels_are_not(clien
     eventually(lambda: outcomes(client, view, name) == {"x": ("major", "rows_expired")})
 
 
+@pytest.mark.full
 def test_an_older_profile_marks_what_it_cannot_judge(client, define):
     group, view = define({"x": "Int64", "brand": "String", "vector": "FixedArray<Float32, 2>"})
     rows = pa.table(
@@ -304,6 +306,7 @@ def own_cluster(tmp_path):
     client.stop()
 
 
+@pytest.mark.full
 def test_the_cluster_reports_drift_until_a_remedy_is_followed(own_cluster):
     client = own_cluster
     entity = stoa.Entity("watched", keys={"id": "Int64"})

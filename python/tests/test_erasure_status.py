@@ -73,6 +73,7 @@ def test_http_has_the_scope_rules_and_the_dry_run_of_the_command(cluster):
     assert erasure["id"] in command(cluster, "audit", "export")
 
 
+@pytest.mark.full
 @pytest.mark.filterwarnings("ignore:.*was not erased")
 def test_an_archiver_erases_many_requests_in_one_rewrite_and_old_tables_too(cluster, here):
     user, history = Entity("user", keys={"email": "String"}), here / "history"

@@ -20,6 +20,7 @@ def beyond():
     return dict(zip(FEATURES, map(pa.array, [times, days, [times, None], [days, []]], types), strict=True))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("columns", [ENDS, beyond()])
 def test_every_kind_of_read_works(client, define, tmp_path, columns):
     group, view = define(FEATURES, history=True)

@@ -276,6 +276,7 @@ def opened(project: str, online: dict[str, Any], engine: str) -> FeatureStore:
     )
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_operations_are_read_as_from_sqlite(
     seed: int, client: stoa.Client, caplog: pytest.LogCaptureFixture

@@ -112,6 +112,7 @@ def test_what_cannot_be_served_or_loaded_as_it_is_gets_a_note(client: stoa.Clien
         assert note in imported.stderr
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "order",
     [
@@ -201,6 +202,7 @@ def test_a_value_that_was_written_as_another_type_keeps_that_type(kind: Any, sto
     assert feast_value_type_to_python_type(column.decoder()(stored)) == shown
 
 
+@pytest.mark.full
 def test_a_new_feast_project_moves_as_the_guide_says(client: stoa.Client, monkeypatch: pytest.MonkeyPatch) -> None:
     init_repo("demo", "local")
     monkeypatch.chdir("demo/feature_repo")

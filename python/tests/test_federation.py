@@ -51,6 +51,7 @@ def archived(location: str) -> set[int]:
     return set(pq.read_table(DeltaTable(location).file_uris(), columns=["id"], partitioning=None)["id"].to_pylist())
 
 
+@pytest.mark.full
 def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None:
     people, carts = group_of("crm", "age"), group_of("shop", "n")
     rank = stoa.FeatureView("rank", project="shop", entities=[PERSON], features=[carts, people])

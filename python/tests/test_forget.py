@@ -174,6 +174,7 @@ def test_lifting_an_erasure_leaves_those_of_other_entities(cluster):
     assert cluster.lift_erasure("room", number=[6, 7], include="guest") == 1
 
 
+@pytest.mark.full
 def test_a_restore_does_not_bring_erased_rows_back(cluster, here):
     member = Entity("member", keys={"member_id": "Int64"})
     cluster.apply(stoa.Project("club"))
@@ -308,6 +309,7 @@ def history(cluster, here):
         cluster.drop("group", status["group"])
 
 
+@pytest.mark.full
 def test_the_table_of_a_dropped_group_of_another_entity_needs_a_decision(cluster, history):
     groups = [define(cluster, name, Entity(name, keys={"code": "Int64"}), history=True) for name in ("payer", "part")]
     for group in groups:
@@ -329,6 +331,7 @@ def test_the_table_of_a_dropped_group_of_another_entity_needs_a_decision(cluster
     assert len(all_rows(Table(Storage(history / "p/part_v1")))) == 0
 
 
+@pytest.mark.full
 def test_python_erases_without_the_cli_and_gets_the_receipt_of_the_command(cluster, history, here, monkeypatch):
     group = define(cluster, "calls", Entity("caller", keys={"caller": "Int64"}), history=True)
     write(group, ago(days=1), caller=[1, 2, 3, 4])
@@ -371,6 +374,7 @@ def test_a_crash_of_the_history_job_is_a_problem_and_ctrl_c_is_not(cluster, monk
         cluster.forget("voter", voter=1, history="history")
 
 
+@pytest.mark.full
 def test_a_local_cluster_erases_its_tables_when_no_group_has_history_any_more(request):
     client, entity = stoa.local(), stoa.Entity("e", keys={"id": "Int64"})
     request.addfinalizer(client.stop)
@@ -385,6 +389,7 @@ def test_a_local_cluster_erases_its_tables_when_no_group_has_history_any_more(re
     assert all_rows(Table(storage))["id"].to_pylist() == [2]
 
 
+@pytest.mark.full
 def test_history_whose_location_a_restore_has_lost_is_a_problem(cluster, history):
     cluster.apply(stoa.Project("inn"))
     group = define(cluster, "stays", Entity("lodger", keys={"lodger": "String"}), project="inn", history=True)

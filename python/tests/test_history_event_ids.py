@@ -40,6 +40,7 @@ def train(view, days=0, name="total", **options):
     return view.training_set({"id": [1], "t": [NOW - timedelta(days)]}, time="t", **options).to_arrow()[name][0].as_py()
 
 
+@pytest.mark.full
 def test_overlapping_backfills_are_exact_beyond_the_online_limit(client, orders):
     group, view = orders()
     group.history.backfill(events(3, 4, 5, 5))
@@ -112,6 +113,7 @@ def test_retention_does_not_make_a_duplicate_count(orders):
     assert (train(view), train(view, name="order")) == (1000, 3)
 
 
+@pytest.mark.full
 def test_lifetime_totals_never_silently_lack_events(orders):
     (old, _), (new, view) = orders(), orders(aggregates=[replace(TOTAL, window="lifetime")])
     for group in (old, new):

@@ -167,6 +167,7 @@ def test_every_format_keeps_the_types(define):
     pd.testing.assert_frame_equal(pd.read_parquet("rows.parquet"), rows.to_pandas())
 
 
+@pytest.mark.full
 def test_own_rows_as_labels_need_other_names_and_an_earlier_cutoff(client, daily, recwarn):
     group, view = daily
     with pytest.raises(InvalidInput, match=re.escape("rename={'x': 'label_x', 'y': 'label_y'}")):
@@ -196,6 +197,7 @@ def test_own_rows_of_a_snapshot_are_known_from_their_source(define):
         view.training_set(labels, "at", current_values=[group], wait=False)
 
 
+@pytest.mark.full
 def test_an_output_name_of_another_format_is_reported(client, daily, here, capfd):
     group, view = daily
     with pytest.raises(subprocess.CalledProcessError):
@@ -207,6 +209,7 @@ def test_an_output_name_of_another_format_is_reported(client, daily, here, capfd
     assert pq.read_table("out.csv", columns=["label_x", "x"]).to_pylist() == [{"label_x": 7, "x": 4}]
 
 
+@pytest.mark.full
 def test_exports_are_recorded_for_erasure_receipts(client, define):
     group, _ = define({"item": "Int64"}, {"history_buyer": "Int64"}, event_time="at", history=True)
     _, items = define({"price": "Int64"}, {"item": "Int64"}, history=True)
@@ -220,6 +223,7 @@ def test_exports_are_recorded_for_erasure_receipts(client, define):
     assert listed == ["a.parquet", "b.parquet"]
 
 
+@pytest.mark.full
 def test_a_named_set_remembers_whose_history_its_labels_are(client, define):
     group, view = define({"item": "Int64"}, {"history_payer": "Int64"}, event_time="at", history=True)
     _, items = define({"price": "Int64"}, {"item": "Int64"}, history=True)

@@ -66,6 +66,7 @@ def test_small_files_take_one_request_each_in_parallel_and_are_deleted_once(reco
         list(table.read_all(replaced))
 
 
+@pytest.mark.full
 def test_refills_erasures_and_retention_take_at_most_three_requests_per_file(recorder, define):
     def most():
         return max(Counter(one.key for one in reads(recorder.take())).values())

@@ -105,6 +105,7 @@ def test_labels_take_the_rows_of_their_period(joiner):
     check(joiner, *random_table(0))
 
 
+@pytest.mark.full
 def test_retention_changes_no_later_label():
     for seed in range(1, 6):
         table, expected = random_table(seed)
@@ -119,7 +120,7 @@ def test_labels_take_the_rows_of_their_era(joiner):
     check(joiner, *random_table(0, WITH_LOADS, 5))
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(4, 20))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 20))])
 def test_replacements_and_rollbacks_agree_with_the_model_before_and_after_retention(seed):
     table, expected = random_table(seed, WITH_LOADS, 5)
     check(Joiner(None), table, expected)
@@ -129,6 +130,7 @@ def test_replacements_and_rollbacks_agree_with_the_model_before_and_after_retent
     check(Joiner(None), table, expected, since=END - 15)
 
 
+@pytest.mark.full
 def test_the_work_of_a_join_is_linear_in_the_number_of_replacements(monkeypatch):
     def work(nights):
         table = create_table(str(nights), definition_of({"x": "Int64"}))

@@ -91,6 +91,7 @@ def test_values_of_every_type_stay_the_same(version):
     assert repr(all_rows(table_of(new)).to_pylist()) == repr(all_rows(table_of(old)).to_pylist())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 6))])
 def test_two_later_versions_agree_with_a_table_that_has_switches(version, seed):
     table, expected = random_table(seed)
@@ -104,6 +105,7 @@ def test_two_later_versions_agree_with_a_table_that_has_switches(version, seed):
     check(Joiner(None), table, {False: expected[False]}, since=END - 15)
 
 
+@pytest.mark.full
 def test_repeats_follow_new_writes_rollbacks_and_replacements(version, joiner):
     def values(pins=None):
         table, labels = table_of(new), {"id": [1, 1, 1, 2], "t": times([15, 25, 55, 55])}
@@ -175,6 +177,7 @@ def test_a_repeat_that_only_supersedes_a_refill_keeps_other_writes(version):
     assert view.get([1, 2, 3], max_age=0).to_dict() == {"x": [1, 20, 3], "tags": [[1], [2], None]}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("refills_first", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_events_count_once_with_a_refill(version, refills_first):
     old, _ = version(X, aggregates=[Aggregate("events", "count", window="7d")])

@@ -85,6 +85,7 @@ SAME: dict[str, list[tuple[list[Any], list[Any]]]] = {
 COLUMNS = {id(column): column for cases in SAME.values() for _, columns in cases for column in columns}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", SAME)
 def test_what_write_accepts_as_a_key_get_and_delete_accept(define: Define, kind: str) -> None:
     group, view = define({"n": "Int64"}, {"id": kind}, event_time="ts")

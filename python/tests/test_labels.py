@@ -272,6 +272,7 @@ def test_categoricals_keep_their_values_when_exported_and_saved(client, define):
     client.drop_training_set("p/categoricals")
 
 
+@pytest.mark.full
 def test_options_reach_the_parser_and_a_saved_set_needs_none(client, define):
     group, plain = define({"x": "Int64"}, event_time="t", history=True)
     group.write({"id": [1], "t": [NOON], "x": [BIG]})

@@ -27,6 +27,7 @@ NULLS: list[Any] = [None, float("nan"), np.float32("nan"), Decimal("NaN"), pd.NA
 NULLS += [np.ma.masked, pa.scalar(None), pa.scalar(None, pa.int64()), pa.scalar(None, pa.bool_())]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", KEYS)
 def test_every_form_of_null_is_not_found(define: Define, kind: str) -> None:
     key = KEYS[kind]

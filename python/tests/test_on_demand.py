@@ -59,6 +59,7 @@ def test_series_must_have_the_index_of_the_keys(view):
             view.get(keys, inputs=inputs)
 
 
+@pytest.mark.full
 def test_inputs_stay_with_their_rows_across_batches(client, view, monkeypatch):
     rows = 9000
     labels = pd.DataFrame({"id": [1, 2] * (rows // 2), "at": AT, "budget": range(rows), "zip": pd.NA})
@@ -128,6 +129,7 @@ def test_a_version_cannot_change_or_lose_its_expressions(client, view):
             client.apply(changed)
 
 
+@pytest.mark.full
 def test_commands_show_them(client, view):
     def run(*arguments):
         return json.loads(command(client, *arguments, "--json"))

@@ -212,6 +212,7 @@ def test_a_flat_list_is_one_array_for_all_rows(client, define):
             view.get([1, 2], inputs={"basket": basket}, timeout=60)
 
 
+@pytest.mark.full
 def test_commands_take_arrays_and_show_keys(client, define):
     group, _ = define({"x": "Int8"}, {"sku": "String"})
     view = view_over(client, group, ["x"], {"basket": "Array<String>"}, {"place": "list_position(basket, sku)"})

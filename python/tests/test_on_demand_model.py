@@ -64,6 +64,7 @@ def expected_row(label, events, features):
     return row
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.full) for seed in (2, 3, 4))])
 def test_reads_training_sets_and_the_model_agree(client, define, joiner, monkeypatch, seed):
     rng = random.Random(seed)

@@ -28,6 +28,7 @@ def outside(refusal, rows):
     return [row for row in rows if not first <= row["at"].replace(tzinfo=None).isoformat() <= last]
 
 
+@pytest.mark.full
 def test_a_backfill_of_a_period_with_live_events_is_refused(counter):
     (group, view), export = counter(), events(5, 4, 3, 2, 1)
     group.write(events(3, 2), name="live")
@@ -45,6 +46,7 @@ def test_a_backfill_of_a_period_with_live_events_is_refused(counter):
     assert group.history.backfill(events(3, 2, key=2)).rows_added == 2
 
 
+@pytest.mark.full
 def test_a_backfill_that_live_events_have_since_repeated_is_not_refilled(client, counter):
     (group, view), export = counter(), events(4, 3, 2)
     group.history.backfill(export)

@@ -92,6 +92,7 @@ def test_the_scan_finds_an_unsafe_instruction(text: str) -> None:
     assert unsafe_requirements(text)
 
 
+@pytest.mark.full
 def test_the_plugin_never_selects_the_package_on_the_index(index: Path, tmp_path: Path) -> None:
     assert resolve(index, "stoa") == "99.0"
     assert resolve(index, PLUGIN) is None

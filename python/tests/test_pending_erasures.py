@@ -59,6 +59,7 @@ def reader_of(client, project, name):
     return stoa.connect(client.seeds, certs=client.certs, api_key=key_of(client, project, name, "reader"))
 
 
+@pytest.mark.full
 def test_training_sets_are_the_same_before_and_after_the_rewrite(cluster, monkeypatch):
     _, group = people(cluster, "user")
     before = ago(seconds=0)
@@ -175,6 +176,7 @@ def test_aggregates_and_their_rebuild_leave_them_out(cluster):
     assert keys_in(group, "payer") == [3]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("online", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_reading_a_period_respects_erasures_and_permissions(cluster, online):
     name = f"period{online:d}"

@@ -22,6 +22,7 @@ def read(view: stoa.View, key: int) -> None:
     assert asyncio.run(view.get_async([key], timeout=30)).to_numpy().item() == 2 * key
 
 
+@pytest.mark.full
 def test_many_threads_and_loops_get_their_own_answers_and_leave_nothing(
     client: stoa.Client, doubles: stoa.View
 ) -> None:
@@ -78,6 +79,7 @@ def read_and_close(client: stoa.Client, view: stoa.View) -> None:
     gc.collect()
 
 
+@pytest.mark.full
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_children_use_the_views_of_a_busy_parent(client: stoa.Client, doubles: stoa.View) -> None:
     def keep_reading() -> None:
@@ -113,6 +115,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.full
 def test_a_cluster_ends_with_its_process_and_no_earlier_and_its_data_stays(here: Path) -> None:
     for ending, defined in [("killed", b"1\n"), ("exits", b"0\n")]:
         with subprocess.Popen(
@@ -124,6 +127,7 @@ def test_a_cluster_ends_with_its_process_and_no_earlier_and_its_data_stays(here:
         eventually(lambda: state_of(process_of(here / "stoa-data")) == "Z")
 
 
+@pytest.mark.full
 def test_a_kept_cluster_is_found_until_it_is_stopped(here: Path) -> None:
     subprocess.run([sys.executable, "-c", "import stoa; stoa.local(keep=True).apply(stoa.Project('a'))"], check=True)
     process, found = process_of(here / "stoa-data"), stoa.local()

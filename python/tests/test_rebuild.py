@@ -47,6 +47,7 @@ def view_of(client, group, *features):
     return client.view(f"p/{name}@1")
 
 
+@pytest.mark.full
 def test_an_aggregate_and_an_event_id_are_added_and_rolled_back(client, define):
     group, view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
     group.write(events(1, 1, 2, 20), name="events")

@@ -226,6 +226,7 @@ def test_a_command_says_how_to_install_python_and_the_package(admin, here):
         assert 'pip install "./python[offline]"' in ended.stderr
 
 
+@pytest.mark.full
 def test_a_command_imports_nothing_from_the_current_directory(admin, here):
     (here / "random.py").write_text("raise SystemExit('imported')")
     ended = run(admin, "compare", "nowhere/nothing@1", STOA_PYTHON=sys.executable)

@@ -150,6 +150,7 @@ def test_a_large_group_is_sampled_evenly(client, define):
     assert live["quantiles"] == pytest.approx([300 * percent for percent in PERCENTILES], abs=1_500)
 
 
+@pytest.mark.full
 def test_the_sample_has_defaults_but_no_deleted_or_expired_rows(client, define):
     group, _ = define({"x": "Int64"}, event_time="at", ttl="1d")
     assert statistics(client, group.name)["x"]["live"]["sampled"] == 0
@@ -231,6 +232,7 @@ def test_a_wide_profile_loses_detail_and_then_features(monkeypatch):
     assert shapes == [(True, 100), (True, 20), (False, 4)]
 
 
+@pytest.mark.full
 def test_drift_is_found_where_it_is(client, define):
     random, rows = np.random.default_rng(3), 3_000
 

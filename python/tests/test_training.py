@@ -192,6 +192,7 @@ def test_permissions_are_those_of_an_online_read(client):
             reader.training_set("ages")
 
 
+@pytest.mark.full
 def test_the_command_writes_and_reproduces_a_set(client, shop, here, capfd):
     _, view = shop
     LABELS.to_csv("labels.csv", index=False)

@@ -92,6 +92,7 @@ def test_spark_gives_the_same_rows(view, spark, monkeypatch):
     assert from_spark(frame).drop_columns([*KEYS, "t"]).to_pydict() == EXPECTED
 
 
+@pytest.mark.full
 def test_compare_covers_hidden_features_and_both_ends_of_a_chain(client):
     articles, orders, view = open_shop(client, "compared_chains")
     comparison = view.compare()

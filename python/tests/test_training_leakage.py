@@ -216,6 +216,7 @@ def test_a_delay_cannot_reach_before_the_retention_period(define):
     assert values(view.training_set({"id": [1], "t": day(2)}, "t", current_values=[group], wait=False), "x") == [1]
 
 
+@pytest.mark.full
 def test_the_command_takes_the_options(client, purchases, define, here, monkeypatch, capfd):
     group, view, labels = purchases
     labels.to_parquet("labels.parquet")

@@ -12,6 +12,7 @@ from cluster import Cluster
 from schema_catalog import CATALOG, NAME, PROJECT, row
 
 pytest.importorskip("schemathesis")
+pytestmark = pytest.mark.full
 
 HERE = Path(__file__).resolve().parent
 # For one that hangs: schemathesis.toml bounds the work.

@@ -8,12 +8,13 @@ import subprocess
 
 from cluster import until
 from harness.downloads import DOWNLOADS, REPOSITORY
-from harness.tools import program
+from harness.tools import full, program
 from ports import free_ports
 
 SCRIPT = REPOSITORY / "deploy/kafka.sh"
 
 
+@full
 def test_five_commands_lead_from_a_topic_to_a_read(tmp_path):
     [commands] = re.findall(r"```sh\n(.*?)```", (REPOSITORY / "docs/guides/kafka.md").read_text(), re.DOTALL)
     assert len(commands.splitlines()) == 5

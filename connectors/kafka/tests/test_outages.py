@@ -127,7 +127,7 @@ def test_a_worker_that_starts_while_the_store_is_down_waits_for_it(pipeline):
     assert pipeline.prices() == {1: 1}
 
 
-@pytest.mark.parametrize("fault", ["killed", "frozen"])
+@pytest.mark.parametrize("fault", [pytest.param("killed", marks=full), "frozen"])
 def test_a_broker_outage_stalls_the_source_until_it_ends(pipeline, fault):
     pipeline.create(partitions=2)
     pipeline.send(*prices(range(4), partitions=2))

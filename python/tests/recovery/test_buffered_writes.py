@@ -4,12 +4,15 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timezone
 
+import pytest
+
 from . import documents
 from .cluster import Cluster
 
 KEYS = range(40)
 
 
+@pytest.mark.full
 def test_events_count_once_through_a_split_and_lost_leaders(cluster: Cluster) -> None:
     events = documents.table("shop/events", aggregates=documents.SUMS)
     cluster.apply(documents.CUSTOMER, documents.project("shop"), *events)

@@ -42,6 +42,7 @@ def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
     assert (missing.code, "an unknown number of rows" in missing.output) == (1, True)
 
 
+@pytest.mark.full
 def test_rows_survive_a_shortened_ttl_for_an_hour(testbed: Testbed) -> None:
     cluster = testbed.cluster(clocks=True)
     ttls = {"shop/scores": {"ttl": "30d"}, "shop/forever": {}, "shop/shortened": {"ttl": "30d"}}

@@ -67,6 +67,7 @@ def test_a_returning_owner_is_fenced_and_its_last_writes_can_be_merged(federatio
     home.until_ok("federation", "status")
 
 
+@pytest.mark.full
 def test_a_restored_home_learns_of_moves_and_keeps_the_newest_rows(testbed: Testbed, federation: Federation) -> None:
     home, member = federation
     mirrored = [project(name, cluster="home", mirrors=["ranking"]) for name in ("shop", "ads")]
@@ -257,6 +258,7 @@ def test_a_join_recreates_a_feature_group_that_does_not_fit_home(testbed: Testbe
         home.until_ok("federation", "status")
 
 
+@pytest.mark.full
 def test_a_mirror_keeps_the_rows_that_its_reverted_owner_has_lost(federation: Federation, backups: str) -> None:
     home, member = federation
     home.apply(project("shop", cluster="ranking", mirrors=["home"]), CUSTOMER, *table(SCORES), *table("shop/idle"))

@@ -98,6 +98,7 @@ def test_writes_during_a_restore_are_carried_over_and_a_rollback_undoes_it(clust
     assert "no previous generation" in cluster.run("rollback", "shop/buys@1", "--yes").output
 
 
+@pytest.mark.full
 def test_an_unfinished_restore_hides_no_rows_and_can_be_cancelled(cluster, backups):
     both = view("shop/both", "shop/scores.n", "shop/other.n:m")
     cluster.apply(project("shop"), CUSTOMER, group("shop/scores"), group("shop/other"))
@@ -212,6 +213,7 @@ def test_a_full_cluster_evicts_previous_generations_and_refuses_a_restore(testbe
     assert cluster.read("shop/scores", [1]) == [2]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("rounds", [2, pytest.param(12, marks=pytest.mark.full)])
 def test_switches_fail_no_read_and_mix_no_generations_through_kills(testbed, backups, rounds):
     cluster, keys, rng = testbed.cluster(partitions=4), list(range(200)), random.Random(rounds)

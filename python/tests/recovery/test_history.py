@@ -52,6 +52,7 @@ def roll_back(cluster: Cluster) -> None:
         cluster.must("rollback", f"{name}@1", "--yes")
 
 
+@pytest.mark.full
 def test_a_running_archiver_follows_a_restore_and_its_rollback(cluster: Cluster, backups: str) -> None:
     cluster.apply(*DEFINITIONS)
     cluster.archiver()
@@ -85,6 +86,7 @@ def test_a_running_archiver_follows_a_restore_and_its_rollback(cluster: Cluster,
     cluster.until_ok("history", "status")
 
 
+@pytest.mark.full
 def test_a_stopped_archiver_catches_up_with_several_switches(cluster: Cluster, backups: str) -> None:
     cluster.apply(*DEFINITIONS)
     archive(cluster)

@@ -24,6 +24,7 @@ def load(cluster, name, values, *options):
     return cluster.must("load", f"{name}@1", "rows.csv", *options)
 
 
+@pytest.mark.full
 def test_a_writer_replaces_rows_and_nothing_else(cluster):
     cluster.apply(project("shop", access={"owners": ["admin"]}), CUSTOMER, *table("shop/scores", event_time="none"))
     reader, writer = (cluster.key(role, "shop", role) for role in ("reader", "writer"))

@@ -65,6 +65,7 @@ def test_a_mirror_switches_to_restored_rows_and_schemas(federation: tuple[Cluste
     home.until_ok("federation", "status")
 
 
+@pytest.mark.full
 def test_aggregates_are_granted_mirrored_and_moved(federation: tuple[Cluster, Cluster], backups: str) -> None:
     home, member = federation
     home.apply(project("shop"), project("ads", cluster="ranking"), CUSTOMER, *table("shop/orders", aggregates=SUMS))

@@ -96,6 +96,7 @@ def test_writes_go_to_history_and_everything_online_is_refused(cluster: Cluster)
         reader.group(FULL).write(rows({1: 1}), name="forbidden")
 
 
+@pytest.mark.full
 def test_rows_are_archived_before_they_are_deleted_and_served_only_after_a_refill(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, *table(NAME, history=True), *table(BUYS, history=True, aggregates=SUMS))
     client = cluster.client()
@@ -123,6 +124,7 @@ def test_rows_are_archived_before_they_are_deleted_and_served_only_after_a_refil
         assert cluster.read(name, KEYS) == trained(cluster, name) == values
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("end", ["refill", pytest.param("replace", marks=pytest.mark.full)])
 def test_nothing_counts_as_served_until_reads_resume(cluster: Cluster, end: str) -> None:
     cluster.apply(project("shop"), CUSTOMER, *table(NAME, history=True))
@@ -184,6 +186,7 @@ def test_nothing_counts_as_served_while_the_rows_await_deletion(cluster: Cluster
     assert served(unobserved, emptying, accept_gaps=True) == [[1, 10], nothing]
 
 
+@pytest.mark.full
 def test_the_later_write_wins_a_tie_whether_online_or_offline(cluster: Cluster) -> None:
     def write(values: dict[int, int]) -> None:
         scores.write([row | {"at": at} for row in rows(values)])

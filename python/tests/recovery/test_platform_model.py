@@ -39,7 +39,7 @@ REGRESSIONS = {
 }
 
 
-@pytest.mark.parametrize("seed", [30, 47])
+@pytest.mark.parametrize("seed", [47, pytest.param(30, marks=pytest.mark.full)])
 def test_seed(seed):
     run = Runner().generate(seed, 12, themes_of(seed))
     if run.failure:

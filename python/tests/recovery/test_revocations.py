@@ -72,6 +72,7 @@ def test_a_restore_keeps_current_access_unless_asked_and_then_names_each_change(
     refuses(cluster, fresh)
 
 
+@pytest.mark.full
 def test_revocations_outlive_their_feature_group_and_their_cluster(cluster, backups):
     cluster.apply(project("shop"), project("ads"), CUSTOMER, *table("shop/scores"), grant("shop/scores", "ads"))
     leaked, valid = (cluster.key(name, "shop", "owner") for name in ("leaked", "valid"))
@@ -159,6 +160,7 @@ def test_erasures_recorded_beside_history_apply_to_a_copy_of_the_backups(testbed
         shutil.rmtree(testbed.history, ignore_errors=True)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("lost", ["home", pytest.param("ranking", marks=pytest.mark.full)])
 def test_a_join_gives_a_restored_cluster_later_erasures_and_revocations(testbed, federation, backups, lost):
     clusters = {cluster.name: cluster for cluster in federation}

@@ -39,6 +39,7 @@ def follow(cluster: Cluster, message: str) -> None:
     cluster.must(*shlex.split(re.findall(r"`stoa (rollback [^`]*)`", message)[0]), "--yes")
 
 
+@pytest.mark.full
 def test_replacements_before_the_first_archiver_keep_the_past(cluster: Cluster) -> None:
     cluster.apply(*DEFINITIONS)
     moments, old = [], ago(600)
