@@ -18,7 +18,7 @@ slow_tests=(
   a_sync_that_fails_while_a_cluster_forms a_cluster_whose_nodes_cannot_speak a_crash_at_any_step_of_an_install
   # Real clusters.
   never_leaves_a_false_backup a_backup_during_writes_and_a_split damaged_files:: grow_and_shrink:: next_command::
-  a_view_is_loaded_with_keys_of_the_command_line
+  a_view_is_loaded_with_keys_of_the_command_line cut_zones:: objects_load_like_local_files real_writers::
 )
 # It needs the machine to itself: its split is aborted if it pauses writes for over 4 s. `.ci/full kafka` runs it.
 kafka_fault_test=test_faults.py

@@ -122,6 +122,7 @@ def test_the_example_configuration_and_the_rules_are_well_formed():
     promtool("check", "rules", "--lint-fatal", PROMETHEUS / "alerts.yml")
 
 
+@pytest.mark.full
 def test_every_alert_fires_when_it_should_and_says_what_to_do():
     tests = yaml.safe_load((PROMETHEUS / "alerts.test.yml").read_text())["tests"]
     fired = {case["alertname"] for test in tests for case in test["alert_rule_test"] if case["exp_alerts"]}

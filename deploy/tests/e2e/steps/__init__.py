@@ -44,11 +44,9 @@ SHORT: list[Step] = [
     install,
     permissions,
     upgrade,
-    bad_upgrade,
     pod_deletion,
     volume_loss,
     scale_out,
-    scale_in,
     certificate_renewal,
     full_stop,
 ]
