@@ -12,7 +12,7 @@ export STOA_TEST_PYTHON=$PWD/target/python/bin/python STOA_TEST_HOPSWORKS_PYTHON
 upgrade_tests=(upgraded_from_33688c3 upgraded_from_636266f1 two_programs:: the_program_that_was_released_first)
 # Its slowest tests. `.ci/full rust` runs them.
 slow_tests=(
-  # Simulations with many seeds. The `simulator` job of `.ci/run` samples the same faults and scenarios.
+  # Simulations with many seeds. The `simulator` job of `.ci/run` samples faults and scenarios, but not federation.
   scenarios:: faults_break_no_promise mirrors_follow_restores_rollbacks_and_moves replicas_move_while_everything_crashes
   a_machine_that_loses_its_disk health_is_checked_under_each_long_fault the_same_seed_gives_the_same_trace
   a_sync_that_fails_while_a_cluster_forms a_cluster_whose_nodes_cannot_speak a_crash_at_any_step_of_an_install
