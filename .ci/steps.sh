@@ -20,11 +20,16 @@ stage() {
 
 # `python_with DIRECTORY REQUIREMENTS [PIP_OPTION]...` creates a virtual environment, unless it is up to date.
 python_with() {
-  local wanted
+  local wanted fast=$repository/target/python-tools/bin
   wanted=$(cat "$2")
   [ "$wanted" != "$(cat "$1/installed.txt" 2>/dev/null)" ] || return 0
-  python3 -m venv --clear "$1"
-  step "$1/bin/pip" install --quiet --no-compile --disable-pip-version-check "${@:3}" -r /dev/stdin <<<"$wanted"
+  if [ -x "$fast/uv" ]; then
+    "$fast/uv" venv --quiet --clear --seed --no-project --python "$fast/python" "$1"
+    step "$fast/uv" pip install --quiet --python "$1/bin/python" "${@:3}" -r - <<<"$wanted"
+  else
+    python3 -m venv --clear "$1"
+    step "$1/bin/pip" install --quiet --no-compile --disable-pip-version-check "${@:3}" -r /dev/stdin <<<"$wanted"
+  fi
   echo "$wanted" >"$1/installed.txt"
 }
 
