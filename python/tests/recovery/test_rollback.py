@@ -15,7 +15,7 @@ from stoa.offline import _rollback
 from stoa.offline._storage import Storage
 from stoa.offline._table import Table
 
-from .cluster import Cluster
+from .cluster import Cluster, stop
 from .documents import CUSTOMER, WIDE, ago, group, project, table, view
 from .test_history import BUYS, DEFINITIONS, GROUPS, KEYS, SCORES, archive, check, observe, state, write
 from .testbed import Testbed
@@ -173,6 +173,31 @@ def test_a_staged_fill_counts_only_from_its_switch(cluster: Cluster) -> None:
     group.rollback(to=switched)
     assert cluster.read(SCORES, [1, 2, 3, 4]) == ["not_found", 2, "not_found", "not_found"]
     assert "was first written" in refusal(cluster, "--to", "3 days ago")
+
+
+@pytest.mark.full
+def test_a_time_before_a_drop_needs_the_earlier_history(cluster: Cluster) -> None:
+    cluster.apply(*DEFINITIONS[:4])
+    load(cluster, {1: 10}, groups=[SCORES])
+    before = ago()
+    archive(cluster)
+    cluster.must("drop", "view", f"{SCORES}@1")
+    cluster.must("drop", "group", f"{SCORES}@1")
+    cluster.apply(*DEFINITIONS[:4])
+    load(cluster, {2: 20}, groups=[SCORES])
+    archiver = cluster.archiver()
+    message = refusal(cluster, "--to", before)
+    assert "belong to a previous feature group" in message
+    assert cluster.read(SCORES, [1, 2]) == ["not_found", 20]
+    # The first load is older than the new table.
+    cluster.must("rollback", f"{SCORES}@1", "--yes")
+    assert cluster.read(SCORES, [1, 2]) == ["not_found", "not_found"]
+
+    stop(archiver)
+    cluster.must(*shlex.split(re.findall(r"`stoa (archive [^`]*)`", message)[0]), "--once", "--name", "archiver")
+    cluster.archiver()
+    cluster.must("rollback", f"{SCORES}@1", "--yes", "--to", before)
+    assert cluster.read(SCORES, [1, 2]) == [10, "not_found"]
 
 
 @pytest.mark.full

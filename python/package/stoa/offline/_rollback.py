@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sys
 from collections.abc import Mapping
 from contextlib import closing
@@ -63,6 +64,7 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
     to_us = _before_last_change(group, table.state, job) if job["to_us"] is None else job["to_us"]
     _check(table, to_us)
     loads, has_sources = group.loads(), bool(group._open().sources())
+    _check_same_group(table, loads, to_us)
     if has_sources:
         _check_refills(group.name, loads, to_us)
     if job["undoes"] and not job["previous"]:
@@ -214,13 +216,30 @@ def _check(table: Table, to_us: int) -> None:
                 f"the history of {name} cannot tell its rows at {format_time(to_us)}, because it has a gap {gap}; "
                 "choose another time, or restore a backup"
             )
-    times = [file.bounds["_arrival_time"][0] for file in table.files if "_arrival_time" in file.bounds]
-    times += filter(None, [state.retained_from_us, *(one.at_us for one in state.backfills)])
-    if times and to_us < min(times) - _EARLY_US_MAX:
+    if (times := _write_times(table)) and to_us < min(times) - _EARLY_US_MAX:
         raise InvalidInput(
             f"{name} was first written at {format_time(min(times))}, and had no rows at {format_time(to_us)}; a "
             "rollback goes by the time of writing, not by event time"
         )
+
+
+def _check_same_group(table: Table, loads: list[Load], to_us: int) -> None:
+    """A numbered table follows that of an earlier feature group with the same name, and has none of its rows."""
+    if not (numbered := re.fullmatch(r"(.*)/[^/]+/[^/]+_v\d+\.\d+", table.storage.uri)):
+        return
+    name, created_us = table.spec.name, table.delta.metadata().created_time * 1000
+    first_us = min([created_us, *_write_times(table), *(load.started_us for load in loads)])
+    if to_us < first_us - SKEW_US_MAX:
+        raise Conflict(
+            f"the history of {name} begins at {format_time(first_us)}; earlier rows belong to a previous feature group "
+            "with this name. Choose a later time, or join both histories first by restarting the archiver as "
+            f"`stoa archive --to {numbered[1]} --adopt {name}`"
+        )
+
+
+def _write_times(table: Table) -> list[int]:
+    times = [file.bounds["_arrival_time"][0] for file in table.files if "_arrival_time" in file.bounds]
+    return [*times, *filter(None, [table.state.retained_from_us, *(one.at_us for one in table.state.backfills)])]
 
 
 def _plan(group: Group, table: Table, to_us: int, undoes: str | None) -> dict[str, Any]:
