@@ -26,7 +26,7 @@ queue() {
 # Waits for any job. It polls, because `wait -n` misses jobs that have already ended.
 finish_job() {
   local job name result=passed
-  while sleep 0.2; do
+  while sleep 1; do
     for job in "${!running[@]}"; do kill -0 "$job" 2>/dev/null || break 2; done
   done
   name=${running[$job]}
