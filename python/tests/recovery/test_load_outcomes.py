@@ -21,7 +21,7 @@ def test_outcomes_follow_rollbacks_and_vanished_clients(cluster: Cluster) -> Non
     expected = ["rolled_back", "finished", "interrupted", "running"]
     until(lambda: [load.outcome for load in prices.loads()], expected.__eq__)
 
-    alive.end("failed", {}, None)
+    alive.end("failed", {}, None, [])
     before = cluster.must("loads", prices.name)
     cluster.kill()
     cluster.up()
