@@ -26,7 +26,8 @@ BY_NAME = re.compile(
 
 
 def unsafe_requirements(text: str) -> list[str]:
-    return BY_NAME.findall(PINNED.sub("", text.replace("\\\n", " ")))
+    lines = (line for line in text.replace("\\\n", " ").split("\n") if "stoa" in line)
+    return [match for line in lines for match in BY_NAME.findall(PINNED.sub("", line))]
 
 
 def tracked_text_files() -> list[Path]:
