@@ -67,6 +67,11 @@ pub trait DiskFile: Send + 'static {
     fn append_parts(&mut self, parts: Vec<Bytes>) -> impl Future<Output = io::Result<()>> + Send {
         self.append(parts.concat().into())
     }
+    /// Extends an empty file to `len` zeros that occupy disk space, without writing them. If that is not possible, it
+    /// returns false and the file stays empty.
+    fn preallocate(&mut self, _len: u64) -> impl Future<Output = io::Result<bool>> + Send {
+        std::future::ready(Ok(false))
+    }
     /// Makes every byte appended so far durable (`fdatasync`: data and size).
     fn sync(&mut self) -> impl Future<Output = io::Result<()>> + Send;
     /// Cuts the file to `len` bytes.

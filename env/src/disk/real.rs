@@ -13,6 +13,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -253,6 +254,19 @@ impl DiskFile for RealFile {
         self.run(move |file| write_parts(file, &parts)).await
     }
 
+    async fn preallocate(&mut self, len: u64) -> io::Result<bool> {
+        self.run(move |file| {
+            let result = rustix::fs::fallocate(&*file, rustix::fs::FallocateFlags::empty(), 0, len);
+            // ZFS reports success without allocating anything.
+            let is_allocated = result.is_ok() && file.metadata()?.blocks() * 512 >= len;
+            if !is_allocated {
+                file.set_len(0)?;
+            }
+            Ok(is_allocated)
+        })
+        .await
+    }
+
     async fn sync(&mut self) -> io::Result<()> {
         self.run(|file| file.sync_data()).await
     }
@@ -324,6 +338,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path()).unwrap();
         (dir, disk)
+    }
+
+    #[tokio::test]
+    async fn a_preallocated_file_occupies_its_space_or_stays_empty() {
+        let (dir, disk) = disk();
+        let mut file = disk.create(Path::new("reserve")).await.unwrap();
+        assert!(!file.preallocate(u64::MAX).await.unwrap());
+        assert_eq!(file.len().await.unwrap(), 0);
+
+        let len = if file.preallocate(1 << 20).await.unwrap() { 1 << 20 } else { 0 };
+        let metadata = fs::metadata(dir.path().join("reserve")).unwrap();
+        assert_eq!(metadata.len(), len);
+        assert!(metadata.blocks() * 512 >= len);
     }
 
     #[tokio::test]

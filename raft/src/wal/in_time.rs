@@ -62,6 +62,9 @@ impl<F: DiskFile> DiskFile for InTime<F> {
     async fn append_parts(&mut self, parts: Vec<Bytes>) -> io::Result<()> {
         in_time(self.0.append_parts(parts)).await
     }
+    async fn preallocate(&mut self, len: u64) -> io::Result<bool> {
+        in_time(self.0.preallocate(len)).await
+    }
     async fn sync(&mut self) -> io::Result<()> {
         in_time(self.0.sync()).await
     }

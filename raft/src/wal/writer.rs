@@ -540,7 +540,7 @@ impl<D: Disk> Writer<D> {
         self.disk.remove(&path).await.map_err(|e| WalError::failed("releasing reserved space", e))
     }
 
-    /// Writes the reserve, real zeros, unless it is there. A full device is no error: entries are refused meanwhile.
+    /// Creates the reserve, never sparse, unless it exists. A full device is no error: entries are refused meanwhile.
     async fn fill_reserve(&mut self) -> Result<(), WalError> {
         if self.options.reserve_bytes == 0 {
             return Ok(());
@@ -582,7 +582,7 @@ impl<D: Disk> Writer<D> {
         }
         let mut file = self.disk.create(&draft).await?;
         let zeros = Bytes::from(vec![0; RESERVE_CHUNK]);
-        let mut left = self.options.reserve_bytes;
+        let mut left = if file.preallocate(self.options.reserve_bytes).await? { 0 } else { self.options.reserve_bytes };
         while left > 0 {
             let chunk = left.min(RESERVE_CHUNK as u64);
             file.append(zeros.slice(..chunk as usize)).await?;
