@@ -18,6 +18,14 @@ def metric(cluster: Cluster, name: str) -> list[float]:
     return [float(re.findall(rf"^stoa_{re.escape(name)} (\S+)", text, re.MULTILINE)[0]) for text in texts]
 
 
+def sent_by_bulk_threads(cluster: Cluster, destination: str) -> float:
+    """Takes a backup and returns the bytes of it that bulk threads sent over TCP."""
+    name = 'bulk_sent_bytes_total{thread="bulk"}'
+    before = sum(metric(cluster, name))
+    cluster.must("backup", destination)
+    return sum(metric(cluster, name)) - before
+
+
 def niceness(process: int) -> dict[str, int]:
     """By the first word of each thread's name."""
     found = {}
@@ -41,8 +49,8 @@ def test_a_backup_is_background_work_even_without_capabilities(testbed: Testbed)
     assert cluster.load("shop/orders", range(ROWS), 8).code == 0
 
     before = sum(metric(cluster, "background_cpu_seconds_total"))
-    cluster.must("backup", "backups")
-    assert sum(metric(cluster, 'bulk_sent_bytes_total{thread="bulk"}')) > ROWS * 32
+    # A client uses QUIC while a slow TCP handshake is pending, and a backup this small can finish in that time.
+    assert any(sent_by_bulk_threads(cluster, f"backup-{attempt}") > ROWS * 32 for attempt in range(20))
     assert metric(cluster, 'bulk_sent_bytes_total{thread="reads"}') == [0, 0, 0]
     assert sum(metric(cluster, "background_cpu_seconds_total")) > before
 
