@@ -25,6 +25,8 @@ const ROWS: u64 = 20_000;
 const ONE_WAY: Duration = Duration::from_micros(500);
 /// How long each runs.
 const TIME: Duration = Duration::from_secs(1);
+/// Requests per second. A whole run fits under the open loop's limit on pending requests, so a slow machine drops none.
+const RATE_MAX: u32 = 10_000;
 /// Requests under way at once.
 const CALLERS: usize = 8;
 /// Bytes of a call to an echo, there and back: those of a read of 100 rows.
@@ -58,6 +60,7 @@ async fn smoke(cores: &Cores, without_redis: bool) -> anyhow::Result<()> {
         narrow_rows: None,
         partitions: default_partitions(),
         one_way: ONE_WAY,
+        rate_max: Some(RATE_MAX),
     };
     for run in workloads::measure(sizes, cores).await? {
         println!("{}: {} answers, {} compared, {} failed", run.name, run.answered, run.checked, run.failed);

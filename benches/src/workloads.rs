@@ -56,6 +56,9 @@ pub struct Sizes {
     /// Emulated one-way latency between zones, with 10% jitter.
     #[arg(long, default_value = "0.5ms", value_parser = parse_time)]
     pub one_way: Duration,
+    /// Limit on the requests per second of the open loops.
+    #[arg(skip)]
+    pub rate_max: Option<u32>,
 }
 
 /// Measures every workload.
@@ -190,7 +193,7 @@ async fn both<S: Service>(
     let time = Duration::from_secs(sizes.seconds);
     let server = fixture.cluster.process_id(fixture.node_in(ZONES[0])?)?;
     let peak: Measured = closed(service.clone(), CALLERS, time, &[server]).await?;
-    let rate = (peak.summary.rate / 2.0).max(1.0) as u32;
+    let rate = ((peak.summary.rate / 2.0) as u32).clamp(1, sizes.rate_max.unwrap_or(u32::MAX));
     let calm = open(service, Schedule { rate, warm_up: time / 5, measured: time }, &[server]).await?;
     let mut run = peak_and_latency(name, &peak.summary, &calm.summary, rows);
     run.more.insert("nearest_node_us_per_request".to_owned(), peak.server_us());

@@ -93,6 +93,7 @@ impl Plan {
             narrow_rows: Some(self.hash_rows()),
             partitions: default_partitions(),
             one_way: Duration::ZERO,
+            rate_max: None,
         }
     }
 
