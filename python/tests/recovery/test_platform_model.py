@@ -31,6 +31,10 @@ REGRESSIONS = {
         f"add_features:{GROUP}:salary drop_feature:{GROUP}:salary backup:home rebuild:home:reapply",
     ),
     "revoked_key_after_homes_volumes_were_reverted": ("access volumes", "rotate_key:shop revert_volumes:home"),
+    "member_reverted_to_before_a_forced_promotion": (
+        "mirrors moves volumes",
+        "force_promote:crm unmirror:crm revert_volumes:ranking",
+    ),
     "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
     "history_after_reverted_volumes": (
         "history volumes",

@@ -179,7 +179,7 @@ def _recover(world: World, cluster: str, saved: Snapshot, intact: Collection[str
     outcomes = {name: model.outcomes(name, cluster, saved) for name in GROUPS}
     outcomes |= {name: [model.groups[name]] for name in intact}
     world.confirmed.clear()
-    remedies.heal(world)
+    remedies.heal(world, reverted=cluster)
     found = world.export()
     for project in PROJECTS:
         if model.owner[project] == cluster:

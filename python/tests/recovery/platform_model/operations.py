@@ -9,7 +9,7 @@ from ..cluster import stop
 from ..waiting import poll
 from . import checks
 from .catalog import view_of
-from .model import CLUSTERS, GROUPS, PROJECTS, PURCHASES, Group, Model, other, project_of
+from .model import CLUSTERS, GROUPS, HOME, PROJECTS, PURCHASES, Group, Model, other, project_of
 from .registry import action
 from .usage import exists
 from .violation import Invariant, Violation
@@ -20,7 +20,11 @@ AGES = 0, 1
 
 def can_restore(model: Model, group: str, age: int = 0) -> bool:
     saved = model.backed_up(group, age)
-    return exists(model, group) and saved is not None and saved.is_restored_whole()
+    if not exists(model, group) or saved is None:
+        return False
+    # A member keeps the home cluster's definition, and so the current TTL.
+    ttl = None if model.owner_of(group) == HOME else model.groups[group].ttl
+    return saved.is_restored_whole() and saved.is_restored_whole(ttl)
 
 
 def _can_merge(model: Model, group: str, age: int) -> bool:

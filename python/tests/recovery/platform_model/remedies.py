@@ -35,7 +35,8 @@ def complaint(world: World) -> str:
     return output if code else ""
 
 
-def heal(world: World) -> None:
+def heal(world: World, reverted: str | None = None) -> None:
+    """`reverted` names a cluster that the operator has taken back to an earlier state."""
     followed: set[Remedy] = set()
     first_seen: dict[Remedy, float] = {}
 
@@ -46,7 +47,7 @@ def heal(world: World) -> None:
             age = time.monotonic() - first_seen.setdefault(remedy, time.monotonic())
             if age > HESITATION_SECONDS and remedy not in followed:
                 followed.add(remedy)
-                follow(world, remedy)
+                follow(world, remedy, reverted)
                 break
         return text
 
@@ -63,20 +64,34 @@ def printed(text: str, cluster: str = HOME) -> list[Remedy]:
     ]
 
 
-def follow(world: World, remedy: Remedy, depth: int = 1) -> bool:
+def follow(world: World, remedy: Remedy, reverted: str | None = None, depth: int = 1) -> bool:
     """Runs a command. If it is refused with remedies, follows them and runs it again."""
     cluster, arguments = _complete(world, remedy)
     code, output = world.run(cluster, *arguments)
+    if code and f"cluster {HOME} is reachable, so run this command there" in output:
+        cluster = world.home
+        code, output = world.run(cluster, *arguments)
     if code and depth < DEPTH_MAX:
-        further = dict.fromkeys(found for found in printed(output, cluster.name) if found.command != remedy.command)
-        if [found for found in further if follow(world, found, depth + 1)]:
+        skipped = {remedy.command, *_outdated_promotions(world, output, reverted)}
+        further = dict.fromkeys(found for found in printed(output, cluster.name) if found.command not in skipped)
+        if [found for found in further if follow(world, found, reverted, depth + 1)]:
             code, output = world.run(cluster, *arguments)
     if code and depth < DEPTH_MAX and _update_definitions(world, output):
-        return follow(world, remedy, depth + 1)
-    if code and "--discard-rows" in output and world.model.granted:
-        # The mirror of a grant cannot be promoted.
+        return follow(world, remedy, reverted, depth + 1)
+    # The mirror of a grant cannot be promoted.
+    if code and "--discard-rows" in output and (world.model.granted or _outdated_promotions(world, output, reverted)):
         code, output = world.run(cluster, *arguments, "--discard-rows")
     return code == 0
+
+
+def _outdated_promotions(world: World, text: str, reverted: str | None) -> list[str]:
+    """A join offers to promote or discard a copy. The operator discards a reverted one if a current one exists."""
+    offers = re.findall(r"`stoa (federation promote (\S+) --to (\S+) --force)`.*--discard-rows", text)
+    return [
+        command
+        for command, project, target in offers
+        if target == reverted and (project in world.model.mirrored or world.model.owner[project] != target)
+    ]
 
 
 def _update_definitions(world: World, text: str) -> bool:
