@@ -135,6 +135,8 @@ def test_the_worker_verifies_a_broker_with_the_certificates_of_the_system(releas
     bundle.write_bytes(bundle.read_bytes() + broker_certificate.read_bytes())
     release.kubectl("delete", "pods", *release.pods("ingest"))
     wait_for("the record", lambda: "56.78" in release.stoa("get", "shop/offer@1", "product_id=2"))
+    # A deleted pod is listed until its cleanup ends.
+    wait_for("all workers to run", lambda: all(pod.containers[0].process for pod in release.pods("ingest").values()))
     assert statuses(release, "ingest", "Uid") == {USER}
 
 
