@@ -1,5 +1,6 @@
-//! Gives a member the erasures that it missed while it was down, or lost when its volumes were rolled back.
+//! Keeps erasures in force when a member was down, or the volumes of a member or of home were rolled back.
 
+use stoa_catalog::Erasures;
 use stoa_env::Transport;
 use stoa_protocol::versions::LOADS_VERSION;
 
@@ -9,6 +10,30 @@ use crate::{Agent, Client, PAUSE};
 
 /// An erasure reaches members only after home has deleted its own rows, and the clusters' clocks differ.
 const MARGIN_US: i64 = 600_000_000;
+/// How long an erasure counts as recent. Home and its members record it concurrently, so home may be later.
+const RECENT_US: i64 = 60_000_000;
+
+/// Tracks changes of a member's erasure lists.
+///
+/// A member detects a rollback of home by its stored revision, which normally advances only when its share changes.
+/// Erasures are not part of the share, so after one it stores every revision for a while.
+#[derive(Default)]
+pub(crate) struct RecentErasures {
+    /// The sum of the lists' revisions.
+    revisions: u64,
+    until_us: i64,
+}
+
+impl RecentErasures {
+    /// Whether the lists have changed recently. In the first call, any list counts as changed.
+    pub fn observe(&mut self, erasures: &Erasures, now_us: i64) -> bool {
+        let revisions = erasures.lists().map(|list| list.revision()).sum();
+        if revisions != self.revisions {
+            *self = Self { revisions, until_us: now_us + RECENT_US };
+        }
+        now_us < self.until_us
+    }
+}
 
 /// How far an agent is with the erasures from before its start.
 #[derive(Debug, Clone, PartialEq, Eq)]

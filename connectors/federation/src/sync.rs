@@ -14,7 +14,7 @@ use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{MapVersion, Reader, Wire};
 use tokio::sync::watch;
 
-use crate::erasures::Missed;
+use crate::erasures::{Missed, RecentErasures};
 use crate::failover::withhold_forgotten_moves;
 use crate::misfits::{Misfit, misfits};
 use crate::{Agent, Client, PAUSE};
@@ -131,20 +131,30 @@ impl<T: Transport> Agent<T> {
         // The two catalogs as they were last reconciled, with the steps that failed.
         let (mut reconciled, mut failures) = (None, Vec::new());
         let (mut unconfirmed, mut is_confirmed) = (Vec::new(), false);
+        let mut erasures = RecentErasures::default();
         loop {
-            let (report, before) = (self.report().clone(), self.state());
-            let contact = before.contact(report.authorities);
-            share
-                .update(&home, Some(MemberReport { applied: share.revision, problems: report.problems, contact }))
-                .await?;
+            let (report, before, applied) = (self.report().clone(), self.state(), share.revision);
+            let (contact, applied_in) =
+                (before.contact(report.authorities), share.catalog.federation().map(|of| of.id));
+            let updated = share.update(&home, Some(MemberReport { applied, problems: report.problems, contact })).await;
             let synced_us = self.now_us();
             // Compared with the state before the request, because a newer agent may have got further since.
-            if let Some((ours, theirs)) = before.catalog.federation().zip(share.catalog.federation())
-                && (ours.id == theirs.id && !ours.has_diverged)
-                && (share.revision < ours.revision || home.has_skipped(ours.revision))
+            let ours = before.catalog.federation().filter(|ours| !ours.has_diverged);
+            let mut stored = ours.map(|ours| ours.revision).unwrap_or_default();
+            // Also after a failed request, because home may have stopped right after an erasure.
+            if erasures.observe(&self.state().erasures, synced_us)
+                && let Some(ours) = ours.filter(|ours| Some(ours.id) == applied_in && applied > stored)
+            {
+                let steps = Steps { federation: ours.id, revision: applied, steps: vec![Step::Advance] };
+                self.control.federate(&FederationCommand::Sync(steps)).await?;
+                stored = applied;
+            }
+            updated?;
+            if ours.zip(share.catalog.federation()).is_some_and(|(ours, theirs)| ours.id == theirs.id)
+                && (share.revision < stored || home.has_skipped(stored))
             {
                 // A home that was rolled back skips ahead, but what it has is older.
-                let revision = share.revision.min(MapVersion(ours.revision.0 - 1));
+                let revision = share.revision.min(MapVersion(stored.0 - 1));
                 self.control.federate(&FederationCommand::Diverge(revision)).await?;
             }
             self.exchange_terms(&home, &self.current_catalog().await?, &share.catalog).await?;

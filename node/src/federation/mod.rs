@@ -168,6 +168,7 @@ fn audit_details(command: &FederationCommand) -> Option<Value> {
         C::AbortPromotion((project, _)) => json!({"cancelled": project}),
         C::Join(membership) => json!({"joined": membership.home.name, "as": membership.member.name}),
         C::Leave => json!({"left": true}),
+        C::Sync(sync) if sync.steps == [Step::Advance] => return None,
         C::Sync(sync) => json!({"synchronized": listed(&sync.steps), "revision": sync.revision.0}),
         C::Diverge(revision) => json!({"refused_revision": revision.0}),
         C::Deny(name) => json!({"denied": name}),
