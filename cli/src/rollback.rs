@@ -250,7 +250,6 @@ async fn plan(
         count(current.rows, "current row"),
         count(previous.rows, "earlier row"),
     );
-    check_unused(client, name, &removed).await?;
     let (ttl, earlier_ttl) = (current.definition.ttl, previous.definition.ttl);
     // A member gets its definitions from the home cluster.
     let is_member = client.federation().await.is_ok_and(|status| !status.name.is_empty() && !status.is_home());
@@ -264,6 +263,7 @@ async fn plan(
         let [from, to] = [ttl, earlier_ttl].map(|ttl| ttl.map_or("none".to_owned(), |ttl| duration(ttl.after_us)));
         text += &format!("\nThe TTL returns from {from} to {to}, with its earlier on_expired.");
     }
+    check_unused(client, name, &removed).await?;
     let report = json!({
         "undoes": switch.fill.cause.name(), "undoes_writes_since": timestamp(switch.at_us),
         "last_write": last_write_us.map(timestamp), "replaced_rows": current.rows, "rows": previous.rows,

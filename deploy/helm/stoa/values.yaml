@@ -8,7 +8,7 @@ image:
   pullSecrets: []
 
 # The highest cluster version that the image supports. The cluster reaches it when the upgrade is finalized.
-clusterVersion: 20
+clusterVersion: 21
 
 # Prefix of all object names. Default: the release name, followed by "-stoa" unless it contains that word.
 # Fixed after installation.

@@ -5,7 +5,7 @@
 
 use stoa_catalog::{Catalog, Change, Item};
 use stoa_protocol::tagged::Tag;
-use stoa_protocol::versions::GENERATIONS_VERSION;
+use stoa_protocol::versions::{GENERATIONS_VERSION, MEMBER_ROLLBACK_VERSION};
 use stoa_protocol::{FeatureGroup, FeatureGroupId};
 
 use crate::RootState;
@@ -58,7 +58,9 @@ impl RootState {
         for change in self.catalog.changes_since(before) {
             let Change::Put(Item::Group(new)) = change else { continue };
             let (group, new_us) = (new.group.id, ttl_us(&new.group));
-            let old_us = before.group(group).map(|old| ttl_us(&old.group));
+            // A rollback in a member can shorten the TTL of the generation that it activates.
+            let hidden = before.stored_group(group).filter(|_| self.cluster_version >= MEMBER_ROLLBACK_VERSION);
+            let old_us = before.group(group).or(hidden).map(|old| ttl_us(&old.group));
             let Some(old_us) = old_us.filter(|old_us| *old_us > new_us) else { continue };
             match graces.iter_mut().find(|grace| grace.group == group) {
                 Some(grace) => (grace.ttl_us, grace.until_us) = (grace.ttl_us.max(old_us), None),

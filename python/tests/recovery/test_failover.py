@@ -227,9 +227,74 @@ def test_a_restore_in_a_member_keeps_the_definitions_of_home(federation: Federat
     assert "only cluster home" in member.run("restore", backups, f"--group={SCORES}@1", "--as=copy").output
 
     home.apply(group(SCORES, [*WIDE, {"name": "later", "type": "Int64"}]))
-    member.must("rollback", f"{SCORES}@1", "--yes")
     home.apply(view("shop/later", f"{SCORES}.n", f"{SCORES}.later"))
+    member.reads("shop/later", {1: [1, "null"]})
+    member.must("rollback", f"{SCORES}@1", "--yes")
     member.reads("shop/later", {1: [2, "null"]})
+    home.until_ok("federation", "status")
+
+
+@pytest.mark.full
+def test_a_rollback_in_a_member_keeps_the_definition_while_home_is_down(federation: Federation, backups: str) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="ranking"), CUSTOMER, *table(SCORES, ttl="30d", late_horizon="1s"))
+    member.write(SCORES, {1: 1}, 7200)
+    member.must("backup", backups)
+    member.write(SCORES, {2: 2})
+    member.must("restore", backups, "--overwrite")
+    personal = {"name": "salary", "type": "Int64", "personal": True}
+    scores = partial(group, SCORES, [*WIDE, personal], late_horizon="1s")
+    home.must("apply", home.definitions(scores(ttl="1h", documentation="https://example.com/scores")), "--delete-all")
+    member.reads(SCORES, {1: "expired", 2: "not_found"})
+    definitions = member.must("export")
+    home.kill()
+
+    member.must("rollback", f"{SCORES}@1", "--yes")
+    assert member.read(SCORES, [1, 2]) == ["expired", 2]
+    assert member.must("export") == definitions
+
+    # The row is still there, because the shorter TTL has a grace period in this generation too.
+    home.up()
+    home.apply(scores(ttl="30d"))
+    member.reads(SCORES, {1: 1, 2: 2})
+
+
+@pytest.mark.full
+def test_a_member_refuses_a_rollback_to_a_schema_from_before_its_join(testbed: Testbed, backups: str) -> None:
+    home, member = testbed.cluster("home"), testbed.cluster("ranking")
+    member.apply(project("shop"), CUSTOMER, *table(SCORES))
+    member.write(SCORES, {1: 1}, 60)
+    member.must("backup", backups)
+    member.apply(group(SCORES, WIDE))
+    member.write(SCORES, {1: 2})
+    member.must("restore", backups, "--overwrite")
+    assert member.join(home).code == 0
+
+    refusal = member.run("rollback", f"{SCORES}@1", "--yes")
+    assert refusal.code == 1 and "does not fit the current schema" in refusal.output
+    assert member.read(SCORES, [1]) == [1]
+    home.until_ok("federation", "status")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("restarts_member", [False, True])
+def test_a_member_reports_that_home_has_lost_an_erasure(federation: Federation, restarts_member: bool) -> None:
+    home, member = federation
+    home.apply(project("shop"), CUSTOMER, *table(SCORES))
+    home.write(SCORES, {1: 1, 2: 2}, 60)
+    home.save_volumes()
+    home.until_ok("federation", "status")
+    assert home.forget(1).code == 0
+    if restarts_member:
+        home.kill()
+        until(lambda: member.run("federation", "status").code)
+        member.kill()
+        member.launch()
+    home.revert_volumes()
+
+    status = until(lambda: home.run("federation", "status"), lambda result: "stoa federation join" in result.output)
+    assert status.code != 0 and member.join(home).code == 0
+    assert home.read(SCORES, [1, 2]) == ["not_found", 2]
     home.until_ok("federation", "status")
 
 

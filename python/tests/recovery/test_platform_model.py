@@ -22,6 +22,11 @@ REGRESSIONS = {
     "history_after_an_abandoned_restore": ("history restore", f"abandon_restore:{GROUP}"),
     "member_reverted_to_a_former_federation": ("rebuilds volumes", "rebuild:home:restore revert_volumes:ranking"),
     "erasure_after_a_members_volumes_were_reverted": ("erasure volumes", "forget:4 revert_volumes:ranking"),
+    "erasure_after_homes_volumes_were_reverted": ("erasure volumes", "forget:4 revert_volumes:home"),
+    "rollback_in_a_member_after_a_shortened_ttl": (
+        "loads ttl",
+        "replace:shop/carts:all:new:1 shorten_ttl:shop/carts rollback:shop/carts",
+    ),
     "mirror_after_features_were_reordered": (
         "mirrors restore schema",
         f"add_features:{GROUP}:visits+salary restore:{GROUP}:0 add_features:{GROUP}:salary+visits",

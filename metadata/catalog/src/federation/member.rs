@@ -173,7 +173,11 @@ impl Catalog {
         Ok(())
     }
 
-    fn put_copied_group(&mut self, group: &GroupDefinition, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+    pub(crate) fn put_copied_group(
+        &mut self,
+        group: &GroupDefinition,
+        around: &mut Around<'_>,
+    ) -> Result<(), ErrorBody> {
         // A feature may have been both added and dropped since, which takes two changes.
         if let Some(known) = self.group_named(&group.project, &group.name, group.version) {
             let mut added = group.clone();

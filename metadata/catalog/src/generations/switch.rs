@@ -4,10 +4,12 @@ use stoa_protocol::backup::{CatalogEntry, RestoreSource};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::generation::{Activation, Cause, FILL_SCHEMA, FILLING_HORIZON_US, Fill, Generation};
+use stoa_protocol::versions::MEMBER_ROLLBACK_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use super::Hidden;
 use crate::checks::set_checks;
+use crate::federation::can_become;
 use crate::lineage::subject_of;
 use crate::{Around, Catalog, KnownGroup, bad, refuse};
 
@@ -131,6 +133,7 @@ impl Catalog {
     }
 
     /// Swaps the previous generation with the current one. Access rules, grants, checks and `personal` marks stay.
+    /// In a federation member, so does the definition.
     ///
     /// # Errors
     /// If `id` is not a previous generation, one is staged, or a view or source does not fit its schema.
@@ -140,6 +143,9 @@ impl Catalog {
         (now_us, sources): (i64, &SourcesOf<'_>),
         around: &mut Around<'_>,
     ) -> Result<(), ErrorBody> {
+        if around.cluster_version >= MEMBER_ROLLBACK_VERSION && self.federation().is_some_and(|of| !of.is_home()) {
+            self.redefine_previous(id, around)?;
+        }
         let found = self.generations(id).zip(self.hidden(id)).filter(|_| self.is_retired(id));
         let Some((generations, hidden)) = found else { return gone(id, "previous") };
         if let Some(staged) = &generations.staged {
@@ -186,6 +192,32 @@ impl Catalog {
         if let Some(known) = self.group(id).filter(|_| self.generations(id).is_some()).cloned() {
             self.update_generations(&known.group, |generations| generations.summary.is_unfinished = false);
         }
+    }
+
+    /// Gives a previous generation the current definition.
+    fn redefine_previous(&mut self, id: FeatureGroupId, around: &mut Around<'_>) -> Result<(), ErrorBody> {
+        let Some(mut hidden) = self.hidden(id).filter(|_| self.is_retired(id)).cloned() else { return Ok(()) };
+        let KnownGroup { definition, group } = KnownGroup::clone(&self.groups[&self.current_ids[&id]]);
+        if !can_become(&hidden.known.definition, &definition) {
+            let message = format!(
+                "the previous generation of {} does not fit the current schema, which only the home cluster can change",
+                group.full_name()
+            );
+            return refuse(ErrorCode::Conflict, message);
+        }
+        // Without annotations of its own, it takes over the current ones.
+        hidden.about = None;
+        hidden.extensions = self.extensions(&subject_of(&group)).cloned().unwrap_or_default();
+        let mut scratch = self.clone();
+        scratch.forget_group(group.id);
+        scratch.put_group(hidden.known);
+        scratch.put_copied_group(&definition, around)?;
+        hidden.known = KnownGroup::clone(&scratch.groups[&id]);
+        self.update_generations(&group, |generations| {
+            generations.hidden.retain(|of| of.known.group.id != id);
+            generations.hidden.push(hidden);
+        });
+        Ok(())
     }
 
     /// Returns the ID of the retired generation.
