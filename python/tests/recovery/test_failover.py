@@ -28,6 +28,11 @@ def wait_for_fence(cluster: Cluster) -> Result:
     return until(lambda: cluster.run("federation", "status"), lambda result: "fenced copy" in result.output)
 
 
+def exported(cluster: Cluster, directory: str) -> str:
+    cluster.must("export", directory)
+    return "".join(path.read_text() for path in sorted((cluster.dir / directory).rglob("*.yaml")))
+
+
 def replace(testbed: Testbed, lost: Cluster) -> Cluster:
     lost.lose()
     new = testbed.cluster(lost.name)
@@ -246,15 +251,20 @@ def test_a_rollback_in_a_member_keeps_the_definition_while_home_is_down(federati
     scores = partial(group, SCORES, [*WIDE, personal], late_horizon="1s")
     home.must("apply", home.definitions(scores(ttl="1h", documentation="https://example.com/scores")), "--delete-all")
     member.reads(SCORES, {1: "expired", 2: "not_found"})
-    definitions = member.must("export")
+    definitions = exported(member, "before")
     home.kill()
 
     member.must("rollback", f"{SCORES}@1", "--yes")
     assert member.read(SCORES, [1, 2]) == ["expired", 2]
-    assert member.must("export") == definitions
+    assert exported(member, "after") == definitions and "personal: true" in definitions
 
-    # The row is still there, because the shorter TTL has a grace period in this generation too.
+    # The expired row survives the sweep after a restart, which reaches the newest feature group last.
     home.up()
+    home.apply(*table("shop/brief", ttl="1s", late_horizon="1s"))
+    member.write("shop/brief", {1: 1}, 7200)
+    member.kill()
+    member.up()
+    member.reads("shop/brief", {1: "not_found"})
     home.apply(scores(ttl="30d"))
     member.reads(SCORES, {1: 1, 2: 2})
 
