@@ -1,5 +1,6 @@
 """A federation loses a cluster: forced promotions, fenced copies, and joins after a restore."""
 
+import json
 import os
 import pty
 import re
@@ -297,7 +298,8 @@ def test_a_member_reports_that_home_has_lost_an_erasure(federation: Federation, 
     assert home.forget(1).code == 0
     if restarts_member:
         home.kill()
-        until(lambda: member.run("federation", "status").code)
+        # The member stores the revision when its pending request to home has ended.
+        until(lambda: json.loads(member.run("status", "--json").output)["federation"]["catalog"]["problems"])
         member.kill()
         member.launch()
     home.revert_volumes()
