@@ -110,6 +110,27 @@ def test_a_restored_home_learns_of_moves_and_keeps_the_newest_rows(testbed: Test
 
 
 @pytest.mark.full
+def test_a_join_counts_the_rows_that_its_suggested_promotion_gives_up(testbed: Testbed, federation: Federation) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES), *table("shop/other"))
+    home.must("backup", testbed.backups)
+    home.write(SCORES, {1: 1})
+    member.reads(SCORES, {1: 1})
+    home = replace(testbed, home)
+    refusal = member.join(home, "--replace")
+    assert "promote shop --to ranking --force" in refusal.output and "no longer served" not in refusal.output
+
+    home.write("shop/other", {2: 2, 3: 3})
+    refusal = member.join(home, "--replace")
+    assert "cluster home has 2 rows of shop/other@1 that are missing or older in the mirror" in refusal.output
+    assert refusal.output.count("no longer served") == 1
+    follow(member, refusal, "--yes")
+    assert member.join(home, "--replace").code == 0
+    home.reads(SCORES, {1: 1})
+    home.reads("shop/other", {2: "not_found", 3: "not_found"})
+
+
+@pytest.mark.full
 def test_a_restored_member_overwrites_no_newer_mirror(testbed: Testbed, federation: Federation) -> None:
     home, member = federation
     home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES))

@@ -159,6 +159,7 @@ impl Join {
     async fn check_mirrors(&self, side: &JoiningCluster, losses: &mut Losses) {
         let (catalog, name) = (&side.share.catalog, &side.info.name);
         let is_started = |group: &&FeatureGroup| catalog.federation().is_some_and(|of| of.mirror(group.id).is_some());
+        let mut promotable = BTreeSet::new();
         for group in catalog.mirrored().map(|(group, _)| group).filter(is_started) {
             let (project, primary, group_name) = (&group.project, self.primary(&group.project), group.full_name());
             let is_member = *name == self.member.info.name;
@@ -185,9 +186,11 @@ impl Join {
             }
             if found.unique > 0 && !is_dropped {
                 losses.overwritten.extend((!is_removed).then(|| (side.info.clone(), group.id)));
-                let remedy = match catalog.hosts(name, project) {
-                    true => format!("run `stoa federation promote {project} --to {name} --force`"),
-                    false => format!("save them with `stoa dump {group_name} mirror.parquet --mirror`"),
+                let remedy = if catalog.hosts(name, project) {
+                    promotable.insert(project);
+                    format!("run `stoa federation promote {project} --to {name} --force`")
+                } else {
+                    format!("save them with `stoa dump {group_name} mirror.parquet --mirror`")
                 };
                 losses.objections.insert(format!(
                     "the mirror of {group_name} in cluster {name} has {} rows that are missing or older in cluster \
@@ -195,6 +198,30 @@ impl Join {
                     found.unique
                 ));
             }
+        }
+        for project in promotable {
+            self.warn_of_promotion(side, project, losses).await;
+        }
+    }
+
+    /// Both copies of a project can have rows that the other lacks. Promoting the mirror then has a cost too.
+    async fn warn_of_promotion(&self, mirror: &JoiningCluster, project: &str, losses: &mut Losses) {
+        let Some(source) = self.rows_of(project).await else { return };
+        let (primary, name) = (self.primary(project), &mirror.info.name);
+        let side = if primary == self.member.info.name { &self.member } else { &self.home };
+        for group in side.share.catalog.groups_of_project(project).map(FeatureGroup::full_name) {
+            losses.warnings.extend(match compare(&group, &source, Some(&mirror.client)).await {
+                Ok(found) if found.unique == 0 => None,
+                Ok(found) => Some(format!(
+                    "cluster {primary} has {} rows of {group} that are missing or older in the mirror in cluster \
+                     {name}. If you promote the mirror, they are no longer served",
+                    found.unique
+                )),
+                Err(error) => Some(format!(
+                    "cannot check whether cluster {primary} has rows of {group} that are missing or older in the mirror \
+                     in cluster {name}: {error:#}"
+                )),
+            });
         }
     }
 
