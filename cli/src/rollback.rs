@@ -253,6 +253,17 @@ async fn plan(
     let (ttl, earlier_ttl) = (current.definition.ttl, previous.definition.ttl);
     // A member gets its definitions from the home cluster.
     let is_member = client.federation().await.is_ok_and(|status| !status.name.is_empty() && !status.is_home());
+    if is_member && stoa_federation::rollback_keeps_definitions(client).await {
+        // The cluster checks this too, but not in a dry run.
+        let (old, new) = (&previous.definition.features, &current.definition.features);
+        ensure!(
+            old == new || stoa_federation::extends(new, old),
+            "the previous generation of {name} does not fit the current schema, which only the home cluster can change. \
+             Load the right rows with --replace instead"
+        );
+    } else {
+        check_unused(client, name, &removed).await?;
+    }
     if !removed.is_empty() {
         let what = if is_member { "all values of " } else { "" };
         text += &format!("\nIt removes {what}these features: {}.", removed.join(", "));
@@ -263,7 +274,6 @@ async fn plan(
         let [from, to] = [ttl, earlier_ttl].map(|ttl| ttl.map_or("none".to_owned(), |ttl| duration(ttl.after_us)));
         text += &format!("\nThe TTL returns from {from} to {to}, with its earlier on_expired.");
     }
-    check_unused(client, name, &removed).await?;
     let report = json!({
         "undoes": switch.fill.cause.name(), "undoes_writes_since": timestamp(switch.at_us),
         "last_write": last_write_us.map(timestamp), "replaced_rows": current.rows, "rows": previous.rows,

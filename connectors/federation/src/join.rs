@@ -23,7 +23,7 @@ use stoa_protocol::failover::{Assignment, FailoverCommand};
 use stoa_protocol::federation::{CLUSTERS_MAX, ClusterInfo, FederationCommand, Location, Membership, Steps};
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::scan::HashRange;
-use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION, SPOKEN_VERSIONS};
+use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION, MEMBER_ROLLBACK_VERSION, SPOKEN_VERSIONS};
 
 pub use self::losses::{Loss, Losses};
 use crate::promotion::DEADLINE;
@@ -124,6 +124,11 @@ impl JoiningCluster {
 /// Whether a node confirms that its cluster has the version for forced promotions and for moving records.
 pub async fn supports_failover(client: &Client) -> bool {
     has_version(client, GENERATIONS_VERSION).await
+}
+
+/// Whether a rollback in this member keeps the current definitions.
+pub async fn rollback_keeps_definitions(member: &Client) -> bool {
+    has_version(member, MEMBER_ROLLBACK_VERSION).await
 }
 
 async fn has_version(client: &Client, version: u32) -> bool {

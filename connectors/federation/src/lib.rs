@@ -25,13 +25,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
+pub use stoa_catalog::federation::extends;
 use stoa_cluster::RootState;
 pub use stoa_cluster::federation::AgentReport;
 use stoa_env::{Clock, Entropy, RealTransport, Transport};
 use tokio::sync::watch;
 
 pub use self::compare::{Comparison, compare};
-pub use self::join::{Join, JoiningCluster, Loss, Losses, supports_failover};
+pub use self::join::{Join, JoiningCluster, Loss, Losses, rollback_keeps_definitions, supports_failover};
 pub use self::merge::Merge;
 pub use self::mirror::is_last_copy;
 pub use self::records::hand_over_histories;

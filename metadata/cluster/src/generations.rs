@@ -55,7 +55,9 @@ impl RootState {
                 self.fields.set(BACKUPS, Some(&backups));
             }
             GenerationCommand::Rollback(id) => {
-                self.exchange_sources(*id)?;
+                if !self.catalog.rollback_keeps_definitions(self.cluster_version) {
+                    self.exchange_sources(*id)?;
+                }
                 let (catalog, mut around) = self.catalog_and_around();
                 catalog.roll_back(*id, (now_us, &sources), &mut around)?;
                 self.hand_over(&before, *id);

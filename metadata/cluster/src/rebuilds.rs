@@ -148,3 +148,68 @@ impl RootState {
         self.fields.set(REBUILDS, Some(&Rebuilds { all }));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use stoa_protocol::catalog::{Definition, GroupDefinition};
+    use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, LocationDefinition, Membership};
+    use stoa_protocol::generation::GenerationCommand;
+    use stoa_protocol::source::{SourceDefinition, StartPosition};
+    use stoa_protocol::versions::MEMBER_ROLLBACK_VERSION;
+    use stoa_protocol::{ClusterId, MapVersion, OnExpired, Ttl};
+
+    use super::*;
+    use crate::RootCommand;
+    use crate::command::Definitions;
+    use crate::sources::tests::{status, with_source};
+
+    const TTL: Ttl = Ttl { after_us: 1_000_000, on_expired: OnExpired::Expire };
+
+    /// Changes the source's event time in a rebuild, and then adds a TTL. Returns the previous generation.
+    fn rebuild(state: &mut RootState) -> FeatureGroupId {
+        let known = state.catalog.groups().next().unwrap().clone();
+        let (old, mut change) = (known.group.id, Redefinition::default());
+        let source = SourceDefinition { event_time: Some("sold_at".into()), ..status(state).definition };
+        change.definitions.push(Definition::Source(source));
+        // Staged directly, because the command accepts only feature groups with aggregates.
+        let entry = state.catalog.export(Definition::Group(known.definition.clone())).unwrap();
+        let (catalog, mut around) = state.catalog_and_around();
+        catalog.stage(&entry, Fill::new(Cause::Rebuild, 1, 0), &mut around).unwrap();
+        let id = catalog.successor(old).unwrap().id;
+        catalog.seal(id).unwrap();
+        state.put_rebuild(Rebuild { id, sources: change, basis: 0, paused_until_us: 0 });
+        let start = ChangePosition::start(state.map.cluster, id, &state.map.sets[0]);
+        state.switch_to_rebuilt(id, Some(start), 0).unwrap();
+        let definitions = vec![Definition::Group(GroupDefinition { ttl: Some(TTL), ..known.definition })];
+        state.apply(&RootCommand::Define(Definitions { definitions })).unwrap();
+        old
+    }
+
+    fn join(state: &mut RootState) {
+        let info = |name: &str, id| ClusterInfo { name: name.into(), id, seeds: vec![], contact: Contact::default() };
+        let (home, member) = (info("home", ClusterId(77)), info("ranking", state.map.cluster));
+        let locations = vec![LocationDefinition { project: "shop".into(), cluster: "ranking".into(), mirrors: vec![] }];
+        let membership = Membership { federation: 9, home, member, revision: MapVersion(0), locations };
+        state.apply(&RootCommand::Federate(FederationCommand::Join(membership).into())).unwrap();
+    }
+
+    #[test]
+    fn a_rollback_keeps_the_definitions_only_in_an_upgraded_member() {
+        let version = MEMBER_ROLLBACK_VERSION;
+        for (cluster_version, is_member, keeps) in
+            [(version, true, true), (version - 1, true, false), (version, false, false)]
+        {
+            let mut state = RootState { cluster_version, ..with_source(StartPosition::Latest) };
+            let old = rebuild(&mut state);
+            if is_member {
+                join(&mut state);
+            }
+            state.apply(&RootCommand::Generation((GenerationCommand::Rollback(old), 100))).unwrap();
+
+            let group = &state.catalog.group(old).unwrap().group;
+            assert_eq!(group.ttl, keeps.then_some(TTL));
+            assert_eq!(state.ttl_graces().extension_us(group) > 0, keeps);
+            assert_eq!(status(&state).definition.event_time.as_deref(), keeps.then_some("sold_at"));
+        }
+    }
+}

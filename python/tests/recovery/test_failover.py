@@ -6,6 +6,7 @@ import pty
 import re
 from functools import partial
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
@@ -302,9 +303,13 @@ def test_a_member_refuses_a_rollback_to_a_schema_from_before_its_join(testbed: T
     member.must("restore", backups, "--overwrite")
     assert member.join(home).code == 0
 
-    refusal = member.run("rollback", f"{SCORES}@1", "--yes")
-    assert refusal.code == 1 and "does not fit the current schema" in refusal.output
+    for option in "--dry-run", "--yes":
+        refusal = member.run("rollback", f"{SCORES}@1", option)
+        assert refusal.code == 1 and "does not fit the current schema" in refusal.output
     assert member.read(SCORES, [1]) == [1]
+    pq.write_table(pa.table({"customer_id": [1], "n": [3], "at": [ago()]}), member.dir / "right.parquet")
+    member.must("load", f"{SCORES}@1", member.dir / "right.parquet", "--replace")
+    member.reads(SCORES, {1: 3})
     home.until_ok("federation", "status")
 
 

@@ -143,7 +143,7 @@ impl Catalog {
         (now_us, sources): (i64, &SourcesOf<'_>),
         around: &mut Around<'_>,
     ) -> Result<(), ErrorBody> {
-        if around.cluster_version >= MEMBER_ROLLBACK_VERSION && self.federation().is_some_and(|of| !of.is_home()) {
+        if self.rollback_keeps_definitions(around.cluster_version) {
             self.redefine_previous(id, around)?;
         }
         let found = self.generations(id).zip(self.hidden(id)).filter(|_| self.is_retired(id));
@@ -192,6 +192,11 @@ impl Catalog {
         if let Some(known) = self.group(id).filter(|_| self.generations(id).is_some()).cloned() {
             self.update_generations(&known.group, |generations| generations.summary.is_unfinished = false);
         }
+    }
+
+    /// Whether a rollback leaves the definitions of a feature group and its sources as the home cluster has set them.
+    pub fn rollback_keeps_definitions(&self, cluster_version: u32) -> bool {
+        cluster_version >= MEMBER_ROLLBACK_VERSION && self.federation().is_some_and(|of| !of.is_home())
     }
 
     /// Gives a previous generation the current definition.
