@@ -60,7 +60,8 @@ pub const QUALITY_VERSION: u32 = 18;
 pub const RANKING_VERSION: u32 = 19;
 /// From this cluster version on leaders can pack several batches into one log entry.
 pub const PACKING_VERSION: u32 = 20;
-/// From this cluster version on a rollback in a federation member keeps the definition from the home cluster.
+/// From this cluster version on a rollback in a federation member keeps the definitions from the home cluster, and a
+/// mirror keeps the grace period of its TTL when it switches generations.
 pub const MEMBER_ROLLBACK_VERSION: u32 = 21;
 /// The cluster versions that this program speaks, the lowest and the highest.
 pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, MEMBER_ROLLBACK_VERSION);

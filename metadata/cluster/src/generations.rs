@@ -48,6 +48,9 @@ impl RootState {
                     if fill.is_some_and(|fill| fill.cause.is_load()) {
                         self.continue_sources(&before, *id, now_us)?;
                     }
+                    if fill.is_some_and(|fill| fill.cause == Cause::Mirror) {
+                        self.inherit_grace(&before.catalog, *id);
+                    }
                     // A mirror has its own record of what is readable.
                     let in_place = fill.filter(|fill| start.is_none() && fill.cause != Cause::Mirror);
                     backups.restoring.extend(in_place.map(|fill| (*id, fill.input)));

@@ -70,6 +70,17 @@ impl RootState {
         self.set_graces(graces);
     }
 
+    /// A mirror's new generation continues the grace period of the one it replaces, because its source may still
+    /// have the expired rows.
+    pub(crate) fn inherit_grace(&mut self, before: &Catalog, to: FeatureGroupId) {
+        if self.cluster_version < MEMBER_ROLLBACK_VERSION {
+            return;
+        }
+        let (TtlGraces { mut graces }, from) = (self.ttl_graces(), before.current_generation(to));
+        graces.iter_mut().filter(|grace| grace.group == from).for_each(|grace| grace.group = to);
+        self.set_graces(graces);
+    }
+
     pub(crate) fn advance_graces(&mut self, now_us: i64) {
         let TtlGraces { mut graces } = self.ttl_graces();
         graces.retain_mut(|grace| *grace.until_us.get_or_insert(now_us.saturating_add(GRACE_US)) > now_us);

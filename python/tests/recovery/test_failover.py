@@ -35,6 +35,15 @@ def exported(cluster: Cluster, directory: str) -> str:
     return "".join(path.read_text() for path in sorted((cluster.dir / directory).rglob("*.yaml")))
 
 
+def sweep(home: Cluster, member: Cluster) -> None:
+    """Waits for the sweep after a restart of the member, which reaches the newest feature group last."""
+    home.apply(*table("shop/brief", ttl="1s", late_horizon="1s"))
+    member.write("shop/brief", {1: 1}, 7200)
+    member.kill()
+    member.up()
+    member.reads("shop/brief", {1: "not_found"})
+
+
 def replace(testbed: Testbed, lost: Cluster) -> Cluster:
     lost.lose()
     new = testbed.cluster(lost.name)
@@ -281,13 +290,29 @@ def test_a_rollback_in_a_member_keeps_the_definition_while_home_is_down(federati
     assert member.read(SCORES, [1, 2]) == ["expired", 2]
     assert exported(member, "after") == definitions and "personal: true" in definitions
 
-    # The expired row survives the sweep after a restart, which reaches the newest feature group last.
     home.up()
-    home.apply(*table("shop/brief", ttl="1s", late_horizon="1s"))
-    member.write("shop/brief", {1: 1}, 7200)
-    member.kill()
-    member.up()
-    member.reads("shop/brief", {1: "not_found"})
+    sweep(home, member)
+    home.apply(scores(ttl="30d"))
+    member.reads(SCORES, {1: 1, 2: 2})
+
+
+@pytest.mark.full
+def test_a_shortened_ttl_can_be_undone_in_a_mirror_that_was_copied_again(federation: Federation, backups: str) -> None:
+    home, member = federation
+    scores = partial(group, SCORES, late_horizon="1s")
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, scores(ttl="30d"), view(SCORES))
+    home.write(SCORES, {1: 1}, 7200)
+    home.must("backup", backups)
+    home.write(SCORES, {2: 2})
+    home.must("apply", home.definitions(scores(ttl="1h")), "--delete-all")
+    member.reads(SCORES, {1: "expired", 2: 2})
+    home.must("restore", backups, "--overwrite")
+    member.reads(SCORES, {1: 1, 2: "not_found"})
+    home.must("rollback", f"{SCORES}@1", "--yes")
+    member.reads(SCORES, {1: "expired", 2: 2})
+
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    sweep(home, member)
     home.apply(scores(ttl="30d"))
     member.reads(SCORES, {1: 1, 2: 2})
 

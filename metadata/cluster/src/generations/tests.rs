@@ -7,8 +7,8 @@ use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::generation::GenerationCommand::{Discard, Rollback, Seal, Stage, StageLoad, Switch};
 use stoa_protocol::generation::{Activation, Cause, Fill};
-use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION};
-use stoa_protocol::{ErrorCode, Feature, FeatureType, Wire};
+use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION, MEMBER_ROLLBACK_VERSION};
+use stoa_protocol::{ErrorCode, Feature, FeatureType, OnExpired, Ttl, Wire};
 
 use super::*;
 use crate::sources::tests::{status, with_source};
@@ -142,4 +142,23 @@ fn a_replacement_keeps_checkpoints_and_its_retry_keeps_the_previous_generation()
     assert!(state.catalog.is_retired(retry) && state.was_dropped(good));
     stage(&mut state, &entry, 1);
     assert_eq!(replace(&mut state, 2, 25 * HOUR_US), Err(ErrorCode::Conflict));
+}
+
+#[test]
+fn a_mirror_keeps_the_grace_period_of_its_ttl_when_it_switches() {
+    for version in [MEMBER_ROLLBACK_VERSION - 1, MEMBER_ROLLBACK_VERSION] {
+        let (mut state, mut entry) = cluster();
+        state.cluster_version = version;
+        let Definition::Group(group) = &mut entry.definition else { unreachable!() };
+        group.ttl = Some(Ttl { after_us: 1_000_000, on_expired: OnExpired::Expire });
+        let definitions = vec![entry.definition.clone()];
+        apply(&mut state, &RootCommand::Change(ChangeRequest { definitions, gone: vec![], seen: vec![] })).unwrap();
+        // Only a mirror can stage a generation with that cause, so a restore stands in for it.
+        stage(&mut state, &entry, 1);
+        let before = state.catalog.clone();
+        let id = restore(&mut state, &entry, true);
+        state.inherit_grace(&before, id);
+        let extension_us = state.ttl_graces().extension_us(&state.catalog.group(id).unwrap().group);
+        assert_eq!(extension_us > 0, version == MEMBER_ROLLBACK_VERSION);
+    }
 }
