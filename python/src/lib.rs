@@ -42,6 +42,18 @@ mod view;
 
 #[pyo3::pymodule]
 mod _native {
+    use numpy::IntoPyArray;
+    use pyo3::prelude::*;
+
+    /// The first array initializes the `numpy` crate under a lock, and releases the GIL meanwhile. If another thread
+    /// forked then, the child would wait for that lock forever.
+    #[pymodule_init]
+    fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        module.py().import("numpy")?;
+        Vec::<u8>::new().into_pyarray(module.py());
+        Ok(())
+    }
+
     #[pymodule_export]
     use crate::{answer::Answer, connection::Connection, group::Group, mailbox::Mailbox, view::View};
 

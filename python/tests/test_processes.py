@@ -102,6 +102,62 @@ def test_children_use_the_views_of_a_busy_parent(client: stoa.Client, doubles: s
         busy.result()
 
 
+FORK_DURING_FIRST_USE = """
+import faulthandler, os, stoa, sys, threading
+client = stoa.local(sys.argv[1])
+group, view = client.group(sys.argv[2]), client.view(sys.argv[3])
+writer, importing, unprotected = group.buffered_writer(), threading.Event(), []
+
+def use():
+    eval(sys.argv[4])
+    writer.flush()
+
+def note_import(event, arguments):
+    if event == "import" and threading.current_thread() is thread:
+        importing.set()
+        if not stoa._imports.importing._is_owned():
+            unprotected.append(arguments[0])
+
+thread = threading.Thread(target=use)
+sys.addaudithook(note_import)
+thread.start()
+assert importing.wait(60)
+if os.fork() == 0:
+    faulthandler.dump_traceback_later(30, exit=True)
+    use()
+    os._exit(0)
+thread.join()
+assert os.wait()[1] == 0, "the child hung or failed"
+assert not unprotected, unprotected
+"""
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "writer.write_row({'id': 1, 'x': 1})",
+        *(
+            pytest.param(call, marks=pytest.mark.full)
+            for call in [
+                "group.write({'id': [1], 'x': [1]})",
+                "group.scan().to_arrow()",
+                "view.get([1]).event_time('x')",
+                "view.get([1]).to_dict()",
+                "view.get([1]).to_numpy(['x'])",
+                "view.get([1]).to_pandas()",
+                "view.get([1]).to_polars()",
+            ]
+        ),
+    ],
+)
+def test_a_fork_during_the_first_call_of_another_thread_does_not_hang(client, define, call):
+    group, view = define({"x": "Int64", "text": "String", "seen": "Timestamp"})
+    group.write({"id": [1], "x": [1], "seen": ["2026-01-01T00:00:00Z"]})
+    script = ["-W", "ignore", "-c", FORK_DURING_FIRST_USE, client.directory, group.name, view.name, call]
+    result = subprocess.run([sys.executable, *script], capture_output=True, text=True, check=False)
+    assert result.returncode == 0 and not result.stderr, result.stderr
+
+
 OWNER = """
 import os, signal, stoa, sys, threading
 starter = threading.Thread(target=stoa.local)

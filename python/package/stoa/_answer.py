@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from . import _native
+from ._imports import importing, prepare_conversions
 from .errors import InvalidInput
 
 if TYPE_CHECKING:
@@ -62,7 +63,8 @@ class Answer:
 
     def to_arrow(self, *, details: bool = False) -> pa.Table:
         """Returns an Arrow table that shares memory with this result."""
-        from . import _arrow
+        with importing:
+            from . import _arrow
 
         if self._table is None:
             self._table = _arrow.table(self._found)
@@ -80,7 +82,8 @@ class Answer:
 
     def to_polars(self, *, details: bool = False) -> pl.DataFrame:
         """Returns a polars DataFrame. Requires the polars package."""
-        import polars as pl
+        with importing:
+            import polars as pl
 
         return pl.DataFrame(self.to_arrow(details=details))
 
@@ -90,7 +93,8 @@ class Answer:
         try:
             return dict(table.to_pydict())
         except OverflowError:
-            from ._dates import clamped
+            with importing:
+                from ._dates import clamped
 
             return dict(clamped(table).to_pydict())
 
@@ -105,7 +109,8 @@ class Answer:
         is_narrow = self._found.is_narrow(places) if dtype is None else np.dtype(dtype) == np.float32
         if is_narrow and (matrix := self._found.matrix(places, missing)) is not None:
             return matrix
-        from . import _arrow
+        with importing:
+            from . import _arrow
 
         if dtype is None:
             dtype = np.float32 if is_narrow else np.float64
@@ -119,14 +124,18 @@ class Answer:
 
     def event_time(self, column: str) -> list[datetime | None]:
         """Returns the latest event time of each row in the feature group that contains this feature."""
-        import pyarrow as pa
+        with importing:
+            import pyarrow as pa
 
+        prepare_conversions()
         return list(pa.array(self._found.event_times(self._group(column)), pa.timestamp("us", "UTC")).to_pylist())
 
     def age(self, column: str) -> list[timedelta | None]:
         """Returns the maximum staleness of the replica that served each value, or None if unknown."""
-        import pyarrow as pa
+        with importing:
+            import pyarrow as pa
 
+        prepare_conversions()
         return list(pa.array(self._found.ages(self._group(column)), pa.duration("us")).to_pylist())
 
     def __len__(self) -> int:
@@ -148,9 +157,10 @@ class Answer:
         return f"<p>{escape(self._name)}: {len(self):,} rows</p>{self._shown()._repr_html_()}"
 
     def _shown(self) -> pd.DataFrame:
-        import pandas as pd
+        with importing:
+            import pandas as pd
 
-        from ._dates import clamped
+            from ._dates import clamped
 
         def cell(value: object, status: Status) -> str:
             return str(value) if status is Status.PRESENT else f"({status})" if value is None else f"{value} ({status})"
@@ -171,9 +181,10 @@ class Answer:
 
 def pandas_of(table: pa.Table) -> pd.DataFrame:
     """With nullable integers and booleans, so that a column's type does not depend on its values."""
-    import pandas as pd
+    with importing:
+        import pandas as pd
 
-    from ._dates import clamped
+        from ._dates import clamped
 
     types = {"bool": pd.BooleanDtype(), "int8": pd.Int8Dtype(), "int16": pd.Int16Dtype()}
     types |= {"int32": pd.Int32Dtype(), "int64": pd.Int64Dtype()}

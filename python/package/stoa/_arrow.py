@@ -9,7 +9,10 @@ import pyarrow as pa
 from numpy.typing import DTypeLike, NDArray
 
 from . import _native
+from ._imports import prepare_conversions
 from .errors import InvalidInput
+
+prepare_conversions()
 
 _TIME = pa.timestamp("us", "UTC")
 

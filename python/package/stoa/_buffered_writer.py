@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _native
 from ._buffer import Buffer
+from ._imports import importing
 from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
 from ._write import report_of, to_batch
 from .errors import BufferedWriteError, InvalidInput, StoaError
@@ -107,7 +108,8 @@ class BufferedWriter:
 
     def take_failed(self) -> list[FailedRows]:
         """Removes the rows that have failed. The writer then accepts rows again."""
-        from ._arrow import record_batch
+        with importing:
+            from ._arrow import record_batch
 
         native, failed = self._buffer().native, []
         keys, time = list(dict(native.group.keys())), native.group.event_time()

@@ -13,6 +13,7 @@ from . import _catalog, _erasure, _native, _program
 from ._buffer import close_buffers
 from ._catalog import Definitions
 from ._group import Group
+from ._imports import importing
 from ._link import Link
 from ._progress import Progress
 from ._reports import Applied, ErasureStatus, Plan, Receipt
@@ -188,20 +189,23 @@ class Client:
         self, name: str, *, spark: Any = None, memory_limit: int | str | None = None, progress: Progress = True
     ) -> "TrainingSet | Any":
         """Reproduces a training set that `View.training_set` saved. Given a SparkSession, returns a DataFrame."""
-        from .offline import _training
+        with importing:
+            from .offline import _training
 
         options = _training.Options(memory_limit=memory_limit, progress=progress, spark=spark)
         return _training.reproduce(self, name, options)
 
     def training_sets(self, view: str | FeatureView | None = None) -> "list[SavedTrainingSet]":
         """Lists the named training sets that this client is allowed to see, or those of one view."""
-        from .offline import _named
+        with importing:
+            from .offline import _named
 
         return _named.list_saved(self._link, view.full_name if isinstance(view, FeatureView) else view)
 
     def drop_training_set(self, name: str) -> None:
         """Removes a named training set with its recipe and labels. Files exported from it stay."""
-        from .offline import _named
+        with importing:
+            from .offline import _named
 
         _named.drop(self._link, name)
 

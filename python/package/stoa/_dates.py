@@ -4,6 +4,8 @@ from datetime import date, datetime
 
 import pyarrow as pa
 
+from ._imports import importing
+
 
 def clamped(table: pa.Table) -> pa.Table:
     for at, kind in enumerate(table.schema.types):
@@ -15,7 +17,8 @@ def clamped(table: pa.Table) -> pa.Table:
 
 
 def _clamp(values: pa.Array) -> pa.Array:
-    import pyarrow.compute as pc
+    with importing:
+        import pyarrow.compute as pc
 
     kind = values.type
     if pa.types.is_list(kind):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from . import _native
+from ._imports import importing, prepare_conversions
 from ._keys import key_lists
 from ._link import Link
 from ._native import normalized_name
@@ -108,8 +109,10 @@ def _prepare(link: Link, entity: str, keys: Any, lists: Mapping[str, Paths]) -> 
 
 
 def _to_batch(entity: str, keys: Any, types: Mapping[str, str]) -> Any:
-    from ._frames import to_record_batch
+    with importing:
+        from ._frames import to_record_batch
 
+    prepare_conversions()
     # Ignoring a column would erase more than the caller asked for.
     if isinstance(keys, Mapping) and (unknown := {*map(normalized_name, keys)} - {*map(normalized_name, types)}):
         raise InvalidInput(f"{entity} has no key column {min(unknown)}; its key columns are {', '.join(types)}")

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
 from ._buffered_writer import BufferedWriter
+from ._imports import importing
 from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
 from ._link import Handle
 from ._load_job import write_nothing
@@ -54,7 +55,8 @@ class Group(Handle[_native.Group]):
     @property
     def history(self) -> History:
         """The feature group's past rows. It needs the `offline` extra."""
-        from .offline._history import History
+        with importing:
+            from .offline._history import History
 
         return History(self)
 
@@ -96,7 +98,8 @@ class Group(Handle[_native.Group]):
             except StoaError as error:
                 if not is_offline_refusal(error):
                     raise
-            from .offline import _offline_write
+            with importing:
+                from .offline import _offline_write
 
             _offline_write.delete(self, lambda current: _native.delete_batches(current, lists, time))
             return 0
@@ -191,7 +194,8 @@ class Group(Handle[_native.Group]):
                     raise
         elif self.online:
             return self._write_input(frame, meter, options)
-        from .offline import _offline_write
+        with importing:
+            from .offline import _offline_write
 
         return _offline_write.write(self, frame, options, meter)
 
@@ -213,11 +217,13 @@ class Group(Handle[_native.Group]):
             self._link.here()
             return load_file(self._link.settings, self.name, os.path.expanduser(frame), options, meter)
         if is_spark_frame(frame):
-            from ._spark.load import write_spark
+            with importing:
+                from ._spark.load import write_spark
 
             return write_spark(self, frame, options, meter)
         if is_arrow_stream(frame):
-            from ._spool import load_stream
+            with importing:
+                from ._spool import load_stream
 
             return load_stream(self._reopen(), frame, options, lambda rows: self._write_input(rows, meter, options))
         return self._write_frame(frame, meter, options)

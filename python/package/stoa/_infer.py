@@ -16,6 +16,7 @@ import pyarrow as pa
 from . import _frames, _native
 from ._encodings import plain_array
 from ._file_options import check_options, native_options
+from ._imports import importing
 from ._keys import is_a, is_spark_frame
 from ._program import PROGRAM
 from .definitions._kinds import Entity, EventTime, Feature, FeatureGroup, Project, name_of
@@ -87,7 +88,8 @@ def _of_frame(frame: Any, given: Mapping[str, Any], types: Mapping[str, str], op
     if is_spark_frame(frame):
         frame = frame.schema
     if is_a(frame, "pyspark.sql.types", "StructType"):
-        from pyspark.sql.pandas.types import to_arrow_schema
+        with importing:
+            from pyspark.sql.pandas.types import to_arrow_schema
 
         # Only newer versions of PySpark take a time zone, and they need it.
         zone: dict[str, Any] = {"timezone": "UTC"} if "timezone" in signature(to_arrow_schema).parameters else {}

@@ -8,6 +8,7 @@ from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from typing import Any
 
+from ._imports import importing, prepare_conversions
 from ._native import normalized_name
 from .errors import InvalidInput
 
@@ -147,8 +148,10 @@ def _columns(keys: Any, names: list[str]) -> Mapping[str, Any]:
     if fields := getattr(getattr(keys, "dtype", None), "names", None):
         return {name: keys[name] for name in fields}
     if hasattr(keys, "__arrow_c_stream__") and not any(hasattr(keys, method) for method in _TO_PYTHON):
-        import pyarrow as pa
+        with importing:
+            import pyarrow as pa
 
+        prepare_conversions()
         return _columns(pa.table(keys), names)
     rows = _plain(keys)
     return _of_rows(rows if type(rows) is list else [rows], names)

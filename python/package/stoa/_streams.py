@@ -8,6 +8,7 @@ from datetime import datetime, timedelta, timezone
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from . import _native
+from ._imports import importing
 from ._link import Link
 from .errors import StoaError
 
@@ -59,7 +60,8 @@ class Scan(_Stream[_native.Scan], Iterator["pa.RecordBatch"]):
     """An iterator of record batches, from `Group.scan`. It can continue after an exception. Use it from one thread."""
 
     def __next__(self) -> pa.RecordBatch:
-        from ._arrow import record_batch
+        with importing:
+            from ._arrow import record_batch
 
         native = self._open()
         while (buffers := native.peek()) is not None:
@@ -72,7 +74,8 @@ class Scan(_Stream[_native.Scan], Iterator["pa.RecordBatch"]):
     @property
     def schema(self) -> pa.Schema:
         """The keys, the event time and the features. It follows changes to the feature group during the scan."""
-        from ._arrow import record_batch
+        with importing:
+            from ._arrow import record_batch
 
         return record_batch(self._open().empty()).schema
 
@@ -88,7 +91,8 @@ class Scan(_Stream[_native.Scan], Iterator["pa.RecordBatch"]):
 
     def to_arrow(self) -> pa.Table:
         """Reads all remaining rows into memory."""
-        import pyarrow as pa
+        with importing:
+            import pyarrow as pa
 
         tables = [pa.Table.from_batches([batch]) for batch in self]
         schema = self.schema
@@ -108,7 +112,8 @@ class Changes(_Stream[_native.Changes], Iterator[ChangeBatch | Gap]):
 
         Raises `Unavailable` instead of returning None while some partition has no available replica.
         """
-        from ._arrow import record_batch
+        with importing:
+            from ._arrow import record_batch
 
         native = self._open()
         if (item := native.peek(timeout)) is None:

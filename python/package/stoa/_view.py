@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 from . import _native
 from ._answer import Answer
 from ._file_options import FileOptions, labels_with
+from ._imports import importing
 from ._inputs import request_inputs
 from ._keys import index_of, key_lists, microseconds
 from ._link import Handle
@@ -121,7 +122,8 @@ class View(Handle[_native.View]):
         progress: False, or a function of (phase, rows, total) in place of the progress bar.
         file_options: `map`, `unit`, `dates`, `decimal`, `delimiter` and `encoding` for a path, as in `Group.write`.
         """
-        from .offline import _training
+        with importing:
+            from .offline import _training
 
         options = _training.Options(
             as_served,
@@ -138,7 +140,8 @@ class View(Handle[_native.View]):
 
     def compare(self, *, keys: int = 1000, progress: Progress = True) -> "Comparison":
         """Recomputes a sample of `keys` keys per feature group from history, and explains each difference."""
-        from .offline._compare import compare
+        with importing:
+            from .offline._compare import compare
 
         return compare(self, keys, progress)
 

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Any, Literal, TypedDict
 
 from . import _native, _program
+from ._imports import importing, prepare_conversions
 from ._keys import is_arrow_stream, microseconds
 from ._progress import Meter
 from ._reports import BadRow, WriteReport, describe_bad_rows
@@ -173,8 +174,10 @@ def _is_refused(report: WriteReport, options: WriteOptions) -> bool:
 @cache
 def _converter() -> Callable[..., Any]:
     """Imported on first use, because a service that only reads does without pandas and pyarrow."""
-    from ._frames import to_record_batch
+    with importing:
+        from ._frames import to_record_batch
 
+    prepare_conversions()
     return to_record_batch
 
 

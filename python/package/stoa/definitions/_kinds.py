@@ -5,6 +5,7 @@ from dataclasses import KW_ONLY, dataclass, replace
 from datetime import date, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
+from .._imports import importing
 from ..errors import InvalidInput
 from ..types import FeatureType, KeyType
 
@@ -210,7 +211,8 @@ class FeatureGroup(_Versioned):
         keys, event_time: columns of the frame, guessed by default. `event_time="none"` means that there is none.
         types: the types of columns that should not be inferred.
         """
-        from .._infer import infer_group
+        with importing:
+            from .._infer import infer_group
 
         group = infer_group(frame, name, project, entity, keys, event_time, types or {}, options)
         return replace(group, history=history)
