@@ -6,6 +6,8 @@ import warnings
 
 import pytest
 
+import stoa
+
 from .cluster import Cluster
 from .documents import CUSTOMER, project, table
 from .test_older_releases import running
@@ -82,6 +84,16 @@ def test_aliases_replace_the_match_by_letter(testbed: Testbed) -> None:
     assert_zones(cluster, ["us-east-1b", "us-east-1c", "us-east-1d"], unknown="us-east-1a")
     assert_reads_from(cluster, "b", 2)
     assert json.loads(cluster.http("/v1/cluster/endpoints").body)["zone_aliases"]["us_east_1c"] == "b"
+
+
+@pytest.mark.filterwarnings("error::UserWarning")
+def test_a_local_cluster_uses_aliases(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("STOA_ZONE_ALIASES", "us-east-1d=c")
+    local = stoa.local()
+    try:
+        stoa.connect(zone="us-east-1d").close()
+    finally:
+        local.stop()
 
 
 def test_a_zone_with_a_node_but_no_replicas_gets_a_warning(cluster: Cluster) -> None:

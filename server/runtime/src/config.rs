@@ -536,13 +536,12 @@ impl Config {
             serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(error.to_string()))?;
         let invalid = |problem| ConfigError::Invalid { path: path.to_owned(), problem };
         let scaling = file.scaling().map_err(malformed)?;
-        let zone_aliases = zone_aliases::from_env().map_err(malformed)?;
         let added = AddedConfig {
             connections: file.connections,
             erasure: file.erasure,
             background: file.background,
             scaling,
-            zone_aliases,
+            ..AddedConfig::from_env().map_err(malformed)?
         };
         let config = file.resolve(base).map_err(invalid)?;
         config.check().and_then(|()| added.check()).map_err(invalid)?;

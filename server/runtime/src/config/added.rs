@@ -59,6 +59,11 @@ impl Default for BackgroundConfig {
 }
 
 impl AddedConfig {
+    /// The defaults, with the settings that come from environment variables.
+    pub(crate) fn from_env() -> Result<Self, String> {
+        Ok(Self { zone_aliases: super::zone_aliases::from_env()?, ..Self::default() })
+    }
+
     pub(super) fn check(&self) -> Result<(), ConfigProblem> {
         check_range("background.cpu_percent", self.background.cpu_percent, 5, 100)?;
         if let Some(rate) = self.background.disk_mib_per_s {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::LocalBoxFuture;
 use stoa_env::RealClock;
 
-use crate::config::Config;
+use crate::config::{AddedConfig, Config};
 use crate::machine::{NodeTransport, RealNode};
 
 /// A running node. Its futures are boxed so that the generic node is compiled here and not again in each calling crate.
@@ -18,7 +18,7 @@ impl DevNode {
         Box::pin(async {
             RealNode::start(
                 config,
-                &Default::default(),
+                &AddedConfig::from_env().map_err(anyhow::Error::msg)?,
                 Arc::new(RealClock),
                 Box::new(|_, real| Ok(NodeTransport::Real(real))),
             )
