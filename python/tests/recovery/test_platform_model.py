@@ -20,6 +20,11 @@ REGRESSIONS = {
         f"write:{GROUP}:all restore:{GROUP}:0 forget:2 read_chained:{GROUP} read_chained:shop/carts",
     ),
     "history_after_an_abandoned_restore": ("history restore", f"abandon_restore:{GROUP}"),
+    "history_after_restoring_into_a_group_that_was_defined_again": (
+        "drops history restore",
+        f"drop:{GROUP} create:{GROUP} write_late:{GROUP} restore:{GROUP}:0 train:{GROUP} "
+        f"interrupt_restore:{GROUP}:800 train:{GROUP}",
+    ),
     "member_reverted_to_a_former_federation": ("rebuilds volumes", "rebuild:home:restore revert_volumes:ranking"),
     "erasure_after_a_members_volumes_were_reverted": ("erasure volumes", "forget:4 revert_volumes:ranking"),
     "erasure_after_homes_volumes_were_reverted": ("erasure volumes", "forget:4 revert_volumes:home"),

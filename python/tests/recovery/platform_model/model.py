@@ -99,6 +99,12 @@ class Group:
         at, old = now(), {*self.events, Event(EPOCH, 0)}
         return self.with_events({*(replace(event, until=min(event.until, at)) for event in old), *events})
 
+    def restored_from(self, saved: Group) -> Group:
+        """A group that was dropped and created again has a new history, in which an older backup is a replacement."""
+        if saved.created == self.created:
+            return saved
+        return replace(saved, created=self.created).with_events(self.replaced_by([]).events | {*saved.stored})
+
     def with_events(self, events: Iterable[Event]) -> Group:
         return replace(self, events=frozenset(event for event in events if event.feature in (None, *self.live)))
 

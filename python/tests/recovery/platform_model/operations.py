@@ -7,7 +7,7 @@ from contextlib import suppress
 from .. import documents
 from ..cluster import stop
 from ..waiting import poll
-from . import checks
+from . import checks, remedies
 from .catalog import view_of
 from .model import CLUSTERS, GROUPS, HOME, PROJECTS, PURCHASES, Group, Model, other, project_of
 from .registry import action
@@ -92,8 +92,13 @@ def interrupt_restore(world: World, group: str, after_ms: int) -> None:
     with suppress(subprocess.TimeoutExpired):
         process.wait(after_ms / 1000)
     stop(process)
-    checks.adopt_rows(world, group, [world.model.groups[group], world.model.backed_up(group, 0)], Invariant.REFUSAL)
-    restore(world, group, 0)
+    before = world.model.groups[group]
+    checks.adopt_rows(world, group, [before, before.restored_from(world.model.backed_up(group, 0))], Invariant.REFUSAL)
+    output = _replace(world, {group: world.model.backed_up(group, 0)}, *_source(world, group, 0), "--overwrite")
+    # The first attempt may have paused a source without marking it. The second one then says how to resume it.
+    for remedy in remedies.printed(output, world.owner(group).name):
+        if remedy.command.startswith("source resume"):
+            remedies.follow(world, remedy)
     # It depends on the timing whether there were one or two switches.
     del world.model.previous[group]
 
@@ -145,7 +150,7 @@ def _source(world: World, group: str, age: int) -> list[object]:
     return ["restore", world.backups(cluster), "--backup", number, "--group", f"{group}@1"]
 
 
-def _replace(world: World, replacements: dict[str, Group], *command: object) -> None:
+def _replace(world: World, replacements: dict[str, Group], *command: object) -> str:
     """Runs a command that replaces groups. First drops the views of features that they will no longer have."""
     model, cluster = world.model, world.owner(next(iter(replacements)))
     redefines = any(new.definition != model.groups[name].definition for name, new in replacements.items())
@@ -155,15 +160,14 @@ def _replace(world: World, replacements: dict[str, Group], *command: object) -> 
                 world.must(world.home, "drop", "view", f"{view_of(name, feature)}@1")
     try:
         # Only the home cluster can change definitions.
-        (world.attempt if redefines and cluster is world.member else world.must)(cluster, *command)
+        output = (world.attempt if redefines and cluster is world.member else world.must)(cluster, *command)
     except Refused:
         world.apply()
         raise
     found = world.export()
     for name, new in replacements.items():
         model.previous[name] = model.groups[name]
-        # A group that was dropped and created again has a new history.
-        events = new.events if new.created == model.groups[name].created else new.stored
+        events = model.groups[name].restored_from(new).events
         model.groups[name] = checks.adopt_definition(found, name, model.groups[name], new).with_events(events)
         if model.groups[name].ttl != model.previous[name].ttl:
             # A mirror may apply the TTL before it switches.
@@ -171,3 +175,4 @@ def _replace(world: World, replacements: dict[str, Group], *command: object) -> 
     checks.check_grants(world, found)
     if redefines:
         world.apply()
+    return output

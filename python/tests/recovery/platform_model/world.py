@@ -85,13 +85,17 @@ class World:
         self.transcript.append(f"{cluster.name}$ stoa {' '.join(map(str, arguments))}\n{result.output}")
         return result
 
-    def must(self, cluster: Cluster, *arguments: object) -> None:
-        if self.run(cluster, *arguments).code:
+    def must(self, cluster: Cluster, *arguments: object) -> str:
+        code, output = self.run(cluster, *arguments)
+        if code:
             raise Violation(Invariant.HEALTH, f"a valid command failed: {self.transcript[-1]}")
+        return output
 
-    def attempt(self, cluster: Cluster, *arguments: object) -> None:
-        if self.run(cluster, *arguments).code:
+    def attempt(self, cluster: Cluster, *arguments: object) -> str:
+        code, output = self.run(cluster, *arguments)
+        if code:
             raise Refused(self.transcript[-1])
+        return output
 
     def apply(self) -> None:
         """Makes the catalog match the model, like a deployment from Git."""
