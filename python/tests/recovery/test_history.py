@@ -109,6 +109,21 @@ def test_a_stopped_archiver_catches_up_with_several_switches(cluster: Cluster, b
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("options", [[], ["--in-place"]])
+def test_a_first_archiver_reports_rows_that_a_restore_removed(cluster: Cluster, backups: str, options) -> None:
+    cluster.apply(*DEFINITIONS)
+    cluster.must("backup", backups)
+    write(cluster, {1: 10})
+    before = ago()
+    cluster.must("restore", backups, "--overwrite", *options)
+    archive(cluster)
+    for name in GROUPS:
+        assert "history gaps" in str(cluster.train(name, [(1, before)], as_served=True))
+        cluster.must("history", "gaps", f"{name}@1", "--accept")
+        assert isinstance(cluster.train(name, [(1, before)], as_served=True), list)
+
+
+@pytest.mark.full
 def test_writes_during_a_backup_and_a_restore_end_up_as_served(cluster: Cluster, backups: str) -> None:
     cluster.apply(*DEFINITIONS)
     archive(cluster)

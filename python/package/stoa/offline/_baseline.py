@@ -8,6 +8,7 @@ from dataclasses import replace
 from .._link import Link
 from ._archiver import log
 from ._files import DataFile
+from ._generations import Generations
 from ._run import READ_BYTES, READ_S
 from ._schema import GroupSpec, rows_of
 from ._state import State
@@ -87,14 +88,16 @@ class GapBaseline(Baseline):
         self._gap, self._switches = table.state.gaps[-1], table.state.switches
 
     def _prepare(self, table: Table, spec: GroupSpec, files: list[DataFile], now_us: int) -> Commit:
+        had_rows = bool(files) or Generations(self._link.connection(), spec.name).has_replaced_rows
+
         def repair(state: State) -> State:
             if not state.gaps or replace(state.gaps[-1], accepted=self._gap.accepted) != self._gap:
                 raise CommitConflict("the gap has grown, or was repaired by another archiver")
             if state.switches != self._switches:
                 raise CommitConflict("the scanned rows were replaced")
             *earlier, gap = state.gaps
-            # A feature group without rows has missed nothing by starting late.
-            repaired = [replace(gap, repaired=True, until_us=now_us)] if files or gap.cause != "late_start" else []
+            # A feature group that had no rows has missed nothing by starting late.
+            repaired = [replace(gap, repaired=True, until_us=now_us)] if had_rows or gap.cause != "late_start" else []
             kept = [replace(one, repaired=True) for one in earlier]
             return replace(state, gaps=(*kept, *repaired)).with_definition(spec.definition)
 

@@ -23,6 +23,11 @@ class Generations:
     def switched_us(self) -> int:
         return self.switches[-1]["at_us"] if self.switches else 0
 
+    @property
+    def has_replaced_rows(self) -> bool:
+        """Whether a restore, a load or a rollback may have removed rows."""
+        return any(one["cause"] in ("restore", "rollback", "replace", "history") for one in self.switches)
+
     def lacks_rows(self) -> bool:
         """Whether the current generation is offline-only or unfilled, so that a baseline would miss rows."""
         found = _native.unserved(self._connection.group(self._name))

@@ -25,7 +25,7 @@ _FIRST_BLOCK_ORDER = -(1 << 62)
 
 _CAUSES = {
     "overflow": "changes were lost before they were archived",
-    "late_start": "history was enabled when the feature group already had rows",
+    "late_start": "archiving began after the feature group had rows",
     "adopted": "the table was continued for another cluster or a recreated feature group",
     "recovered": "the feature group was recovered after its cluster had lost or dropped it",
     "moved": "the project moved to another cluster",
