@@ -45,6 +45,11 @@ REGRESSIONS = {
         "mirrors moves volumes",
         "force_promote:crm unmirror:crm revert_volumes:ranking",
     ),
+    "purge_after_a_forced_promotion_stalled_an_archiver": (
+        "erasure history mirrors moves quality restore",
+        "train:shop/carts promote:shop train:shop/carts promote:shop restore:shop/carts:0 train:shop/carts "
+        "restore:shop/carts:0 force_promote:shop purge:0",
+    ),
     "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
     "history_after_reverted_volumes": (
         "history volumes",
