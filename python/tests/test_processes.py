@@ -158,6 +158,20 @@ def test_a_fork_during_the_first_call_of_another_thread_does_not_hang(client, de
     assert result.returncode == 0 and not result.stderr, result.stderr
 
 
+IMPORT_BESIDE_THE_LOCK = """
+import importlib, stoa, threading
+thread = threading.Thread(target=importlib.import_module, args=["stoa._arrow"])
+with stoa._imports.importing:
+    thread.start()
+    thread.join(60)
+    assert not thread.is_alive(), "an import waits for the lock"
+"""
+
+
+def test_importing_a_module_does_not_wait_for_the_lock_of_first_use_imports():
+    subprocess.run([sys.executable, "-c", IMPORT_BESIDE_THE_LOCK], check=True)
+
+
 OWNER = """
 import os, signal, stoa, sys, threading
 starter = threading.Thread(target=stoa.local)

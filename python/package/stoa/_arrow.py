@@ -12,8 +12,6 @@ from . import _native
 from ._imports import prepare_conversions
 from .errors import InvalidInput
 
-prepare_conversions()
-
 _TIME = pa.timestamp("us", "UTC")
 
 
@@ -63,6 +61,7 @@ def type_of(kind: str) -> pa.DataType:
 
 
 def _arrays(columns: "_native.Buffers") -> list[pa.Array]:
+    prepare_conversions()
     rows, kinds, body, spans = columns
     whole = pa.py_buffer(body)
     buffers = iter([whole.slice(start, length) for start, length in spans])

@@ -22,7 +22,10 @@ os.register_at_fork(before=importing.acquire, after_in_parent=importing.release,
 
 @cache
 def prepare_conversions() -> None:
-    """pyarrow and pandas import more modules on their first conversion. This makes them do so under the lock."""
+    """pyarrow and pandas import more modules on their first conversion. This makes them do so under the lock.
+
+    Never call it while a module is being imported: the holder of the lock may be waiting for that module.
+    """
     with importing:
         import_module("pyarrow.compute")
         integers = import_module("pandas").Int64Dtype()
