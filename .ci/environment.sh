@@ -25,7 +25,8 @@ kafka_fault_test=test_faults.py
 
 # Selects the build of `cargo test --workspace` for all suites. It runs Clippy while it compiles.
 use_test_build() {
-  export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/with-clippy STOA_PYTHON_PROFILE=dev STOA_PROGRAM=$built/stoa-under-test
+  export RUSTC_WRAPPER=$PWD/.ci/quick-rustc RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/with-clippy
+  export STOA_PYTHON_PROFILE=dev STOA_PROGRAM=$built/stoa-under-test
   export STOA_CONTROLLER_PROGRAM=$built/stoa-controller STOA_WORKLOAD_PROGRAM=$built/examples/workload
 }
 
