@@ -176,7 +176,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     let group = group.filter(|of| state.catalog.open_projects().any(|open| open == of.group.project));
                     let group = group.map_or_else(|| consumer.group.to_string(), |known| known.group.full_name());
                     let name = &consumer.name;
-                    let remedy = if name == HISTORY_CONSUMER { "run `stoa archive`" } else { "start or remove it" };
+                    let remedy = match state.catalog.history(consumer.group) {
+                        _ if name != HISTORY_CONSUMER => "start or remove it",
+                        Some(history) if !state.records.status(history, 0).report.problem.is_empty() => {
+                            "its archiver has reported a problem; see `stoa history status`"
+                        }
+                        _ => "run `stoa archive`",
+                    };
                     return Err(format!(
                         "consumer {name} of feature group {group} has not acknowledged its changes; {remedy}"
                     ));

@@ -10,7 +10,7 @@ import pytest
 
 import stoa
 
-from .cluster import Cluster
+from .cluster import Cluster, stop
 from .documents import CUSTOMER, WIDE, N, ago, group, project, table
 from .test_older_releases import running
 from .testbed import Testbed
@@ -128,6 +128,24 @@ def test_a_restart_starts_the_purge_which_waits_for_the_archiver(cluster: Cluste
     assert markers(cluster) == set()
     assert cluster.train("shop/people", [(8, between)], wait=True) == [1]
     assert "changes were lost" not in cluster.log("archiver")
+
+
+@pytest.mark.full
+def test_an_erasure_points_to_the_problem_of_a_stalled_archiver(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table("shop/people", features=WIDE, history=True))
+    mark(cluster, "shop/people", "erased")
+    assert cluster.archive().code == 0
+    mark(cluster, "shop/people", "erased")
+    stalled = cluster.spawn("stalled", "archive", "--to", cluster.dir / "elsewhere")
+    until(lambda: f"its history is at {cluster.history}" in cluster.run("history", "status").output)
+    cluster.spawn("purge", "forget", "customer", "customer_id=7", "--yes", "--purge")
+
+    status = until(lambda: cluster.run("forget", "--status").output, lambda output: "not acknowledged" in output)
+    assert "see `stoa history status`" in status and "`stoa archive`" not in status
+    stop(stalled)
+    cluster.archiver()
+    wait_until_purged(cluster)
+    assert markers(cluster) == set()
 
 
 @pytest.mark.full

@@ -16,6 +16,7 @@ use crate::RootState;
 /// History tables that one status names, so that a page of statuses fits a frame.
 const TABLE_WAITS_MAX: usize = 20;
 const REMEDY: &str = "run `stoa forget --purge` with access to it";
+const STALLED: &str = "its archiver has reported a problem; see `stoa history status`";
 
 /// The erasures of a cluster at one time.
 #[derive(Debug)]
@@ -27,6 +28,8 @@ pub struct ErasureView<'a> {
     tables: BTreeMap<Salt, Vec<(&'a String, &'a KnownTable)>>,
     /// The tables that are in use, each with its archiver or an empty name.
     archivers: BTreeMap<String, String>,
+    /// Those of them whose archiver has a problem.
+    stalled: BTreeSet<String>,
     /// The histories without a known table.
     unlocated: Vec<HistoryStatus>,
 }
@@ -41,17 +44,20 @@ impl<'a> ErasureView<'a> {
                 all.filter(|(_, table)| record.list.scope.positions(&table.entity).is_some()).collect()
             });
         }
-        let (mut archivers, mut unlocated) = (BTreeMap::new(), Vec::new());
+        let (mut archivers, mut stalled, mut unlocated) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
         let histories = catalog.histories().take_while(|_| !tables.is_empty());
         for history in histories.filter(|of| catalog.is_primary(&of.definition.group.project)) {
             let status = state.records.status(history, now_us);
+            if status.state() == HistoryState::Stalled {
+                stalled.insert(status.report.location.clone());
+            }
             match status.state() {
                 _ if status.report.location.is_empty() => unlocated.push(status),
                 HistoryState::NoArchiver => _ = archivers.insert(status.report.location, String::new()),
                 _ => _ = archivers.insert(status.report.location, status.report.archiver),
             }
         }
-        Self { state, now_us, purges: state.purges(), tables, archivers, unlocated }
+        Self { state, now_us, purges: state.purges(), tables, archivers, stalled, unlocated }
     }
 
     /// The status of a record.
@@ -121,7 +127,10 @@ impl<'a> ErasureView<'a> {
     fn history_waits(&self, record: &ErasureRecord) -> impl Iterator<Item = Wait> {
         let unlocated = self.unlocated.iter().filter_map(|status| {
             record.list.scope.positions(&self.state.catalog.group(status.group_id)?.group.entity)?;
-            let reason = "no archiver has reported its table; run `stoa archive`";
+            let reason = match status.state() {
+                HistoryState::Stalled => STALLED,
+                _ => "no archiver has reported its table; run `stoa archive`",
+            };
             Some(Wait::new(Part::History, status.group.to_string(), reason))
         });
         let tables = self.tables.get(&record.list.salt).into_iter().flatten();
@@ -130,6 +139,7 @@ impl<'a> ErasureView<'a> {
             let when = if start_us > self.now_us { format!("at {}", timestamp(start_us)) } else { "now".to_owned() };
             let reason = match self.archivers.get(*location) {
                 _ if !table.failure.is_empty() => table.failure.clone(),
+                _ if self.stalled.contains(*location) => format!("{STALLED}, or {REMEDY}"),
                 Some(name) if name.is_empty() => format!("no archiver is running; start `stoa archive`, or {REMEDY}"),
                 Some(name) => format!("archiver {name} is due to rewrite it {when}; or {REMEDY}"),
                 None => {
