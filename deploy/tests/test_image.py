@@ -150,7 +150,7 @@ def test_a_node_gets_the_low_latency_capabilities(control_plane, kubelet):
 
 
 def test_the_debian_package_installs_and_its_service_command_starts_a_node():
-    """The image without Stoa serves as a minimal Debian system. It has no systemd."""
+    """The image without Stoa serves as a minimal Debian system. It has no systemd, so `systemctl` is a mock."""
     script = f"""
         userdel stoa && rm -r /usr/local/bin/stoa* /usr/share/doc/stoa /var/lib/stoa
         # Slim images leave out documentation.
@@ -163,7 +163,12 @@ def test_the_debian_package_installs_and_its_service_command_starts_a_node():
         until [ -e /var/lib/stoa/identity ]; do kill -0 $!; sleep 0.2; done
         kill $!
         wait $!
+        mkdir -p /run/systemd/system
+        printf '#!/bin/sh\\necho "$@" >>/tmp/calls' | install /dev/stdin /usr/bin/systemctl
+        dpkg --install /mnt/{artifact("*.deb").name}
+        test "$(cat /tmp/calls)" = daemon-reload
         dpkg --purge stoa
+        grep 'disable --now stoa' /tmp/calls
         ls /var/lib/stoa
     """
     system = buildah("from", "--quiet", f"docker-archive:{artifact('*-image-*.tar')}")
