@@ -40,7 +40,7 @@ def wrong(rows):
     "rows",
     [
         read(50, **NO_ORDER),
-        read(164, **FIRST_ORDER, sales_1m=1),
+        read(159, **FIRST_ORDER, sales_1m=1),
         read(201, **FIRST_ORDER),
         read(201, sales_1m=1),
         read(280),
@@ -66,7 +66,7 @@ def test_every_feature_is_checked(feature):
         pytest.param(read(280, count=3, total=20), "orders_1d", id="duplicate counted"),
         pytest.param(read(280, **FIRST_ORDER), "brand_orders_1d", id="order lost"),
         pytest.param(read(199), "sales_1d", id="order from the future"),
-        pytest.param(read(166, **FIRST_ORDER, sales_1m=1), "sales_1m", id="window did not move"),
+        pytest.param(read(161, **FIRST_ORDER, sales_1m=1), "sales_1m", id="window did not move"),
         pytest.param(read(350), "budget", id="load not served"),
         pytest.param(read(450, load=shop.BAD_LOAD), "budget", id="not rolled back"),
         pytest.param(read(450, **ABSENT), "budget", id="row lost"),

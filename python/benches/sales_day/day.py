@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 import stoa
-from recovery.waiting import WAIT_SECONDS_MAX, until
+from recovery.waiting import WAIT_SECONDS_MAX, poll, until
 
 from . import shop
 from .deployment import COMMAND_SECONDS_MAX, Deployment
@@ -29,6 +29,7 @@ ORDERS_PER_DIRECT_WRITE = 10
 HOUR = 3_600 * SECOND
 NEW_NODES, LOST_NODES = (4, 5, 6), (1, 4)
 LAB_READERS = 16
+WRITE_SECONDS_MAX = 30
 
 
 class Day:
@@ -55,6 +56,7 @@ class Day:
         for name, act in self.script.items():
             print(time.strftime("%T"), name, flush=True)
             act()
+            self.await_write()
             time.sleep(max(self.phase_seconds - (now() - start) / SECOND, self.phase_seconds / 10))
             self.deployment.check_processes()
             memory = self.nodes.memory()
@@ -164,6 +166,7 @@ class Day:
         for node in LOST_NODES:
             self.nodes.running[node].send_signal(signal.SIGSTOP)
         time.sleep(self.phase_seconds / 2)
+        self.await_write()
         self.nodes.kill(*LOST_NODES)
         for node in LOST_NODES:
             self.nodes.start(node)
@@ -172,7 +175,7 @@ class Day:
     def restarts(self) -> None:
         for node in sorted(self.nodes.running):
             self.nodes.wait_for("node", "can-stop", node)
-            self.nodes.kill(node, by=signal.SIGTERM)
+            self.nodes.shut_down(node)
             self.nodes.start(node)
             self.nodes.wait_for("status")
             time.sleep(self.phase_seconds / 15)
@@ -192,6 +195,11 @@ class Day:
             ranker.set_rate(self.options.reads * factor / PEAK_FACTOR / len(self.rankers))
         self.orders.rate = self.options.orders * factor / PEAK_FACTOR
         self.parcels.rate = self.orders.rate / ORDERS_PER_DIRECT_WRITE
+
+    def await_write(self) -> None:
+        """Writes that fail cannot be lost, so the final check would not notice that all of them do."""
+        before = len(self.parcels.acknowledged)
+        assert poll(lambda: len(self.parcels.acknowledged) > before, seconds=WRITE_SECONDS_MAX), "no write succeeds"
 
     def command(self, name: str, *arguments: object) -> None:
         start = now()

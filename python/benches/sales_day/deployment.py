@@ -25,6 +25,8 @@ BATCH_COMMANDS = ("archive", "backup", "forget", "load")
 # The priority of a node's read threads.
 RANKER_NICENESS = -5
 COMMAND_SECONDS_MAX = 1_800
+# As in the systemd unit.
+SHUTDOWN_SECONDS_MAX = 30
 
 
 def renice(process_group: int, niceness: int) -> None:
@@ -46,6 +48,11 @@ class Nodes(Cluster):
 
     def start(self, node: int, **overrides: Any) -> None:
         super().start(node, raft={}, log={}, http={"listen": self.http_addr(node), "tls": True}, **overrides)
+
+    def shut_down(self, node: int) -> None:
+        process = self.running.pop(node)
+        process.terminate()
+        assert process.wait(SHUTDOWN_SECONDS_MAX) == 0, f"node {node} exited with status {process.returncode}"
 
     def spawn(self, log: str, *arguments: object, env: Mapping[str, str] | None = None, **options: Any) -> Process:
         # In one session, because Linux may compare the priorities of threads only within a session.

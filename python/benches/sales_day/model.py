@@ -17,6 +17,8 @@ REPLICA_LAG_MAX = SECOND
 # Cluster time, which moves the windows, can differ this much from the machine's clock.
 CLOCK_SKEW_MAX = SECOND // 20
 WINDOW, HOP = 60 * SECOND, 5 * SECOND
+# An order is sent at `at`, with an event time this much earlier. A training set by event time would count it too soon.
+ORDER_AGE = 3 * SECOND
 ORDER = np.dtype([(name, "i8") for name in ("order_id", "at", "customer_id", "product_id", "brand_id", "amount")])
 
 
@@ -124,7 +126,7 @@ class Model:
 
     def _last_minute(self, rows: Rows, daily: Verdict) -> Verdict:
         def in_window(at: Array) -> Array:
-            expired = self.ledgers["product_sales"].count(rows.product, (at - WINDOW) // HOP * HOP)
+            expired = self.ledgers["product_sales"].count(rows.product, (at - WINDOW) // HOP * HOP + ORDER_AGE)
             return np.asarray(np.maximum(rows.values["sales_1d"] - expired, 0))
 
         # A replica takes its time from its log, so its windows lag as its rows do.

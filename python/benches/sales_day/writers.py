@@ -12,7 +12,7 @@ from confluent_kafka import Producer
 import stoa
 
 from . import shop
-from .model import ORDER, now
+from .model import ORDER, ORDER_AGE, now
 from .shop import Array, Shop
 
 TOPICS = {"by_customer": "customer_id", "by_product": "product_id"}
@@ -93,7 +93,7 @@ class Orders(Writer):
         self._producer.poll(0)
 
     def _produce(self, topic: str, order: dict[str, int]) -> None:
-        value = json.dumps({**order, "at": f"{np.datetime64(order['at'], 'us')}Z"})
+        value = json.dumps({**order, "at": f"{np.datetime64(order['at'] - ORDER_AGE, 'us')}Z"})
         self._producer.produce(topic, value, str(order[TOPICS[topic]]), on_delivery=self._delivered)
 
     def _delivered(self, error: object, _message: object) -> None:
