@@ -730,9 +730,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         if !state.map.sets.is_empty() {
             return Ok(&state.map);
         }
-        let mut message = "the cluster has not been formed yet: not all initial members are connected, or fewer than \
-             bootstrap.nodes nodes have joined"
-            .to_owned();
+        let cause = if self.options.nodes_expected == 0 {
+            "this node has not reached an existing cluster, and forms no new one because bootstrap.nodes is 0; \
+             remove that setting only to start over without data, such as before a restore"
+        } else {
+            "not all initial members are connected, or fewer than bootstrap.nodes nodes have joined"
+        };
+        let mut message = format!("the cluster has not been formed yet: {cause}");
         if let Some(trouble) = self.neighbours.trouble().or_else(|| self.udp_fault().map(|fault| fault.detail)) {
             message += &format!("; {trouble}");
         }

@@ -176,12 +176,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
                     let group = group.filter(|of| state.catalog.open_projects().any(|open| open == of.group.project));
                     let group = group.map_or_else(|| consumer.group.to_string(), |known| known.group.full_name());
                     let name = &consumer.name;
-                    let remedy = match state.catalog.history(consumer.group) {
-                        _ if name != HISTORY_CONSUMER => "start or remove it",
-                        Some(history) if !state.records.status(history, 0).report.problem.is_empty() => {
-                            "its archiver has reported a problem; see `stoa history status`"
-                        }
-                        _ => "run `stoa archive`",
+                    let remedy = if name == HISTORY_CONSUMER {
+                        // This copy of the metadata lacks the archivers' reports.
+                        "run `stoa archive`, or see `stoa history status` if it is running"
+                    } else {
+                        "start or remove it"
                     };
                     return Err(format!(
                         "consumer {name} of feature group {group} has not acknowledged its changes; {remedy}"

@@ -124,6 +124,9 @@ def test_lost_cluster(cluster, backups, next_block):
     fill(cluster, backups)
     assert cluster.forget(2).code == 0
     cluster.lose()
+    cluster.launch(bootstrap={"nodes": 0})
+    until(lambda: cluster.run("restore", backups).output, lambda output: "bootstrap.nodes is 0; remove" in output)
+    cluster.kill()
     cluster.up()
     next_block(cluster)
     cluster.reads(SCORES, {1: 10, 2: "not_found"})

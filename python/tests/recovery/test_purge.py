@@ -138,10 +138,12 @@ def test_an_erasure_points_to_the_problem_of_a_stalled_archiver(cluster: Cluster
     mark(cluster, "shop/people", "erased")
     stalled = cluster.spawn("stalled", "archive", "--to", cluster.dir / "elsewhere")
     until(lambda: f"its history is at {cluster.history}" in cluster.run("history", "status").output)
-    cluster.spawn("purge", "forget", "customer", "customer_id=7", "--yes", "--purge")
+    cluster.spawn("forget", "forget", "customer", "customer_id=7", "--yes", env={"STOA_PYTHON": "false"}).wait()
+    assert "its archiver has reported a problem; see `stoa history status`" in cluster.must("forget", "--status")
 
+    cluster.spawn("purge", "forget", "--purge")
     status = until(lambda: cluster.run("forget", "--status").output, lambda output: "not acknowledged" in output)
-    assert "see `stoa history status`" in status and "`stoa archive`" not in status
+    assert "see `stoa history status` if it is running" in status
     stop(stalled)
     cluster.archiver()
     wait_until_purged(cluster)
