@@ -50,6 +50,10 @@ REGRESSIONS = {
         "train:shop/carts promote:shop train:shop/carts promote:shop restore:shop/carts:0 train:shop/carts "
         "restore:shop/carts:0 force_promote:shop purge:0",
     ),
+    "sources_after_a_forced_promotion": (
+        "events history kafka mirrors moves",
+        "force_promote:shop produce:all force_promote:crm purchase:kafka:all",
+    ),
     "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
     "history_after_reverted_volumes": (
         "history volumes",

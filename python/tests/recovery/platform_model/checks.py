@@ -32,6 +32,7 @@ class Reader(NamedTuple):
 def check(world: World) -> None:
     """Runs after every action."""
     remedies.heal(world)
+    remedies.rewind_sources(world)
     check_reads(world)
     check_access(world)
     if "events" in world.model.themes:

@@ -198,6 +198,7 @@ def _recover(world: World, cluster: str, saved: Snapshot, intact: Collection[str
     if cluster == HOME:
         # Keys that were created after the snapshot may be gone, and a merge adds none to an existing project.
         world.issue_keys()
+    remedies.rewind_sources(world)
     for name in model.groups:
         checks.adopt_rows(world, name, outcomes[name], Invariant.SERVED)
     if "events" in model.themes:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from ..cluster import Cluster
 from ..waiting import poll
 from . import catalog
-from .model import HOME, MEMBER, other
+from .model import HOME, MEMBER, PURCHASES, STREAMED, other
 from .violation import Invariant, Violation
 from .world import World
 
@@ -53,6 +53,15 @@ def heal(world: World, reverted: str | None = None) -> None:
 
     if text := poll(attend, lambda text: not text, world.patience):
         raise Violation(Invariant.HEALTH, f"still unhealthy after the remedies {sorted(followed)}:\n{text}")
+
+
+def rewind_sources(world: World) -> None:
+    """A forced promotion stops the project's sources until they are rewound to a time before the failure."""
+    for source in (STREAMED, PURCHASES) if world.kafka else ():
+        cluster = world.owner(source)
+        code, output = cluster.run("source", "status", source)
+        if code and "a forced promotion left the checkpoints" in output:
+            world.must(cluster, "source", "rewind", source, "--to", "earliest")
 
 
 def printed(text: str, cluster: str = HOME) -> list[Remedy]:
