@@ -47,6 +47,21 @@ REFUSALS = {
     AUTOSCALED + "autoscaling: {enabled: true, prometheusUrl: 'http://p', metadata: {query: up}}}": "metadata.query:",
     AUTOSCALED + "replicas: 0, autoscaling: {enabled: true, prometheusUrl: 'http://p'}}": "ingest.replicas:",
 }
+PEAK = "config: {capacity: {schedule: [{from: '2027-01-01', until: '2027-02-01', "
+WARNINGS = {
+    "zones: [{name: x-1}, {name: x-2}, {name: x-3, nodeSelector: {disk: ssd}}]": "zone x_3 names no availability zone",
+    "zones: [{name: x-1}, {name: x-2}, {name: c, nodeSelector: {topology.kubernetes.io/zone: x-1}}]": "x_1 and c are",
+    PEAK + "min_nodes: 2, pool: shard}]}}": "the pool shard, which does not exist",
+    PEAK + "min_nodes: 9}]}}": "asks for 9 nodes, but maxNodes allows only 8",
+    "config: {memory: {max_mib: 55297}}": "max_mib is above resources.limits.memory",
+    "{serviceMonitor: {enabled: true}, config: {http: {metrics_readers: []}}}": "lacks prometheus",
+    "rbac: {clusterRole: false}": "Karpenter may stop all",
+}
+
+
+def eks_warnings(values):
+    output = run("helm", "install", "stoa", CHART, "--dry-run=client", "-f", VARIANTS["eks"], "-f-", stdin=values)
+    return re.findall("^WARNING: .*", output, re.MULTILINE)
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -76,6 +91,28 @@ def test_rendering_is_deterministic():
 def test_inconsistent_values_are_refused_by_name(values, message):
     with pytest.raises(CommandError, match=re.escape(message)):
         template(values=values)
+
+
+@pytest.mark.parametrize(("values", "message"), WARNINGS.items())
+def test_likely_mistakes_get_a_warning(values, message):
+    (warning,) = eks_warnings(values)
+    assert message in warning
+
+
+def test_corrected_values_get_no_warning():
+    values = PEAK + "min_nodes: 8, pool: shared}]}, memory: {max_mib: 55296}, http: {metrics_readers: [prometheus]}}\n"
+    values += "serviceMonitor: {enabled: true}\nrbac: {clusterRole: false}\n"
+    values += "node: {podAnnotations: {karpenter.sh/do-not-disrupt: null}}"
+    assert eks_warnings(values) == []
+    rendered = template("-f", VARIANTS["eks"], values=values)
+    assert "do-not-disrupt" not in rendered and "safe-to-evict" in rendered
+
+
+@pytest.mark.parametrize("component", ["controller", "archiver", "ingest"])
+def test_replicas_prefer_different_availability_zones(everything, component):
+    spec = everything[f"Deployment/stoa-{component}"]["spec"]
+    (rule,) = spec["template"]["spec"]["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
+    assert rule["podAffinityTerm"] == {"topologyKey": "topology.kubernetes.io/zone", "labelSelector": spec["selector"]}
 
 
 def test_the_schema_names_every_invalid_value():

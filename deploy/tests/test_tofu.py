@@ -14,6 +14,10 @@ provider "helm" {
   experiments = { manifest = var.drift }
 }
 variable "drift" { default = false }
+variable "ids" {
+  type    = list(string)
+  default = null
+}
 variable "namespace" {}
 variable "values" { default = "maxNodes: 7" }
 variable "zones" {
@@ -29,6 +33,8 @@ module "stoa" {
   clients            = ["web_shop"]
   values             = [var.values]
   wait               = false
+
+  availability_zone_ids = var.ids
 }
 output "stoa" { value = module.stoa }
 """
@@ -119,3 +125,11 @@ def test_conflicting_variables_are_refused(tofu):
         tofu("plan", "-var=values=tls: {clients: [other]}")
     with pytest.raises(CommandError, match="three different zones"):
         tofu("plan", '-var=zones=["x", "x", "z"]')
+
+
+@full
+def test_zone_ids_join_the_selectors(tofu, control_plane, namespace):
+    tofu("apply", "-auto-approve", '-var=ids=["use1-az4", "use1-az6", "use1-az1"]')
+    zone_b = control_plane.api.get(f"/apis/apps/v1/namespaces/{namespace}/statefulsets/features-shared-b")
+    selector = zone_b["spec"]["template"]["spec"]["nodeSelector"]
+    assert selector == {"topology.kubernetes.io/zone": "y", "topology.k8s.aws/zone-id": "use1-az6"}

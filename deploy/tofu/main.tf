@@ -35,8 +35,11 @@ resource "helm_release" "this" {
     image            = var.image
     tls              = { clients = var.clients }
     zones = [for index, name in local.zones : {
-      name         = name
-      nodeSelector = var.availability_zones == null ? {} : { "topology.kubernetes.io/zone" = var.availability_zones[index] }
+      name = name
+      nodeSelector = merge(
+        var.availability_zones == null ? {} : { "topology.kubernetes.io/zone" = var.availability_zones[index] },
+        var.availability_zone_ids == null ? {} : { "topology.k8s.aws/zone-id" = var.availability_zone_ids[index] },
+      )
     }]
   })])
 

@@ -32,6 +32,17 @@ variable "availability_zones" {
   }
 }
 
+variable "availability_zone_ids" {
+  description = "The AWS IDs of the same three zones, such as use1-az4. Applications can then set STOA_ZONE to an ID."
+  type        = list(string)
+  default     = null
+
+  validation {
+    condition     = var.availability_zone_ids == null ? true : length(var.availability_zone_ids) == 3 && length(toset(var.availability_zone_ids)) == 3
+    error_message = "availability_zone_ids must list three different zones."
+  }
+}
+
 variable "clients" {
   description = "Principals that get a client certificate, in addition to admin."
   type        = list(string)

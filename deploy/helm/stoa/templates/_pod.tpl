@@ -37,7 +37,12 @@ labels, image, security settings, logging and the extension points under .Values
 {{- $values := get $root.Values (last .) -}}
 metadata:
   labels: {{ merge (include "stoa.labels" . | fromYaml) ($values.podLabels | default dict) | toJson }}
-  {{- with $values.podAnnotations }}
+  {{- /* Helm removes a null only if it overrides a default, and not one that overrides another values file. */}}
+  {{- $annotations := dict }}
+  {{- range $key, $value := $values.podAnnotations }}
+    {{- if kindIs "string" $value }}{{ $_ := set $annotations $key $value }}{{ end }}
+  {{- end }}
+  {{- with $annotations }}
   annotations: {{ toJson . }}
   {{- end }}
 spec:
@@ -50,6 +55,15 @@ spec:
     {{- range . }}
     - name: {{ quote . }}
     {{- end }}
+  {{- end }}
+  {{- if hasKey $values "replicas" }}
+  affinity:
+    podAntiAffinity:
+      preferredDuringSchedulingIgnoredDuringExecution:
+        - weight: 100
+          podAffinityTerm:
+            topologyKey: topology.kubernetes.io/zone
+            labelSelector: {matchLabels: {{ include "stoa.labels" . | fromYaml | toJson }}}
   {{- end }}
   {{- range $key, $value := pick $values "nodeSelector" "tolerations" "priorityClassName" }}
   {{- if $value }}
