@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use stoa_env::Transport;
+use stoa_env::{TaskGroup, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::added_operations::{AddedKind, AnyKind, ChangeGeneration, HoldGroups, ListGenerations};
 use stoa_protocol::backup::CatalogEntry;
@@ -205,17 +205,16 @@ impl<T: Transport> Client<T> {
                 Ok(_) => break,
             }
         }
-        let renew = async {
+        // In a task of its own, because `work` may block its thread for longer than the lease lasts.
+        let (renewal, client, held) = (TaskGroup::new(), self.clone(), hold.clone());
+        renewal.spawn("lease renewal", async move {
             loop {
                 stoa_env::sleep(HOLD / 6).await;
-                _ = self.ask_added::<HoldGroups>("lease renewal", &hold, HOLD).await;
+                _ = client.ask_added::<HoldGroups>("lease renewal", &held, HOLD).await;
             }
-        };
-        let result = tokio::select! {
-            biased;
-            result = work => result,
-            never = renew => never,
-        };
+        });
+        let result = work.await;
+        drop(renewal);
         hold.groups.clear();
         _ = self.ask_added::<HoldGroups>("lease release", &hold, HOLD).await;
         Ok(result)

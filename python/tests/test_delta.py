@@ -23,7 +23,7 @@ from stoa.errors import BadRows, InvalidInput
 from stoa.offline._labels import open_labels
 from stoa.offline._offline_table import holding
 from stoa.offline._storage import Storage
-from support import variables
+from support import eventually, variables
 
 ROOT = Path(__file__).parents[2]
 NOW = datetime.now(timezone.utc)
@@ -456,8 +456,28 @@ def test_changes_wait_for_a_running_load_of_changes(client, define, online):
                     waiting.kill()
             assert not group.loads()
             table.delete("id = 2")
+        assert not [one.result().stderr for one in runs if one.result().returncode]
         assert sorted(json.loads(one.result().stdout)["rows_read"] for one in runs) == [0, 1]
     assert trained(view, 1, 2) == [1, None]
+
+
+@full
+def test_changes_keep_their_lease_while_the_log_is_read_slowly(client, define, here):
+    group, _ = define(X)
+    put(id=[1, 2], x=[1, 2])
+    python = here / "slow-python"
+    python.write_text(f'#!/bin/sh\ntouch started\nuntil [ -e go ]; do sleep 0.1; done\nexec "{sys.executable}" "$@"\n')
+    python.chmod(0o755)
+    load, env = [PROGRAM, "load", group.name, "t", "--changes"], variables(client)
+    with subprocess.Popen(load, env=env | {"STOA_PYTHON": str(python)}) as slow:
+        eventually((here / "started").exists)
+        with subprocess.Popen(load, env=env | {"STOA_PYTHON": sys.executable}, stderr=subprocess.PIPE) as second:
+            # It prints this only after it has waited for longer than a lease lasts.
+            note = second.stderr.readline()
+            (here / "go").touch()
+            second.communicate()
+    assert b"waiting for another load" in note
+    assert (slow.returncode, second.returncode, stored(group)) == (0, 0, {1: 1, 2: 2})
 
 
 @full
