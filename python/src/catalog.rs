@@ -25,7 +25,7 @@ const PARSER_STACK_BYTES: usize = 8 << 20;
 pub struct Catalog(Py<Connection>);
 
 #[derive(FromPyObject)]
-#[pyo3(from_item_all)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
 struct Request {
     inputs: Vec<Source>,
     delete: bool,
@@ -35,6 +35,7 @@ struct Request {
 }
 
 #[derive(FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 enum Source {
     /// A name for messages, and YAML.
     Text(String, String),

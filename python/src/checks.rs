@@ -4,7 +4,7 @@ use pyo3::prelude::*;
 use stoa_protocol::checks::{CheckResult, CheckResults};
 
 #[derive(FromPyObject, IntoPyObject)]
-#[pyo3(from_item_all)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
 pub struct Checked {
     name: String,
     checked: u64,

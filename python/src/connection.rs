@@ -33,6 +33,7 @@ pub struct Connection {
 }
 
 #[derive(FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct Settings {
     seeds: Vec<String>,
     certs: PathBuf,
@@ -44,6 +45,7 @@ struct Settings {
 }
 
 #[derive(FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 enum Start {
     Named(String),
     Position(Vec<u8>),

@@ -16,6 +16,7 @@ use crate::error::invalid;
 use crate::on_demand::OnDemandDefinition;
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct GroupDefinition {
     id: u64,
     name: String,
@@ -36,6 +37,7 @@ pub struct GroupDefinition {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct AggregateDefinition {
     position: u16,
     function: &'static str,
@@ -52,6 +54,7 @@ struct AggregateDefinition {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct FeatureDefinition {
     name: String,
     #[pyo3(item("type"))]
@@ -63,6 +66,7 @@ struct FeatureDefinition {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct ViewDefinition {
     id: u64,
     name: String,
@@ -73,6 +77,7 @@ pub struct ViewDefinition {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct ColumnDefinition {
     name: String,
     group: u64,

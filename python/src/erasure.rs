@@ -27,7 +27,7 @@ pub struct Erasure {
 
 /// The fields of [`Request`] that are set.
 #[derive(FromPyObject)]
-#[pyo3(from_item_all)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
 struct Options {
     include: Vec<String>,
     exclude: Vec<String>,
@@ -123,6 +123,7 @@ impl Erasure {
 
 /// The timeout in seconds, and a function that erases the pending history tables.
 #[derive(FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct PurgeOptions<'py>(u32, Bound<'py, PyAny>);
 
 impl PurgeOptions<'_> {

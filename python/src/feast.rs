@@ -35,6 +35,7 @@ const OUTSIDE_MAX_AGE: u8 = 4;
 
 /// The features of one feature view.
 #[derive(FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Selection {
     /// For each feature: its column in the answer, and the member of `Value` that Feast expects. Without a member, the vector
     /// gets no values, and the caller adds them. All columns are of one group.

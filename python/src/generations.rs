@@ -10,6 +10,7 @@ use crate::connection::decode;
 
 /// The default is for clusters before version 15.
 #[derive(Default, IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Generations {
     current: Option<u64>,
     staged: Option<Staged>,
@@ -20,6 +21,7 @@ pub struct Generations {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct Staged {
     id: u64,
     cause: &'static str,
@@ -28,6 +30,7 @@ struct Staged {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct Switch {
     from: u64,
     to: u64,
@@ -39,6 +42,7 @@ struct Switch {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct Origin {
     cluster: String,
     group: u64,

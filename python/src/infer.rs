@@ -10,7 +10,7 @@ use crate::load::Options;
 
 /// The options of `stoa infer`.
 #[derive(FromPyObject)]
-#[pyo3(from_item_all)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
 pub struct Given {
     name: Option<String>,
     project: Option<String>,

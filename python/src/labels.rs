@@ -15,6 +15,7 @@ use crate::load::Options;
 
 /// The name of a view, and the keys, the time and the inputs that its labels must have.
 #[derive(FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Wanted(String, Vec<[String; 2]>, Option<String>, Vec<[String; 2]>);
 
 /// The fields of a `LabelColumn`.

@@ -14,6 +14,7 @@ mod engine;
 mod erasure;
 mod error;
 mod feast;
+mod fork_safe;
 mod frame;
 mod generations;
 mod group;
@@ -42,16 +43,11 @@ mod view;
 
 #[pyo3::pymodule]
 mod _native {
-    use numpy::IntoPyArray;
     use pyo3::prelude::*;
 
-    /// The first array initializes the `numpy` crate under a lock, and releases the GIL meanwhile. If another thread
-    /// forked then, the child would wait for that lock forever.
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        module.py().import("numpy")?;
-        Vec::<u8>::new().into_pyarray(module.py());
-        Ok(())
+        crate::fork_safe::initialize(module)
     }
 
     #[pymodule_export]

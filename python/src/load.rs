@@ -28,7 +28,7 @@ const ROWS_PER_BATCH: usize = 1_000;
 
 /// The options of `Group.write` that are set.
 #[derive(FromPyObject)]
-#[pyo3(from_item_all)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
 pub struct Options {
     #[pyo3(default)]
     name: Option<String>,
@@ -70,6 +70,7 @@ pub struct Options {
 
 /// The fields of `WriteReport`.
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Report {
     rows_read: u64,
     rows_written: u64,
@@ -92,6 +93,7 @@ pub struct Report {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct ReplacedRows {
     rows_before: u64,
     rows_after: u64,
@@ -104,6 +106,7 @@ impl From<Replaced> for ReplacedRows {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Memory {
     node: u64,
     needed_bytes: u64,

@@ -24,6 +24,7 @@ type Measured = (u64, (u64, u64, u64), u32, Vec<u64>);
 
 /// The fields of `Part` that a job needs.
 #[derive(FromPyObject, IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Counts {
     rows_read: u64,
     rows_bad: u64,
@@ -136,6 +137,7 @@ impl LoadJob {
 
 /// The fields of `WriteReport` that are not sums over the parts.
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Finished {
     memory: Option<Memory>,
     rows_history_only: u64,

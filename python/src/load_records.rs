@@ -52,6 +52,7 @@ impl RunningLoad {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Listed {
     id: String,
     principal: String,

@@ -15,7 +15,7 @@ use crate::values::value;
 
 /// The on-demand features of a view. Saved training sets keep it as JSON.
 #[derive(FromPyObject)]
-#[pyo3(from_item_all)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
 pub struct OnDemandDefinition {
     /// Names and types.
     inputs: Vec<[String; 2]>,
@@ -43,6 +43,7 @@ impl<'py> IntoPyObject<'py> for OnDemandDefinition {
 }
 
 #[derive(IntoPyObject, FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct FeatureDefinition {
     #[pyo3(item)]
     name: String,
@@ -107,6 +108,7 @@ fn input_value(ty: FeatureType, given: &Bound<'_, PyAny>) -> Option<Value> {
 
 /// A stored feature or key: its name, its type, the length of each value as an i32 (-1 for null), and the values.
 #[derive(FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct StoredColumn(String, String, PyBackedBytes, PyBackedBytes);
 
 impl StoredColumn {

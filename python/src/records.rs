@@ -13,6 +13,7 @@ use crate::error::invalid;
 pub const RECORD_DEADLINE: Duration = Duration::from_secs(15);
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct History {
     group: String,
     group_id: u64,
@@ -51,7 +52,7 @@ impl From<HistoryStatus> for History {
 }
 
 #[derive(FromPyObject)]
-#[pyo3(from_item_all)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
 pub struct Report {
     location: String,
     archiver: String,
@@ -68,7 +69,7 @@ impl From<Report> for HistoryReport {
 }
 
 #[derive(FromPyObject)]
-#[pyo3(from_item_all)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
 pub struct NewSet {
     name: String,
     view: String,
@@ -88,6 +89,7 @@ impl TryFrom<NewSet> for TrainingSet {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct SavedSet {
     name: String,
     view: String,
@@ -105,6 +107,7 @@ impl From<TrainingSet> for SavedSet {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 pub struct Export {
     view: String,
     path: String,

@@ -72,6 +72,7 @@ pub struct Changes {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 enum Item<'py> {
     /// Partition, index, time and rows.
     Batch(u64, u64, i64, NamedBuffers<'py>),

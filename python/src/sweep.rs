@@ -26,6 +26,7 @@ pub struct Sweep {
 }
 
 #[derive(IntoPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive")]
 struct Table {
     location: String,
     archiver: Option<String>,

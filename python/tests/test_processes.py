@@ -4,6 +4,7 @@ import asyncio
 import gc
 import multiprocessing
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -100,6 +101,44 @@ def test_children_use_the_views_of_a_busy_parent(client: stoa.Client, doubles: s
         finally:
             done.set()
         busy.result()
+
+
+FORK_INSIDE_THE_EXTENSION = """
+import ctypes, faulthandler, os, stoa, sys, threading
+group, row = stoa.local(sys.argv[1]).group(sys.argv[2]), {"id": [1], "x": [1]}
+entered, sleep_with_gil = threading.Event(), ctypes.PyDLL(None).usleep
+
+def before_call(frame, event, function):
+    if event == "c_call" and (frame.f_code.co_name, function.__name__) == ("write_batch", "write"):
+        # The main thread preempts this one exactly when the extension first releases the GIL.
+        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+        sys.setswitchinterval(60)
+        entered.set()
+        sleep_with_gil(200_000)
+
+os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
+threading.setprofile(before_call)
+threading.Thread(target=group.write, args=[row]).start()
+assert entered.wait(60)
+sleep_with_gil(500_000)
+if os.fork() == 0:
+    faulthandler.dump_traceback_later(30, exit=True)
+    group.write(row)
+    os._exit(0)
+assert os.wait()[1] == 0, "the child hung or failed"
+"""
+
+
+@pytest.mark.full
+def test_a_fork_while_the_extension_converts_its_first_arguments_does_not_hang(client, define):
+    group, _ = define({"x": "Int64"})
+    subprocess.run([sys.executable, "-c", FORK_INSIDE_THE_EXTENSION, client.directory, group.name], check=True)
+
+
+def test_derived_conversions_are_fork_safe():
+    source = "".join(path.read_text() for path in (Path(__file__).parents[1] / "src").glob("*.rs"))
+    attributes = re.findall(r"#\[derive\(.*PyObject.*\n(.*)", source)
+    assert attributes and [line for line in attributes if "fork_safe::derive" not in line] == []
 
 
 FORK_DURING_FIRST_USE = """
