@@ -168,7 +168,7 @@ def test_the_debian_package_installs_and_its_service_command_starts_a_node():
         dpkg --install /mnt/{artifact("*.deb").name}
         test "$(cat /tmp/calls)" = daemon-reload
         dpkg --purge stoa
-        grep 'disable --now stoa' /tmp/calls
+        grep 'stop stoa' /tmp/calls
         ls /var/lib/stoa
     """
     system = buildah("from", "--quiet", f"docker-archive:{artifact('*-image-*.tar')}")
