@@ -45,8 +45,7 @@ def test_packed_batches_are_streamed_in_order_after_a_crash(testbed: Testbed) ->
     with ThreadPoolExecutor(WRITERS) as pool:
         list(pool.map(write, range(WRITERS)))
     batches, entries = (counter(cluster, f"write_{name}_proposed") for name in ("batches", "entries"))
-    # How many share an entry depends on the speed of the writers and the disk.
-    assert batches >= WRITERS * WRITES and 0 < entries <= batches - WRITERS
+    assert batches >= WRITERS * WRITES and 0 < entries <= batches / 2
 
     cluster.kill()
     cluster.up()
