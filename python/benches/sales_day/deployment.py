@@ -12,6 +12,7 @@ import pytest
 
 from recovery.cluster import Cluster, Process, stop
 from recovery.kafka import Kafka
+from recovery.waiting import until
 from s3 import S3
 
 from .rankers import Ranker
@@ -73,7 +74,11 @@ class Nodes(Cluster):
 
     def memory(self) -> dict[int, dict[str, int]]:
         """By node, its row count and the bytes of its process (`own`), `rows` and `log`."""
-        nodes = json.loads(self.until_ok("status", "--memory", "--json"))["nodes"]
+        # A node that has just joined may be listed before it reports its memory.
+        nodes = until(
+            lambda: json.loads(self.until_ok("status", "--memory", "--json"))["nodes"],
+            lambda nodes: all("process" in node for node in nodes),
+        )
         return {node["node"]: node["process"] | {"row_count": node["memory"]["all"]["rows"]} for node in nodes}
 
 
