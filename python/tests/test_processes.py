@@ -197,6 +197,28 @@ def test_a_fork_during_the_first_call_of_another_thread_does_not_hang(client, de
     assert result.returncode == 0 and not result.stderr, result.stderr
 
 
+FORK_AFTER_A_CONVERSION = """
+import faulthandler, os, stoa, sys
+view = stoa.local(sys.argv[1]).view(sys.argv[2])
+
+def convert():
+    answer = view.get([1] * 1000, timeout=30)
+    return answer.to_polars()["x"].to_list(), answer.to_pandas()["x"].tolist()
+
+expected = convert()
+if os.fork() == 0:
+    faulthandler.dump_traceback_later(60, exit=True)
+    os._exit(convert() != expected)
+assert os.wait()[1] == 0, "the child hung or failed"
+"""
+
+
+def test_a_child_converts_to_frames_after_its_parent_has(client, define):
+    group, view = define({"x": "Int64", "text": "String", "tags": "Array<String>"})
+    group.write({"id": [1], "x": [1], "text": ["a"], "tags": [["b"]]})
+    subprocess.run([sys.executable, "-c", FORK_AFTER_A_CONVERSION, client.directory, view.name], check=True)
+
+
 IMPORT_BESIDE_THE_LOCK = """
 import importlib, stoa, threading
 thread = threading.Thread(target=importlib.import_module, args=["stoa._arrow"])

@@ -82,10 +82,7 @@ class Answer:
 
     def to_polars(self, *, details: bool = False) -> pl.DataFrame:
         """Returns a polars DataFrame. Requires the polars package."""
-        with importing:
-            import polars as pl
-
-        return pl.DataFrame(self.to_arrow(details=details))
+        return polars_of(self.to_arrow(details=details))
 
     def to_dict(self, *, details: bool = False) -> dict[str, list[Any]]:
         """Returns one list per feature, with None for missing values."""
@@ -177,6 +174,14 @@ class Answer:
             return [places[name] for name in names]
         except KeyError as name:
             raise InvalidInput(f"{self._name} has no feature {name}; available: {', '.join(places)}") from None
+
+
+def polars_of(table: pa.Table) -> pl.DataFrame:
+    """Converts by column. For a whole table, polars uses its thread pool, which hangs in a forked child."""
+    with importing:
+        import polars as pl
+
+    return pl.DataFrame(list(map(pl.Series, table.column_names, table.columns)))
 
 
 def pandas_of(table: pa.Table) -> pd.DataFrame:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pandas as pd
 import pyarrow as pa
 
-from .._answer import pandas_of
+from .._answer import pandas_of, polars_of
 from .._progress import Progress
 from ._export import write_parquet
 from ._state import HistoryGap
@@ -78,9 +78,7 @@ class HistoryRows:
 
     def to_polars(self) -> pl.DataFrame:
         """Returns a polars DataFrame. Requires the polars package."""
-        import polars as pl
-
-        return pl.DataFrame(self.to_arrow())
+        return polars_of(self.to_arrow())
 
     def to_parquet(self, path: str | os.PathLike[str], *, progress: Progress = True) -> None:
         """Writes or replaces one Parquet file, local or `s3://BUCKET/KEY`, atomically and in bounded memory.
