@@ -32,6 +32,7 @@ REFUSALS = {
     "config: {capacity: {max_nodes: 3}}": "config.capacity.max_nodes: the chart manages this key; use maxNodes",
     "config: {capacity: {keys_per_s: 1, keys_per_core_per_s: 1}}": "config.capacity: set either",
     "node: {extraEnv: [{name: POD_IP}]}": "node.extraEnv: the name POD_IP",
+    "clusterId: abc": "clusterId",
     "backup: {enabled: true}": "backup.destination:",
     "archiver: {enabled: true, destination: /ab, extraVolumeMounts: [{name: a, mountPath: /a}]}": "archiver.dest",
     "ingress: {enabled: true}": "ingress.host:",

@@ -1,4 +1,4 @@
-"""The backup job, the archiver, a Kafka worker and the application in the notes run from their rendered specs.
+"""The chart's optional components and the application in the notes run from their rendered specs.
 
 Besides STOA_PROGRAM and STOA_CONTROLLER_PROGRAM, this needs STOA_INGEST_PROGRAM, a STOA_PYTHON that has
 the package and its `offline` extra, and an earlier `deploy/kafka.sh fetch`.
@@ -98,26 +98,94 @@ def test_an_application_reads_as_the_notes_describe(control_plane, kubelet, rele
     assert output.count("12.34") == 3, output
 
 
-def test_the_backup_job_writes_an_encrypted_backup(control_plane, release, tmp_path):
-    key = tmp_path / "key"
+@pytest.fixture(scope="module")
+def backups(control_plane, release, tmp_path_factory):
+    key = tmp_path_factory.mktemp("backups") / "key"
     key.write_text("0123456789abcdef" * 4)
     release.kubectl("create", "secret", "generic", "backup-key", f"--from-file={key}")
     values, directory = create_destination(control_plane, release, "backups")
     enable(release, "backup", keySecret="backup-key", **values)
-    release.kubectl("create", "job", "now", "--from=cronjob/stoa-backup")
-    release.kubectl("wait", "job/now", "--for=condition=Complete", "--timeout=4m")
+    return values, directory, key
+
+
+@pytest.fixture(scope="module")
+def history(control_plane, release):
+    values, directory = create_destination(control_plane, release, "history")
+    enable(release, "archiver", extraArgs=["--interval=1"], **values)
+    return directory
+
+
+def back_up(release, job):
+    release.kubectl("create", "job", job, "--from=cronjob/stoa-backup")
+    release.kubectl("wait", f"job/{job}", "--for=condition=Complete", "--timeout=4m")
+
+
+def wait_until_archived(history, price):
+    read = "import sys, pyarrow.parquet as p; print(*map(p.read_table, sys.argv[1:]))"
+    python, files = program("STOA_PYTHON"), "shop/prices_v1/_month=*/*.parquet"
+    wait_for("archived rows", lambda: price in run(python, "-c", read, *history.glob(files)))
+
+
+def test_the_backup_job_writes_an_encrypted_backup(release, backups):
+    _, directory, key = backups
+    back_up(release, "now")
     verify = (program("STOA_PROGRAM"), "backup", "verify", directory)
     run(*verify, "--key-file", key)
     with pytest.raises(CommandError, match="encrypted"):
         run(*verify)
 
 
-def test_the_archiver_writes_a_table(control_plane, release):
-    values, directory = create_destination(control_plane, release, "history")
-    enable(release, "archiver", extraArgs=["--interval=1"], **values)
-    table = wait_for("archived rows", lambda: next(directory.glob("shop/prices_v1/_month=*/*.parquet"), None))
-    read = "import sys, pyarrow.parquet as p; print(p.read_table(sys.argv[1]))"
-    assert "12.34" in run(program("STOA_PYTHON"), "-c", read, table)
+def test_the_archiver_writes_a_table(history):
+    wait_until_archived(history, "12.34")
+
+
+def follow_manual(release, heading):
+    section = (REPOSITORY / "docs/operations/kubernetes.md").read_text().split(f"## {heading}\n")[1]
+    commands = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
+    run("sh", "-ec", commands.replace("kubectl ", f"kubectl --namespace={release.namespace} "))
+
+
+def restore_and_continue(release, backups, history, price):
+    volumes = dict(backups[0])
+    destination = volumes.pop("destination")
+    enable(release, "toolbox", **volumes)
+    release.kubectl("rollout", "status", "deploy/stoa-toolbox", "--timeout=4m")
+    [toolbox] = release.pods("toolbox").values()
+    with pytest.raises(CommandError, match="shop"):
+        release.stoa("get", "shop/offer@1", "product_id=1")
+    toolbox.execute("stoa", "restore", destination)
+    assert "12.34" in toolbox.execute("stoa", "get", "shop/offer@1", "product_id=1")
+
+    toolbox.execute("sh", "-c", f"printf 'product_id,price,stock\\n3,{price},1\\n' >prices.csv")
+    toolbox.execute("stoa", "load", "shop/prices@1", "prices.csv")
+    wait_until_archived(history, price)
+    back_up(release, f"after-{price}")
+    assert release.get("configmaps", "stoa-state")["data"]["bootstrap-nodes"] == "0"
+
+
+def test_backups_and_history_continue_after_all_volumes_are_lost(release, backups, history):
+    install(release.namespace, "--reuse-values", "--set=minNodes=2,maxNodes=2")
+    wait_for("more nodes than a bootstrap needs", lambda: release.is_settled(6))
+    wait_until_archived(history, "12.34")
+    back_up(release, "before-volume-loss")
+    release.kubectl("delete", "pvc,pods", "--selector=app.kubernetes.io/component=node")
+    wait_for("the remedy", lambda: "set bootstrap-nodes to 3" in release.status()["message"])
+    follow_manual(release, "Lost cluster")
+    restore_and_continue(release, backups, history, "43.21")
+
+
+def test_backups_and_history_continue_after_the_whole_installation_is_lost(release, backups, history):
+    _, directory, key = backups
+    wait_until_archived(history, "12.34")
+    back_up(release, "before-total-loss")
+    values = json.loads(release.helm("get", "values", "stoa", "--output=json"))
+    release.helm("uninstall", "stoa", "--cascade=foreground", "--wait")
+    follow_manual(release, "Stop, start and uninstall")
+
+    listed = json.loads(run(program("STOA_PROGRAM"), "backup", "list", directory, "--key-file", key, "--json"))
+    install(release.namespace, values=json.dumps(values | {"clusterId": listed["backups"][-1]["cluster"]}))
+    wait_for("the cluster", lambda: release.is_settled(3 * values.get("minNodes", 1)))
+    restore_and_continue(release, backups, history, "87.65")
 
 
 def test_a_kafka_worker_writes_records(release, broker):

@@ -14,6 +14,8 @@ pub struct Settings {
     pub name: String,
     /// The Helm release.
     pub instance: String,
+    /// The ID for a new cluster. Without it, one is generated.
+    pub cluster_id: Option<String>,
     /// Stops everything except certificate renewal.
     pub paused: bool,
     pub seeds: Vec<String>,

@@ -10,6 +10,9 @@ image:
 # The highest cluster version that the image supports. The cluster reaches it when the upgrade is finalized.
 clusterVersion: 21
 
+# The ID of a lost cluster that this installation replaces, as 32 hexadecimal digits. Default: a new ID.
+clusterId: ""
+
 # Prefix of all object names. Default: the release name, followed by "-stoa" unless it contains that word.
 # Fixed after installation.
 fullnameOverride: ""
@@ -77,8 +80,8 @@ node:
   extraVolumes: []
   extraVolumeMounts: []
 
-# `controller`, `backup`, `archiver`, `ingest` and `join` also accept nodeSelector, tolerations, and the keys of `node`
-# from priorityClassName on.
+# `controller`, `backup`, `archiver`, `ingest`, `join` and `toolbox` also accept nodeSelector, tolerations, and the keys
+# of `node` from priorityClassName on.
 controller:
   # A paused controller only renews certificates. The nodes keep serving.
   paused: false
@@ -194,6 +197,13 @@ backup:
   resources:
     requests: {cpu: 500m, memory: 512Mi}
     limits: {memory: 2Gi}
+
+# An idle pod with the CLI, the Python package, the administrator's certificate and the backup key, for `kubectl exec`.
+toolbox:
+  enabled: false
+  resources:
+    requests: {cpu: 20m, memory: 256Mi}
+    limits: {memory: 4Gi}
 
 # Copies feature groups with `history` to Delta Lake tables.
 archiver:

@@ -13,6 +13,7 @@ from .network import GATEWAY, PodNetwork
 from .references import MissingError, References, expand
 from .runtime import Mount
 from .sandbox import SCRATCH
+from .tools import WAIT_SECONDS_MAX
 from .volumes import Volumes
 
 STEP_SECONDS = 0.2
@@ -57,6 +58,15 @@ class Pod:
                     container.process.wait()
             self.network.close()
             shutil.rmtree(self._root)
+
+    def execute(self, *command: str) -> str:
+        """Stands in for `kubectl exec`: runs a command with the first container's settings, and returns its output."""
+        start = self.log.stat().st_size
+        literal = [word.replace("$", "$$") for word in command]
+        code = self._launch(self.containers[0].spec | {"command": literal, "args": []}).wait(WAIT_SECONDS_MAX)
+        output = self.log.read_bytes()[start:].decode()
+        assert code == 0, f"{command} exited with status {code}:\n{output}"
+        return output
 
     def halt(self) -> None:
         """Kills the processes without telling the API server."""

@@ -20,9 +20,19 @@ pub fn create(world: &World, supported: u32) -> Decision {
         }
         Err(_) => {
             let state = State { version_pin: supported, ..State::default() };
-            Decision::act("ClusterCreated", format!("Generating a cluster ID in {name}"), Action::CreateCluster(state))
+            let (verb, action) = match world.settings.cluster_id.clone() {
+                Some(cluster_id) => ("Saving the configured", Action::Save(State { cluster_id, ..state })),
+                None => ("Generating a", Action::CreateCluster(state)),
+            };
+            Decision::act("ClusterCreated", format!("{verb} cluster ID in {name}"), action)
         }
     }
+}
+
+pub fn check_id(world: &World) -> Option<Decision> {
+    let (configured, actual) = (world.settings.cluster_id.as_ref()?, &world.state.cluster_id);
+    let message = format!("clusterId is {configured}, but this cluster was created with {actual} and keeps that ID");
+    (!configured.eq_ignore_ascii_case(actual)).then(|| Decision::warn("ClusterIdMismatch", message))
 }
 
 pub fn form(world: &World) -> Option<Decision> {
@@ -77,6 +87,14 @@ pub fn pin_version(world: &World, supported: u32) -> Option<Decision> {
 pub fn report(world: &World) -> Option<Decision> {
     let pod = pod_problem(world, |_, _| false);
     let (reason, message) = match &world.cluster {
+        Err(why) if why.contains("bootstrap.nodes is 0") => {
+            let state = world.settings.object("state");
+            let message = format!(
+                "{why}. If all volumes are lost, set bootstrap-nodes to 3 in the ConfigMap {state}, delete the node \
+                 pods, and restore a backup"
+            );
+            ("ClusterUnreachable", pod.map_or(message.clone(), |pod| format!("{message}; {pod}")))
+        }
         Err(why) => ("ClusterUnreachable", pod.map_or(why.clone(), |pod| format!("{why}; {pod}"))),
         Ok(_) => ("ClusterUnhealthy", pod.or_else(|| node_problem(world))?),
     };

@@ -94,6 +94,7 @@ pub fn cluster(world: &World) -> Vec<Decision> {
         decisions.extend(rollout::plan(world));
     }
     decisions.extend(lifecycle::report(world));
+    decisions.extend(lifecycle::check_id(world));
     decisions.extend(diagnosis::stalled_drain(world));
     decisions.extend(diagnosis::stranded_pod(world));
     decisions.extend(diagnosis::shared_failure_domain(world));

@@ -39,6 +39,7 @@ backup:
   keySecret: backup-key
   deadlineSeconds: 2000000
   extraEnvFrom: [{secretRef: {name: s3}}]
+toolbox: {enabled: true, extraEnvFrom: [{secretRef: {name: s3}}]}
 archiver:
   enabled: true
   destination: s3://features/history

@@ -33,6 +33,9 @@ spec:
 {{- end -}}
 name: {{ quote $name }}
 instance: {{ quote .Release.Name }}
+{{- with .Values.clusterId }}
+clusterId: {{ lower . | quote }}
+{{- end }}
 paused: {{ .Values.controller.paused }}
 seeds: {{ include "stoa.seeds" . | splitList "," | toJson }}
 upgrade: {{ toJson .Values.upgrade }}

@@ -1,4 +1,4 @@
-{{- range $component, $values := pick .Values "node" "controller" "backup" "archiver" "ingest" "join" }}
+{{- range $component, $values := pick .Values "node" "controller" "backup" "archiver" "ingest" "join" "toolbox" }}
 {{- if dig "enabled" true $values }}
 ---
 apiVersion: v1

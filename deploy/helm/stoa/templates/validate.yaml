@@ -90,8 +90,8 @@
 {{- end -}}
 
 {{- define "stoa.validateComponents" -}}
-{{- range $component, $values := pick .Values "controller" "backup" "archiver" "ingest" -}}
-  {{- include "stoa.validateResources" (list (print $component ".") .resources) -}}
+{{- range $component, $values := pick .Values "controller" "backup" "archiver" "ingest" "toolbox" -}}
+  {{- include "stoa.validateResources" (list (print $component ".") (.resources | default dict)) -}}
 {{- end -}}
 {{- range $component, $values := pick .Values "backup" "archiver" -}}
   {{- $durable := hasPrefix "s3://" .destination -}}

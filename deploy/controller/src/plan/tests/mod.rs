@@ -335,6 +335,15 @@ fn zones_that_share_a_failure_domain_are_reported_at_the_chosen_level() {
 }
 
 #[test]
+fn a_configured_id_applies_only_to_a_new_cluster() {
+    let mut model = Model::install("v1", 1);
+    model.world.settings.cluster_id = Some(model.world.state.cluster_id.clone());
+    assert_eq!(warnings(&model), NONE);
+    model.world.settings.cluster_id = Some("18".into());
+    assert_eq!(warnings(&model), ["ClusterIdMismatch"]);
+}
+
+#[test]
 fn blocked_udp_is_reported_before_its_symptoms() {
     let mut model = Model::install("v1", 1);
     let text = "node 2 (10.0.0.2:7001) answers on TCP but not on UDP";
