@@ -341,6 +341,12 @@ fn a_configured_id_applies_only_to_a_new_cluster() {
     assert_eq!(warnings(&model), NONE);
     model.world.settings.cluster_id = Some("18".into());
     assert_eq!(warnings(&model), ["ClusterIdMismatch"]);
+
+    model.world.state = State::default();
+    model.world.cluster = Err("down".into());
+    model.world.sets.iter_mut().for_each(|set| set.pods.clear());
+    let state = State { cluster_id: "18".into(), version_pin: 11, ..State::default() };
+    assert_eq!(super::cluster(&model.world)[0].effect, super::Effect::Act(super::Action::Save(state)));
 }
 
 #[test]
