@@ -121,9 +121,15 @@ def back_up(release, job):
 
 
 def wait_until_archived(history, price):
-    read = "import sys, pyarrow.parquet as p; print(*map(p.read_table, sys.argv[1:]))"
-    python, files = program("STOA_PYTHON"), "shop/prices_v1/_month=*/*.parquet"
-    wait_for("archived rows", lambda: price in run(python, "-c", read, *history.glob(files)))
+    # Only committed files, because the archiver deletes those of a baseline that it abandons.
+    read = """
+import deltalake, pyarrow.parquet, sys
+for uri in deltalake.DeltaTable(sys.argv[1]).file_uris():
+    print(pyarrow.parquet.read_table(uri)["price"])
+"""
+    table = history / "shop/prices_v1"
+    wait_for("the table", lambda: any(table.glob("_delta_log/*.json")))
+    wait_for("archived rows", lambda: price in run(program("STOA_PYTHON"), "-c", read, table))
 
 
 def test_the_backup_job_writes_an_encrypted_backup(release, backups):
