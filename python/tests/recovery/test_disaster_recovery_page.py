@@ -121,7 +121,8 @@ def test_lost_quorum(cluster, backups, next_block):
 
 @pytest.mark.full
 def test_lost_cluster(cluster, backups, next_block):
-    fill(cluster, backups)
+    fill(cluster, backups, history=True)
+    assert cluster.archive().code == 0
     assert cluster.forget(2).code == 0
     cluster.lose()
     cluster.launch(bootstrap={"nodes": 0})
@@ -130,6 +131,11 @@ def test_lost_cluster(cluster, backups, next_block):
     cluster.up()
     next_block(cluster)
     cluster.reads(SCORES, {1: 10, 2: "not_found"})
+    cluster.archiver()
+    labels = [(key, ago()) for key in (1, 2)]
+    until(lambda: cluster.train(SCORES, labels, wait=True), lambda result: "gap" in result)
+    cluster.must("history", "gaps", f"{SCORES}@1", "--accept")
+    assert cluster.train(SCORES, labels, wait=True) == [10, None]
 
 
 @pytest.mark.full
