@@ -22,7 +22,7 @@ SCORES, ROWS, DAY = "shop/scores", {1: 10, 2: 20}, 86400
 @pytest.fixture
 def next_block(request, backups):
     """Runs the next block of commands in the section that the test is named after. None may be left over."""
-    blocks = list(SECTIONS[request.node.name])
+    blocks = list(SECTIONS[request.node.originalname])
 
     def run(cluster, home=None):
         variables = {"BACKUPS": backups} | ({"HOME_SEEDS": home.seeds, "HOME_CERTS": home.certs} if home else {})
@@ -120,9 +120,11 @@ def test_lost_quorum(cluster, backups, next_block):
 
 
 @pytest.mark.full
-def test_lost_cluster(cluster, backups, next_block):
-    fill(cluster, backups, history=True)
-    assert cluster.archive().code == 0
+@pytest.mark.parametrize("history", [False, True])
+def test_lost_cluster(cluster, backups, next_block, history):
+    fill(cluster, backups, history=history)
+    if history:
+        assert cluster.archive().code == 0
     assert cluster.forget(2).code == 0
     cluster.lose()
     cluster.launch(bootstrap={"nodes": 0})
@@ -131,11 +133,12 @@ def test_lost_cluster(cluster, backups, next_block):
     cluster.up()
     next_block(cluster)
     cluster.reads(SCORES, {1: 10, 2: "not_found"})
-    cluster.archiver()
-    labels = [(key, ago()) for key in (1, 2)]
-    until(lambda: cluster.train(SCORES, labels, wait=True), lambda result: "gap" in result)
-    cluster.must("history", "gaps", f"{SCORES}@1", "--accept")
-    assert cluster.train(SCORES, labels, wait=True) == [10, None]
+    if history:
+        cluster.archiver()
+        labels = [(key, ago()) for key in (1, 2)]
+        until(lambda: cluster.train(SCORES, labels, wait=True), lambda result: "gap" in result)
+        cluster.must("history", "gaps", f"{SCORES}@1", "--accept")
+        assert cluster.train(SCORES, labels, wait=True) == [10, None]
 
 
 @pytest.mark.full
