@@ -29,7 +29,7 @@ fn nodes_and_clients_sleep_by_the_clock_of_their_process() {
     assert_eq!(timers("a\ntokio::time::sleep(b).await\n#[cfg(test)]\nmod tests {\ntokio::time::sleep(c)").len(), 1);
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace");
     let mut files = Vec::new();
-    for dir in ["raft/src", "client/src", "node/src", "connectors/load/src", "store/src"] {
+    for dir in ["raft/src", "client/src", "server/node/src", "connectors/load/src", "store/src"] {
         sources(&root.join(dir), &mut files);
     }
     assert!(files.len() > 80, "{files:?}");

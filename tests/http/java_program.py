@@ -18,8 +18,8 @@ def compile_program(name: str, work: Path, commit: str | None = None) -> str:
         shutil.unpack_archive(work / "sources.zip", work / "sources")
     else:
         shutil.copytree(REPOSITORY / SOURCES, work / "sources")
-    shutil.copy(REPOSITORY / f"clients/java/src/test/java/stoa/client/{name}.java", work / "sources")
-    libraries = dependencies(REPOSITORY / "clients/java/pom.xml", work)
+    shutil.copy(REPOSITORY / f"java/src/test/java/stoa/client/{name}.java", work / "sources")
+    libraries = dependencies(REPOSITORY / "java/pom.xml", work)
     return f"{build(work / 'sources', libraries, work / 'program.jar')}:{libraries}"
 
 

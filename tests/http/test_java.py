@@ -1,4 +1,4 @@
-"""Runs the tests of clients/java, with a real cluster for ClusterTest and CertificatesTest."""
+"""Runs the tests of java, with a real cluster for ClusterTest and CertificatesTest."""
 
 import datetime as dt
 import json
@@ -104,7 +104,7 @@ class TlsCluster(Cluster):
 def project(tmp_path_factory):
     """A copy, so that no earlier build counts and none is left behind."""
     copy = tmp_path_factory.mktemp("maven") / "java"
-    return shutil.copytree(REPOSITORY / "clients/java", copy, ignore=shutil.ignore_patterns("target"))
+    return shutil.copytree(REPOSITORY / "java", copy, ignore=shutil.ignore_patterns("target"))
 
 
 def maven(project, *arguments, **given):

@@ -13,7 +13,8 @@ from test_rows import ok
 pytestmark = pytest.mark.skipif(not (shutil.which("mvn") and shutil.which("javac")), reason="needs Maven and a JDK")
 
 COMPAT = REPOSITORY / "tests/compat"
-SOURCES = "clients/java/src/main/java"
+SOURCES = "java/src/main/java"
+RELEASED_SOURCES = f"clients/{SOURCES}"
 PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1"
 SHORT_RUN = "-XX:TieredStopAtLevel=1"
 
@@ -43,7 +44,7 @@ def work(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def libraries(work: Path) -> str:
-    return dependencies(REPOSITORY / "clients/java/pom.xml", work)
+    return dependencies(REPOSITORY / "java/pom.xml", work)
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +55,7 @@ def current(work: Path, libraries: str) -> Path:
 @pytest.fixture(scope="module", params=["636266f1"])
 def released(request: pytest.FixtureRequest, work: Path, libraries: str) -> Path:
     archive = work / f"{request.param}.zip"
-    if subprocess.call(["git", "archive", "-o", archive, request.param, SOURCES], cwd=REPOSITORY) != 0:
+    if subprocess.call(["git", "archive", "-o", archive, request.param, RELEASED_SOURCES], cwd=REPOSITORY) != 0:
         pytest.skip(f"needs commit {request.param} in the Git history")
     shutil.unpack_archive(archive, archive.with_suffix(".src"))
     return build(archive.with_suffix(".src"), libraries, archive.with_suffix(".jar"))

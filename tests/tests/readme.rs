@@ -120,7 +120,7 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
 
 #[test]
 fn every_page_that_a_page_leads_to_is_there() {
-    let roots = ["docs", "benches/results", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "clients/java/README.md"];
+    let roots = ["docs", "benches/results", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "java/README.md"];
     let mut pending: Vec<PathBuf> = roots.map(repository).into();
     while let Some(page) = pending.pop() {
         if page.is_dir() {

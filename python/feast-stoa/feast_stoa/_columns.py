@@ -1,6 +1,6 @@
 """The key columns and feature columns of a Feast feature view.
 
-`stoa import feast` maps types in the same way (metadata/definitions/src/import/feast). Stored rows are found by these
+`stoa import feast` maps types in the same way (connectors/definitions/src/import/feast). Stored rows are found by these
 rules, so every layout that is recognized here must stay so.
 """
 

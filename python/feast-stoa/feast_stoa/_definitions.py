@@ -1,6 +1,6 @@
 """The definition of the feature group for a Feast feature view.
 
-A new one equals what `stoa import feast` prints (metadata/definitions/src/import/feast), so either can come first.
+A new one equals what `stoa import feast` prints (connectors/definitions/src/import/feast), so either can come first.
 """
 
 import math

@@ -1,4 +1,4 @@
-"""Stoa names for Feast names. `stoa import feast` follows the same rules (metadata/definitions/src/import/feast).
+"""Stoa names for Feast names. `stoa import feast` follows the same rules (connectors/definitions/src/import/feast).
 
 Stored rows are found by these names, so the rules must not change.
 """

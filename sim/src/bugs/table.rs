@@ -153,7 +153,7 @@ pub const BUGS: &[PlantedBug] = &[
     PlantedBug {
         name: "TimeByOwnCalendar",
         what: "A replica uses its own wall clock as partition time.",
-        place: "node/src/read/reads.rs",
+        place: "server/node/src/read/reads.rs",
         judge: LIFETIMES,
         switch: Switch::LineIn(Bug::TimeByOwnCalendar, wrong_calendar),
         way: Way::Swarm { needs: "rows that expire, a calendar an hour ahead", shape: aging },
@@ -178,7 +178,7 @@ pub const BUGS: &[PlantedBug] = &[
     line!(LeaseFromReceiveTime, "raft/src/replica.rs", LINEARIZABLE,
         "A lease starts at the response instead of the request.",
         scenario scenarios::late_answers),
-    line!(StalenessByLocalClock, "node/src/read/rounds.rs", STALENESS,
+    line!(StalenessByLocalClock, "server/node/src/read/rounds.rs", STALENESS,
         "Staleness is measured from the response instead of the request.",
         needs "messages that are late", |plan| short(plan, &[Spikes])),
     line!(EchoWithoutLooking, "raft/src/quiet.rs", STALENESS,
@@ -187,11 +187,11 @@ pub const BUGS: &[PlantedBug] = &[
     line!(HandOverUnheard, "raft/src/succession.rs", scenarios::UNNOTICED,
         "Leadership is transferred to a voter that may be down.",
         scenario scenarios::handed_over),
-    line!(OutrunFollowers, "node/src/write/pace.rs", scenarios::HELD_IF_IT_HELPS, "Write flow control is disabled.",
+    line!(OutrunFollowers, "server/node/src/write/pace.rs", scenarios::HELD_IF_IT_HELPS, "Write flow control is disabled.",
         scenario scenarios::slow_voter),
-    line!(HoldInVain, "node/src/write/lag.rs", scenarios::HELD_IF_IT_HELPS, "Writes are throttled for a stalled node.",
+    line!(HoldInVain, "server/node/src/write/lag.rs", scenarios::HELD_IF_IT_HELPS, "Writes are throttled for a stalled node.",
         scenario scenarios::slow_voter),
-    line!(AwaitWithoutBound, "node/src/read/freshness.rs", BOUNDS,
+    line!(AwaitWithoutBound, "server/node/src/read/freshness.rs", BOUNDS,
         "A lagging replica keeps every response from its leader.",
         needs "slow devices", |plan| short(plan, &[SlowDisk])),
     line!(HedgeWithoutBudget, "client/src/budget.rs", BOUNDS, "Hedged requests exceed their budget.",
@@ -215,7 +215,7 @@ pub const BUGS: &[PlantedBug] = &[
         short(plan, &[]);
         plan.work.definitions = true;
     }),
-    line!(TwoReplicasInOneZone, "node/src/replicas/hosting.rs", ZONES, "Two voters are placed in one zone.",
+    line!(TwoReplicasInOneZone, "server/node/src/replicas/hosting.rs", ZONES, "Two voters are placed in one zone.",
     needs "six nodes", |plan| {
         short(plan, &[]);
         plan.nodes = 6;
@@ -227,7 +227,7 @@ pub const BUGS: &[PlantedBug] = &[
         plan.moves = Moves::Between;
         plan.chaos = Duration::from_secs(25);
     }),
-    line!(ReuseNodeId, "node/src/replicas/hosting.rs", REPLICA_ID,
+    line!(ReuseNodeId, "server/node/src/replicas/hosting.rs", REPLICA_ID,
         "A node with a different data directory is accepted as the same node.",
         needs "a lost disk", |plan| short(plan, &[LostDisk])),
     line!(GrowUnderOneVersion, "metadata/catalog/src/define.rs", CATALOG_GROWS,
@@ -245,20 +245,20 @@ pub const BUGS: &[PlantedBug] = &[
     line!(HalfChange, "metadata/catalog/src/change.rs", HALF_CHANGE,
         "Only half of a change to several definitions is applied.",
         needs "teams", teams),
-    line!(KeepAllowed, "node/src/auth/gate/passes.rs", RIGHTS, "A cached permission remains valid after revocation.",
+    line!(KeepAllowed, "server/node/src/auth/gate/passes.rs", RIGHTS, "A cached permission remains valid after revocation.",
         needs "teams", teams),
     line!(DeliverRepeated, "raft/src/verdicts.rs", CHANGES, "A duplicate session batch is delivered as a change.",
         needs "a follower, lost answers", |plan| followed(plan, &[Loss, Hold, SlowDisk])),
     line!(DeliverWholePack, "raft/src/verdicts.rs", CHANGES, "Rejected batches of a packed entry are delivered.",
         scenario scenarios::packed_writes),
-    line!(HoldNothing, "node/src/changes/followers.rs", HELD, "The log is not retained for registered consumers.",
+    line!(HoldNothing, "server/node/src/changes/followers.rs", HELD, "The log is not retained for registered consumers.",
         needs "a follower", |plan| followed(plan, &[])),
     line!(WriteBehindSeal, "store/src/transfer.rs", LINEARIZABLE, "A sealed partition accepts writes.",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
     line!(CopyLacksChanges, "store/src/snapshot/export.rs", LINEARIZABLE,
         "Rows that change during a copy are not transferred.",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
-    line!(MergeOneHalf, "node/src/placement/repartition/copy.rs", LINEARIZABLE, "A merge copies only its first source.",
+    line!(MergeOneHalf, "server/node/src/placement/repartition/copy.rs", LINEARIZABLE, "A merge copies only its first source.",
         needs "splits and merges", |plan| repartitioned(plan, &[])),
     line!(MirrorMixesGenerations, "connectors/federation/src/mirror/generation.rs", model::ONE_GENERATION,
         "A mirror overwrites its readable rows with those of another generation.",
@@ -275,7 +275,7 @@ pub const BUGS: &[PlantedBug] = &[
     line!(PromoteWithoutDrain, "connectors/federation/src/mirror/stream.rs", model::NOTHING_LOST,
         "A promotion does not wait for the old primary's last writes.",
         scenario federation::play),
-    line!(SkipStagedCopy, "node/src/generations/writes.rs", model::NOTHING_LOST,
+    line!(SkipStagedCopy, "server/node/src/generations/writes.rs", model::NOTHING_LOST,
         "Writes are not copied to a staged generation.",
         scenario federation::play),
     line!(CountRepeatedEvents, "store/src/group_writer/apply/events.rs", ingester::JUDGE,
@@ -284,7 +284,7 @@ pub const BUGS: &[PlantedBug] = &[
     line!(OneMarkForAllStreams, "store/src/group_writer/apply/events.rs", ingester::JUDGE,
         "Aggregates skip the events of a stream that is behind another.",
         needs "aggregates", aggregated),
-    line!(RetiredStaysFresh, "node/src/lib.rs", STALENESS,
+    line!(RetiredStaysFresh, "server/node/src/lib.rs", STALENESS,
         "A split or merged partition still reports itself as up to date.",
         needs "splits and merges, a node with an old map", |plan| repartitioned(plan, &[CutPair, Loss])),
     line!(PassSourcesEarly, "client/src/changes.rs", CHANGES,
@@ -304,10 +304,10 @@ pub const BUGS: &[PlantedBug] = &[
         short(plan, &[]);
         plan.work.loads = true;
     }),
-    line!(BelieveOldDisk, "node/src/startup/witness.rs", OLD_DISK,
+    line!(BelieveOldDisk, "server/node/src/startup/witness.rs", OLD_DISK,
         "A rolled-back data directory is accepted.",
         needs "old images of disks", |plan| short(plan, &[OldDisk])),
-    line!(ProposeUngated, "node/src/startup/bootstrap.rs", VERSIONS,
+    line!(ProposeUngated, "server/node/src/startup/bootstrap.rs", VERSIONS,
         "A command is proposed before all nodes support its version.",
         needs "six nodes, moves, an upgrade", |plan| {
         short(plan, &[Upgrade]);
@@ -316,7 +316,7 @@ pub const BUGS: &[PlantedBug] = &[
     }),
     line!(AnyNodeCanStop, "metadata/cluster/src/health.rs", can_stop::NAME, "Every node is reported as safe to stop.",
         needs "placement, a disk that stays full", |plan| placed(plan, &[LongFullDisk])),
-    line!(IgnoreBrokenLinks, "node/src/health/monitor.rs", can_stop::NAME, "Nodes do not report unreachable peers.",
+    line!(IgnoreBrokenLinks, "server/node/src/health/monitor.rs", can_stop::NAME, "Nodes do not report unreachable peers.",
         needs "placement, a long cut between two followers", |plan| placed(plan, &[LongCut])),
     line!(NeverRepair, "metadata/cluster/src/planner/mod.rs", converges::NAME, "No node is ever declared lost.",
         needs "placement, a lost node", |plan| {

@@ -1,4 +1,4 @@
-"""Records which version of a Delta table an offline-only feature group has. cli/src/load/table.rs has the rules."""
+"""Records which version of a Delta table an offline-only feature group has. server/cli/src/load/table.rs has the rules."""
 
 import os
 from collections.abc import Callable, Iterator

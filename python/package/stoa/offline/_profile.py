@@ -1,4 +1,4 @@
-"""A feature's entry in a profile, from a sample of its values. node/src/telemetry/measures.rs measures alike.
+"""A feature's entry in a profile, from a sample of its values. server/node/src/telemetry/measures.rs measures alike.
 
 Each function returns one entry per level of `DETAIL`.
 """

@@ -1,0 +1,184 @@
+//! `stoa dev`: a cluster of three nodes in three zones, in this process, for a person who tries or builds something.
+//!
+//! The nodes are those of `stoa node`, with sockets, certificates and files of their own. They share one process, so that one
+//! Ctrl-C ends all; what a lost zone does is shown by `stoa demo`.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use futures_util::future::{join_all, select_all, try_join_all};
+use stoa_client::Client;
+use stoa_env::{Clock, RealClock};
+
+use crate::say;
+use stoa_runtime::config::{Config, HttpConfig};
+use stoa_runtime::dev::{DIR, DataDir, DataDirError, DevNode, Place};
+use stoa_runtime::local_cluster::lack_of_room;
+
+/// How long the cluster may take until it answers.
+const FORM_LIMIT: Duration = Duration::from_secs(60);
+/// How often it is asked whether it does.
+const ASK_EVERY: Duration = Duration::from_millis(20);
+const HTTP_PORT: u16 = 8080;
+/// Appears in the data directory once the cluster responds, and has the console URL. `stoa.local()` waits for it.
+const READY_FILE: &str = "dev-ready.json";
+
+/// Run a local cluster until Ctrl-C. Data is kept between runs.
+#[derive(Debug, Args)]
+pub struct DevCommand {
+    /// Data directory. Other commands run in the same working directory find the default automatically.
+    #[arg(long, default_value = DIR)]
+    dir: PathBuf,
+    /// Delete the cluster's data and start from scratch.
+    #[arg(long)]
+    fresh: bool,
+    /// Loopback port for the console and REST API. Default: 8080, or a free port if 8080 is in use.
+    #[arg(long, value_name = "PORT")]
+    http: Option<u16>,
+    /// Require an API key on the HTTP port. Otherwise every local user has full access to projects that have no access
+    /// rules.
+    #[arg(long)]
+    no_guests: bool,
+}
+
+impl DevCommand {
+    /// Runs the cluster.
+    pub async fn run(self) -> anyhow::Result<u8> {
+        let mine = DataDir::take(&self.dir).map_err(|error| match error {
+            DataDirError::InUse { holder, .. } => anyhow::anyhow!(
+                "a cluster is already running in {} (process {holder}); use it from another terminal, or stop it \
+                 with Ctrl-C",
+                self.dir.display()
+            ),
+            other => other.into(),
+        })?;
+        _ = std::fs::remove_file(self.dir.join(READY_FILE));
+        mine.sign();
+        if self.fresh {
+            Place::clear(&self.dir)?;
+        }
+        let found = Place::open(&self.dir)?;
+        let is_new = found.is_none();
+        let place = found.map_or_else(|| Place::create(&self.dir), Ok)?;
+        let starts = place
+            .nodes
+            .iter()
+            .map(|config| async { self.start(config).await.with_context(|| format!("starting node {}", config.node)) });
+        let nodes = try_join_all(starts).await?;
+        let ended = tokio::select! {
+            biased;
+            ended = run(&place, &nodes, is_new) => ended,
+            signal = told_to_end() => signal,
+        };
+        join_all(nodes.into_iter().map(DevNode::stop)).await;
+        ended.map(|()| 0)
+    }
+
+    /// The first node has a port for guests, unless somebody has given it one in its configuration.
+    async fn start(&self, config: &Config) -> anyhow::Result<DevNode> {
+        let on = |port| async move {
+            let listen = (Ipv4Addr::LOCALHOST, port).into();
+            let http = HttpConfig {
+                listen,
+                tls: None,
+                guests: !self.no_guests,
+                open_metrics: None,
+                metrics_readers: None,
+                drain_s: 0,
+                login: None,
+                rondb: false,
+            };
+            let config =
+                Config { http: config.http.clone().or((config.node.0 == 1).then_some(http)), ..config.clone() };
+            DevNode::start(&config).await
+        };
+        match on(self.http.unwrap_or(HTTP_PORT)).await {
+            Err(error)
+                if self.http.is_none()
+                    && error
+                        .downcast_ref::<io::Error>()
+                        .is_some_and(|error| error.kind() == io::ErrorKind::AddrInUse) =>
+            {
+                on(0).await
+            }
+            started => started,
+        }
+    }
+}
+
+/// Waits for the cluster, says so, and watches its nodes; comes back only if something is wrong.
+async fn run(place: &Place, nodes: &[DevNode], is_new: bool) -> anyhow::Result<()> {
+    let fatal = async { select_all(nodes.iter().map(DevNode::wait_fatal)).await.0 };
+    let ready = async {
+        wait_until_it_answers(place).await?;
+        write_ready_file(&place.dir, nodes[0].url()).with_context(|| format!("writing {READY_FILE}"))?;
+        say(&next_steps(place, nodes[0].url(), is_new))?;
+        std::future::pending::<anyhow::Result<()>>().await
+    };
+    tokio::select! {
+        biased;
+        why = fatal => bail!(why),
+        failed = ready => failed,
+    }
+}
+
+fn write_ready_file(dir: &Path, console: Option<String>) -> io::Result<()> {
+    let partial = dir.join(READY_FILE).with_extension("partial");
+    std::fs::write(&partial, serde_json::json!({"console": console}).to_string())?;
+    std::fs::rename(partial, dir.join(READY_FILE))
+}
+
+async fn told_to_end() -> anyhow::Result<()> {
+    let mut term = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    tokio::select! {
+        biased;
+        _ = term.recv() => {}
+        ended = tokio::signal::ctrl_c() => ended?,
+    }
+    Ok(())
+}
+
+async fn wait_until_it_answers(place: &Place) -> anyhow::Result<()> {
+    let credentials = stoa_client::credentials(place.certs(), "admin")?;
+    let start = RealClock.boot();
+    loop {
+        let Err(error) = Client::connect(place.seeds(), place.zone(), "", credentials.clone()).await else {
+            return Ok(());
+        };
+        if RealClock.boot().since(start) > FORM_LIMIT {
+            let room = lack_of_room(&place.dir, place.nodes.len());
+            return Err(error).with_context(|| format!("the cluster did not respond within {FORM_LIMIT:?}{room}"));
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// What a person would type next, as it can be typed.
+fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
+    let (dir, seeds) = (place.dir.display(), place.seeds());
+    let addrs: Vec<String> = seeds.iter().map(ToString::to_string).collect();
+    let mut text = format!("Three nodes in three zones run here ({}); their data is in {dir}.\n", addrs.join(", "));
+    text.extend(url.map(|url| format!("The console is at {url} and the REST API at {url}/docs\n")));
+    let other = if place.dir == Path::new(DIR) { String::new() } else { other_place(place) };
+    if is_new {
+        text += &format!(
+            "\nIn another terminal, in this directory:\n\n{other}  \
+             stoa apply -f {dir}/example/shop.yaml\n  \
+             stoa load shop/products@1 {dir}/example/products.csv\n  \
+             stoa get shop/rank@1 product_id=1,2,3\n"
+        );
+    } else {
+        text += &format!("\nIn another terminal, in this directory:\n\n{other}  stoa list\n  stoa status\n");
+    }
+    text + "\nCtrl-C stops the cluster and keeps its data; `stoa dev --fresh` starts from scratch."
+}
+
+/// Commands do not look for a cluster in any directory but the usual one.
+fn other_place(place: &Place) -> String {
+    let seeds: Vec<String> = place.seeds().iter().map(ToString::to_string).collect();
+    format!("  export STOA_CERTS={} STOA_SEEDS={}\n", place.certs().display(), seeds.join(","))
+}

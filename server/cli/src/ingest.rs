@@ -1,0 +1,148 @@
+//! The commands that talk to Kafka. They run the separate program `stoa-ingest`, so that nodes do not link librdkafka.
+
+use std::io::ErrorKind;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, bail};
+use clap::Args;
+use serde_json::json;
+
+use crate::Connect;
+
+const PROGRAM: &str = "stoa-ingest";
+
+#[derive(Debug, Args)]
+pub struct IngestCommand {
+    /// Run only this source; may be repeated. [default: every source whose feature group you may write]
+    #[arg(long = "source", value_name = "PROJECT/NAME")]
+    sources: Vec<String>,
+    /// Show what the next 20 records of each source would become, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// This worker's name in `stoa source status`. [default: HOST-PID]
+    #[arg(long, env = "STOA_WORKER_NAME")]
+    name: Option<String>,
+    #[command(flatten)]
+    options: KafkaOptions,
+}
+
+impl IngestCommand {
+    pub fn run(self) -> anyhow::Result<u8> {
+        self.options.execute(match self.dry_run {
+            true => json!({"kind": "dry_run", "sources": self.sources}),
+            false => json!({"kind": "run", "sources": self.sources, "name": self.name}),
+        })
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct DeadLettersCommand {
+    /// The source.
+    #[arg(value_name = "PROJECT/NAME")]
+    source: String,
+    /// Print one JSON object per record.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    options: KafkaOptions,
+}
+
+impl DeadLettersCommand {
+    pub fn run(self) -> anyhow::Result<u8> {
+        self.options.execute(json!({"kind": "dead_letters", "source": self.source, "json": self.json}))
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct ReplayCommand {
+    /// The source.
+    #[arg(value_name = "PROJECT/NAME")]
+    source: String,
+    /// Also apply Debezium's truncate events, which delete all earlier rows of the feature group.
+    #[arg(long)]
+    truncates: bool,
+    #[command(flatten)]
+    options: KafkaOptions,
+}
+
+impl ReplayCommand {
+    pub fn run(self) -> anyhow::Result<u8> {
+        let kind = if self.truncates { "replay_with_truncates" } else { "replay" };
+        self.options.execute(json!({"kind": kind, "source": self.source}))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct KafkaOptions {
+    /// Kafka brokers, separated by commas. [default: bootstrap.servers in --kafka-config]
+    #[arg(long, env = "STOA_KAFKA_BROKERS", value_name = "HOST:PORT")]
+    brokers: Option<String>,
+    /// A Confluent-compatible schema registry. [default: schema.registry.url in --kafka-config]
+    #[arg(long, env = "STOA_SCHEMA_REGISTRY", hide_env_values = true, value_name = "URL")]
+    schema_registry: Option<String>,
+    /// A file of Kafka client properties, such as TLS and SASL settings.
+    #[arg(long, env = "STOA_KAFKA_CONFIG", value_name = "FILE")]
+    kafka_config: Option<PathBuf>,
+    /// A Kafka client property that overrides the file; may be repeated.
+    #[arg(short = 'X', long = "kafka-property", value_name = "KEY=VALUE")]
+    properties: Vec<String>,
+    #[command(flatten)]
+    pub connect: Connect,
+}
+
+impl KafkaOptions {
+    /// The job is defined in `connectors/kafka/src/job.rs`, and is passed in the environment
+    /// because it contains secrets.
+    pub fn job(&self, command: serde_json::Value) -> anyhow::Result<serde_json::Value> {
+        let found = self.connect.find(Path::new(stoa_runtime::dev::DIR))?;
+        Ok(json!({
+            "command": command,
+            "kafka": {
+                "brokers": self.brokers,
+                "schema_registry": self.schema_registry,
+                "config_file": self.kafka_config.as_deref().map(Path::to_string_lossy),
+                "properties": self.properties,
+            },
+            "cluster": {
+                "seeds": Vec::from_iter(found.seeds.iter().map(ToString::to_string)),
+                "zone": found.zone,
+                "certs": found.certs.to_string_lossy(),
+                "principal": self.connect.principal,
+                "project": self.connect.project,
+                "api_key": self.connect.api_key,
+                "token": self.connect.token,
+            },
+        }))
+    }
+
+    /// Replaces this process.
+    fn execute(self, command: serde_json::Value) -> anyhow::Result<u8> {
+        let (job, program) = (self.job(command)?, find_program());
+        let error = Command::new(&program).envs(allocator_settings()).env("STOA_INGEST_JOB", job.to_string()).exec();
+        if error.kind() == ErrorKind::NotFound {
+            bail!(
+                "this command needs the program {}, which is not installed. To install it, run this in a checkout of \
+                 Stoa:\n  cargo install --locked --path connectors/kafka\n\
+                 or, without a checkout: cargo install --locked --git URL stoa-ingest",
+                program.display()
+            );
+        }
+        Err(error).with_context(|| format!("starting {}", program.display()))
+    }
+}
+
+/// `STOA_INGEST_PROGRAM`, the program beside this one, or the one on the `PATH`.
+pub(crate) fn find_program() -> PathBuf {
+    let beside = || Some(std::env::current_exe().ok()?.with_file_name(PROGRAM)).filter(|path| path.is_file());
+    std::env::var_os("STOA_INGEST_PROGRAM").map(PathBuf::from).or_else(beside).unwrap_or_else(|| PROGRAM.into())
+}
+
+/// A worker has six or more threads per source. With huge pages and glibc's arenas, each would keep megabytes that it
+/// has freed. The allocators read these variables before `main`.
+fn allocator_settings() -> impl Iterator<Item = (&'static str, &'static str)> {
+    [("MIMALLOC_ALLOW_THP", "0"), ("MALLOC_ARENA_MAX", "2")]
+        .into_iter()
+        .filter(|(name, _)| std::env::var_os(name).is_none())
+}

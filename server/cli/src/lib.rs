@@ -1,0 +1,304 @@
+//! The command line: one subcommand a file.
+
+mod apply;
+mod audit;
+mod backup;
+mod capacity;
+mod certificate;
+mod clock;
+mod completions;
+mod confirm;
+mod delete;
+mod demo;
+mod describe;
+mod dev;
+mod drop;
+mod dump;
+mod export;
+mod facts;
+mod failure;
+mod federation;
+mod files;
+mod forget;
+mod get;
+mod health;
+mod help;
+mod history;
+mod import;
+mod infer;
+mod ingest;
+mod key;
+mod lineage;
+mod list;
+mod load;
+mod loads;
+mod locate;
+mod memory;
+mod node;
+mod offline;
+mod options;
+mod partition;
+mod placement;
+mod plan;
+mod quotas;
+mod rebuild;
+mod recover;
+#[cfg(test)]
+mod reference;
+mod replica;
+mod restore;
+mod rollback;
+mod search;
+mod source;
+mod statistics;
+mod status;
+mod unserved;
+mod values;
+
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use futures_util::future::LocalBoxFuture;
+
+pub use crate::demo::DemoCommand;
+use crate::dev::DevCommand;
+pub use stoa_runtime::cli::Heap;
+use stoa_runtime::cli::{Connect, LOG_FILTER, begin_in_small_pages, keep_code_in_memory, logged_above};
+
+/// The log filter for three nodes in one terminal, whose lines would bury what a person has to read.
+const DEV_LOG_FILTER: &str = "error,openraft=off";
+
+/// The `stoa` program: reads the command line and runs what it says. The whole of it, so that a program of another
+/// package (the one that the end-to-end tests start) is the same program.
+pub fn main() -> ExitCode {
+    main_of("")
+}
+
+/// As [`main`], for a program that was built from `commit`; empty if that is not known.
+pub fn main_of(commit: &str) -> ExitCode {
+    begin_in_small_pages();
+    let release = env!("CARGO_PKG_VERSION");
+    let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
+    let cli = Cli::from_arg_matches(&help::grouped(Cli::command()).version(&*version.leak()).get_matches())
+        .unwrap_or_else(|error| error.exit());
+    let kept = matches!(&cli.command, Command::Node(node) if node.runs_server()).then(keep_code_in_memory);
+    logged_above(cli.log_filter(), || {
+        if let Some(Err(error)) = kept {
+            tracing::info!(%error, "cannot lock the binary in memory; raise the memlock limit to 256 MiB");
+        }
+        cli.run().inspect_err(failure::report)
+    })
+}
+
+/// Stoa, a distributed in-memory columnar feature store.
+#[derive(Debug, Parser)]
+#[command(name = "stoa", version, about, max_term_width = 100)]
+pub struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a three-node development cluster on this machine.
+    Dev(DevCommand),
+    /// Run a cluster node, or list, drain and remove nodes.
+    Node(node::NodeArgs),
+    /// Apply YAML definitions of projects, entities, feature groups, grants, views and sources.
+    Apply(apply::ApplyCommand),
+    /// Show what `apply` would change.
+    Plan(plan::PlanCommand),
+    /// Export the catalog as YAML files.
+    Export(export::ExportCommand),
+    /// Convert Hopsworks or Feast definitions to YAML for `plan` and `apply`.
+    Import(import::ImportCommand),
+    /// Infer the definition of a feature group from a file.
+    Infer(infer::InferCommand),
+    /// Load Parquet files, CSV files or a Delta table into a feature group.
+    Load(load::LoadCommand),
+    /// List the recent loads of a feature group.
+    Loads(loads::LoadsCommand),
+    /// Write Kafka records to feature groups, as the sources in the catalog define.
+    Ingest(ingest::IngestCommand),
+    /// Show, pause, resume and rewind Kafka sources, and handle their dead letters.
+    #[command(subcommand)]
+    Source(source::SourceCommand),
+    /// Archive the changes of feature groups with history to Delta Lake tables.
+    Archive(offline::ArchiveCommand),
+    /// Show, backfill and repair the history of feature groups.
+    #[command(subcommand)]
+    History(history::HistoryCommand),
+    /// Join labels with the values that a view's features had at each label's time.
+    TrainingSet(offline::TrainingSetCommand),
+    /// Compare the online values of a view with its history, and explain the differences.
+    Compare(offline::CompareCommand),
+    /// Write the rows of a feature group to a Parquet file.
+    Dump(dump::DumpCommand),
+    /// Back up the catalog, access rules and rows, or list, verify and prune backups.
+    Backup(backup::BackupCommand),
+    /// Restore everything, one project or one feature group from a backup.
+    Restore(restore::RestoreCommand),
+    /// Undo the last load or restore of a feature group, or return it to an earlier time.
+    Rollback(rollback::RollbackCommand),
+    /// Compute aggregates again from Kafka and history.
+    Rebuild(rebuild::RebuildCommand),
+    /// Read a feature view.
+    Get(get::GetCommand),
+    /// Delete rows of a feature group by their keys.
+    Delete(delete::DeleteCommand),
+    /// Erase people from all feature groups and from history, and write a receipt.
+    Forget(forget::ForgetCommand),
+    /// Remove a feature view, feature group, source, grant or training set from the catalog.
+    Drop(drop::DropCommand),
+    /// Create, list and delete API keys.
+    #[command(subcommand)]
+    Key(key::KeyCommand),
+    /// Export and verify the audit log.
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
+    /// Create a client certificate for a local cluster.
+    Certificate(certificate::CertificateCommand),
+    /// Search features, feature groups, views, sources, entities and projects.
+    Search(search::SearchCommand),
+    /// Show the lineage of features, from their sources to the models that read them.
+    Lineage(lineage::LineageCommand),
+    /// List projects, entities, feature groups, views, sources and training sets.
+    List(list::ListCommand),
+    /// Show the schema, statistics and readers of a feature group or view, or the definition of a source.
+    Describe(describe::DescribeCommand),
+    /// Show the distribution of each feature of a feature group or view, and its drift from a training set.
+    Statistics(statistics::StatisticsCommand),
+    /// List the data that is stale, failing, drifting, empty or near its quota.
+    Health(health::HealthCommand),
+    /// Show cluster health, nodes, partitions and replica moves.
+    Status(status::StatusCommand),
+    /// Show, pause and resume automatic replica placement.
+    #[command(subcommand)]
+    Placement(placement::PlacementCommand),
+    /// Show the recommended number of nodes for each pool and zone.
+    Capacity(options::Options),
+    /// Show each project's memory usage and quotas.
+    Quotas(options::Options),
+    /// Replace damaged or lost replicas, individually or for a whole node.
+    #[command(subcommand)]
+    Replica(replica::ReplicaCommand),
+    /// Recover from the permanent loss of two of three replicas. Shows what may be lost first.
+    Recover(recover::RecoverCommand),
+    /// List, split and merge partitions.
+    #[command(subcommand)]
+    Partition(partition::PartitionCommand),
+    /// Accept the nodes' clocks after they have jumped.
+    #[command(subcommand)]
+    Clock(clock::ClockCommand),
+    /// Join clusters under one catalog, show their state, and move projects between them.
+    #[command(subcommand)]
+    Federation(federation::FederationCommand),
+    /// Print a shell completion script.
+    Completions(completions::CompletionsCommand),
+    /// Run a ranking workload on retail features in three zones, and kill one zone.
+    Demo(crate::demo::DemoCommand),
+}
+
+impl Cli {
+    fn log_filter(&self) -> &'static str {
+        if matches!(self.command, Command::Dev(_)) { DEV_LOG_FILTER } else { LOG_FILTER }
+    }
+
+    /// Runs the command; the number is the exit status.
+    pub fn run(self) -> anyhow::Result<u8> {
+        match self.command {
+            Command::Dev(command) => tokio::runtime::Runtime::new()?.block_on(command.run()),
+            Command::Node(command) => command.run(),
+            Command::Apply(command) => finish(Box::pin(command.run())),
+            Command::Audit(command) => finish(Box::pin(command.run())),
+            Command::Key(command) => finish(Box::pin(command.run())),
+            Command::Certificate(command) => command.run(),
+            Command::Plan(command) => finish(Box::pin(command.run())),
+            Command::Export(command) => finish(Box::pin(command.run())),
+            Command::Import(command) => command.run(),
+            Command::Infer(command) => finish(Box::pin(command.run())),
+            Command::Search(command) => finish(Box::pin(command.run())),
+            Command::Lineage(command) => finish(Box::pin(command.run())),
+            Command::Load(command) => finish(Box::pin(command.run())),
+            Command::Loads(command) => finish(Box::pin(command.run())),
+            Command::Ingest(command) => command.run(),
+            Command::Source(command) => command.run(),
+            Command::Archive(command) => command.run(),
+            Command::History(command) => command.run(),
+            Command::TrainingSet(command) => command.run(),
+            Command::Compare(command) => command.run(),
+            Command::Dump(command) => finish(Box::pin(command.run())),
+            Command::Backup(command) => finish(Box::pin(command.run())),
+            Command::Rebuild(command) => finish(Box::pin(command.run())),
+            Command::Rollback(command) => finish(Box::pin(command.run())),
+            Command::Restore(command) => finish(Box::pin(command.run())),
+            Command::Get(command) => finish(Box::pin(command.run())),
+            Command::Delete(command) => finish(Box::pin(command.run())),
+            Command::Forget(command) => finish(Box::pin(command.run())),
+            Command::Drop(command) => finish(Box::pin(command.run())),
+            Command::List(command) => finish(Box::pin(command.run())),
+            Command::Describe(command) => finish(Box::pin(command.run())),
+            Command::Statistics(command) => finish(Box::pin(command.run())),
+            Command::Health(command) => finish(Box::pin(command.run())),
+            Command::Status(command) => finish(Box::pin(command.run())),
+            Command::Placement(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
+            Command::Capacity(options) => finish(Box::pin(capacity::run(options))).map_err(options::hint_upgrade),
+            Command::Quotas(options) => finish(Box::pin(quotas::run(options))),
+            Command::Recover(command) => finish(Box::pin(command.run())).map_err(options::hint_upgrade),
+            Command::Replica(command) => finish(Box::pin(command.run())),
+            Command::Clock(command) => finish(Box::pin(command.run())),
+            Command::Partition(command) => finish(Box::pin(command.run())),
+            Command::Federation(command) => finish(Box::pin(command.run())),
+            Command::Completions(command) => command.run(),
+            Command::Demo(command) => finish(Box::pin(command.run())),
+        }
+    }
+}
+
+fn finish(command: LocalBoxFuture<'_, anyhow::Result<u8>>) -> anyhow::Result<u8> {
+    /// More threads would outnumber a command's busy connections.
+    const THREADS_MAX: usize = 16;
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).clamp(2, THREADS_MAX);
+    tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?.block_on(command)
+}
+
+/// Prints a result. Nobody reading on (`stoa get … | head -1`) is no fault; output that cannot be written is one.
+pub(crate) fn say(text: &str) -> anyhow::Result<()> {
+    say_to(&mut std::io::stdout().lock(), text)
+}
+
+/// Prints progress or a warning to standard error. A failed write does not fail the command.
+pub(crate) fn note(text: &str) {
+    _ = say_to(&mut std::io::stderr().lock(), text);
+}
+
+fn say_to(out: &mut impl std::io::Write, text: &str) -> anyhow::Result<()> {
+    match writeln!(out, "{text}").and_then(|()| out.flush()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(anyhow::Error::new(error).context("writing to standard output"))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Refuses(std::io::ErrorKind);
+
+    impl std::io::Write for Refuses {
+        fn write(&mut self, _bytes: &[u8]) -> std::io::Result<usize> {
+            Err(self.0.into())
+        }
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_reader_that_has_seen_enough_is_no_fault_and_a_full_disk_is() {
+        assert!(say_to(&mut Refuses(std::io::ErrorKind::BrokenPipe), "text").is_ok());
+        assert!(say_to(&mut Refuses(std::io::ErrorKind::StorageFull), "text").is_err());
+    }
+}

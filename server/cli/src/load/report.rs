@@ -1,0 +1,281 @@
+//! What `stoa load` says at its end: what became of every row.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use stoa_files::TableRead;
+use stoa_protocol::Value as Stamp;
+use stoa_protocol::checks::{CheckOutcome, CheckResult};
+
+use stoa_load::{LoadFailure, LoadReport, Replaced};
+
+/// The end of one file's load.
+pub(super) struct Ended {
+    pub file: PathBuf,
+    pub report: LoadReport,
+    /// From the opening of the file on.
+    pub seconds: f64,
+    pub has_history: bool,
+    pub table: Option<TableRead>,
+    /// Why it ended early.
+    pub failure: Option<LoadFailure>,
+}
+
+impl Ended {
+    /// A load that failed.
+    pub fn failed(file: &Path, failure: LoadFailure, seconds: f64) -> Self {
+        let report = failure.report().cloned().unwrap_or_default();
+        Self { file: file.to_owned(), report, seconds, has_history: false, table: None, failure: Some(failure) }
+    }
+
+    /// Whether it came so far that there is something to tell beside the failure.
+    pub fn has_report(&self) -> bool {
+        self.failure.as_ref().is_none_or(|failure| failure.report().is_some())
+    }
+
+    /// A table without changes is no cause for a warning.
+    fn warning(&self) -> Option<&'static str> {
+        self.report
+            .warning()
+            .filter(|_| self.report.rows_read > 0 || self.table.is_none_or(|read| read.since.is_none()))
+            .or(self.table.and_then(|read| read.warning))
+    }
+
+    fn rows_history_only(&self) -> u64 {
+        if self.has_history { self.report.rows_not_served() } else { 0 }
+    }
+
+    /// Of this run: what an earlier one had written took no time.
+    fn rows_per_s(&self) -> f64 {
+        (self.report.rows_acknowledged - self.report.rows_before) as f64 / self.seconds.max(1e-9)
+    }
+}
+
+/// Whether the files had rows, and no read shows any of them.
+pub(super) fn is_in_vain(reports: &[&LoadReport]) -> bool {
+    let sum = |of: fn(&LoadReport) -> u64| reports.iter().map(|report| of(report)).sum::<u64>();
+    sum(|report| report.rows_read) > 0 && sum(|report| report.fates.readable()) == 0
+}
+
+/// For people.
+pub(super) fn text(ended: &[Ended], verbose: bool) -> String {
+    let mut lines = Vec::new();
+    for load in ended.iter().filter(|load| load.has_report()) {
+        if ended.len() > 1 {
+            lines.push(format!("{}:", load.file.display()));
+        }
+        tell(load, verbose, &mut lines);
+    }
+    lines.join("\n")
+}
+
+/// The last line of the report of a replacement.
+pub(super) fn replaced(rows: Option<Replaced>, verb: &str) -> String {
+    rows.map(|rows| format!("\n{verb} {} live rows with {}", rows.rows_before, rows.rows_after)).unwrap_or_default()
+}
+
+pub(super) fn with_replaced(mut report: Value, rows: Option<Replaced>) -> Value {
+    report["replaced"] = json!(rows);
+    report
+}
+
+/// A line for each check, except that those which no row has failed share one. Each line starts with a line break.
+pub(crate) fn describe_checks(results: &[CheckResult]) -> String {
+    let (clean, others): (Vec<_>, Vec<_>) = results.iter().partition(|of| of.checked > 0 && of.failed == 0);
+    let line =
+        |of: &CheckResult| format!("\n{}{of}", if of.outcome() == CheckOutcome::Warned { "warning: " } else { "" });
+    let passed = (!clean.is_empty())
+        .then(|| format!("\n{} passed for all rows", stoa_erasure::count(clean.len() as u64, "check")));
+    passed.into_iter().chain(others.into_iter().map(line)).collect()
+}
+
+pub(super) fn with_checks(mut report: Value, results: &[CheckResult]) -> Value {
+    report["checks"] = json!(stoa_runtime::operator::checks::CheckResult::all(results));
+    report
+}
+
+fn tell(load: &Ended, verbose: bool, lines: &mut Vec<String>) {
+    let report = &load.report;
+    tell_file(load, lines);
+    lines.push(format!("{}; {:.1} s, {:.0} rows/s", became(load), load.seconds, load.rows_per_s()));
+    if load.failure.is_none() {
+        lines.extend(remarks(report));
+        lines.extend(load.warning().map(|why| format!("warning: {why}")));
+    }
+    if let rows @ 1.. = load.rows_history_only() {
+        lines.push(format!(
+            "{rows} rows are not served: any that an erasure blocks were discarded, and the rest went to history only, \
+             for training sets"
+        ));
+    }
+    if verbose || load.failure.is_some() {
+        lines.extend(report.acknowledged.iter().map(|(partition, done)| {
+            format!(
+                "  partition {partition}: batches 1 to {} acknowledged ({} before this run), {} rows between lines {} and {}",
+                done.batches, done.batches_before, done.rows, done.first_line, done.last_line
+            )
+        }));
+    }
+}
+
+/// What is to be said of the file, whatever becomes of its rows.
+fn tell_file(Ended { report, table, .. }: &Ended, lines: &mut Vec<String>) {
+    if let Some(TableRead { version, since, rows_removed, .. }) = table {
+        let keys = stoa_erasure::count(*rows_removed, "key");
+        let changes = since.map(|since| format!(": the changes since version {since} remove {keys}"));
+        lines.push(format!("table version {version}{}", changes.unwrap_or_default()));
+    }
+    lines.extend(
+        report.notes.iter().filter(|note| Some(*note) != report.check_refusal()).map(|note| format!("note: {note}")),
+    );
+    lines.extend(report.bad.iter().map(|bad| format!("line {}: {}", bad.line, bad.reason)));
+    let more = report.rows_bad - report.bad.len() as u64;
+    if more > 0 {
+        lines.push(format!("… and {more} more invalid rows; --bad-rows FILE lists them all"));
+    }
+    if !report.ignored_columns.is_empty() {
+        lines.push(format!("ignored columns: {}", report.ignored_columns.join(", ")));
+    }
+}
+
+/// Of a load that was not to write anything; one that cannot be read says why.
+pub(super) fn tell_dry(load: &Ended, lines: &mut Vec<String>) {
+    let LoadReport { rows_read, rows_bad, fates, .. } = &load.report;
+    if let (false, Some(failure)) = (load.has_report(), &load.failure) {
+        lines.push(failure.to_string());
+        return;
+    }
+    tell_file(load, lines);
+    let parts = [(fates.expired, "expired"), (*rows_bad, "rejected")];
+    let others = parts.iter().filter(|(rows, _)| *rows > 0).map(|(rows, what)| format!(", {rows} {what}"));
+    let others: String = others.collect();
+    lines
+        .push(format!("{rows_read} rows read: {} can be written{others}; dry run, nothing was written", fates.written));
+    lines.extend(load.warning().map(|why| format!("warning: {why}")));
+}
+
+/// Every row in one of these.
+fn became(Ended { report, failure, .. }: &Ended) -> String {
+    let rest = match failure {
+        Some(LoadFailure::Write { .. }) => "unconfirmed (some may be written)",
+        _ => "not written",
+    };
+    let fates = &report.fates;
+    let repeated = fates.unchanged.min(report.rows_before);
+    let parts = [
+        (repeated, "unchanged"),
+        (fates.unchanged - repeated, "older"),
+        (fates.deleted, "superseded by a delete"),
+        (fates.expired, "expired"),
+        (report.rows_bad, "rejected"),
+        (report.rows_read.saturating_sub(report.rows_acknowledged + report.rows_bad), rest),
+    ];
+    let others = parts.iter().filter(|(rows, _)| *rows > 0).map(|(rows, what)| format!(", {rows} {what}"));
+    format!("{} rows read: {} written{}", report.rows_read, fates.written, others.collect::<String>())
+}
+
+/// What the numbers mean, and what can be done.
+fn remarks(report: &LoadReport) -> Vec<String> {
+    let (fates, mut said) = (&report.fates, Vec::new());
+    if report.was_loaded_before() {
+        let when = report.began_us.map_or(String::new(), |began_us| format!(", on {}", time_text(began_us)));
+        said.push(format!(
+            "this file was loaded before{when}, and was not written again. Use a new --name NAME to load it again \
+             (aggregates would count its rows twice)"
+        ));
+    } else if report.rows_before > 0 {
+        let when =
+            report.began_us.map_or(String::new(), |began_us| format!(", which began on {}", time_text(began_us)));
+        said.push(format!("{} rows were written by an earlier run of this load{when}", report.rows_before));
+    } else if fates.unchanged > 0 {
+        said.push(
+            "older: these keys already have rows with newer event times, or were erased by `stoa forget`. With an \
+             `event_id`, this includes duplicates"
+                .to_owned(),
+        );
+    }
+    if let Some(until_us) = fates.deleted_until_us {
+        let until = time_text(until_us);
+        said.push(format!(
+            "superseded by a delete: until {until}, only events newer than the delete can restore these rows. \
+             Erased events stay blocked permanently"
+        ));
+    }
+    if fates.expired > 0 {
+        said.push(
+            "expired: these event times are older than the feature group's ttl, so reads do not return the values"
+                .to_owned(),
+        );
+    }
+    said
+}
+
+/// For programs: one object for one file; for several, their sums and a list of them.
+pub(super) fn json(ended: &[Ended]) -> Value {
+    json_of_all(ended.iter().map(json_of).collect())
+}
+
+/// Of the reports of several files.
+pub(super) fn json_of_all(each: Vec<Value>) -> Value {
+    let [one] = &each[..] else {
+        let sum = |name: &str| -> u64 { each.iter().filter_map(|load| load[name].as_u64()).sum() };
+        let sums = COUNTS.iter().map(|name| ((*name).to_owned(), sum(name).into()));
+        let mut all: serde_json::Map<String, Value> = sums.collect();
+        all.insert("error".into(), each.iter().map(|load| &load["error"]).find(|e| !e.is_null()).cloned().into());
+        all.insert("files".into(), each.into());
+        return all.into();
+    };
+    one.clone()
+}
+
+/// The numbers of rows in a report.
+const COUNTS: [&str; 10] = [
+    "rows_read",
+    "rows_acknowledged",
+    "rows_before",
+    "rows_bad",
+    "rows_older",
+    "rows_written",
+    "rows_unchanged",
+    "rows_deleted",
+    "rows_expired",
+    "rows_history_only",
+];
+
+/// Of one file.
+pub(super) fn json_of(load: &Ended) -> Value {
+    let Ended { file, report, seconds, failure, .. } = load;
+    let bad = report.bad.iter().map(|bad| json!({"line": bad.line, "reason": bad.reason}));
+    let acknowledged = report.acknowledged.iter().map(|(partition, done)| (partition.to_string(), json!(done)));
+    json!({
+        "file": file.display().to_string(),
+        "rows_read": report.rows_read,
+        "rows_acknowledged": report.rows_acknowledged,
+        "rows_bad": report.rows_bad,
+        "rows_older": report.rows_older,
+        "rows_before": report.rows_before,
+        "rows_written": report.fates.written,
+        "rows_unchanged": report.fates.unchanged,
+        "rows_deleted": report.fates.deleted,
+        "deleted_until": report.fates.deleted_until_us.map(time_text),
+        "rows_expired": report.fates.expired,
+        "rows_history_only": load.rows_history_only(),
+        "rows_removed": load.table.map_or(0, |read| read.rows_removed),
+        "table_version": load.table.map(|read| read.version),
+        "loaded_before": report.was_loaded_before(),
+        "began": report.began_us.map(time_text),
+        "warning": failure.is_none().then(|| load.warning()).flatten(),
+        "seconds": seconds,
+        "rows_per_s": load.rows_per_s(),
+        "ignored_columns": report.ignored_columns,
+        "notes": report.notes,
+        "bad": bad.collect::<Vec<_>>(),
+        "acknowledged": acknowledged.collect::<serde_json::Map<_, _>>(),
+        "error": failure.as_ref().map(ToString::to_string),
+    })
+}
+
+/// To the second: nobody looks for more.
+fn time_text(us: i64) -> String {
+    Stamp::Timestamp(us.div_euclid(1_000_000).saturating_mul(1_000_000)).to_string()
+}

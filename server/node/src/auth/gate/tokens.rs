@@ -1,0 +1,219 @@
+//! Tokens of an OpenID Connect issuer. Their holders are `user:NAME` and `group:NAME` in lists of access, so that no issuer can make
+//! somebody the administrator or the holder of a certificate.
+
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
+use jsonwebtoken::{DecodingKey, Validation};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use stoa_catalog::Who;
+use stoa_protocol::access::TOKEN_BYTES_MAX;
+
+use super::Proven;
+use super::claims::{ClaimRules, Claims};
+
+/// How far the issuer's calendar may be from this node's, in microseconds.
+const LEEWAY_US: i64 = 30_000_000;
+/// Keys that are tried for a token that names none: an issuer has two or three while it changes them.
+const TRIED_MAX: usize = 8;
+
+/// The claims that a token must have.
+#[derive(Debug, Clone)]
+pub struct IssuerOptions {
+    /// The required `iss` claim.
+    pub issuer: String,
+    /// The required `aud` claim.
+    pub audience: String,
+    /// The claim with the user name. Default: `sub`.
+    pub user_claim: Option<String>,
+    /// The claim with the user's groups. Default: `groups`.
+    pub groups_claim: Option<String>,
+}
+
+/// An issuer with the keys that it has now.
+pub struct Issuer {
+    config: IssuerOptions,
+    rules: ClaimRules,
+    keys: Vec<(Option<String>, DecodingKey)>,
+}
+
+/// Why a token is not taken.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum BadToken {
+    #[error("the signature does not match any of the issuer's keys")]
+    Unsigned,
+    #[error("the issuer is not {0}")]
+    Issuer(String),
+    #[error("the audience does not include {0}")]
+    Audience(String),
+    #[error("it has expired")]
+    Expired,
+    #[error("it is not valid yet")]
+    Early,
+    #[error("claim {0} is missing or malformed")]
+    Claim(String),
+    #[error("the issuer has not verified the email address")]
+    EmailUnverified,
+    #[error(
+        "it has no email_verified claim; use another oidc.user_claim, or set oidc.assume_email_verified if users \
+         cannot choose their address"
+    )]
+    EmailStatusMissing,
+    #[error("expected a signed JSON Web Token of at most {TOKEN_BYTES_MAX} bytes")]
+    Form,
+}
+
+impl Issuer {
+    /// Reads a JSON Web Key Set. Keys that are not for signatures, or of unknown kinds, are passed over; so are shared secrets, which
+    /// every reader of the set would have.
+    ///
+    /// # Errors
+    /// If it is no such set.
+    pub fn new(config: impl Into<IssuerOptions>, key_set: &[u8]) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct KeySet {
+            keys: Vec<Value>,
+        }
+        let usable = |key: Value| {
+            let key: Jwk = serde_json::from_value(key).ok()?;
+            let signs = matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature));
+            let is_public = !matches!(key.algorithm, AlgorithmParameters::OctetKey(_));
+            let checks = DecodingKey::from_jwk(&key).ok().filter(|_| signs && is_public)?;
+            Some((key.common.key_id, checks))
+        };
+        let set: KeySet = serde_json::from_slice(key_set.strip_prefix("\u{feff}".as_bytes()).unwrap_or(key_set))?;
+        Ok(Self {
+            config: config.into(),
+            rules: ClaimRules::default(),
+            keys: set.keys.into_iter().filter_map(usable).collect(),
+        })
+    }
+
+    /// Also applies these rules to claims.
+    #[must_use]
+    pub fn with_rules(self, rules: ClaimRules) -> Self {
+        Self { rules, ..self }
+    }
+
+    /// Whether the token names a key ID that is not in the key set.
+    pub(super) fn lacks_key_of(&self, token: &str) -> bool {
+        let named = jsonwebtoken::decode_header(token).ok().and_then(|header| header.kid);
+        named.is_some() && self.keys.iter().all(|(id, _)| *id != named)
+    }
+
+    /// How many keys it signs with.
+    pub fn keys(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Who holds a token.
+    pub(super) fn holder(&self, token: &str, now_us: i64) -> Result<Proven, BadToken> {
+        let claims = self.claims(token)?;
+        let holder = Claims { values: &claims, options: &self.config, rules: &self.rules };
+        holder.check_audience()?;
+        let wrong = |claim: &str| BadToken::Claim(claim.to_owned());
+        let moment =
+            |claim| claims.get(claim).and_then(Value::as_f64).map(|s| (s * 1e6) as i64).ok_or_else(|| wrong(claim));
+        let until_us = moment("exp")?.saturating_add(LEEWAY_US);
+        if now_us >= until_us {
+            return Err(BadToken::Expired);
+        }
+        if claims.contains_key("nbf") && now_us < moment("nbf")?.saturating_sub(LEEWAY_US) {
+            return Err(BadToken::Early);
+        }
+        let mut names = vec![holder.user()?];
+        let hint = holder.groups().map(|groups| names.extend(groups)).err();
+        Ok(Proven { who: Who::Token(names), until_us: Some(until_us), hint })
+    }
+
+    /// What a token says, if the issuer has signed it.
+    fn claims(&self, token: &str) -> Result<Map<String, Value>, BadToken> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(BadToken::Form);
+        }
+        let header = jsonwebtoken::decode_header(token).map_err(|_| BadToken::Form)?;
+        // The library refuses an algorithm that is not of the key's family.
+        let mut rules = Validation::new(header.alg);
+        rules.set_required_spec_claims(&["iss"]);
+        rules.set_issuer(&[&self.config.issuer]);
+        rules.validate_aud = false;
+        rules.validate_exp = false;
+        let named = self.keys.iter().filter(|(id, _)| id.is_none() || header.kid.is_none() || *id == header.kid);
+        for (_, key) in named.take(TRIED_MAX) {
+            return match jsonwebtoken::decode(token, key, &rules).map_err(|error| error.into_kind()) {
+                Ok(token) => Ok(token.claims),
+                Err(ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm) => continue,
+                Err(ErrorKind::InvalidIssuer) => Err(BadToken::Issuer(self.config.issuer.clone())),
+                Err(ErrorKind::MissingRequiredClaim(claim)) => Err(BadToken::Claim(claim)),
+                Err(_) => Err(BadToken::Form),
+            };
+        }
+        Err(BadToken::Unsigned)
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Keys and tokens that another library has made; all are good from second 1,000 to second 4,000,000,000.
+    fn fixture() -> Value {
+        serde_json::from_str(include_str!("../../../../../tests/fixtures/tokens.json")).unwrap()
+    }
+
+    pub fn token(name: &str) -> String {
+        fixture()["tokens"][name].as_str().unwrap().to_owned()
+    }
+
+    pub fn issuer(key_set: &str) -> Issuer {
+        let config = IssuerOptions {
+            issuer: "https://id.example".into(),
+            audience: "stoa".into(),
+            user_claim: None,
+            groups_claim: None,
+        };
+        Issuer::new(config, fixture()[key_set].to_string().as_bytes()).unwrap()
+    }
+
+    fn holder(issuer: &Issuer, name: &str, second: i64) -> Result<Who, BadToken> {
+        issuer.holder(&token(name), second * 1_000_000).map(|proven| proven.who)
+    }
+
+    #[test]
+    fn tokens_are_taken_in_the_forms_that_issuers_give_them() {
+        let anna = Who::Token(vec!["user:anna".into(), "group:ranking".into()]);
+        for name in ["RS256", "PS256", "ES256", "EdDSA", "no key named", "two audiences", "one group as text"] {
+            assert_eq!(holder(&issuer("keys"), name, 2_000), Ok(anna.clone()), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_token_that_is_not_the_issuers_word_to_this_cluster_now_is_refused_with_the_reason() {
+        let claim = |name: &str| BadToken::Claim(name.into());
+        for (name, second, why) in [
+            ("RS256", 969, BadToken::Early),
+            ("RS256", 4_000_000_030, BadToken::Expired),
+            ("of the next key", 2_000, BadToken::Unsigned),
+            ("changed", 2_000, BadToken::Unsigned),
+            ("by a shared secret", 2_000, BadToken::Unsigned),
+            ("by a public key as secret", 2_000, BadToken::Unsigned),
+            ("unsigned", 2_000, BadToken::Form),
+            ("other issuer", 2_000, BadToken::Issuer("https://id.example".into())),
+            ("other audience", 2_000, BadToken::Audience("stoa".into())),
+            ("no audience", 2_000, claim("aud")),
+            ("no end", 2_000, claim("exp")),
+            ("beginning as text", 2_000, claim("nbf")),
+        ] {
+            assert_eq!(holder(&issuer("keys"), name, second), Err(why), "{name}");
+        }
+    }
+
+    #[test]
+    fn an_address_names_somebody_unless_the_issuer_doubts_it() {
+        let mut issuer = issuer("keys");
+        issuer.config.user_claim = Some("email".into());
+        issuer.rules.assume_email_verified = true;
+        assert_eq!(holder(&issuer, "RS256", 2_000).unwrap().to_string(), "user:anna@shop.example");
+        assert_eq!(holder(&issuer, "unproven address", 2_000), Err(BadToken::EmailUnverified));
+    }
+}
