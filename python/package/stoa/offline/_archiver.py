@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from ._group_archiver import GroupArchiver
 
 REPORT_EVERY_S = 4.0
-SILENT_S_MAX = 15.0
-"""An archiver that has not reported for this long is taken to have stopped."""
 
 _POLL_S = 0.2
 _IDLE_POLL_S = 0.5

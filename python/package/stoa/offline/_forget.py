@@ -21,10 +21,10 @@ from .._native import normalized_name
 from ..errors import NotFound, StoaError
 from ._files import DataFile
 from ._locate import open_tables
-from ._named import DIRECTORY, source_keys
 from ._schema import MONTH, TIME, GroupSpec
 from ._storage import Storage
 from ._table import STATE_DIRECTORY, CommitConflict, Matcher, Table
+from ._training_set_files import DIRECTORY, source_keys
 
 _ATTEMPTS_MAX = 50
 # The sequence number of the deletes that an erasure writes, as history stores it.

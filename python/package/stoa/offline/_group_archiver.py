@@ -9,9 +9,10 @@ from typing import Any
 
 from .._link import Link
 from ..errors import Conflict, NotFound, StoaError, Unavailable
-from ._archiver import REPORT_EVERY_S, SILENT_S_MAX, Options, log
+from ._archiver import REPORT_EVERY_S, Options, log
 from ._baseline import Baseline, GapBaseline
 from ._generations import Generations
+from ._locate import SILENT_S_MAX
 from ._lost_erasures import reapply_lost_erasures
 from ._maintenance import Maintenance
 from ._outages import OutageRecorder

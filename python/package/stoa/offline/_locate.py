@@ -8,11 +8,12 @@ from typing import Any
 from .._link import Link
 from .._progress import Meter
 from ..errors import Forbidden, InvalidInput, NotFound, Unavailable
-from ._archiver import SILENT_S_MAX
 from ._generations import Generations
 from ._storage import Storage
 from ._table import Table
 
+SILENT_S_MAX = 15.0
+"""An archiver that has not reported for this long is taken to have stopped."""
 # After the last healthy report. It covers a takeover by another archiver.
 _PATIENCE_S = 30.0
 # For an archiver that is just starting.

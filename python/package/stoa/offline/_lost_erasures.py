@@ -1,5 +1,6 @@
 """The erasure lists at a destination. They keep an archiver from copying rows whose erasure the cluster has lost."""
 
+import logging
 import re
 import shlex
 import threading
@@ -8,7 +9,6 @@ from contextlib import suppress
 from .._link import Link
 from .._native import Connection, RecordedErasures, Sweep
 from ..errors import Unavailable
-from ._archiver import log
 from ._storage import Storage
 from ._table import CommitConflict
 
@@ -16,6 +16,8 @@ _DENIED = re.compile("Permission denied|AccessDenied|403 Forbidden")
 # Feature groups share their lists, so one thread decodes and reapplies them for all.
 _lock = threading.Lock()
 _decoded: dict[str, tuple[set[str], RecordedErasures]] = {}
+
+log = logging.getLogger("stoa.archive")
 
 
 def reapply_lost_erasures(link: Link, destination: Storage, group: str) -> None:

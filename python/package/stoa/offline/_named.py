@@ -1,8 +1,4 @@
-"""Named training sets: a record in the cluster, and a recipe with the labels next to the history.
-
-DEST/_training_sets/PROJECT/NAME/recipe.json
-DEST/_training_sets/PROJECT/NAME/labels/
-"""
+"""Named training sets: a record in the cluster, and a recipe with the labels next to the history."""
 
 import json
 import re
@@ -25,11 +21,10 @@ from ._roles import hidden_of, roles_of
 from ._schema import portable
 from ._storage import Storage
 from ._table import Table
+from ._training_set_files import DIRECTORY, RECIPE
 from ._visibility import Visibility
 
 FORMAT = 2
-DIRECTORY = "_training_sets"
-_RECIPE = "recipe.json"
 
 
 @dataclass(frozen=True)
@@ -89,10 +84,10 @@ class Recipe:
     @staticmethod
     def read(saved: SavedTrainingSet) -> "Recipe":
         try:
-            fields = json.loads(saved.storage.read(_RECIPE))
+            fields = json.loads(saved.storage.read(RECIPE))
         except FileNotFoundError:
             raise NotFound(
-                f"{saved.storage.uri_of(_RECIPE)} is missing; make it reachable from this machine, or remove the "
+                f"{saved.storage.uri_of(RECIPE)} is missing; make it reachable from this machine, or remove the "
                 f"training set with drop_training_set({saved.name!r})"
             ) from None
         if (found := fields.pop("format")) > FORMAT:
@@ -155,13 +150,6 @@ class Recipe:
             warnings.warn(message, stacklevel=5)
 
 
-def source_keys(training_set: Storage) -> list[str]:
-    """The key columns of the history that a set's labels were read from, which may have renamed them."""
-    with suppress(FileNotFoundError, KeyError, ValueError):
-        return list(json.loads(training_set.read(_RECIPE))["source"]["keys"])
-    return []
-
-
 def full_name(name: str, view: str) -> str:
     project = view.partition("/")[0]
     if not isinstance(name, str) or not re.fullmatch(rf"({project}/)?[a-z][a-z0-9_]{{0,63}}", name):
@@ -212,7 +200,7 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
     """The cluster decides who gets a name. Only then is the recipe written, so that a loser cannot replace it."""
     storage, stem = beside.storage.parent().parent().child(f"{DIRECTORY}/{name}"), f"labels/{uuid.uuid4().hex}"
     with suppress(FileNotFoundError):
-        if json.loads(storage.read(_RECIPE))["cluster"] != recipe.cluster:
+        if json.loads(storage.read(RECIPE))["cluster"] != recipe.cluster:
             raise Conflict(f"{storage} holds a training set of another cluster; choose another name")
     record = {"name": name, "view": recipe.view["name"], "location": storage.uri, "rows": recipe.rows}
     record |= {"as_served": recipe.visibility.as_served, "profile": job.profile(online_rows(link, recipe.view))}
@@ -221,7 +209,7 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
         recipe = replace(recipe, labels=job.save_labels(storage, stem))
         link.for_project(name).save_training_set(record)
         is_registered = True
-        storage.write(_RECIPE, recipe.encode())
+        storage.write(RECIPE, recipe.encode())
     except BaseException:
         with suppress(StoaError):
             if is_registered:

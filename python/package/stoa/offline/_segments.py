@@ -13,17 +13,20 @@ from collections.abc import Container
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import groupby, pairwise
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import pyarrow.compute as pc
 
 from ._schema import ORIGIN
 from ._state import BLOCK_ROWS, Inherited, Rebuilt, State, first_order_of
 
-if TYPE_CHECKING:
-    from ._join_engine import Engine
-
 START_US, END_US = -(1 << 63) + 1, (1 << 63) - 1
+
+
+class SqlDialect(Protocol):
+    """The part of a query engine that spans need to build their conditions."""
+
+    def microseconds(self, timestamp: str) -> str: ...
 
 
 @dataclass(frozen=True)
@@ -39,7 +42,7 @@ class Span:
     oldest_us: int | None = None
     """The earliest event time."""
 
-    def sql(self, engine: "Engine") -> str:
+    def sql(self, engine: SqlDialect) -> str:
         arrival = engine.microseconds("_arrival_time")
         terms = [f"_order BETWEEN {self.first} AND {self.last}"]
         terms += [f"{arrival} >= {self.since_us}"] * (self.since_us is not None)
@@ -75,7 +78,7 @@ class Period:
         return has_begun and (self.until_us is None or first_us < self.until_us)
 
 
-def condition(engine: "Engine", spans: list[Span]) -> str:
+def condition(engine: SqlDialect, spans: list[Span]) -> str:
     """SQL for whether a row is in any of the spans."""
     return f"({' OR '.join(span.sql(engine) for span in merge_adjacent(spans))})"
 

@@ -1,5 +1,6 @@
 """Starts a new segment of a history table. See `_segments`."""
 
+import logging
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
@@ -7,7 +8,6 @@ from typing import Any
 import pyarrow as pa
 
 from .. import _native
-from ._archiver import log
 from ._generations import Generations
 from ._join_history import files_of_span
 from ._schema import GroupSpec
@@ -16,6 +16,8 @@ from ._state import BLOCK_ROWS, LOAD_CAUSES, Backfill, HistoryGap, LossyCause, S
 from ._table import Table
 
 _NOUNS = {"replace": "replacement", "history": "rollback", "offline": "switch to offline-only"}
+
+log = logging.getLogger("stoa.archive")
 
 
 def follow_switch(connection: _native.Connection, table: Table, generations: Generations) -> None:
