@@ -17,8 +17,8 @@ import pyarrow.parquet as pq
 
 import stoa
 from stoa._program import PROGRAM
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 
 FEATURES = [f"f{place}" for place in range(8)]
 YEAR_US = 365 * 86_400 * 10**6

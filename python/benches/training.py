@@ -23,12 +23,12 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from stoa.offline._duckdb_job import join_labels
-from stoa.offline._join_history import Pin
-from stoa.offline._schema import TIME
-from stoa.offline._state import State
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.pins import Pin
+from stoa.offline._tables.schema import TIME
+from stoa.offline._tables.state import State
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
+from stoa.offline._training.duckdb_job import join_labels
 
 FEATURES = [f"f{place}" for place in range(8)]
 DAY_US = 86_400 * 10**6

@@ -16,12 +16,12 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from stoa.offline._duckdb_job import join_labels
-from stoa.offline._join_history import Pin
-from stoa.offline._schema import ORIGIN, TIME
-from stoa.offline._state import State
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.pins import Pin
+from stoa.offline._tables.schema import ORIGIN, TIME
+from stoa.offline._tables.state import State
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
+from stoa.offline._training.duckdb_job import join_labels
 
 HOUR_US = 3600 * 10**6
 START_US = 20_089 * 24 * HOUR_US

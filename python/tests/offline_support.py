@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pyarrow as pa
 
-from stoa.offline._schema import conform, encode_supplied
-from stoa.offline._state import State
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.schema import conform, encode_supplied
+from stoa.offline._tables.state import State
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 
 DAY_US = 86_400 * 10**6
 

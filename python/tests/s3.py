@@ -12,7 +12,7 @@ import pytest
 
 from ports import free_ports
 from stoa.errors import Unavailable
-from stoa.offline._storage import Storage
+from stoa.offline._tables.storage import Storage
 from support import eventually
 
 _FLAGS = (

@@ -14,9 +14,9 @@ import stoa
 from stoa import Aggregate
 from stoa._load_job import LoadJob
 from stoa.errors import BadRows, Conflict, InvalidInput, StoaError
-from stoa.offline._retention import apply_retention
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._archive.retention import apply_retention
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 from support import command
 
 NOW = datetime.now(timezone.utc)

@@ -14,10 +14,10 @@ import pytest
 
 from offline_support import all_rows, append, create_table
 from stoa import Aggregate, EventId
-from stoa.offline._duckdb import DuckDB
-from stoa.offline._join_newest import newest_as_served
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._engines.duckdb import DuckDB
+from stoa.offline._queries.newest_events import newest_as_served
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 from training_support import pins_of, times
 
 SECOND_US = 10**6

@@ -19,8 +19,8 @@ import pytest
 import stoa
 from offline_support import all_rows
 from processes import Nodes
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 from support import eventually
 
 AT = datetime(2024, 1, 31, tzinfo=timezone.utc)

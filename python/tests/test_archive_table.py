@@ -13,12 +13,12 @@ import pytest
 
 import stoa
 from offline_support import DAY_US, all_rows, append, create_table, definition_of
-from stoa.offline import _files
-from stoa.offline._maintenance import Maintenance, compact, delete_unused
-from stoa.offline._retention import apply_retention
-from stoa.offline._schema import decode_supplied, encode_supplied
-from stoa.offline._storage import Storage
-from stoa.offline._table import CommitConflict, Table
+from stoa.offline._archive.maintenance import Maintenance, compact, delete_unused
+from stoa.offline._archive.retention import apply_retention
+from stoa.offline._tables import files
+from stoa.offline._tables.schema import decode_supplied, encode_supplied
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import CommitConflict, Table
 from training_support import Joiner, pins_of, times, view_of
 
 FEATURES = {"x": "Float32", "note": "String"}
@@ -94,9 +94,9 @@ def test_a_log_that_a_power_loss_has_torn_opens(table, torn, size, left):
 
 
 def test_rows_are_split_by_month_and_size(table, monkeypatch):
-    monkeypatch.setattr(_files, "_BUFFER_BYTES_MAX", 20_000)
-    monkeypatch.setattr(_files, "_OPEN_FILES_MAX", 3)
-    monkeypatch.setattr(_files, "FILE_BYTES_MAX", 4_000)
+    monkeypatch.setattr(files, "_BUFFER_BYTES_MAX", 20_000)
+    monkeypatch.setattr(files, "_OPEN_FILES_MAX", 3)
+    monkeypatch.setattr(files, "FILE_BYTES_MAX", 4_000)
     generator = random.Random(1)
     append(table, [row(key, generator.randrange(-40, 150), x=float(key)) for key in range(1500)])
     assert all_rows(table)["x"].to_pylist() == list(range(1500))

@@ -15,8 +15,8 @@ import pytest
 import stoa
 from offline_support import all_rows
 from stoa._program import PROGRAM
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 from support import command, variables
 from test_writes import COLUMNS
 
@@ -129,8 +129,8 @@ def test_two_equal_backfills_at_once_add_the_rows_once_beside_the_archiver(group
 
 @pytest.mark.parametrize("given", [lambda frame: frame, as_file], ids=["frame", "file"])
 def test_a_failed_backfill_leaves_nothing_behind(group, given, monkeypatch):
-    monkeypatch.setattr("stoa.offline._files._BUFFER_BYTES_MAX", 1 << 19)
-    monkeypatch.setattr("stoa.offline._files.FILE_BYTES_MAX", 1)
+    monkeypatch.setattr("stoa.offline._tables.files._BUFFER_BYTES_MAX", 1 << 19)
+    monkeypatch.setattr("stoa.offline._tables.files.FILE_BYTES_MAX", 1)
     source = given(frame_of([1] * 40_000 + [300]))
 
     def interrupt(phase, *_):

@@ -11,9 +11,9 @@ import pytest
 import stoa
 from offline_support import all_rows
 from stoa._progress import Meter
-from stoa.offline._backfill import backfill_parts
-from stoa.offline._row_hash import MODULUS, hash_rows
-from stoa.offline._storage import Storage
+from stoa.offline._tables.row_hash import MODULUS, hash_rows
+from stoa.offline._tables.storage import Storage
+from stoa.offline._writes.backfill import backfill_parts
 from test_backfill import NOON, frame_of, stray_files, table_of
 
 

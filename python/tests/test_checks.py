@@ -163,7 +163,7 @@ def test_a_check_that_is_added_during_a_replacement_stops_the_switch(shop):
 def test_a_check_that_is_added_during_an_offline_replacement_stops_the_commit(shop, monkeypatch):
     group = shop(**OFFLINE)
     with monkeypatch.context() as patch, pytest.raises(Conflict, match="nothing was replaced"):
-        patch.setattr("stoa.offline._offline_write._Load._check_shrink", lambda *_: shop(RANGE, **OFFLINE))
+        patch.setattr("stoa.offline._writes.offline_write._Load._check_shrink", lambda *_: shop(RANGE, **OFFLINE))
         group.write(rows(10, 1), replace=True)
     assert group.write(rows(3), replace=True).replaced == {"rows_before": 0, "rows_after": 3}
 

@@ -12,9 +12,9 @@ import pytest
 
 import stoa
 from offline_support import all_rows
-from stoa.offline import _compare
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
+from stoa.offline._training import compare
 from support import command
 
 
@@ -49,13 +49,13 @@ def test_values_agree_while_they_are_being_written(client, define):
 
 def test_a_write_that_arrives_after_the_time_of_the_comparison_is_no_difference(client, define, monkeypatch):
     group, view = define({"x": "Int32"}, event_time="at", history=True)
-    current_tables, numbers = _compare.current_tables, count()
+    current_tables, numbers = compare.current_tables, count()
 
     def write_and_open(*arguments, **options):
         group.write({"id": [1], "at": [ago(hours=1)], "x": [next(numbers)]})
         return current_tables(*arguments, **options)
 
-    monkeypatch.setattr(_compare, "current_tables", write_and_open)
+    monkeypatch.setattr(compare, "current_tables", write_and_open)
     comparison = view.compare()
     assert (comparison.differences, comparison.changing) == ([], 1)
 

@@ -20,9 +20,9 @@ from deltalake import DeltaTable, write_deltalake
 import stoa
 from stoa._program import PROGRAM, Ended
 from stoa.errors import BadRows, InvalidInput
-from stoa.offline._labels import open_labels
-from stoa.offline._offline_table import holding
-from stoa.offline._storage import Storage
+from stoa.offline._tables.storage import Storage
+from stoa.offline._training.labels import open_labels
+from stoa.offline._writes.offline_table import holding
 from support import eventually, variables
 
 ROOT = Path(__file__).parents[2]

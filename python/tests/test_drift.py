@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 import stoa
-from stoa.offline import _statistics
+from stoa.offline._training import statistics as statistics_module
 from support import command, eventually
 from test_statistics import load, save, statistics, view_of, write  # noqa: F401
 
@@ -192,11 +192,11 @@ def test_a_profile_holds_no_value_of_an_individual(load):  # noqa: F811
         "email": ("String", [f"{n}@example.com" for n in range(500)]),
     }
     view = view_of({name: kind for name, (kind, _) in columns.items()})
-    text = _statistics.profile(load(table(columns)), view)
+    text = statistics_module.profile(load(table(columns)), view)
     assert not {*salaries, *columns["score"][1]} & set(map(float, re.findall(r"\d[\d.e+-]*", text)))
     # It does not even depend on an outlier or on a unique string.
     columns["debt"][1][0], columns["email"][1][0] = 123, "7@exemple.org"
-    assert _statistics.profile(load(table(columns)), view) == text
+    assert statistics_module.profile(load(table(columns)), view) == text
 
 
 @pytest.mark.full
@@ -282,19 +282,19 @@ def test_listed_features_and_advancing_times_are_ignored(client, define):
 
 
 def test_many_strings_are_collected_a_few_at_a_time(define, load, monkeypatch):  # noqa: F811
-    texts = {f"s{n}": ["a", None, None] for n in range(_statistics.TEXTS_PER_QUERY + 2)}
+    texts = {f"s{n}": ["a", None, None] for n in range(statistics_module.TEXTS_PER_QUERY + 2)}
     _, view = define({"x": "Int64"} | dict.fromkeys(texts, "String"))
-    sample, collected = _statistics._sample, []
+    sample, collected = statistics_module._sample, []
 
     def count_texts(*arguments):
         rows = sample(*arguments)
         collected.append(sum(value == "a" for row in rows for value in row))
         return rows
 
-    monkeypatch.setattr(_statistics, "_sample", count_texts)
+    monkeypatch.setattr(statistics_module, "_sample", count_texts)
     data = load(pa.table({"id": range(3), "x": [1, 1, None], **texts}))
-    entries = json.loads(_statistics.profile(data, view._open().definition()))["features"]
-    assert collected == [_statistics.TEXTS_PER_QUERY, 2]
+    entries = json.loads(statistics_module.profile(data, view._open().definition()))["features"]
+    assert collected == [statistics_module.TEXTS_PER_QUERY, 2]
     assert [(entry["nulls"], entry["missing"]) for entry in entries] == [(1, 1)] + [(2, 1)] * len(texts)
 
 
@@ -333,7 +333,7 @@ def test_the_cluster_reports_drift_until_a_remedy_is_followed(own_cluster):
 
     group.write(rows(1.0, 0))
     # Counting the rows would make this client a reader.
-    profile = _statistics.profile(duckdb.connect().from_arrow(rows(1.0, 0)), view._open().definition())
+    profile = statistics_module.profile(duckdb.connect().from_arrow(rows(1.0, 0)), view._open().definition())
     save(client, view, rows(1.0, 0), profile=profile)
     eventually(reports)
     group.write(rows(100.0, 1_000))

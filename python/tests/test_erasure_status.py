@@ -17,8 +17,8 @@ from offline_support import all_rows
 from processes import Nodes
 from stoa import Entity
 from stoa._native import Sweep
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 from support import command, eventually, variables
 from test_forget import KEY, VALUE, ago, archive, define, files_with, forget, keys_in, start, write
 

@@ -18,12 +18,12 @@ import stoa
 from offline_support import all_rows
 from processes import Nodes
 from stoa import Entity, Feature, FeatureGroup, _local
-from stoa.offline._archiver import Archiver, Options
-from stoa.offline._locate import statuses_of
-from stoa.offline._refill import refill
-from stoa.offline._run import Run
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._archive.archiver import Archiver, Options
+from stoa.offline._archive.run import Run
+from stoa.offline._repair.refill import refill
+from stoa.offline._tables.locate import statuses_of
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 from support import command, eventually, variables
 
 KEY, VALUE = "erased-person-7f3a", "erased-value-91c2"

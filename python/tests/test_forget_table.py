@@ -5,11 +5,12 @@ from datetime import date
 import pytest
 
 from offline_support import all_rows, append, create_table, definition_of
-from stoa.offline import _files, _forget
-from stoa.offline._forget import Erasure, erase
-from stoa.offline._maintenance import compact
-from stoa.offline._storage import Storage
-from stoa.offline._table import CommitConflict, Table
+from stoa.offline._archive.maintenance import compact
+from stoa.offline._erasure import forget
+from stoa.offline._erasure.forget import Erasure, erase
+from stoa.offline._tables import files as files_module
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import CommitConflict, Table
 
 ERASED_US = 1_000
 SEVEN = Erasure({"id": "Int64"}, [[7]], [ERASED_US + 100], ERASED_US)
@@ -56,14 +57,14 @@ def test_all_columns_of_a_key_must_match(here):
 
 def test_rows_that_are_committed_during_an_erasure_are_erased_too(table, monkeypatch):
     append(table, [row(7, 1), row(8, 2)])
-    other, rewrite = Table(table.storage), _forget._rewrite
+    other, rewrite = Table(table.storage), forget._rewrite
 
     def overtaken(*arguments):
         if other.state.order == 2:
             append(other, [row(7, 3), row(8, 4)])
         return rewrite(*arguments)
 
-    monkeypatch.setattr(_forget, "_rewrite", overtaken)
+    monkeypatch.setattr(forget, "_rewrite", overtaken)
     assert erase(table, SEVEN)["rows"] == 2
     assert all_rows(table)["x"].to_pylist() == [2, 4]
     assert data_files(table) == {file.path for file in table.files}
@@ -93,8 +94,8 @@ def test_a_compaction_that_an_erasure_overtakes_leaves_no_file(table, monkeypatc
 
     # The first input fills an output file, and the second is gone.
     monkeypatch.setattr(other, "read_all", overtaken)
-    monkeypatch.setattr(_files, "_BUFFER_BYTES_MAX", 1)
-    monkeypatch.setattr(_files, "FILE_BYTES_MAX", 1)
+    monkeypatch.setattr(files_module, "_BUFFER_BYTES_MAX", 1)
+    monkeypatch.setattr(files_module, "FILE_BYTES_MAX", 1)
     with pytest.raises(FileNotFoundError):
         compact(other)
     assert data_files(table) == set()
@@ -105,7 +106,7 @@ def test_a_destination_is_searched_through_links_and_must_have_tables(table, her
     (here / "linked/p").mkdir(parents=True)
     (here / "linked/p/g_v1").symlink_to(table.storage.uri)
     job = JOB | {"known_destinations": [str(here / "missing"), str(here / "linked")]}
-    missing, _, erased = _forget._erase_all("test", SEVEN, job)
+    missing, _, erased = forget._erase_all("test", SEVEN, job)
     assert "missing was not searched" in missing["problem"] and erased["rows"] == 1
 
 
@@ -130,9 +131,9 @@ def test_tables_in_a_bucket_are_found_and_erased(s3):
     append(table, [row(7, 1), row(8, 2)])
     before = data_files(table)
     job = JOB | {"known_destinations": [s3.url("history")]}
-    _, refused = _forget._erase_all("another cluster", SEVEN, job)
+    _, refused = forget._erase_all("another cluster", SEVEN, job)
     assert "--history" in refused["problem"] and data_files(table) == before
-    _, erased = _forget._erase_all("test", SEVEN, job)
+    _, erased = forget._erase_all("test", SEVEN, job)
     table.refresh()
     assert (erased["rows"], all_rows(table)["x"].to_pylist()) == (1, [2])
     assert not before & data_files(table)

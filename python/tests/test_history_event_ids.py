@@ -10,8 +10,8 @@ import stoa
 from offline_support import DAY_US, all_rows
 from stoa import Aggregate
 from stoa.errors import BadRows, Conflict, InvalidInput
-from stoa.offline._maintenance import compact
-from stoa.offline._retention import apply_retention
+from stoa.offline._archive.maintenance import compact
+from stoa.offline._archive.retention import apply_retention
 from support import command
 from test_aggregates import NOW, read
 from test_backfill import table_of

@@ -20,11 +20,11 @@ import stoa
 from offline_support import DAY_US, append, create_table, definition_of
 from spark_support import from_spark
 from stoa.errors import Conflict, InvalidInput
-from stoa.offline._duckdb import DuckDB
-from stoa.offline._forget import _labels_have
-from stoa.offline._history_query import HistoryQuery
-from stoa.offline._join_history import Pin
-from stoa.offline._retention import apply_retention
+from stoa.offline._archive.retention import apply_retention
+from stoa.offline._engines.duckdb import DuckDB
+from stoa.offline._erasure.forget import _labels_have
+from stoa.offline._queries.history_query import HistoryQuery
+from stoa.offline._tables.pins import Pin
 from support import command, python_with_older_package
 from test_aggregates import NOW
 from test_backfill import table_of
@@ -44,7 +44,7 @@ def column(group, name, *period, **options):
 def select(table, start, end, spark=None):
     """Returns rows of a time, a key and the features, and the counts."""
     if spark:
-        from stoa.offline._spark import Spark
+        from stoa.offline._engines.spark import Spark
     with closing(Spark(spark) if spark else DuckDB()) as engine:
         found = HistoryQuery(engine, Pin.of(table), start, end).run(table.spec.features)
         values = ", ".join(f"_value_{one.position}" for one in table.spec.features)

@@ -12,13 +12,13 @@ import pytest
 import stoa
 from offline_support import DAY_US, all_rows, append, create_table, definition_of
 from s3_recorder import Recorder
-from stoa.offline._duckdb import DuckDB
-from stoa.offline._forget import Erasure, erase
-from stoa.offline._maintenance import compact, delete_unused
-from stoa.offline._memory import available_bytes
-from stoa.offline._retention import apply_retention
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._archive.maintenance import compact, delete_unused
+from stoa.offline._archive.retention import apply_retention
+from stoa.offline._engines.duckdb import DuckDB
+from stoa.offline._engines.memory import available_bytes
+from stoa.offline._erasure.forget import Erasure, erase
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 
 LOCATION = "s3://bucket/table"
 WIDE = {f"f{at}": "Float64" for at in range(100)}
@@ -47,7 +47,7 @@ def total(table):
 
 
 def test_small_files_take_one_request_each_in_parallel_and_are_deleted_once(recorder, monkeypatch):
-    monkeypatch.setattr("stoa.offline._files._now_ms", lambda: int(time.time() - 2 * 86_400) * 1000)
+    monkeypatch.setattr("stoa.offline._tables.files._now_ms", lambda: int(time.time() - 2 * 86_400) * 1000)
     table = eight_files()
     replaced = table.files
     recorder.take(together=8)
@@ -80,9 +80,9 @@ def test_refills_erasures_and_retention_take_at_most_three_requests_per_file(rec
 
 @pytest.mark.parametrize("hole_bytes", [1 << 10, 1 << 15], ids=["large_footer", "small_footer"])
 def test_only_the_wanted_columns_of_a_large_file_are_fetched(recorder, monkeypatch, hole_bytes):
-    monkeypatch.setattr("stoa.offline._download._REQUEST_BYTES_MAX", 1 << 17)
-    monkeypatch.setattr("stoa.offline._download._HOLE_BYTES_MAX", hole_bytes)
-    monkeypatch.setattr("stoa.offline._files._ROW_GROUP_ROWS_MAX", 50)
+    monkeypatch.setattr("stoa.offline._tables.download._REQUEST_BYTES_MAX", 1 << 17)
+    monkeypatch.setattr("stoa.offline._tables.download._HOLE_BYTES_MAX", hole_bytes)
+    monkeypatch.setattr("stoa.offline._tables.files._ROW_GROUP_ROWS_MAX", 50)
     table = create_table(LOCATION, definition_of({"text": "String", "items": "Array<Int64>", "blob": "Binary"}))
     rows = [{"id": at, "text": str(at % 3), "items": [at], "blob": random.randbytes(10_000)} for at in range(100)]
     append(table, [row | {"_event_time": 1} for row in rows])
@@ -97,7 +97,7 @@ def test_only_the_wanted_columns_of_a_large_file_are_fetched(recorder, monkeypat
 
 @pytest.mark.full
 def test_credentials_can_expire_at_any_request(recorder, monkeypatch):
-    monkeypatch.setattr("stoa.offline._storage._RENEWAL_PAUSE_S", 0)
+    monkeypatch.setattr("stoa.offline._tables.storage._RENEWAL_PAUSE_S", 0)
 
     def requests_of_rewrite(*expire):
         recorder.take()
@@ -139,7 +139,7 @@ def test_a_profile_supplies_the_credentials_and_the_region(recorder, monkeypatch
 
 
 def test_a_directory_can_have_url_and_pattern_characters(monkeypatch):
-    monkeypatch.setattr("stoa.offline._files._now_ms", lambda: int(time.time() - 2 * 86_400) * 1000)
+    monkeypatch.setattr("stoa.offline._tables.files._now_ms", lambda: int(time.time() - 2 * 86_400) * 1000)
     name = "R&D #2 (Größe's 10% run=1) [a]?^|*"
     table = eight_files(name)
     compact(table)
@@ -163,6 +163,6 @@ def test_duckdb_takes_half_of_the_memory_of_a_container(here, monkeypatch, group
     for path, text in files.items():
         Path(path).parent.mkdir(parents=True, exist_ok=True)
         Path(path).write_text(f"{text}\n")
-    monkeypatch.setattr("stoa.offline._duckdb.available_bytes", lambda: available_bytes(here))
+    monkeypatch.setattr("stoa.offline._engines.duckdb.available_bytes", lambda: available_bytes(here))
     with closing(DuckDB()) as engine:
         assert engine.fetch("SELECT current_setting('memory_limit')") == [("256.0 MiB",)]

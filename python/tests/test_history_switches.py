@@ -10,13 +10,13 @@ import pytest
 
 from offline_support import DAY_US, all_rows, append, create_table, definition_of
 from stoa import InvalidInput
-from stoa.offline._duckdb import DuckDB
-from stoa.offline._retention import apply_retention
-from stoa.offline._rollback import check_is_last
-from stoa.offline._state import BLOCK_ROWS, Switch
-from stoa.offline._storage import Storage
-from stoa.offline._switch import with_rollback
-from stoa.offline._table import Table
+from stoa.offline._archive.retention import apply_retention
+from stoa.offline._engines.duckdb import DuckDB
+from stoa.offline._repair.rollback import check_is_last
+from stoa.offline._tables.state import BLOCK_ROWS, Switch
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.switch import with_rollback
+from stoa.offline._tables.table import Table
 from training_support import Joiner, pins_of, times, view_of
 
 KEYS, END = range(4), 70

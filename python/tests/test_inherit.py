@@ -13,8 +13,8 @@ import pytest
 import stoa
 from offline_support import all_rows, append, create_table, definition_of
 from stoa import Aggregate, Feature, _program
-from stoa.offline._retention import apply_retention
-from stoa.offline._state import HistoryGap
+from stoa.offline._archive.retention import apply_retention
+from stoa.offline._tables.state import HistoryGap
 from support import command
 from test_backfill import stray_files, table_of
 from test_history_switches import END, check, random_table, switch

@@ -16,9 +16,9 @@ import stoa
 from offline_support import append, create_table, definition_of
 from stoa import _program
 from stoa._file_options import LabelFile
-from stoa.offline._duckdb_job import join_labels
-from stoa.offline._labels import open_labels
-from stoa.offline._storage import Storage
+from stoa.offline._tables.storage import Storage
+from stoa.offline._training.duckdb_job import join_labels
+from stoa.offline._training.labels import open_labels
 from training_support import pins_of, view_of
 
 NOON = datetime(2024, 3, 10, 12, tzinfo=timezone.utc)
@@ -248,7 +248,7 @@ def test_an_export_has_the_types_of_to_pandas(here, monkeypatch):
     )
     frame.to_parquet("pandas.parquet")
     pq.write_table(pa.table({"id": [1, 2], "t": [NOON] * 2, "order": [BIG, None]}), "arrow.parquet")
-    monkeypatch.setattr("stoa.offline._labels._PART_ROWS", 1)
+    monkeypatch.setattr("stoa.offline._training.labels._PART_ROWS", 1)
     for labels in (frame, frame[:1], "pandas.parquet", "arrow.parquet"):
         result = join_labels(view_of(table), pins_of(table), labels, "t")
         result.to_parquet("set.parquet")

@@ -75,7 +75,7 @@ def test_inputs_stay_with_their_rows_across_batches(client, view, monkeypatch):
     # A restore can replace the expressions of a version.
     restored = view._open().definition()
     restored["on_demand"]["features"][2]["expression"] = "zip = '20095'"
-    monkeypatch.setattr("stoa.offline._training.authorize", lambda _, as_served=False: restored)
+    monkeypatch.setattr("stoa.offline._training.build.authorize", lambda _, as_served=False: restored)
     with pytest.raises(stoa.Conflict, match="other on-demand features"):
         view.training_set(labels, "at", name="saved")
     client.drop_training_set("od/saved")

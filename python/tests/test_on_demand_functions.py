@@ -18,7 +18,7 @@ import stoa
 from spark_support import from_spark, to_spark
 from stoa import _native
 from stoa._arrow import record_batch, type_of
-from stoa.offline._on_demand import _encode
+from stoa.offline._training.on_demand import _encode
 from support import command
 
 AT = datetime(2025, 1, 1, tzinfo=timezone.utc)

@@ -80,7 +80,7 @@ def test_training_sets_are_the_same_before_and_after_the_rewrite(cluster, monkey
         command(cluster, "forget", "--purge")
         assert values(group.history.location) == {"v", "returned"}
         # With nothing pending, only the engine reads the files.
-        monkeypatch.setattr("stoa.offline._table.read_file", None)
+        monkeypatch.setattr("stoa.offline._tables.table.read_file", None)
         check(cluster)
         check(reader)
 

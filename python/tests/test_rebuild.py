@@ -14,7 +14,7 @@ import stoa
 from stoa._load_job import LoadJob
 from stoa._program import PROGRAM
 from stoa.errors import Conflict, StoaError
-from stoa.offline import _rebuild
+from stoa.offline._repair import rebuild as rebuild_module
 from support import variables
 from test_aggregates import COUNT, FIELDS, NOW, SUM, definition_of, events, read
 
@@ -85,8 +85,8 @@ def test_writes_count_once_whenever_they_arrive(client, define, monkeypatch):
     written = []
 
     def before(step, action):
-        original = getattr(_rebuild._Rebuild, step)
-        monkeypatch.setattr(_rebuild._Rebuild, step, lambda self: (action(), original(self))[1])
+        original = getattr(rebuild_module._Rebuild, step)
+        monkeypatch.setattr(rebuild_module._Rebuild, step, lambda self: (action(), original(self))[1])
 
     # Identical events: in history, just before the staging, and copied.
     group.write(events(1), name="events")
@@ -95,7 +95,7 @@ def test_writes_count_once_whenever_they_arrive(client, define, monkeypatch):
     # These have origins, so they are not copied.
     before("_switch", lambda: group.history.refill(other.history.location))
     flags = dict.fromkeys(["json", "dry_run", "kafka_only", "keep_archived", "allow_incomplete", "changes_sources"])
-    _rebuild.run_command(client, {"group": group.name, "change": "00" * 8, **flags})
+    rebuild_module.run_command(client, {"group": group.name, "change": "00" * 8, **flags})
     assert [read(view), *train(view, now()), *train(view, now(), as_served=True)] == [3 + len(written)] * 3
 
 

@@ -50,7 +50,7 @@ def table_with(rows, features=None, **more):
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 10))])
 def test_a_refill_equals_the_writes_of_the_history_followed_by_those_of_the_store(define, seed, monkeypatch):
-    monkeypatch.setattr("stoa.offline._winners._BUCKET_ROWS", 300)
+    monkeypatch.setattr("stoa.offline._repair.winners._BUCKET_ROWS", 300)
     chance = random.Random(seed)
     source, _ = define(FEATURES, event_time="at", history=True)
     target, view = define(dict(reversed(FEATURES.items())), event_time="at")

@@ -12,8 +12,8 @@ import pytest
 import stoa
 from offline_support import all_rows
 from spark_faults import fail_part_1, inject, retries_and_twins, split_into_parts_of
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 from support import command
 
 pytestmark = pytest.mark.full

@@ -13,7 +13,8 @@ import pyarrow as pa
 import pytest
 
 import stoa
-from stoa.offline import _named, _statistics
+from stoa.offline._training import named
+from stoa.offline._training import statistics as statistics_module
 from support import command, eventually
 
 PERCENTILES = [1, 5, 25, 50, 75, 95, 99]
@@ -103,7 +104,7 @@ def save(client, view, table, load=None, profile=None):
     """Saves a table as a training set of the view, and returns its name."""
     name = f"p/statistics_{next(_numbers)}"
     definition, data = view._open().definition(), (load or duckdb.connect().from_arrow)(table)
-    profile = profile or _statistics.profile(data, definition, _named.online_rows(client._link, definition))
+    profile = profile or statistics_module.profile(data, definition, named.online_rows(client._link, definition))
     record = {"name": name, "view": view.name, "location": "/none", "rows": len(table), "as_served": False}
     client._link.connection().save_training_set(record | {"profile": profile})
     return name
@@ -171,8 +172,8 @@ def test_the_sample_has_defaults_but_no_deleted_or_expired_rows(client, define):
 def test_describe_and_profile_equal_numpy(load):
     table, numbers = every_type(2_000)
     data, view = load(table), view_of(TYPES)
-    frame = _statistics.describe(data, view)
-    entries = {entry["name"]: entry for entry in json.loads(_statistics.profile(data, view))["features"]}
+    frame = statistics_module.describe(data, view)
+    entries = {entry["name"]: entry for entry in json.loads(statistics_module.profile(data, view))["features"]}
     for name, values in numbers.items():
         entry, ordered = entries[name], np.sort(values)
         # A limit is the value at its rank if that is frequent, or else in an adjacent gap.
@@ -197,14 +198,14 @@ def test_describe_and_profile_equal_numpy(load):
     assert entries["active"]["values"] == [["false", 0.75], ["true", 0.25]]
     assert entries["never"] == {"name": "never", "keys": 2_000, "nulls": 2_000}
 
-    assert list(_statistics.describe(data.limit(0), view)["rows"]) == [0] * len(TYPES)
-    assert json.loads(_statistics.profile(data.limit(0), view))["features"][0] == {"name": "amount", "keys": 0}
+    assert list(statistics_module.describe(data.limit(0), view)["rows"]) == [0] * len(TYPES)
+    assert json.loads(statistics_module.profile(data.limit(0), view))["features"][0] == {"name": "amount", "keys": 0}
 
 
 def test_a_profile_counts_each_key_once(load):
     ids = [0] * 500 + list(range(1, 40))
     data = load(pa.table({"id": ids, "email": [f"{n}@example.com" for n in ids], "x": ids}))
-    text = _statistics.profile(data, view_of({"email": "String", "x": "Int64"}))
+    text = statistics_module.profile(data, view_of({"email": "String", "x": "Int64"}))
     assert "example.com" not in text
     x = json.loads(text)["features"][1]
     assert (x["keys"], x["mean"], len(x["points"])) == (40, 19.5, 4)
@@ -212,7 +213,7 @@ def test_a_profile_counts_each_key_once(load):
 
 def test_a_profile_samples_many_keys():
     data = duckdb.connect().sql("SELECT range AS id, range AS x FROM range(200000)")
-    (x,) = json.loads(_statistics.profile(data, view_of({"x": "Int64"})))["features"]
+    (x,) = json.loads(statistics_module.profile(data, view_of({"x": "Int64"})))["features"]
     assert 10_000 < x["keys"] < 50_000
     assert x["quantiles"] == pytest.approx([2_000 * percent for percent in PERCENTILES], abs=4_000)
 
@@ -224,8 +225,8 @@ def test_a_wide_profile_loses_detail_and_then_features(monkeypatch):
     data = duckdb.connect().from_arrow(pa.table({"id": range(1_000), **{name: random.random(1_000) for name in types}}))
     shapes = []
     for limit in (256 << 10, 64 << 10, 8 << 10):
-        monkeypatch.setattr(_statistics, "PROFILE_BYTES_MAX", limit)
-        text = _statistics.profile(data, view_of(types))
+        monkeypatch.setattr(statistics_module, "PROFILE_BYTES_MAX", limit)
+        text = statistics_module.profile(data, view_of(types))
         assert len(text) <= limit
         features = json.loads(text)["features"]
         shapes.append((len(features) == 70, len(features[-1]["points"])))

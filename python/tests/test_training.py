@@ -17,10 +17,10 @@ import pytest
 import stoa
 from offline_support import all_rows
 from spark_support import from_spark, to_spark
-from stoa.offline._retention import apply_retention
-from stoa.offline._state import HistoryGap
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._archive.retention import apply_retention
+from stoa.offline._tables.state import HistoryGap
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 from support import command
 from training_support import times
 

@@ -11,7 +11,7 @@ import pytest
 import stoa
 from spark_support import from_spark, to_spark
 from stoa import Aggregate, Feature, FeatureGroup, FeatureView, Lookup, OnDemandFeature, Role
-from stoa.offline import _named
+from stoa.offline._training import named
 from support import command
 
 
@@ -78,7 +78,7 @@ def test_training_follows_each_link_at_the_time_of_its_label(client, view, monke
         report = view.training_set({"buyer": range(30), "article": 5, "t": day(9)}, "t", wait=False).report
     assert "the link brand is null" in report.mostly_null["spent"]
 
-    monkeypatch.setattr(_named, "FORMAT", 1)
+    monkeypatch.setattr(named, "FORMAT", 1)
     with pytest.raises(stoa.StoaError, match="has format 2"):
         client.training_set(training.name)
 

@@ -20,8 +20,10 @@ import stoa
 from offline_support import DAY_US, all_rows, append, create_table, definition_of
 from stoa._arrow import type_of
 from stoa._progress import Meter
-from stoa.offline import _duckdb, _labels, _training_set
-from stoa.offline._duckdb_job import join_labels
+from stoa.offline._engines import duckdb as duckdb_module
+from stoa.offline._training import labels as labels_module
+from stoa.offline._training import training_set
+from stoa.offline._training.duckdb_job import join_labels
 from training_support import pins_of, times, view_of
 
 NOON = datetime(2024, 3, 10, 12, tzinfo=timezone.utc)
@@ -261,9 +263,9 @@ def test_a_time_without_a_zone_is_utc_even_if_the_local_clock_skips_it(joiner, h
 
 
 def test_parquet_labels_stream_to_a_file_in_order(shop, here, monkeypatch):
-    monkeypatch.setattr(_labels, "_KEY_ROWS", 700)
-    monkeypatch.setattr(_labels, "_PART_ROWS", 300)
-    monkeypatch.setattr(_training_set, "_BATCH_ROWS_MAX", 1000)
+    monkeypatch.setattr(labels_module, "_KEY_ROWS", 700)
+    monkeypatch.setattr(labels_module, "_PART_ROWS", 300)
+    monkeypatch.setattr(training_set, "_BATCH_ROWS_MAX", 1000)
     keys = np.random.default_rng(0).integers(1, 3, 5000)
     labels = pa.table({"user_id": keys, "t": times([NOON_US] * 5000), "n": range(5000)})
     pq.write_table(labels, "labels.parquet", row_group_size=450)
@@ -299,7 +301,7 @@ def test_progress_ends_at_all_rows_and_temporary_files_are_removed(shop, here, m
 
 
 def test_ctrl_c_stops_a_running_query():
-    engine = _duckdb.DuckDB()
+    engine = duckdb_module.DuckDB()
     previous = signal.signal(signal.SIGPROF, signal.default_int_handler)
     try:
         with pytest.raises(KeyboardInterrupt):

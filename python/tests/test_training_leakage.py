@@ -11,10 +11,10 @@ import pytest
 
 import stoa
 from offline_support import append, create_table, definition_of
-from stoa.offline import _named, _null_causes
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
-from stoa.offline._visibility import Visibility, delay_of_flags
+from stoa.offline._queries.visibility import Visibility, delay_of_flags
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
+from stoa.offline._training import named, null_causes
 from support import command, python_with_older_package
 from training_support import Joiner, pins_of, times, view_of
 
@@ -68,9 +68,9 @@ def test_a_named_set_keeps_its_options_and_an_older_package_refuses_it(client, p
         with pytest.raises(stoa.Conflict, match=f"strictly_before=True, delay={{'{group.name}': '1d'}}"):
             view.training_set(labels, "at", name="delayed", **options)
     view.training_set({"id": [1], "at": day(5)}, "at", name="undelayed", delay="0s", wait=False)
-    assert "visibility" not in json.loads(_named.find(client._link, "undelayed").storage.read("recipe.json"))
+    assert "visibility" not in json.loads(named.find(client._link, "undelayed").storage.read("recipe.json"))
 
-    monkeypatch.setattr(_named, "FORMAT", 1)
+    monkeypatch.setattr(named, "FORMAT", 1)
     assert len(client.training_set("undelayed")) == 1
     with pytest.raises(stoa.StoaError, match="has format 2.*upgrade stoa"):
         client.training_set("delayed")
@@ -302,7 +302,7 @@ def test_several_causes_have_their_shares_and_few_nulls_or_labels_need_no_diagno
 
     found = causes([None] * 30 + [float("nan")] * 27 + [2.0] * 19 + [1.0] * 4)["x"]
     assert "for about 75%, the key id is null" in found and "For about 25%, the history" in found
-    monkeypatch.delattr(_null_causes, "_Diagnosis")
+    monkeypatch.delattr(null_causes, "_Diagnosis")
     del view["columns"][1]
     assert causes([2] * 29) == causes([2] * 75 + [1] * 5) == {}
     with pytest.raises(stoa.InvalidInput, match="row 1 of the labels, column id"):

@@ -8,9 +8,9 @@ import pyarrow as pa
 import pytest
 
 from offline_support import create_table, definition_of
-from stoa.offline import _duckdb
-from stoa.offline._schema import encode_supplied
-from stoa.offline._state import Backfill, first_order_of
+from stoa.offline._engines import duckdb as duckdb_module
+from stoa.offline._tables.schema import encode_supplied
+from stoa.offline._tables.state import Backfill, first_order_of
 from training_support import Joiner, pins_of, times, view_of
 
 FEATURES = ["a", "b", "c", "d"]
@@ -157,8 +157,8 @@ def test_duckdb_agrees_with_the_model(seed, model, here):
 @pytest.mark.parametrize("model", [by_event_time, as_served])
 @pytest.mark.parametrize("buckets", [3, pytest.param(70, marks=pytest.mark.full)])
 def test_buckets_change_no_result(buckets, model, here, monkeypatch):
-    monkeypatch.setattr(_duckdb, "_ROW_BYTES", 1 << 40)
-    monkeypatch.setattr(_duckdb, "_BUCKETS_MAX", buckets)
+    monkeypatch.setattr(duckdb_module, "_ROW_BYTES", 1 << 40)
+    monkeypatch.setattr(duckdb_module, "_BUCKETS_MAX", buckets)
     check(Joiner(None), 7, model, here)
 
 
@@ -177,8 +177,8 @@ def test_spark_agrees_with_the_model(seed, ansi, model, here, spark):
 @pytest.mark.parametrize(("model", "seed", "buckets"), [(by_event_time, 7, 3), (as_served, 11, 1)])
 def test_chains_guests_and_delays_agree_with_the_model(joiner, model, seed, buckets, here, monkeypatch):
     """The second table has a narrower key than its link, and the third round returns to the first table."""
-    monkeypatch.setattr(_duckdb, "_ROW_BYTES", 1 << 40)
-    monkeypatch.setattr(_duckdb, "_BUCKETS_MAX", buckets)
+    monkeypatch.setattr(duckdb_module, "_ROW_BYTES", 1 << 40)
+    monkeypatch.setattr(duckdb_module, "_BUCKETS_MAX", buckets)
     rng, domain = random.Random(seed), [*range(KEYS), *range(256, 266)]
     monkeypatch.setitem(DEFAULTS, "b", 2)
     first = random_history(rng, seed, here / "1", domain)

@@ -5,10 +5,10 @@ from dataclasses import replace
 import pyarrow as pa
 
 from spark_support import from_spark, to_spark
-from stoa.offline._duckdb_job import DuckDBJob
-from stoa.offline._join import features_of
-from stoa.offline._join_history import Pin
-from stoa.offline._visibility import Visibility
+from stoa.offline._queries.visibility import Visibility
+from stoa.offline._tables.pins import Pin
+from stoa.offline._training.duckdb_job import DuckDBJob
+from stoa.offline._training.join import features_of
 
 
 def view_of(*tables, keys=None):
@@ -45,7 +45,7 @@ class Joiner:
         """`labels` is an Arrow table, or a dict of columns, with the time column `t`. Returns an Arrow table."""
         labels = pa.table(labels)
         if self.spark:
-            from stoa.offline._spark_job import SparkJob
+            from stoa.offline._training.spark_job import SparkJob
 
             job = SparkJob(self.spark, view, to_spark(self.spark, labels), "t")
         else:

@@ -23,8 +23,8 @@ from .definitions import FeatureGroup, FeatureView
 from .errors import InvalidInput
 
 if TYPE_CHECKING:
-    from .offline._named import SavedTrainingSet
-    from .offline._training_set import TrainingSet
+    from .offline._training.named import SavedTrainingSet
+    from .offline._training.training_set import TrainingSet
 
 Self = TypeVar("Self", bound="Client")
 
@@ -190,24 +190,24 @@ class Client:
     ) -> "TrainingSet | Any":
         """Reproduces a training set that `View.training_set` saved. Given a SparkSession, returns a DataFrame."""
         with importing:
-            from .offline import _training
+            from .offline._training import build as training
 
-        options = _training.Options(memory_limit=memory_limit, progress=progress, spark=spark)
-        return _training.reproduce(self, name, options)
+        options = training.Options(memory_limit=memory_limit, progress=progress, spark=spark)
+        return training.reproduce(self, name, options)
 
     def training_sets(self, view: str | FeatureView | None = None) -> "list[SavedTrainingSet]":
         """Lists the named training sets that this client is allowed to see, or those of one view."""
         with importing:
-            from .offline import _named
+            from .offline._training import named
 
-        return _named.list_saved(self._link, view.full_name if isinstance(view, FeatureView) else view)
+        return named.list_saved(self._link, view.full_name if isinstance(view, FeatureView) else view)
 
     def drop_training_set(self, name: str) -> None:
         """Removes a named training set with its recipe and labels. Files exported from it stay."""
         with importing:
-            from .offline import _named
+            from .offline._training import named
 
-        _named.drop(self._link, name)
+        named.drop(self._link, name)
 
     def set_token(self, token: str) -> None:
         """Uses this OpenID Connect token for subsequent requests, including those of open views and feature groups."""

@@ -99,9 +99,9 @@ class Group(Handle[_native.Group]):
                 if not is_offline_refusal(error):
                     raise
             with importing:
-                from .offline import _offline_write
+                from .offline._writes import offline_write
 
-            _offline_write.delete(self, lambda current: _native.delete_batches(current, lists, time))
+            offline_write.delete(self, lambda current: _native.delete_batches(current, lists, time))
             return 0
 
         newer = self._following(delete)
@@ -195,9 +195,9 @@ class Group(Handle[_native.Group]):
         elif self.online:
             return self._write_input(frame, meter, options)
         with importing:
-            from .offline import _offline_write
+            from .offline._writes import offline_write
 
-        return _offline_write.write(self, frame, options, meter)
+        return offline_write.write(self, frame, options, meter)
 
     def _write(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         check_table_options(frame, options)

@@ -145,7 +145,7 @@ def _start_archiver(place: Path) -> None:
             return
         with (place / _ARCHIVER_LOG).open("wb") as log:
             process = subprocess.Popen(
-                [sys.executable, "-m", "stoa.offline._local_archiver", place, (place / "lock").read_text()],
+                [sys.executable, "-m", "stoa.offline._archive.local_archiver", place, (place / "lock").read_text()],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

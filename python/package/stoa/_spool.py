@@ -17,7 +17,7 @@ from ._write import WriteOptions, _bad_rows, to_batch
 from .errors import BadRows, StoaError
 
 if TYPE_CHECKING:
-    from .offline._backfill import BackfillReport
+    from .offline._writes.backfill import BackfillReport
 
 Report = TypeVar("Report", bound="WriteReport | BackfillReport")
 

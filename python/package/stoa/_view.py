@@ -20,8 +20,8 @@ from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_messa
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from .offline._compare import Comparison
-    from .offline._training_set import TrainingSet
+    from .offline._training.compare import Comparison
+    from .offline._training.training_set import TrainingSet
 
 # The types that a feature can have had before it was widened.
 _NARROWER = {"Int16": ["Int8"], "Int32": ["Int8", "Int16"], "Int64": ["Int8", "Int16", "Int32"], "Float64": ["Float32"]}
@@ -123,9 +123,9 @@ class View(Handle[_native.View]):
         file_options: `map`, `unit`, `dates`, `decimal`, `delimiter` and `encoding` for a path, as in `Group.write`.
         """
         with importing:
-            from .offline import _training
+            from .offline._training import build as training
 
-        options = _training.Options(
+        options = training.Options(
             as_served,
             name,
             accept_gaps,
@@ -136,12 +136,12 @@ class View(Handle[_native.View]):
             delay=delay,
             current_values=current_values,
         )
-        return _training.build(self._link, self, labels_with(labels, file_options), time, options)
+        return training.build(self._link, self, labels_with(labels, file_options), time, options)
 
     def compare(self, *, keys: int = 1000, progress: Progress = True) -> "Comparison":
         """Recomputes a sample of `keys` keys per feature group from history, and explains each difference."""
         with importing:
-            from .offline._compare import compare
+            from .offline._training.compare import compare
 
         return compare(self, keys, progress)
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from stoa.offline._state import State
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._tables.state import State
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 
 from .cluster import Cluster, stop
 from .documents import CUSTOMER, SUMS, N, ago, group, project, table, view

@@ -10,8 +10,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from stoa.errors import Unavailable
-from stoa.offline._lost_erasures import reapply_lost_erasures
-from stoa.offline._storage import Storage
+from stoa.offline._erasure.lost_erasures import reapply_lost_erasures
+from stoa.offline._tables.storage import Storage
 
 from .cluster import Cluster, Result
 from .documents import CUSTOMER, ago, project, table

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 import stoa
-from stoa.offline._live_rows import count_live
-from stoa.offline._retention import apply_retention
-from stoa.offline._state import HistoryGap
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._archive.retention import apply_retention
+from stoa.offline._queries.live_rows import count_live
+from stoa.offline._tables.state import HistoryGap
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 
 from .cluster import Cluster, stop
 from .documents import CUSTOMER, SUMS, N, ago, group, project, table

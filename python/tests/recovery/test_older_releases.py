@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 import stoa
-from stoa.offline._schema import GroupSpec
-from stoa.offline._state import State
+from stoa.offline._tables.schema import GroupSpec
+from stoa.offline._tables.state import State
 
 from .cluster import Cluster
 from .documents import CUSTOMER, SUMS, ago, grant, project, table, view

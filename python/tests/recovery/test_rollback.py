@@ -11,9 +11,9 @@ import pytest
 
 import stoa
 from stoa._load_job import LoadJob
-from stoa.offline import _rollback
-from stoa.offline._storage import Storage
-from stoa.offline._table import Table
+from stoa.offline._repair import rollback
+from stoa.offline._tables.storage import Storage
+from stoa.offline._tables.table import Table
 
 from .cluster import Cluster, stop
 from .documents import CUSTOMER, WIDE, ago, group, project, table, view
@@ -289,15 +289,15 @@ def test_rows_dated_before_the_start_of_their_load_are_undone(
         # These make up for the load's rows in the count after its start.
         cluster.write(SCORES, {3: 3, 4: 4})
     monkeypatch.setattr(stoa.Group, "loads", lambda _: [replace(last, started_us=last.ended_us)])
-    monkeypatch.setattr(_rollback, "SKEW_US_MAX", 600 * 10**6)
+    monkeypatch.setattr(rollback, "SKEW_US_MAX", 600 * 10**6)
     job = dict.fromkeys(("offline", "previous", "dry_run", "json"), False)
     job |= {"group": scores.name, "to_us": last.ended_us, "undoes": "the load", "yes": True}
     if neighbor:
         with pytest.raises(stoa.Conflict, match="clocks may differ") as refused:
-            _rollback.run_command(client, job)
+            rollback.run_command(client, job)
         follow(cluster, str(refused.value))
     else:
-        _rollback.run_command(client, job)
+        rollback.run_command(client, job)
     assert cluster.read(SCORES, [1, 2]) == ["not_found" if neighbor == "before" else 1, "not_found"]
 
 

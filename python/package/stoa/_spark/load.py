@@ -22,7 +22,7 @@ from .credentials import Credentials, s3_variables, using_s3
 
 if TYPE_CHECKING:
     from .._group import Group
-    from ..offline._backfill import BackfillPart, BackfillReport, BackfillToken
+    from ..offline._writes.backfill import BackfillPart, BackfillReport, BackfillToken
 
 _INPUT = "a Spark DataFrame"
 
@@ -40,7 +40,7 @@ def write_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -
 
 
 def backfill_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -> BackfillReport:
-    from ..offline._backfill import backfill_parts, replaces
+    from ..offline._writes.backfill import backfill_parts, replaces
 
     checking: WriteOptions = _without(options, "max_shrink") | {"replace": replaces(group)}
 

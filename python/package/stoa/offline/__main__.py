@@ -9,14 +9,30 @@ import warnings
 from .._client import connect
 from ..errors import StoaError
 
-_MODULES = {"archive": "_archiver", "training_set": "_training", "gaps": "_history"}
-_MODULES |= dict.fromkeys(("load", "delete"), "_offline_write")
+# The module whose `run_command` runs each command. Only that module is imported.
+COMMANDS = {
+    "archive": "._archive.archiver",
+    "backfill": "._writes.backfill",
+    "compare": "._training.compare",
+    "delete": "._writes.offline_write",
+    "delta_log": "._tables.delta_log",
+    "forget": "._erasure.forget",
+    "gaps": "._history",
+    "history_read": "._history_read",
+    "load": "._writes.offline_write",
+    "rebuild": "._repair.rebuild",
+    "refill": "._repair.refill",
+    "rollback": "._repair.rollback",
+    "sweep": "._erasure.sweep",
+    "training_set": "._training.build",
+    "undo_backfill": "._writes.undo_backfill",
+}
 _INTERRUPTED = 130
 
 
 def main() -> int:
     job = json.loads(os.environ.pop("STOA_OFFLINE_JOB"))
-    module = importlib.import_module("." + _MODULES.get(job["command"], "_" + job["command"]), __package__)
+    module = importlib.import_module(COMMANDS[job["command"]], __package__)
     warnings.showwarning = lambda message, *_, **__: print(f"warning: {message}", file=sys.stderr)
     try:
         status: int = module.run_command(None if job["command"] == "delta_log" else connect(), job)

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from .._progress import Progress
 from ..errors import Forbidden
-from ._locate import open_tables, request_flush, statuses_of
-from ._state import HistoryGap, State
-from ._table import Table
+from ._tables.locate import open_tables, request_flush, statuses_of
+from ._tables.state import HistoryGap, State
+from ._tables.table import Table
 
 if TYPE_CHECKING:
     import os
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from .._client import Client
     from .._group import Group
     from .._write import WriteOptions
-    from ._backfill import BackfillReport
     from ._history_read import Time
-    from ._history_rows import HistoryRows
-    from ._refill import RefillReport
+    from ._repair.refill import RefillReport
+    from ._training.history_rows import HistoryRows
+    from ._writes.backfill import BackfillReport
 
 
 class History:
@@ -110,13 +110,13 @@ class History:
 
         Aggregates without an event ID refuse events for a period that already has some, unless `force` is set.
         """
-        from ._backfill import backfill
+        from ._writes.backfill import backfill
 
         return backfill(self._group, source, before=before, progress=progress, **options)
 
     def undo_backfill(self, number: int) -> int:
         """Withdraws a backfill of events that has not been refilled. Returns how many events it had."""
-        from ._undo_backfill import undo_backfill
+        from ._writes.undo_backfill import undo_backfill
 
         return undo_backfill(self._group, number)
 
@@ -133,7 +133,7 @@ class History:
 
         For aggregates, `before` limits it to earlier events, and `force` accepts overlaps and missing fields.
         """
-        from ._refill import refill
+        from ._repair.refill import refill
 
         return refill(self._group, location=location, before=before, force=force, wait=wait, progress=progress)
 

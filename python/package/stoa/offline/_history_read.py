@@ -1,4 +1,7 @@
-"""`History.read` and `stoa history read`: options, permissions, gaps and retention."""
+"""`History.read` and `stoa history read`: options, permissions, gaps and retention.
+
+The `stoa` binary checks that this file exists before it runs the command, so the file must keep its path.
+"""
 
 import json
 import re
@@ -18,20 +21,20 @@ from .._group import Group
 from .._progress import Meter, Progress
 from .._view import View
 from ..errors import Conflict, Forbidden, InvalidInput
-from ._duckdb import DuckDB
-from ._history_labels import try_record_export
-from ._history_query import HistoryQuery, Selected
-from ._history_rows import HistoryReport, HistoryRows
-from ._join_history import Pin, retry_lost_files
-from ._label_values import convert_time
-from ._locate import current_tables
-from ._overlap import _exact_time
-from ._pending_erasures import hide_erased
-from ._schema import ORIGIN, TIME, FeatureSpec, GroupSpec
-from ._segments import END_US, START_US
-from ._table import Table
-from ._training import _read_any_key, misleading_suffix, output_path
-from ._training_set import _cast, batch_rows
+from ._engines.duckdb import DuckDB
+from ._erasure.pending_erasures import hide_erased
+from ._queries.history_query import HistoryQuery, Selected
+from ._queries.overlap import _exact_time
+from ._tables.locate import current_tables
+from ._tables.pins import Pin, retry_lost_files
+from ._tables.schema import ORIGIN, TIME, FeatureSpec, GroupSpec
+from ._tables.segments import END_US, START_US
+from ._tables.table import Table
+from ._training.build import _read_any_key, misleading_suffix, output_path
+from ._training.history_labels import try_record_export
+from ._training.history_rows import HistoryReport, HistoryRows
+from ._training.label_values import convert_time
+from ._training.training_set import _cast, batch_rows
 
 if TYPE_CHECKING:
     from .._client import Client
@@ -207,7 +210,7 @@ def _warn_if_corrected(report: HistoryReport) -> None:
 def _engine(options: Options, meter: Meter) -> Any:
     if options.spark is None:
         return DuckDB(options.memory_limit, meter)
-    from ._spark import Spark
+    from ._engines.spark import Spark
 
     return Spark(options.spark)
 

@@ -1,0 +1,145 @@
+"""The Spark engine. It needs no Delta connector. Only on-demand features need Python workers."""
+
+import json
+import re
+import uuid
+from base64 import b64encode
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import date
+from typing import Any
+
+import pyarrow as pa
+import pyspark
+from pyspark.sql import functions
+
+from ..._keys import is_a
+from ...errors import InvalidInput
+from .._tables.files import DataFile
+from .._tables.storage import Storage
+from .._tables.table import Table
+from .engine import without_orders
+
+_TYPES = {"bool": "BOOLEAN", "int8": "TINYINT", "int16": "SMALLINT", "int32": "INT", "int64": "BIGINT"}
+_TYPES |= {"date32[day]": "DATE", "timestamp[us, tz=UTC]": "TIMESTAMP"}
+# Whatever the session says: a missing or damaged file is an error, and dates are in the proleptic Gregorian calendar.
+_READ_OPTIONS = {"ignoreMissingFiles": "false", "ignoreCorruptFiles": "false", "datetimeRebaseMode": "CORRECTED"}
+IS_SPARK_3 = pyspark.__version__.startswith("3.")
+
+
+class Spark:
+    """An `Engine`. Stored results are local checkpoints, which Spark frees when no DataFrame refers to them."""
+
+    in_row_order = ""
+
+    def __init__(self, session: Any) -> None:
+        if IS_SPARK_3 and is_a(session, "pyspark.sql.connect.session", "SparkSession"):
+            raise InvalidInput("history on Spark Connect needs Spark 4; with Spark 3.5, use a classic session")
+        self.session = session
+        self._views: dict[str, Any] = {}
+
+    def register(self, frame: Any) -> str:
+        name = f"stoa_{uuid.uuid4().hex}"
+        frame.createOrReplaceTempView(name)
+        self._views[name] = frame
+        return name
+
+    def frame(self, stored: str) -> Any:
+        """A result of `store` that outlives `close`. A query would not: Spark Connect resolves views on every use."""
+        return self._views[stored]
+
+    def close(self) -> None:
+        self.drop(*self._views)
+
+    def read(self, storage: Storage, paths: Iterable[str], schema: str | None = None) -> Any:
+        reader = self.session.read.options(**_READ_OPTIONS)
+        # Spark takes every path for a pattern.
+        patterns = [re.sub(r"[][*?{}]", r"\\\g<0>", hadoop_uri(storage, path)) for path in paths]
+        return (reader.schema(schema) if schema else reader).parquet(*patterns)
+
+    def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:
+        schema = self._schema(map(table.spec.schema.field, dict.fromkeys([*columns, "_order"])))
+        scan = self.register(self.read(table.storage, (file.path for file in files), schema))
+        return without_orders(self, scan, table.hidden_orders(files))
+
+    def constant(self, rows: pa.Table) -> str:
+        schema = self._schema(rows.schema)
+        if IS_SPARK_3:
+            # It takes no Arrow tables, and would need Python workers for a list of rows.
+            text = functions.lit(json.dumps(rows.to_pylist(), default=_json_value))
+            parsed = functions.from_json(text, f"ARRAY<STRUCT<{schema}>>", {"mode": "FAILFAST"})
+            frame = self.session.range(1, numPartitions=1).select(functions.inline(parsed))
+        else:
+            frame = self.session.createDataFrame(rows, schema)
+        return self.register(frame.hint("broadcast"))
+
+    def store(self, query: str, share: float = 0.0) -> str:
+        return self.register(self.session.sql(query).localCheckpoint())
+
+    def drop(self, *relations: str) -> None:
+        for name in relations:
+            self.session.catalog.dropTempView(name)
+            self._views.pop(name, None)
+
+    def fetch(self, query: str) -> list[tuple[Any, ...]]:
+        return [tuple(row) for row in self.session.sql(query).collect()]
+
+    def buckets(self, labels: str, events: str, keys: Sequence[str], rows: int) -> list[tuple[str, str]]:
+        return [(labels, events)]
+
+    def as_of(self, labels: str, events: str, keys: Sequence[str], ties: Sequence[str]) -> str:
+        # Each label is sorted in after the events of its time, and takes the last one before it.
+        names, others = ", ".join(keys), ", ".join(ties)
+        merged = f"""
+            SELECT {names}, _clock, CAST(NULL AS BIGINT) AS _row, {others} FROM {events} e
+            UNION ALL SELECT {names}, _time, _row, {", ".join("NULL" for _ in ties)} FROM {labels} l"""
+        window = f"PARTITION BY {names} ORDER BY _clock, _row NULLS FIRST, {others} ROWS UNBOUNDED PRECEDING"
+        return f"""
+            SELECT _row, _last AS _order FROM (SELECT _row, last(_order, true) OVER ({window}) AS _last FROM ({merged}))
+            WHERE _row IS NOT NULL AND _last IS NOT NULL"""
+
+    def quote(self, name: str) -> str:
+        return "`" + name.replace("`", "``") + "`"
+
+    def microseconds(self, timestamp: str) -> str:
+        return f"unix_micros({timestamp})"
+
+    def struct(self, fields: Mapping[str, str]) -> str:
+        return f"struct({', '.join(f'{value} AS {name}' for name, value in fields.items())})"
+
+    def array(self, item: str) -> str:
+        return f"array({item})"
+
+    def explode(self, array: str) -> str:
+        return f"explode({array})"
+
+    def series(self, first: str, last: str) -> str:
+        return f"sequence({first}, {last})"
+
+    def collect(self, item: str, rank: str) -> str:
+        return f"transform(sort_array(collect_list(struct({rank} AS r, {item} AS item))), one -> one.item)"
+
+    def fold(self, item: str, step: str) -> str:
+        items = f"sort_array(collect_list({item}))"
+        return f"aggregate(slice({items}, 2, size({items})), element_at({items}, 1), (state, event) -> {step})"
+
+    def _schema(self, fields: Iterable[pa.Field]) -> str:
+        return ", ".join(f"{self.quote(field.name)} {spark_type(field.type)}" for field in fields)
+
+
+def hadoop_uri(storage: Storage, path: str) -> str:
+    uri = storage.uri_of(path)
+    return f"file://{uri}" if storage.is_local else "s3a" + uri.removeprefix("s3")
+
+
+def spark_type(kind: pa.DataType) -> str:
+    if kind.num_fields:
+        return f"ARRAY<{spark_type(kind.value_type)}>"
+    if pa.types.is_decimal(kind):
+        return f"DECIMAL({kind.precision}, {kind.scale})"
+    return _TYPES.get(str(kind), str(kind).upper())
+
+
+def _json_value(value: object) -> str:
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
+    return value.isoformat() if isinstance(value, date) else str(value)

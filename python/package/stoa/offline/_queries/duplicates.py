@@ -1,0 +1,49 @@
+"""Duplicate events in a join. Those with an event ID are left out, and others get a warning."""
+
+import warnings
+from collections.abc import Sequence
+
+from .._engines.engine import Engine
+from .._tables.schema import GroupSpec
+from .events import STREAM, over_copies
+
+
+def later_copies(keys: Sequence[str], ids: Sequence[str], events: str) -> str:
+    """A query for the keys and `_order` of the events whose ID has already counted."""
+    ranked = f"SELECT *, row_number() {over_copies(keys, ids, '_write_order')} AS _copy FROM {events} e"
+    return f"SELECT {', '.join(keys)}, _order FROM ({ranked}) e WHERE _copy > 1"
+
+
+def warn_if_unchecked(engine: Engine, spec: GroupSpec, keys: Sequence[str], ids: Sequence[str], events: str) -> None:
+    """Whether the store had forgotten an ID depends on how events were batched, which history does not record."""
+    names, copies = ", ".join(keys), over_copies(keys, ids, "_write_order")
+    by_time = f"OVER (PARTITION BY {names} ORDER BY _event)"
+    placed = f"SELECT *, rank() {by_time} AS _low, count(*) {by_time} AS _high FROM {events} e"
+    firsts = ", ".join(f"first_value({name}) {copies} AS _first{name}" for name in ("_low", "_event", "_origin"))
+    reached = f"max(_high) OVER (PARTITION BY {names} ORDER BY _order ROWS UNBOUNDED PRECEDING)"
+    [(count,)] = engine.fetch(f"""
+        SELECT count(*) FROM (SELECT *, {firsts}, {reached} AS _reached FROM ({placed}) e) e
+        WHERE _origin <> _first_origin AND _arrival - _event < {spec.span_us} AND (
+            _reached - _first_low >= {spec.definition["event_id_limit"]}
+            OR _arrival - _first_event >= {spec.definition["event_id_horizon_us"] or spec.span_us})""")
+    if count:
+        warnings.warn(
+            f"{spec.name}: up to {count:,} duplicates arrived beyond the limit or horizon of its event_id. As-served "
+            "values leave them out, but the online store may have counted them",
+            stacklevel=2,
+        )
+
+
+def warn_if_overlapping(engine: Engine, spec: GroupSpec, keys: Sequence[str], events: str) -> None:
+    """A backfill cannot know what is written after it. `events` has one row per origin."""
+    [(count,)] = engine.fetch(f"""
+        SELECT count(*) FROM (
+            SELECT 1 AS _found FROM {events} e GROUP BY {", ".join(keys)}, _event
+            HAVING min(_order) < 0 AND max(_order) > 0 AND min({STREAM}) <> max({STREAM})) e""")
+    if count:
+        warnings.warn(
+            f"{spec.name}: {count:,} backfilled events have the same key and time as events that were written online, "
+            f"and probably count twice. Add an event_id with `stoa rebuild {spec.name} -f FILE`, or run "
+            "`stoa history undo-backfill` and backfill only the earlier events",
+            stacklevel=2,
+        )

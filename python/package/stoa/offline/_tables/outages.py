@@ -1,0 +1,95 @@
+"""When `online: false` stopped a feature group's reads, for as-served training sets.
+
+The cluster records only the later deletion of the rows, so the archiver notes the two observations that the change lies
+between. They are the name of a file beside the state, which earlier releases ignore.
+"""
+
+import re
+from dataclasses import replace
+from typing import NamedTuple
+
+from ... import _native
+from ..._link import Link
+from .segments import END_US, Period, Segments
+from .state import State
+from .storage import Storage
+from .table import Table
+
+_DIRECTORY = "_outages"
+_PATH = re.compile(rf"{_DIRECTORY}/(\d+)-(\d+)")
+# A refill records its time before the nodes serve reads.
+_RESUMING_US_MAX = 60 * 10**6
+
+
+class Outage(NamedTuple):
+    """Reads stopped after `served_us`, and by `unserved_us`."""
+
+    served_us: int
+    unserved_us: int
+
+    def end_us(self, state: State) -> int:
+        """From the next switch or refill on, `Segments.as_served` knows what was served."""
+        return min((at_us for at_us in _ends_us(state) if at_us > self.unserved_us), default=END_US)
+
+    def save(self, storage: Storage) -> None:
+        storage.write(f"{_DIRECTORY}/{self.served_us}-{self.unserved_us}", b"\n")
+
+
+def outages_of(table: Table) -> list[Outage]:
+    """Those that have ended."""
+    return [one for one in _saved(table.storage) if one.end_us(table.state) < END_US]
+
+
+def without_outages(periods: list[Period], table: Table) -> list[Period]:
+    for outage in outages_of(table):
+        since_us, until_us = outage.unserved_us, outage.end_us(table.state)
+        periods = [
+            *(
+                replace(one, until_us=min(one.until_us or END_US, since_us))
+                for one in periods
+                if one.overlaps(0, since_us - 1)
+            ),
+            Period(since_us, until_us, []),
+            *(
+                replace(one, since_us=max(one.since_us or 0, until_us))
+                for one in periods
+                if one.overlaps(until_us, None)
+            ),
+        ]
+    return periods
+
+
+class OutageRecorder:
+    def __init__(self, link: Link, group: str) -> None:
+        self._link, self._name = link, group
+        self._group: _native.Group | None = None
+        self._served_us, self._is_recorded = 0, False
+
+    def observe(self, storage: Storage) -> None:
+        """Call it often, and before answering a flush, which lets the cluster delete the rows."""
+        connection = self._link.connection()
+        self._group = self._group or connection.group(self._name)
+        asked_us = connection.now_us()
+        if not (unserved := _native.unserved(self._group)):
+            self._served_us, self._is_recorded = asked_us, False
+        elif not self._is_recorded:
+            self._is_recorded = unserved[0] == "offline" or self._record(storage, unserved[0], connection.now_us())
+
+    def _record(self, storage: Storage, cause: str, now_us: int) -> bool:
+        state = Table(storage).state
+        if cause == "unfilled" and now_us - max(state.refills_us, default=0) < _RESUMING_US_MAX:
+            return False
+        since_us = max(_ends_us(state), default=0)
+        if not (Segments(state).awaits_refill() or any(one.unserved_us > since_us for one in _saved(storage))):
+            # The archiver that committed last was observing too.
+            Outage(max(self._served_us, state.complete_us or 0, since_us), now_us).save(storage)
+        return True
+
+
+def _saved(storage: Storage) -> list[Outage]:
+    found = (_PATH.fullmatch(entry.path) for entry in storage.list(_DIRECTORY))
+    return sorted(Outage(int(one[1]), int(one[2])) for one in found if one)
+
+
+def _ends_us(state: State) -> list[int]:
+    return [*state.refills_us, *(switch.at_us for switch in state.switches)]

@@ -1,0 +1,32 @@
+"""Stores the position of a format 1 state so that archivers from before cluster version 15 can continue from it.
+
+They refuse a position with a timeline, and any new field of the state. So the whole position goes into the definition.
+"""
+
+from typing import Any
+
+from ..._positions import without_timeline
+from ...errors import InvalidInput
+
+
+def encode_position(fields: dict[str, Any]) -> dict[str, Any]:
+    whole = fields["position"]
+    if not whole or (portable := _portable(whole)) == whole:
+        return fields
+    return fields | {"position": portable, "group": fields["group"] | {"position": whole}}
+
+
+def decode_position(fields: dict[str, Any]) -> dict[str, Any]:
+    group = dict(fields["group"])
+    whole = group.pop("position", None)
+    # An older archiver may have moved on, and kept the definition.
+    is_current = whole and _portable(whole) == fields["position"]
+    return fields | {"group": group} | ({"position": whole} if is_current else {})
+
+
+def _portable(position: str) -> str:
+    try:
+        return without_timeline(bytes.fromhex(position)).hex()
+    except (InvalidInput, ValueError):
+        # The archiver reports a damaged position. Readers do not need it.
+        return position

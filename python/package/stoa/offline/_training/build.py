@@ -1,0 +1,327 @@
+"""Training sets of a cluster's views: permissions, waiting for the archiver, names, and `stoa training-set`."""
+
+import json
+import os
+import re
+import warnings
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from dataclasses import asdict, dataclass, replace
+from datetime import date
+from typing import TYPE_CHECKING, Any
+
+from ... import _native
+from ..._file_options import LabelFile
+from ..._keys import is_spark_frame
+from ..._link import Link
+from ..._progress import Meter, Progress
+from ..._view import View
+from ...errors import Conflict, InvalidInput, NotFound
+from .._erasure.pending_erasures import hide_erased
+from .._queries.visibility import Visibility, delay_of_flags
+from .._tables.locate import current_tables, reported_table, statuses_of
+from .._tables.outages import outages_of
+from .._tables.pins import Pin
+from .._tables.state import format_time
+from .._tables.storage import Storage
+from .._tables.table import Table
+from . import named
+from .duckdb_job import DuckDBJob
+from .export import absolute_path
+from .history_labels import LabelSource, OwnRows, check_history_labels, try_record_export
+from .job import Job
+from .labels import SavedLabels
+from .named import Recipe, SavedTrainingSet
+from .roles import direct_view, roles_of
+
+if TYPE_CHECKING:
+    from ..._client import Client
+
+_AUTHORIZE_TIMEOUT_S = 30.0
+_OTHER_FORMATS = re.compile(r"(?i)\.([ct]sv|txt|jsonl?|ndjson|xlsx?|arrow|feather|orc|avro)(\.(gz|bz2|zst|xz|zip))?$")
+_ANY_KEY = {"String": "key", "Binary": b"key", "Bool": False, "Date": date(2000, 1, 1), "Timestamp": date(2000, 1, 1)}
+
+
+@dataclass(frozen=True)
+class Options:
+    """See `View.training_set`."""
+
+    as_served: bool = False
+    name: str | None = None
+    accept_gaps: bool = False
+    wait: bool = True
+    memory_limit: int | str | None = None
+    progress: Progress = True
+    spark: Any = None
+    strictly_before: bool = False
+    delay: Any = None
+    current_values: Any = False
+
+
+def build(link: Link, view: View, labels: Any, time: str, options: Options) -> Any:
+    definition = authorize(view, as_served=options.as_served)
+    visibility = Visibility.of(
+        definition,
+        as_served=options.as_served,
+        strictly_before=options.strictly_before,
+        delay=options.delay,
+        current_values=options.current_values,
+    )
+    own_rows = check_history_labels(labels, definition, time, visibility)
+    source = LabelSource.of(labels, definition)
+    name = None if options.name is None else named.full_name(options.name, definition["name"])
+    with _start(definition, labels, time, options) as (job, meter):
+        saved = next((one for one in named.list_saved(link, near=name) if one.name == name), None) if name else None
+        if saved:
+            recipe = Recipe.read(saved)
+            _check_same_request(saved, recipe, definition, time, visibility, job)
+            return _rejoin(link, saved.name, replace(recipe, source=source or recipe.source), definition, job, own_rows)
+        tables = current_tables(link, _groups_of(definition), wait=options.wait, meter=meter)
+        # Fetched after the tables, so that its types are wide enough for all their rows.
+        definition = view._open().definition()
+        if visibility.current:
+            visibility = replace(visibility, now_us=link.connection().for_project_or_mirror(view.name).now_us())
+        if not options.accept_gaps:
+            _check_gaps(tables)
+            if options.as_served:
+                _check_outages(tables, job, visibility)
+        if name and any(not gap.repaired for table in tables.values() for gap in table.state.gaps):
+            raise Conflict(f"a gap is still being repaired, so {name} would not be reproducible; wait for the archiver")
+        hide_erased(link, tables.values())
+        pins = {group: Pin.of(table) for group, table in tables.items()}
+        _check_retention(tables, job, visibility)
+        joined = job.join(definition, pins, visibility)
+        # The join may have moved to a newer version of a table.
+        _check_retention(tables, job, visibility)
+        # Before saving, so that a warning that is turned into an error leaves the name free.
+        _warn(job, pins, visibility, name, own_rows, stacklevel=4)
+        if name:
+            own = [table for group, table in tables.items() if group.partition("/")[0] == name.partition("/")[0]]
+            recipe = replace(Recipe.of(definition, time, visibility, pins, joined), source=source)
+            named.save(link, name, recipe, job, [*own, *tables.values()][0])
+        return _result(link, job, definition, name, source)
+
+
+def reproduce(client: "Client", name: str, options: Options) -> Any:
+    saved = named.find(client._link, name)
+    definition, recipe = authorize(client.view(saved.view)), Recipe.read(saved)
+    with _start(recipe.view, SavedLabels(saved.storage, recipe.labels), recipe.time, options) as (job, _):
+        return _rejoin(client._link, saved.name, recipe, definition, job)
+
+
+def authorize(view: View, *, as_served: bool = False) -> dict[str, Any]:
+    """Has the cluster check the caller's permissions, by an online read if possible. Returns the current definition."""
+    try:
+        _read_any_key(view)
+        definition = view._open().definition()
+        # A read stops at a missing link.
+        for columns in (columns for role, columns in roles_of(definition).items() if role.links):
+            _read_any_key(direct_view(view, columns))
+        return definition
+    except Conflict as error:
+        view._reopen()
+        if not _native.unserved_in_view(view._link.connection().for_project_or_mirror(view.name), view.name):
+            raise
+        if as_served:
+            raise Conflict(f"an as-served training set needs served features: {error}") from None
+    return view._open().definition()
+
+
+def run_command(client: "Client", job: Mapping[str, Any]) -> int:
+    target = output_path(job)
+    if problem := misleading_suffix(target):
+        warnings.warn(problem, stacklevel=1)
+    options = Options(
+        as_served=bool(job.get("as_served")),
+        name=job.get("name"),
+        accept_gaps=bool(job.get("accept_gaps")),
+        wait=not job.get("no_wait"),
+        memory_limit=job.get("memory_limit"),
+        strictly_before=bool(job.get("strictly_before")),
+        delay=delay_of_flags(job.get("delay", ())),
+        # The flag without a value gives an empty list.
+        current_values=job.get("current_values") == [] or job.get("current_values"),
+    )
+    if job.get("view"):
+        labels = LabelFile(job["labels"], job.get("reading", {}), has_flags=True)
+        result = build(client._link, client.view(job["view"]), labels, job["time"], options)
+    else:
+        result = reproduce(client, job["name"], options)
+    result.to_parquet(target)
+    if job.get("json"):
+        print(json.dumps({"view": result.view, "name": result.name, "path": target, **asdict(result.report)}))
+    else:
+        print(f"{result!r}\nwritten to {target}")
+    return 0
+
+
+def output_path(job: Mapping[str, Any]) -> str:
+    target = absolute_path(job["to"])
+    if not job.get("overwrite") and _exists(target):
+        raise InvalidInput(f"{target} exists; pass --overwrite to replace it")
+    return target
+
+
+def misleading_suffix(target: str) -> str | None:
+    if found := _OTHER_FORMATS.search(target):
+        return f"the output is always Parquet, but {target} ends in {found[0]}; give --to a name that ends in .parquet"
+    return None
+
+
+def _read_any_key(view: View) -> None:
+    keys = {name: [_ANY_KEY.get(kind, 0)] for name, kind in view.keys.items()}
+    view.get(keys, inputs=dict.fromkeys(view.inputs), timeout=_AUTHORIZE_TIMEOUT_S)
+
+
+@contextmanager
+def _start(view: Mapping[str, Any], labels: Any, time: str, options: Options) -> Iterator[tuple[Job, Meter]]:
+    session = labels.sparkSession if is_spark_frame(labels) else options.spark
+    with closing(Meter(options.progress)) as meter:
+        if session is None:
+            job: Job = DuckDBJob(view, labels, time, options.memory_limit, meter)
+        else:
+            from .spark_job import SparkJob
+
+            job = SparkJob(session, view, labels, time)
+        try:
+            yield job, meter
+        except BaseException:
+            job.close()
+            raise
+
+
+def _rejoin(
+    link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], job: Job, own_rows: OwnRows | None = None
+) -> Any:
+    """`current` is the definition of the view that the caller may read."""
+    if not _sources_of(recipe.view) <= _sources_of(current):
+        raise NotFound(f"{name} cannot be reproduced: {current['name']} was defined again with other features")
+    tables = {group: reported_table(status) for group, status in statuses_of(link, list(recipe.tables)).items()}
+    for group, pinned in recipe.tables.items():
+        if directory := tables[group].state.merged.get(pinned.id):
+            tables[group] = Table(tables[group].storage.parent().child(directory))
+    hide_erased(link, tables.values())
+    pins = recipe.pins(name, tables)
+    joined = job.join(recipe.view, pins, recipe.visibility)
+    recipe.verify(name, tables, joined.checksum, job.table.first_us)
+    _warn(job, pins, recipe.visibility, name, own_rows, stacklevel=5)
+    return _result(link, job, recipe.view, name, recipe.source)
+
+
+def _warn(
+    job: Job,
+    pins: Mapping[str, Pin],
+    visibility: Visibility,
+    name: str | None,
+    own_rows: OwnRows | None,
+    *,
+    stacklevel: int,
+) -> None:
+    saved = f". {name} keeps its rows, so drop it first or choose another name" if name else ""
+    report = job.diagnose(pins, visibility)
+    for message in report._warnings() + (own_rows.warnings(report, visibility) if own_rows else []):
+        warnings.warn(message + saved, stacklevel=stacklevel)
+
+
+def _result(link: Link, job: Job, view: Mapping[str, Any], name: str | None, source: LabelSource | None) -> Any:
+    def record_export(path: str) -> None:
+        # In this order, the cluster merges the two records.
+        if source and not try_record_export(link, source.group, source.entity, path):
+            warnings.warn(
+                f"erasure receipts for {source.entity} will not list {path}, whose labels are from {source.group}. "
+                "Recording it needs that feature group, a role in its project and upgraded nodes; track it yourself",
+                stacklevel=4,
+            )
+        link.for_project(view["name"]).record_export(view["name"], path, name)
+
+    return job.result(name, record_export)
+
+
+def _check_same_request(
+    saved: SavedTrainingSet, recipe: Recipe, view: Mapping[str, Any], time: str, visibility: Visibility, job: Job
+) -> None:
+    if saved.view != view["name"]:
+        difference = f"the view {saved.view}"
+    elif recipe.view.get("on_demand") != view.get("on_demand"):
+        difference = "other on-demand features"
+    elif (recipe.time, recipe.visibility) != (time, visibility):
+        difference = f"time={recipe.time!r}, {recipe.visibility}"
+    elif saved.rows != job.table.rows or not job.has_labels(saved.storage, recipe.labels):
+        difference = "other labels"
+    else:
+        return
+    raise Conflict(
+        f"the training set {saved.name} was saved with {difference}; choose another name, or remove it with "
+        f"drop_training_set({saved.name!r})"
+    )
+
+
+def _check_gaps(tables: Mapping[str, Table]) -> None:
+    for group, table in tables.items():
+        if gaps := table.state.open_gaps:
+            more = f", and {len(gaps) - 1} more" if len(gaps) > 1 else ""
+            raise Conflict(
+                f"the history of {group} has a gap {gaps[0]}{more}. Values that were overwritten then are missing; "
+                f"accept that with `stoa history gaps {group} --accept`, or once with accept_gaps=True (--accept-gaps)"
+            )
+        if table.spec.has_lifetime and (start := table.state.retained_from_us) is not None:
+            raise Conflict(
+                f"retention has removed events of {group} before {format_time(start)}, which its lifetime aggregates "
+                "would lack; accept that with accept_gaps=True (--accept-gaps)"
+            )
+
+
+def _check_outages(tables: Mapping[str, Table], job: Job, visibility: Visibility) -> None:
+    for group, table in tables.items():
+        lag_us = visibility.lag_us(group)
+        delayed = ", shifted by the delay" * (group in visibility.delays_us)
+        for served_us, unserved_us in () if group in visibility.current else outages_of(table):
+            if count := job.count_labels(served_us + lag_us, unserved_us + lag_us):
+                raise Conflict(
+                    f"{group} went offline at an unknown time between {format_time(served_us)} and "
+                    f"{format_time(unserved_us + 999_999)}, which affects {count:,} of the labels; leave out that "
+                    f"interval{delayed}, or treat it as served with accept_gaps=True (--accept-gaps)"
+                )
+
+
+def _check_retention(tables: Mapping[str, Table], job: Job, visibility: Visibility) -> None:
+    for group, table in tables.items():
+        start = None if group in visibility.current else table.state.retained_from_us
+        if job.table.rows and start is not None and job.table.first_us < start:
+            raise InvalidInput(
+                f"the labels start at {format_time(job.table.first_us)}, but retention has removed the history of "
+                f"{group} before {format_time(start)}; leave out the earlier labels"
+            )
+        span_us = max((one.span_us for one in table.spec.aggregates.values() if one.window_us), default=0)
+        if job.table.rows and start is not None and job.table.first_us < (whole := start + span_us):
+            raise InvalidInput(
+                f"retention has removed events of {group} that its aggregates need for labels before "
+                f"{format_time(whole)}; leave out the earlier labels"
+            )
+        if job.table.rows and start is not None and job.table.first_us < (whole := start + visibility.lag_us(group)):
+            raise InvalidInput(
+                f"retention has removed values of {group} that delay or strictly_before needs for labels before "
+                f"{format_time(whole + 999_999)}; leave out the earlier labels"
+            )
+
+
+def _groups_of(view: Mapping[str, Any]) -> list[str]:
+    used = {column["group"] for column in view["columns"]}
+    return [group["name"] for group in view["groups"] if group["id"] in used]
+
+
+def _sources_of(view: Mapping[str, Any]) -> set[tuple[str, str]]:
+    groups = {group["id"]: group for group in view["groups"]}
+    sources = [(groups[column["group"]], column["feature"]) for column in view["columns"]]
+    return {(group["name"], group["features"][at]["name"]) for group, at in sources}
+
+
+def _exists(target: str) -> bool:
+    if "://" not in target:
+        return os.path.exists(target)
+    directory, _, name = target.rpartition("/")
+    try:
+        Storage(directory).open(name).close()
+    except FileNotFoundError:
+        return False
+    return True

@@ -1,0 +1,55 @@
+"""The definitions that served labels before and after rebuilds."""
+
+from collections.abc import Mapping
+from itertools import pairwise
+from typing import Any
+
+from .._queries.visibility import Visibility
+from .._tables.pins import Pin
+from .._tables.schema import GroupSpec
+
+
+def archived_spec(pin: Pin, segment: int | None = None) -> GroupSpec:
+    """The definition with the aggregates and event ID of a segment, by default the newest that is pinned."""
+    if not pin.table.state.rebuilds:
+        return pin.table.spec
+    state, segments = pin.table.state, pin.segments
+    own = segments.rebuilds_of(segments.newest if segment is None else segment)
+    if own == Pin.of(pin.table).segments.rebuilds_of(len(state.switches)):
+        return pin.table.spec
+    return GroupSpec(own[0].group if own else state.rebuilds[0].before)
+
+
+def served_views(
+    view: Mapping[str, Any], pins: Mapping[str, Pin], visibility: Visibility, first_us: int, last_us: int
+) -> dict[int, Mapping[str, Any]]:
+    """The view as it was defined for labels in this range, by the time from which each definition applies."""
+    rebuilt = {group: pin.table.state for group, pin in pins.items() if pin.table.state.rebuilds}
+    switches = (one.at_us + visibility.lag_us(group) for group, state in rebuilt.items() for one in state.switches)
+    times = sorted({first_us, *(at_us for at_us in switches if first_us < at_us <= last_us)})
+    views = [_view_at(view, pins, visibility, time_us) for time_us in times]
+    return {at: one for at, (before, one) in zip(times, pairwise([{}, *views]), strict=True) if one != before}
+
+
+def _view_at(
+    view: Mapping[str, Any], pins: Mapping[str, Pin], visibility: Visibility, time_us: int
+) -> Mapping[str, Any]:
+    """A feature that did not exist yet becomes one that no row supplies."""
+    groups, columns = list(view["groups"]), [dict(column) for column in view["columns"]]
+    for at, group in enumerate(groups):
+        if not (pin := pins.get(group["name"])) or not pin.table.state.rebuilds:
+            continue
+        then, now = (
+            archived_spec(pin, pin.segments.at(visibility.cutoff_us(group["name"], time_us))),
+            archived_spec(pin),
+        )
+        if then.features == now.features:
+            continue
+        features, positions = list(then.definition["features"]), {one.identity: one.position for one in then.features}
+        for column in (column for column in columns if column["group"] == group["id"]):
+            if (position := positions.get(now.features[column["feature"]].identity)) is None:
+                position = len(features)
+                features.append(group["features"][column["feature"]] | {"name": f"_absent_{position}"})
+            column["feature"] = position
+        groups[at] = then.definition | {"id": group["id"], "features": features}
+    return {**view, "groups": groups, "columns": columns}

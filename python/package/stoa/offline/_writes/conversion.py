@@ -1,0 +1,101 @@
+"""Reads a file as row batches, through `stoa load --convert`. server/cli/src/load/convert.rs describes its output."""
+
+import json
+import os
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import IO, Any
+
+from ..._program import PROGRAM, Ended
+from ..._reports import WriteReport
+from ..._settings import Settings
+from ..._write import WriteOptions, run_load
+
+
+class EndedWithFlags(Ended):
+    """For the command line: its messages name flags instead of keyword arguments."""
+
+    def message(self, names: Mapping[str, str]) -> str:
+        return self.original_message()
+
+
+@dataclass
+class TrackedPath(os.PathLike[str]):
+    """A path with further flags for its conversion, which sets `table` if it is a Delta table."""
+
+    path: str
+    flags: list[str]
+    table: dict[str, Any] | None = None
+
+    def __fspath__(self) -> str:
+        return self.path
+
+    def __str__(self) -> str:
+        return self.path
+
+
+def convert_file(
+    settings: Settings,
+    group: str,
+    file: str | os.PathLike[str],
+    options: WriteOptions,
+    ended: type[Ended],
+    start: Callable[[str, int | None], None],
+    emit: Callable[[bytes], None],
+) -> WriteReport:
+    """Like `_native.convert_frame`. An exception from `start` or `emit` ends the program."""
+    path = file if isinstance(file, TrackedPath) else TrackedPath(os.path.expanduser(file), [])
+    flags = path.flags + ["--for-replacement"] * bool(options.get("replace"))
+
+    def run(arguments: list[str]) -> Ended:
+        with running(settings, [*arguments, *flags, "--convert", "--", group, path.path], ended) as (output, end):
+            return end(_receive(output, path, start, emit))
+
+    return run_load(options | {"dry_run": False, "replace": False}, run)
+
+
+@contextmanager
+def running(
+    settings: Settings, arguments: list[str], ended: type[Ended]
+) -> Iterator[tuple[IO[bytes], Callable[[str], Ended]]]:
+    """The program's output, and a function that takes its report, closes its input and waits for it to exit."""
+    with ExitStack() as stack:
+        errors = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
+        failure = stack.enter_context(tempfile.NamedTemporaryFile("r", encoding="utf-8"))
+        process = subprocess.Popen(
+            [PROGRAM, *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            env=settings.environment() | {"STOA_ERROR_FILE": failure.name},
+        )
+        stack.enter_context(process)
+        stack.callback(process.kill)
+
+        def end(report: str) -> Ended:
+            # A forked child may keep the pipe open.
+            process.communicate(b"\n")
+            errors.seek(0)
+            return ended(process.returncode, report, errors.read(), failure.read())
+
+        assert process.stdout
+        yield process.stdout, end
+
+
+def _receive(
+    output: IO[bytes], path: TrackedPath, start: Callable[[str, int | None], None], emit: Callable[[bytes], None]
+) -> str:
+    """Returns the report, or "" if the program ended without one."""
+    while (line := output.readline()).endswith(b"\n"):
+        message = json.loads(line)
+        if "fingerprint" in message:
+            path.table = message.get("table")
+            start(message["fingerprint"], message["rows"])
+        elif "bytes" not in message:
+            return line.decode()
+        elif len(batch := output.read(message["bytes"])) == message["bytes"]:
+            emit(batch)
+    return ""

@@ -1,0 +1,68 @@
+"""Records which version of a Delta table an offline-only feature group has.
+
+The rules are in server/cli/src/load/table.rs.
+"""
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any
+
+from ... import _program
+from ..._group import Group
+from ..._progress import Meter
+from ..._reports import WriteReport
+from ..._write import WriteOptions
+from ...errors import InvalidInput
+from .._tables.locate import current_tables
+from .conversion import TrackedPath, running
+from .reinserts import HiddenReinsert
+
+
+@contextmanager
+def holding(group: Group, ended: type[_program.Ended]) -> Iterator[None]:
+    """Holds the feature group's lease, so that loads of changes run one at a time."""
+    with running(group._link.settings, ["load", "--changes", "--hold", "--", group.name, "."], ended) as (output, end):
+        if not output.readline():
+            raise end("").error({})
+        try:
+            yield
+        finally:
+            end("")
+
+
+def tracking(group: Group, source: Any, options: WriteOptions, write: Callable[[Any], WriteReport]) -> WriteReport:
+    """Calls `write` with the source, and once more if the first call had to complete an interrupted load."""
+    if not isinstance(source, str | os.PathLike):
+        return write(source)
+    replaces, dry_run = bool(options.get("replace")), bool(options.get("dry_run"))
+    if replaces and options.get("changes"):
+        raise InvalidInput("pass either replace=True or changes=True")
+    flags = [] if replaces else ["--track"] if dry_run else ["--track", "--mark-pending"]
+    if options.get("changes"):
+        history = current_tables(group._link, [group.name], wait=False, meter=Meter(False))[group.name]
+        flags += ["--has-rows"] * bool(history.files)
+    path = TrackedPath(os.path.expanduser(source), flags)
+    try:
+        report = write(path)
+    except HiddenReinsert:
+        # Otherwise no later commit could correct the rows.
+        _record(group, path, "--clear-pending")
+        raise
+    if not (table := path.table):
+        return report
+    report = replace(report, table_version=table["version"], rows_removed=table["rows_removed"])
+    report = replace(report, warning=report.warning or table["warning"])
+    # Other versions may have been loaded since a named replacement.
+    if dry_run or (replaces and report.loaded_before and options.get("name")):
+        return report
+    _record(group, path, f"--settle={table['reading']}", *["--replace"] * replaces)
+    return report if table["interrupted"] is None else tracking(group, source, options, write)
+
+
+def _record(group: Group, path: TrackedPath, *flags: str) -> None:
+    assert path.table
+    command = ["load", *flags, f"--table-version={path.table['version']}", "--", group.name, path.path]
+    if (ended := _program.run(group._link.settings, command)).status:
+        raise ended.error({})

@@ -1,0 +1,334 @@
+"""Writes and deletes of offline-only feature groups. Each is a backfill that also records its commit time."""
+
+import json
+import math
+import time
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+from uuid import uuid4
+
+import pyarrow.compute as pc
+
+from ... import _native
+from ..._client import Client
+from ..._group import Group
+from ..._program import Ended
+from ..._progress import Meter
+from ..._reports import WriteReport
+from ..._write import WriteOptions, arguments_of, is_direct
+from ...errors import BadRows, Conflict, InvalidInput, Unavailable
+from .._queries.live_rows import count_live
+from .._tables.files import DataFile
+from .._tables.locate import current_tables
+from .._tables.pins import files_of_span, overlaps
+from .._tables.row_hash import MODULUS, hash_rows
+from .._tables.segments import END_US, START_US, Segments, span_of_block
+from .._tables.state import Backfill, State
+from .._tables.switch import last_change_us, with_load
+from .._tables.table import Table
+from .backfill import (
+    Attempt,
+    BackfillPart,
+    BackfillReport,
+    CompletedBefore,
+    Target,
+    _backfill,
+    _unwritten,
+    run_attempts,
+)
+from .conversion import EndedWithFlags, convert_file
+from .offline_json import FileReport, load_json
+from .offline_table import holding, tracking
+from .reinserts import check_reinserts
+
+_MAX_SHRINK = 0.5
+# How long the cluster may take to delete the online rows once they are archived.
+_EMPTYING_S = 30.0
+# The exit statuses of `stoa load`.
+_ROWS_LEFT_OUT, _NOTHING_READABLE = 3, 4
+_TIES_NOTE = (
+    "Kafka records and other rows with a sequence win over these if they have the same key and event time; to correct "
+    "such rows, use a later event time or replace all rows"
+)
+_SKIPPED_KEYS_NOTE = "keys that had only invalid rows were removed; `stoa rollback` undoes the replacement"
+_SKIPPED = WriteReport(0, 0, 0, 0, 0, 0, 0, [], [], [], loaded_before=True, warning=None, dry_run=False)
+
+_Fill = Callable[[Attempt], BackfillPart]
+
+
+def write(group: Group, source: Any, options: WriteOptions, meter: Meter) -> WriteReport:
+    """`Group.write` for an offline-only feature group."""
+    target = _OfflineGroup(group, options, meter)
+    # As online, each small write to aggregates has new events.
+    target.is_new = is_direct(source, options) and target._open().has_aggregates()
+    if isinstance(source, list | tuple) and not source:
+        return target.run(partial(_add_batches, target, []), "a frame")
+    return target.load(source, Ended)
+
+
+def delete(group: Group, batches: Callable[[_native.Group], list[bytes]]) -> WriteReport:
+    """`batches` encodes the deletes."""
+    target = _OfflineGroup(group, {}, Meter(False))
+    if target._open().has_aggregates():
+        raise InvalidInput(f"{group.name} has aggregates, so its events cannot be deleted; use forget to erase a key")
+    target.is_new = True
+    return target.run(partial(_add_batches, target, batches(target._open())), "deletes")
+
+
+def run_command(client: Client, job: Mapping[str, Any]) -> int:
+    group = client.group(job["group"])
+    if job["command"] == "delete":
+        rows = delete(group, lambda _: list(map(bytes.fromhex, job["batches"]))).rows_written
+        text = f"{group.name} is offline-only; deletes added to its history: {rows:,}"
+        print(json.dumps({"group": group.name, "rows_history_only": rows}) if job["json"] else text)
+        return 0
+    options = {name: value for name, value in job.items() if name in WriteOptions.__annotations__}
+    options["on_bad"] = "abort" if job["on_bad"] == "abort" else "skip"
+    target, files = _OfflineGroup(group, cast(WriteOptions, options), Meter(not job["json"])), job["files"]
+    if len(files) > 1 and (job.get("changes") or job.get("table_version") is not None):
+        raise InvalidInput("--changes and --table-version take a single Delta table")
+    started, each = time.monotonic(), [FileReport(file, _SKIPPED, 0.0) for file in files if len(files) > 1]
+
+    def as_json(report: WriteReport, error: str | None = None) -> str:
+        report = replace(report, dry_run=bool(job.get("dry_run")))
+        return json.dumps(load_json(FileReport(files[0], report, time.monotonic() - started, error), each))
+
+    try:
+        if len(files) == 1:
+            report = target.load(files[0], EndedWithFlags)
+        else:
+            report = target.run(partial(_add_files, target, files, each), ", ".join(files))
+    except BadRows as error:
+        if job["json"]:
+            print(as_json(error.report, str(error)))
+        raise
+    print(as_json(report) if job["json"] else report)
+    if 0 < report.rows_read == report.rows_bad:
+        return _NOTHING_READABLE
+    return _ROWS_LEFT_OUT if report.rows_bad and job["on_bad"] == "report" else 0
+
+
+class _OfflineGroup(Target):
+    """The target of one write."""
+
+    def __init__(self, group: Group, options: WriteOptions, meter: Meter) -> None:
+        self.max_shrink: float = arguments_of(options).get("max_shrink", _MAX_SHRINK)
+        _await_switches(group, meter)
+        super().__init__(group._link, group.name, group._opener)
+        self.mode = "replace" if options.get("replace") else "changes" if options.get("changes") else "merge"
+        self.meter, self.is_new = meter, False
+        self.replaced: dict[str, int] | None = None
+        rest = {name: value for name, value in options.items() if name not in ("replace", "max_shrink", "at")}
+        if not self._open().event_time():
+            rest["at"] = self._open().now_us() if options.get("at") is None else options["at"]
+        self.options = cast(WriteOptions, rest)
+        self.has_load_time = "at" in rest and options.get("at") is None
+
+    def attempt(self, native: _native.Group, table: Table, options: WriteOptions) -> Attempt:
+        return _Load(self, native, table, options)
+
+    def load(self, source: Any, ended: type[Ended]) -> WriteReport:
+        def write(source: Any) -> WriteReport:
+            return self.report(_backfill(self, source, self.options, self.meter, ended))
+
+        if self.options.get("changes") and self.options.get("name"):
+            raise InvalidInput("a named load applies only once, so later changes would be skipped; leave out the name")
+        if self.mode != "changes" or self.options.get("dry_run"):
+            return tracking(self, source, self.options | {"replace": self.mode == "replace"}, write)
+        with holding(self, ended):
+            if self.has_load_time:
+                # It must be later than that of a load which had the lease first.
+                self.options = cast(WriteOptions, {**self.options, "at": self._open().now_us()})
+            return tracking(self, source, self.options, write)
+
+    def run(self, fill: _Fill, input: str) -> WriteReport:
+        return self.report(run_attempts(self, self._open(), self.options, self.meter, fill, input))
+
+    def report(self, done: BackfillReport) -> WriteReport:
+        if not done.dry_run and self.online:
+            raise Conflict(
+                f"{self.name} went online during the write, which reached only its history; to serve the rows, run "
+                f"`stoa history refill {self.name}`"
+            )
+        notes = [f"{self.name} is offline-only, so its rows are in its history and are not served", *done.notes]
+        return WriteReport(
+            rows_read=done.rows_read,
+            rows_written=done.rows_added,
+            rows_unchanged=done.rows_erased,
+            rows_before=0,
+            rows_deleted=0,
+            rows_expired=0,
+            rows_bad=done.rows_bad,
+            bad=done.bad,
+            checks=done.checks,
+            notes=notes + ["this load was completed before, so nothing was added"] * done.backfilled_before,
+            ignored_columns=done.ignored_columns,
+            loaded_before=done.backfilled_before,
+            warning="all rows were rejected" if 0 < done.rows_read == done.rows_bad else None,
+            dry_run=done.dry_run,
+            rows_history_only=0 if done.dry_run else done.rows_added,
+            replaced=None if done.backfilled_before else self.replaced,
+        )
+
+
+class _Load(Attempt):
+    def __init__(self, target: _OfflineGroup, native: _native.Group, table: Table, options: WriteOptions) -> None:
+        super().__init__(target, native, table, options)
+        self._target, self._applied_checks = target, native.checks_fingerprint()
+        self._is_named, self._began_after_us = bool(options.get("name")), last_change_us(table.state)
+        self._repeats_us: int | None = None
+        if target.is_new:
+            self.name = str(uuid4())
+
+    def run(self, fill: _Fill) -> BackfillReport:
+        def checked(attempt: Attempt) -> BackfillPart:
+            whole = fill(attempt)
+            self._recognize_retry(whole)
+            # Only a version that was never committed may be refused, because it then stops being pending.
+            if self._target.mode == "changes" and all(one.name != self.name for one in self.table.state.backfills):
+                check_reinserts(self.table, self.spec, whole.files)
+            if self._replaces:
+                self._refuse_failed_checks(_unwritten(whole, self._options))
+                whole.notes += [_SKIPPED_KEYS_NOTE] * bool(whole.rows_bad and not self._dry_run)
+                self._check_shrink(whole)
+            elif self._may_tie(whole):
+                whole.notes.append(_TIES_NOTE)
+            if whole.rows_added or self._replaces:
+                self.record = self._publish
+            return whole
+
+        return super().run(checked)
+
+    def is_repeat(self, state: State, name: str | None, rows: int | None) -> bool:
+        counts_events = bool(self.spec.aggregates) and not self._replaces
+        same = [one for one in state.backfills if name in [one.name, *one.name.split("\n") * counts_events]]
+        if same and (self._is_named or counts_events):
+            # A replacement removes events, but only a rollback frees a name.
+            segments = Segments(state)
+            spans = [span for period in segments.by_event_time() for span in period.spans]
+            kept = spans if self._is_named else segments.recoverable()
+            return any(span.first <= span_of_block(one.block).first <= span.last for one in same for span in kept)
+        # This run has lost its lease, and another one has completed its version.
+        if self._target.mode == "changes" and any((one.at_us or 0) > self._began_after_us for one in same):
+            return True
+        last_us = last_change_us(state)
+        has_same_effect = not self._replaces or any(switch.at_us == last_us for switch in state.switches[-1:])
+        return has_same_effect and any((one.at_us, one.rows) == (last_us, rows) for one in same)
+
+    def _recognize_retry(self, whole: BackfillPart) -> None:
+        """Rows that get the time of the load have a new fingerprint in each run, so they are compared instead."""
+        state = self.table.state
+        last = next((one for one in reversed(state.backfills) if one.at_us), None)
+        if not self._target.has_load_time or self._is_named or not (last and whole.files):
+            return
+        if last.rows != whole.rows_added:
+            return
+        stored = files_of_span(self.table.files, span_of_block(last.block))
+        if self._hash(stored, last.block) == self._hash(whole.files, self._block):
+            self._repeats_us = last.at_us
+            has_effect = self._applies_once or self.spec.ttl_us or self.spec.schema != state.spec.schema
+            if not has_effect and self.is_repeat(state, last.name, last.rows):
+                raise CompletedBefore
+
+    def _hash(self, files: Iterable[DataFile], block: int) -> int:
+        span, total = span_of_block(block), 0
+        for rows in (rows.filter(span.expression()) for file in files for rows in self.table.read(file)):
+            rows = rows.append_column("_row", pc.subtract(rows["_order"], span.first))
+            total += sum(map(hash_rows, rows.drop_columns(["_event_time", "_arrival_time", "_order"]).to_batches()))
+        return total % MODULUS
+
+    def _publish(self, state: State, done: Backfill) -> State:
+        if self._replaces and last_change_us(state) != self._began_after_us:
+            raise Conflict(f"{self.spec.name} was written meanwhile, so nothing was replaced; run the load again")
+        if self._replaces and self._target._reopen().checks_fingerprint() not in (0, self._applied_checks):
+            raise Conflict(f"the checks of {self.spec.name} have changed, so nothing was replaced; run the load again")
+        done = replace(done, repeats_us=self._repeats_us)
+        return with_load(state, done, self._target._open().now_us(), replaces=self._replaces)
+
+    def _check_shrink(self, whole: BackfillPart) -> None:
+        before = count_live(self.table)
+        after = whole.rows_added if self._dry_run else count_live(self.table, [span_of_block(self._block)], whole.files)
+        if before and (shrink := (before - after) / before) > self._target.max_shrink:
+            enough = math.ceil(shrink * 100) / 100
+            raise InvalidInput(
+                f"the input would replace the {before:,} rows of {self.spec.name} with {after:,}, so nothing was "
+                f"changed; if that is intended, use max_shrink={enough} (--max-shrink {enough})"
+            )
+        self._target.replaced = {"rows_before": before, "rows_after": after}
+
+    def _may_tie(self, whole: BackfillPart) -> bool:
+        times = [file.bounds.get("_event_time", (START_US, END_US)) for file in whole.files]
+        streamed = (span for span in Segments(self.table.state).recoverable() if 0 < span.first <= span.last)
+        files = (file for span in streamed for file in files_of_span(self.table.files, span))
+        sequenced = (file for file in files if file.bounds.get("_sequence") != (0, 0))
+        return not self.spec.aggregates and any(overlaps(file, "_event_time", times) for file in sequenced)
+
+
+def _await_switches(group: Group, meter: Meter) -> None:
+    """The switch that deletes the online rows would interrupt a write. Otherwise, a write needs no archiver."""
+    deadline, open_table = None, partial(current_tables, group._link, [group.name], meter=meter)
+    while (found := _native.unserved(group._reopen())) and found[0] == "emptying":
+        if deadline is None:
+            open_table(wait=True)
+            deadline = time.monotonic() + _EMPTYING_S
+        elif time.monotonic() > deadline:
+            raise Unavailable(f"the online rows of {group.name} have not been deleted yet; see `stoa status`")
+        time.sleep(0.1)
+    try:
+        open_table(wait=False)
+    except Unavailable:
+        open_table(wait=True)
+
+
+def _add_batches(target: _OfflineGroup, batches: list[bytes], attempt: Attempt) -> BackfillPart:
+    with attempt.start("no rows").writer(target._open(), 0, target.meter) as writer:
+        for batch in batches:
+            writer.add_batch(batch)
+        part = writer.close()
+    part.rows_read = part.rows_added
+    return part
+
+
+def _add_files(target: _OfflineGroup, files: list[str], each: list[FileReport], attempt: Attempt) -> BackfillPart:
+    """The load is named after the fingerprints of all files, so that a later one recognizes the events of each.
+
+    The report of each file that is read replaces its entry in `each`.
+    """
+    options = cast(WriteOptions, {"at": target._open().now_us(), **target.options, "replace": target.mode == "replace"})
+    skips_known = bool(attempt.spec.aggregates) and target.mode == "merge" and not attempt.name
+    fingerprints: list[str] = []
+    reports, listed = [], ""
+
+    def start(fingerprint: str, rows: int | None) -> None:
+        if skips_known and (fingerprint in fingerprints or attempt.is_repeat(attempt.table.state, fingerprint, rows)):
+            raise CompletedBefore
+        fingerprints.append(fingerprint)
+
+    convert = partial(convert_file, target._link.settings, target.name)
+    with attempt.start(None).writer(target._open(), 0, target.meter) as writer:
+        for at, file in enumerate(files):
+            started, before = time.monotonic(), writer.rows_added
+            try:
+                reports.append(read := convert(file, options, EndedWithFlags, start, writer.add_batch))
+                added = writer.rows_added - before
+                read = replace(read, rows_written=added, rows_unchanged=read.rows_written - added)
+            except CompletedBefore:
+                read = _SKIPPED
+            except BadRows as error:
+                each[at:] = [FileReport(file, error.report, time.monotonic() - started, str(error))]
+                raise
+            each[at] = FileReport(file, read, time.monotonic() - started)
+            if path := options.get("bad_rows"):
+                listed += Path(path).read_text("utf-8")
+                Path(path).write_text(listed, "utf-8")
+        whole = writer.close()
+    if not reports:
+        raise CompletedBefore
+    for report in reports:
+        whole.count(report)
+    whole.bad = [row for report in reports for row in report.bad]
+    attempt.name = attempt.name or "\n".join(fingerprints)
+    return whole
