@@ -23,7 +23,7 @@ use crate::rows::Picks;
 use crate::scene::Scene;
 use crate::workload::{Workload, rows_of};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/benches/reads.py");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python/reads.py");
 const VIEW: &str = "shop/bench_rows@1";
 /// Few, since Feast writes slowly; what is compared is the work of the clients.
 const ROWS: u64 = 2_000;

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::machine::{self, Cores};
 use crate::process::say;
 
-const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/benches");
+const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python");
 
 /// Options of `stoa-bench training`.
 #[derive(Debug, Args)]

@@ -15,8 +15,6 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from ports import free_ports
-
 _JAVA_OPTIONS = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 _SETTINGS = {
     "spark.ui.enabled": False,
@@ -39,6 +37,9 @@ def running_spark(kind, directory):
         with _start(kind, directory, {}) as session:
             yield session
         return
+    # Imported here, because the server runs this file without the harness on its path.
+    from ports import free_ports
+
     [port] = free_ports(1)
     command = [sys.executable, __file__, directory, str(port)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=directory) as server:

@@ -17,8 +17,8 @@ import pyarrow as pa
 import pytest
 
 import stoa
+from local_nodes import Nodes
 from offline_support import all_rows
-from processes import Nodes
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
 from support import eventually

@@ -13,8 +13,8 @@ from urllib.request import urlopen
 import pytest
 
 import stoa
+from local_nodes import Nodes
 from offline_support import all_rows
-from processes import Nodes
 from stoa import Entity
 from stoa._native import Sweep
 from stoa.offline._tables.storage import Storage

@@ -15,8 +15,8 @@ import pyarrow.parquet as pq
 import pytest
 
 import stoa
+from local_nodes import Nodes
 from offline_support import all_rows
-from processes import Nodes
 from stoa import Entity, Feature, FeatureGroup, _local
 from stoa.offline._archive.archiver import Archiver, Options
 from stoa.offline._archive.run import Run

@@ -1,4 +1,4 @@
-//! `stoa-bench sales-day`: runs the rehearsal in `python/benches/sales_day`, which starts [`Ranker`].
+//! `stoa-bench sales-day`: runs the rehearsal in `benches/python/sales_day`, which starts [`Ranker`].
 
 mod digests;
 mod ranker;
@@ -13,7 +13,7 @@ use crate::machine::{self, Cores};
 pub use digests::print_digests;
 pub use ranker::Ranker;
 
-const PYTHON_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../python");
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Options of `stoa-bench sales-day`.
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ impl SalesDay {
         let error = Command::new(python)
             .args(["-m", "sales_day"])
             .args(&self.options)
-            .env("PYTHONPATH", format!("{PYTHON_SOURCES}/benches:{PYTHON_SOURCES}/tests"))
+            .env("PYTHONPATH", format!("{REPOSITORY}/benches/python:{REPOSITORY}/tests/harness"))
             .env("STOA_BENCH_PROGRAM", std::env::current_exe()?)
             .env("STOA_BENCH_MACHINE", machine::describe(&Cores::of_this_process()?).to_string())
             .exec();

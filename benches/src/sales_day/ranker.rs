@@ -1,4 +1,4 @@
-//! The Rust ranker of the sales day. It only reads and records; `python/benches/sales_day/rankers.py` describes its files.
+//! The Rust ranker of the sales day. It only reads and records; `benches/python/sales_day/rankers.py` describes its files.
 #![allow(clippy::disallowed_methods)] // benchmarks are not simulated
 
 use std::fs::File;

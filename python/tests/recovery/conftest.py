@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from .cluster import Cluster
+from recovery_cluster import Cluster
+
 from .testbed import Testbed
 
 

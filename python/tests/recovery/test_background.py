@@ -5,10 +5,11 @@ import os
 import re
 from pathlib import Path
 
-from .cluster import Cluster
-from .documents import CUSTOMER, WIDE, project, table
+from documents import CUSTOMER, WIDE, project, table
+from recovery_cluster import Cluster
+from waiting import until
+
 from .testbed import Testbed
-from .waiting import until
 
 ROWS = 3_000
 

@@ -6,8 +6,8 @@ from datetime import datetime, timezone
 
 import pytest
 
-from . import documents
-from .cluster import Cluster
+import documents
+from recovery_cluster import Cluster
 
 KEYS = range(40)
 

@@ -5,8 +5,9 @@ from datetime import datetime
 
 import pytest
 
-from .cluster import Cluster
-from .documents import CUSTOMER, Document, ago, project, table
+from documents import CUSTOMER, Document, ago, project, table
+from recovery_cluster import Cluster
+
 from .testbed import Testbed
 
 NAME = "crm/people"

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from .cluster import Cluster
-from .documents import CUSTOMER, N, ago, group, project, table
-from .waiting import until
+from documents import CUSTOMER, N, ago, group, project, table
+from recovery_cluster import Cluster
+from waiting import until
 
 NAME, FULL = "shop/scores", "shop/scores@1"
 SMALL = {"name": "small", "expression": "n < 10"}

@@ -5,11 +5,11 @@ import re
 import pytest
 
 import stoa
+from documents import CUSTOMER, SUMS, project, table
+from recovery_cluster import Cluster
+from waiting import until
 
-from .cluster import Cluster
-from .documents import CUSTOMER, SUMS, project, table
 from .testbed import Testbed
-from .waiting import until
 
 DAY = 86400
 NODES = (1, 2, 3)

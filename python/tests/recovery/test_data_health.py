@@ -4,10 +4,11 @@ import json
 
 import pytest
 
-from .cluster import Cluster
-from .documents import CUSTOMER, ago, project, table
+from documents import CUSTOMER, ago, project, table
+from recovery_cluster import Cluster
+from waiting import until
+
 from .testbed import Testbed
-from .waiting import until
 
 pytestmark = pytest.mark.full
 NAME = "shop/scores"

@@ -5,8 +5,9 @@ import urllib.request
 
 import pytest
 
-from .cluster import Cluster
-from .documents import CUSTOMER, group, project, table
+from documents import CUSTOMER, group, project, table
+from recovery_cluster import Cluster
+
 from .testbed import Testbed
 
 DAY = 86400

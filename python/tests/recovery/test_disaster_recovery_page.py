@@ -8,8 +8,8 @@ from string import Template
 import pyarrow.parquet as pq
 import pytest
 
-from .documents import CUSTOMER, ago, project, table
-from .waiting import until
+from documents import CUSTOMER, ago, project, table
+from waiting import until
 
 PAGE = Path(__file__).parents[3] / "docs/operations/disaster-recovery.md"
 SECTIONS = {

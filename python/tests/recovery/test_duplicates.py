@@ -6,9 +6,9 @@ import signal
 import pytest
 
 import stoa
+from documents import CUSTOMER, SUMS, project, table
 from stoa._load_job import LoadJob
 
-from .documents import CUSTOMER, SUMS, project, table
 from .test_evicted_sessions import SESSIONS_MAX, start_sessions, write_parts
 from .test_generations import blocked_restore
 from .test_loads import rows

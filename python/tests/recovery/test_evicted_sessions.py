@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 import stoa
+from documents import CUSTOMER, SUMS, project, table
 from stoa._load_job import PARTS_MAX, LoadJob
 
-from .documents import CUSTOMER, SUMS, project, table
 from .test_loads import rows
 from .test_rollback import follow
 from .testbed import Testbed

@@ -10,10 +10,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from .cluster import Cluster, Result
-from .documents import CUSTOMER, SUMS, WIDE, ago, grant, group, project, table, view
+from documents import CUSTOMER, SUMS, WIDE, ago, grant, group, project, table, view
+from recovery_cluster import Cluster, Result
+from waiting import WAIT_SECONDS_MAX, until
+
 from .testbed import Testbed
-from .waiting import WAIT_SECONDS_MAX, until
 
 Federation = tuple[Cluster, Cluster]
 SCORES = "shop/scores"

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from .cluster import stop
-from .documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
-from .waiting import until
+from documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
+from recovery_cluster import stop
+from waiting import until
 
 
 def generations(cluster):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from .documents import CUSTOMER, ago, project, table
-from .waiting import until
+from documents import CUSTOMER, ago, project, table
+from waiting import until
 
 
 @pytest.mark.full

@@ -7,13 +7,12 @@ from typing import Any
 
 import pytest
 
+from documents import CUSTOMER, SUMS, N, ago, group, project, table, view
+from recovery_cluster import Cluster, stop
 from stoa.offline._tables.state import State
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
-
-from .cluster import Cluster, stop
-from .documents import CUSTOMER, SUMS, N, ago, group, project, table, view
-from .waiting import until
+from waiting import until
 
 SCORES, BUYS = GROUPS = "shop/scores", "shop/buys"
 KEYS = 1, 2, 3

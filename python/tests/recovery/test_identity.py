@@ -7,9 +7,8 @@ from typing import Any
 import pytest
 
 import stoa
-
-from .documents import CUSTOMER, SUMS, ago, grant, project, table, view
-from .waiting import until
+from documents import CUSTOMER, SUMS, ago, grant, project, table, view
+from waiting import until
 
 NAMES = ["shop/spend", "shop/risk", "shop/age"]
 

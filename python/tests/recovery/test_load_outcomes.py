@@ -2,11 +2,10 @@
 
 import pytest
 
+from documents import CUSTOMER, ago, group, project
+from recovery_cluster import Cluster
 from stoa import _native
-
-from .cluster import Cluster
-from .documents import CUSTOMER, ago, group, project
-from .waiting import until
+from waiting import until
 
 
 @pytest.mark.full

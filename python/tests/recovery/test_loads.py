@@ -5,12 +5,12 @@ import shutil
 import pytest
 
 import stoa
+from documents import CUSTOMER, SUMS, WIDE, ago, group, project, table
+from recovery_cluster import stop
 from stoa._load_job import LoadJob
+from waiting import until
 
-from .cluster import stop
-from .documents import CUSTOMER, SUMS, WIDE, ago, group, project, table
 from .test_mirrors import each, steady_reads
-from .waiting import until
 
 AT = ago(60)
 

@@ -9,14 +9,14 @@ from unittest.mock import Mock, patch
 import pyarrow.parquet as pq
 import pytest
 
+from documents import CUSTOMER, ago, project, table
+from recovery_cluster import Cluster, Result
 from stoa.errors import Unavailable
 from stoa.offline._erasure.lost_erasures import reapply_lost_erasures
 from stoa.offline._tables.storage import Storage
+from waiting import until
 
-from .cluster import Cluster, Result
-from .documents import CUSTOMER, ago, project, table
 from .test_revocations import json_of
-from .waiting import until
 
 pytestmark = pytest.mark.full
 

@@ -13,11 +13,11 @@ import pyarrow as pa
 import pytest
 
 import stoa
+from documents import CUSTOMER, SUMS, WIDE, ago, grant, group, project, table, view
+from recovery_cluster import Cluster
+from waiting import until
 
-from .cluster import Cluster
-from .documents import CUSTOMER, SUMS, WIDE, ago, grant, group, project, table, view
 from .testbed import Testbed
-from .waiting import until
 
 MIB = 1 << 20
 REFUSED = "memory quota reached"

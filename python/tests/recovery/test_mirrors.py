@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from .cluster import Cluster
-from .documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
+from documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
+from recovery_cluster import Cluster
+from waiting import until
+
 from .testbed import Testbed
-from .waiting import until
 
 KEYS = range(40)
 VISITS = {"name": "visits", "type": "Int64"}

@@ -5,12 +5,12 @@ import re
 import pytest
 
 import stoa
+from documents import CUSTOMER, project, table
+from recovery_cluster import Result
+from waiting import poll, until
 
-from .cluster import Result
-from .documents import CUSTOMER, project, table
 from .firewall import Firewall
 from .testbed import Testbed
-from .waiting import poll, until
 
 pytestmark = pytest.mark.full
 

@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
+from documents import CUSTOMER, ago, project, table
 from s3_recorder import Recorder
 
-from .documents import CUSTOMER, ago, project, table
 from .testbed import Testbed
 
 

@@ -10,16 +10,16 @@ from typing import Any
 import pytest
 
 import stoa
+from documents import CUSTOMER, SUMS, N, ago, group, project, table
+from recovery_cluster import Cluster, stop
 from stoa.offline._archive.retention import apply_retention
 from stoa.offline._queries.live_rows import count_live
 from stoa.offline._tables.state import HistoryGap
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
+from waiting import until
 
-from .cluster import Cluster, stop
-from .documents import CUSTOMER, SUMS, N, ago, group, project, table
 from .testbed import Testbed
-from .waiting import until
 
 NAME, BUYS = "shop/scores", "shop/buys"
 FULL, KEYS = f"{NAME}@1", (1, 2, 3)

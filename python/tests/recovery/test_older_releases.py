@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 import stoa
+from documents import CUSTOMER, SUMS, ago, grant, project, table, view
+from recovery_cluster import Cluster
 from stoa.offline._tables.schema import GroupSpec
 from stoa.offline._tables.state import State
+from waiting import until
 
-from .cluster import Cluster
-from .documents import CUSTOMER, SUMS, ago, grant, project, table, view
 from .test_failover import SCORES, Federation, follow, wait_for_fence
 from .test_revocations import PERSONAL, exported, refuses, shop
 from .testbed import Testbed
-from .waiting import until
 
 RELEASES = {version: os.environ.get(f"STOA_TEST_RELEASED_V{version}") for version in (13, 15)}
 

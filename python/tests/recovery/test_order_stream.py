@@ -13,9 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 import duckdb
 import pytest
 
-from . import documents
-from .cluster import stop
-from .waiting import until
+import documents
+from recovery_cluster import stop
+from waiting import until
 
 ORDERS = int(os.environ.get("STOA_TEST_RECORDS", 20_000))
 CUSTOMERS, PRODUCTS = ORDERS // 10, ORDERS // 50

@@ -10,9 +10,9 @@ from itertools import takewhile
 import pytest
 
 import stoa
+from documents import CUSTOMER, WIDE, project, table
+from recovery_cluster import Cluster
 
-from .cluster import Cluster
-from .documents import CUSTOMER, WIDE, project, table
 from .testbed import Testbed
 
 pytestmark = pytest.mark.full

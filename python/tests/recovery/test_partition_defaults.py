@@ -4,9 +4,10 @@ import re
 
 import pytest
 
-from .documents import CUSTOMER, WIDE, project, table
+from documents import CUSTOMER, WIDE, project, table
+from waiting import poll, until
+
 from .testbed import Testbed
-from .waiting import poll, until
 
 pytestmark = pytest.mark.full
 ROWS = {key: key for key in range(200)}

@@ -9,12 +9,12 @@ from glob import glob
 import pytest
 
 import stoa
+from documents import CUSTOMER, WIDE, N, ago, group, project, table
+from recovery_cluster import Cluster, stop
+from waiting import WAIT_SECONDS_MAX, until
 
-from .cluster import Cluster, stop
-from .documents import CUSTOMER, WIDE, N, ago, group, project, table
 from .test_older_releases import running
 from .testbed import Testbed
-from .waiting import WAIT_SECONDS_MAX, until
 
 SOON = {"purge_within_s": 10}
 SMALL_LOG = {"segment_mib": 1, "replay_mib_max": 1}

@@ -4,9 +4,9 @@ import signal
 
 import pytest
 
-from .cluster import Cluster
-from .documents import CUSTOMER, SUMS, ago, group, project, table
-from .waiting import until
+from documents import CUSTOMER, SUMS, ago, group, project, table
+from recovery_cluster import Cluster
+from waiting import until
 
 ORDERS, KEYS, EVENTS = "shop/orders", range(20), 200
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from .documents import CUSTOMER, SUMS, N, grant, group, project, table, view
-from .waiting import until
+from documents import CUSTOMER, SUMS, N, grant, group, project, table, view
+from waiting import until
 
 PERSONAL = [N | {"personal": True}]
 UNKNOWN = "may be unknown to this cluster"

@@ -10,16 +10,16 @@ from typing import Any
 import pytest
 
 import stoa
+from documents import CUSTOMER, WIDE, ago, group, project, table, view
+from recovery_cluster import Cluster, stop
 from stoa._load_job import LoadJob
 from stoa.offline._repair import rollback
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
+from waiting import until
 
-from .cluster import Cluster, stop
-from .documents import CUSTOMER, WIDE, ago, group, project, table, view
 from .test_history import BUYS, DEFINITIONS, GROUPS, KEYS, SCORES, archive, check, observe, state, write
 from .testbed import Testbed
-from .waiting import until
 
 
 def load(cluster: Cluster, values: dict[int, int], *options: str, at: str = "", groups: Any = GROUPS) -> None:

@@ -10,10 +10,9 @@ import numpy as np
 import pytest
 
 import stoa
+from documents import CUSTOMER, ago, project, table
 from spark_faults import inject, kill_during_part_1, split_into_parts_of
-
-from .documents import CUSTOMER, ago, project, table
-from .waiting import until
+from waiting import until
 
 pytestmark = pytest.mark.full
 

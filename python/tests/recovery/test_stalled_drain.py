@@ -2,8 +2,8 @@
 
 import pytest
 
-from .cluster import Cluster
-from .waiting import until
+from recovery_cluster import Cluster
+from waiting import until
 
 
 @pytest.mark.full

@@ -7,12 +7,12 @@ import warnings
 import pytest
 
 import stoa
+from documents import CUSTOMER, project, table
+from recovery_cluster import Cluster
+from waiting import until
 
-from .cluster import Cluster
-from .documents import CUSTOMER, project, table
 from .test_older_releases import running
 from .testbed import Testbed
-from .waiting import until
 
 
 def keys_read(cluster: Cluster, node: int) -> int:

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from .cluster import Cluster
-from .kafka import Kafka
-from .waiting import until
+from kafka_broker import Kafka
+from recovery_cluster import Cluster
+from waiting import until
 
 CAN_MOCK_CLOCKS = platform.machine() == "x86_64"
 

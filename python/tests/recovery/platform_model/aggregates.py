@@ -5,8 +5,9 @@ Each order's amount is its own power of two, so a key's sum shows exactly which 
 
 from collections.abc import Iterable
 
-from .. import documents
-from ..waiting import poll
+import documents
+from waiting import poll
+
 from . import catalog, checks, loads
 from .model import HOME, PURCHASES, Event, Model, now, project_of
 from .registry import action

@@ -10,9 +10,10 @@ from pathlib import Path
 import pyarrow as pa
 from deltalake import write_deltalake
 
-from .. import documents
-from ..cluster import stop
-from ..waiting import poll, until
+import documents
+from recovery_cluster import stop
+from waiting import poll, until
+
 from . import catalog, checks, loads, operations, remedies
 from .model import GROUPS, KEYS, Event, Group, Model, now
 from .registry import action

@@ -5,8 +5,9 @@ from typing import NamedTuple
 
 import yaml
 
-from .. import documents
-from ..documents import Document
+import documents
+from documents import Document
+
 from .model import HOME, MEMBER, PERSONAL, PROJECTS, PURCHASES, STREAMED, Group, Model, other, project_of
 
 ACCESS = {"owners": ["admin"]}

@@ -1,9 +1,9 @@
 """Reads a feature group through a chained lookup, after whatever has happened to it."""
 
+import documents
 import stoa
+from waiting import poll
 
-from .. import documents
-from ..waiting import poll
 from . import checks, usage
 from .model import GROUPS, KEYS, Column, now, project_of
 from .registry import action

@@ -8,11 +8,11 @@ from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
+import documents
 import stoa
+from recovery_cluster import stop
+from waiting import poll
 
-from .. import documents
-from ..cluster import stop
-from ..waiting import poll
 from . import remedies
 from .catalog import Exported, granted_view, view_of
 from .model import EPOCH, KEYS, PERSONAL, PURCHASES, STREAMED, Column, Group, now, origin, other, project_of

@@ -6,9 +6,10 @@ from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 
-from .. import documents
-from ..cluster import Cluster, stop
-from ..waiting import poll
+import documents
+from recovery_cluster import Cluster, stop
+from waiting import poll
+
 from . import aggregates, catalog, checks, remedies, usage
 from .model import (
     CLUSTERS,

@@ -4,8 +4,9 @@ import csv
 import subprocess
 from contextlib import suppress
 
-from ..cluster import stop
-from ..documents import Document
+from documents import Document
+from recovery_cluster import stop
+
 from . import checks
 from .model import GROUPS, KEYS, LATE, STREAMED, Event, Group, Model, now
 from .registry import action

@@ -4,9 +4,10 @@ import shutil
 import subprocess
 from contextlib import suppress
 
-from .. import documents
-from ..cluster import stop
-from ..waiting import poll
+import documents
+from recovery_cluster import stop
+from waiting import poll
+
 from . import checks, remedies
 from .catalog import view_of
 from .model import CLUSTERS, GROUPS, HOME, PROJECTS, PURCHASES, Group, Model, other, project_of

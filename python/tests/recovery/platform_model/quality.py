@@ -4,10 +4,10 @@ from contextlib import suppress
 from glob import glob
 from pathlib import Path
 
+import documents
 import stoa
+from waiting import poll
 
-from .. import documents
-from ..waiting import poll
 from . import catalog, loads, operations, usage
 from .model import GROUPS, KEYS, Model, now, project_of
 from .registry import action

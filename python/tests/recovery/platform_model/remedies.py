@@ -6,8 +6,9 @@ import time
 from dataclasses import replace
 from typing import NamedTuple
 
-from ..cluster import Cluster
-from ..waiting import poll
+from recovery_cluster import Cluster
+from waiting import poll
+
 from . import catalog
 from .model import HOME, MEMBER, PURCHASES, STREAMED, other
 from .violation import Invariant, Violation

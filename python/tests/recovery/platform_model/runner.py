@@ -10,8 +10,9 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
+from waiting import WAIT_SECONDS_MAX
+
 from ..testbed import CAN_MOCK_CLOCKS, Testbed
-from ..waiting import WAIT_SECONDS_MAX
 from . import aggregates, batches, buffers, chains, checks, faults, loads, operations, quality, usage  # noqa: F401 (registers actions)
 from .model import CLUSTERS, GROUPS, Model, project_of
 from .registry import ACTIONS, Step, draw

@@ -1,8 +1,8 @@
 """Actions of applications and of the teams that own the definitions."""
 
+import documents
 import stoa
 
-from .. import documents
 from . import checks
 from .catalog import ACCESS, TOPIC, view_of
 from .model import (

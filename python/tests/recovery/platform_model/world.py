@@ -8,11 +8,11 @@ from functools import cache
 from pathlib import Path
 
 import stoa
+from documents import Document
+from recovery_cluster import Cluster, Process, Response, Result
+from waiting import poll, until
 
-from ..cluster import Cluster, Process, Response, Result
-from ..documents import Document
 from ..testbed import Testbed
-from ..waiting import poll, until
 from . import catalog
 from .model import CLUSTERS, HOME, KEYS, MEMBER, PROJECTS, Column, Event, Model, project_of
 from .violation import Invariant, Violation

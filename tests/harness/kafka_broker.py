@@ -6,12 +6,11 @@ import subprocess
 from collections.abc import Iterable
 from pathlib import Path
 
+from documents import Document
 from ports import free_ports
+from waiting import WAIT_SECONDS_MAX
 
-from .documents import Document
-from .waiting import WAIT_SECONDS_MAX
-
-SCRIPT = Path(__file__).parents[3] / "deploy/kafka.sh"
+SCRIPT = Path(__file__).parents[2] / "deploy/kafka.sh"
 
 
 class Kafka:

@@ -14,11 +14,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import stoa
+from documents import Document, ago
 from ports import free_ports
 from stoa._program import PROGRAM
-
-from .documents import Document, ago
-from .waiting import WAIT_SECONDS_MAX, until
+from waiting import WAIT_SECONDS_MAX, until
 
 Process = subprocess.Popen[str]
 

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 import stoa
-from recovery.waiting import WAIT_SECONDS_MAX, poll, until
+from waiting import WAIT_SECONDS_MAX, poll, until
 
 from . import shop
 from .deployment import COMMAND_SECONDS_MAX, Deployment

@@ -1,12 +1,13 @@
 """Nodes and archivers as separate processes that tests can kill."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import stoa
 from stoa._program import PROGRAM
-from support import eventually, variables
+from waiting import until
 
 STOA = Path(sys.executable).with_name("stoa")
 
@@ -42,12 +43,12 @@ class Nodes:
         return self.client.group(group)
 
     def run(self, *arguments):
-        return subprocess.run([STOA, *arguments], env=variables(self.client), capture_output=True, text=True)
+        return subprocess.run([STOA, *arguments], env=self._environment(), capture_output=True, text=True)
 
     def archiver(self, *arguments):
         with (self.directory / "archivers.log").open("ab") as log:
             self._archivers.append(
-                subprocess.Popen([STOA, "archive", *arguments], env=variables(self.client), stderr=log)
+                subprocess.Popen([STOA, "archive", *arguments], env=self._environment(), stderr=log)
             )
         return self._archivers[-1]
 
@@ -55,7 +56,7 @@ class Nodes:
         return next(one for one in self.client._link.connection().histories() if one["group"] == group.name)
 
     def wait_until_healthy(self):
-        eventually(lambda: self.run("status").returncode == 0)
+        until(lambda: self.run("status").returncode == 0)
 
     def stop_archivers(self):
         while self._archivers:
@@ -67,3 +68,6 @@ class Nodes:
         self.client.close()
         for node in list(self._nodes):
             self.kill(node)
+
+    def _environment(self):
+        return os.environ | {"STOA_SEEDS": ",".join(self.client.seeds), "STOA_CERTS": self.client.certs}

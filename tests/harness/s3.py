@@ -13,7 +13,7 @@ import pytest
 from ports import free_ports
 from stoa.errors import Unavailable
 from stoa.offline._tables.storage import Storage
-from support import eventually
+from waiting import until
 
 _FLAGS = (
     "-logtostderr server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=64 "
@@ -65,7 +65,7 @@ class S3:
         self.kill()
         peers = "-master.peers=127.0.0.1:{}.{}".format(*self._ports["master"])
         self._server = self._spawn("-s3", "-master=false", peers)
-        eventually(self._accepts_writes)
+        until(self._accepts_writes)
 
     def close(self):
         self.kill()

@@ -17,10 +17,10 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import pyspark
-from batch_loads import Bench, cpu_seconds, parquet, write_inputs
 from pyspark.sql import SparkSession
 
 import stoa
+from batch_loads import Bench, cpu_seconds, parquet, write_inputs
 
 RATE_MIN, MEMORY_MAX = 0.5, 1.2
 

@@ -1,4 +1,4 @@
-"""The servers of the rehearsal, started with the harnesses of `python/tests`."""
+"""The servers of the rehearsal, started with the test harness in `tests/harness`."""
 
 import json
 import os
@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from recovery.cluster import Cluster, Process, stop
-from recovery.kafka import Kafka
-from recovery.waiting import until
+from kafka_broker import Kafka
+from recovery_cluster import Cluster, Process, stop
 from s3 import S3
+from waiting import until
 
 from .rankers import Ranker
 from .shop import Array

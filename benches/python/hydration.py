@@ -13,10 +13,10 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/harness"))
 
-from recovery.cluster import Cluster
-from recovery.documents import CUSTOMER, group, project
+from documents import CUSTOMER, group, project
+from recovery_cluster import Cluster
 
 NODE = 3
 POLL_INTERVAL_S = 0.05

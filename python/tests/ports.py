@@ -1,1 +1,0 @@
-../../tests/http/ports.py
