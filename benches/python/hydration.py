@@ -63,7 +63,7 @@ def measure(cluster: Cluster) -> float:
         left = int(found[1]) if found else peak
         peak = max(peak, left)
         if 0 < left < peak:
-            samples.append((peak - left, time.perf_counter(), cpu_seconds(cluster.running[NODE].pid)))
+            samples.append((peak - left, time.perf_counter(), cpu_seconds(cluster.processes[NODE].pid)))
         elif not left and (peak or cluster.http("/readyz", node=NODE).status == 200):
             break
         time.sleep(POLL_INTERVAL_S)

@@ -177,7 +177,7 @@ def test_a_second_archiver_stands_by_until_the_first_is_gone(nodes):
     first = nodes.archiver("--to", "history", "--name", "first")
     eventually(lambda: nodes.status(group)["archiver"] == "first")
     nodes.archiver("--to", "history", "--name", "second")
-    eventually(lambda: "standing by while first" in (nodes.directory / "archivers.log").read_text())
+    eventually(lambda: "standing by while first" in (nodes.dir / "archivers.log").read_text())
     write(group, {"id": [1], "at": [AT], "x": [1]})
     first.kill()
     group.history.flush()
@@ -278,7 +278,7 @@ def survive(kills, to, victims, s3=None):
         assert group.history.gaps == []
     finally:
         stopping.set()
-        print((nodes.directory / "archivers.log").read_text()[-3000:])
+        print((nodes.dir / "archivers.log").read_text()[-3000:])
         nodes.close()
     print(f"{len(rows)} rows through {kills} kills")
     counts = Counter(x for _, x, _ in rows)

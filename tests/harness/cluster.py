@@ -11,6 +11,7 @@ from typing import Any, Self, TypeVar
 
 import requests
 
+from node_processes import NodeProcesses
 from ports import free_ports
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -31,13 +32,12 @@ def until(what: str, look: Callable[[], T | None], limit_s: float = 90) -> T:
         time.sleep(0.1)
 
 
-class Cluster:
+class Cluster(NodeProcesses):
     """`http` goes into each node's `http: {…}` and `config` to the end of its file; $URL in them is the node's own."""
 
     def __init__(self, directory: Path, http: str = "", config: str = "", partitions: int = 4) -> None:
-        self.dir = directory
+        super().__init__(directory, os.environ["STOA_PROGRAM"])
         self.certs = directory / "certs"
-        self.processes: dict[int, subprocess.Popen[bytes]] = {}
         ports = free_ports(6)
         self.seeds = [f"{self.host(node)}:{ports[node - 1]}" for node in NODES]
         self.ports = dict(zip(NODES, ports[3:], strict=True))
@@ -89,15 +89,6 @@ class Cluster:
         # pytest keeps the directories of its last runs. The nodes' messages stay; their data is half a gigabyte.
         for node in self.ports:
             shutil.rmtree(self.dir / f"node-{node}", ignore_errors=True)
-
-    def start(self, node: int) -> None:
-        command = [os.environ["STOA_PROGRAM"], "node", "--end-with-stdin", "--config", f"node-{node}.yaml"]
-        with (self.dir / f"node-{node}.log").open("ab") as log:
-            self.processes[node] = subprocess.Popen(command, cwd=self.dir, stdin=subprocess.PIPE, stderr=log)
-
-    def kill(self, node: int) -> None:
-        with self.processes.pop(node) as process:
-            process.kill()
 
     def host(self, _node: int) -> str:
         return "127.0.0.1"

@@ -3,11 +3,11 @@
 import os
 import re
 import shutil
-import subprocess
 from pathlib import Path
 from typing import Self
 
 from cluster import Cluster, until
+from node_processes import NodeProcesses
 from ports import free_ports
 
 
@@ -16,8 +16,9 @@ class DevCluster(Cluster):
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir()
-        self.dir, self.certs = directory, directory / "data/certs"
-        self.processes, self.ports = {}, {1: free_ports(1)[0]}
+        # `stoa dev` writes its own configuration, so `Cluster.__init__` is skipped.
+        NodeProcesses.__init__(self, directory, os.environ["STOA_PROGRAM"])
+        self.certs, self.ports = directory / "data/certs", {1: free_ports(1)[0]}
 
     def __enter__(self) -> Self:
         self.start(1)
@@ -34,9 +35,7 @@ class DevCluster(Cluster):
         shutil.rmtree(self.dir / "data", ignore_errors=True)
 
     def start(self, node: int) -> None:
-        command = [os.environ["STOA_PROGRAM"], "dev", "--dir=data", f"--http={self.ports[node]}"]
-        with (self.dir / "dev.log").open("ab") as log:
-            self.processes[node] = subprocess.Popen(command, cwd=self.dir, stdout=log, stderr=log)
+        self.processes[node] = self.spawn("dev", "dev", "--dir=data", f"--http={self.ports[node]}")
 
     def join(self, home: Cluster) -> None:
         configs = "\n".join(file.read_text() for file in self.dir.glob("data/node-*.yaml"))

@@ -4,22 +4,20 @@ import http.client
 import json
 import os
 import shutil
-import signal
 import subprocess
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import stoa
 from documents import Document, ago
+from node_processes import NodeProcesses, Process, stop
 from ports import free_ports
 from stoa._program import PROGRAM
 from waiting import WAIT_SECONDS_MAX, until
-
-Process = subprocess.Popen[str]
 
 
 class Result(NamedTuple):
@@ -34,27 +32,14 @@ class Response(NamedTuple):
     body: str
 
 
-def stop(process: Process, by: int = signal.SIGKILL) -> None:
-    """Ends a process from `Cluster.spawn`, and its children."""
-    if process.returncode is None:
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, by)
-        process.wait()
-    if process.stdin:
-        process.stdin.close()
-
-
-class Cluster:
+class Cluster(NodeProcesses):
     """`config` replaces top-level fields of each node's configuration. Names of groups and views omit `@1`."""
 
     def __init__(self, directory: Path, name: str, history: str, partitions: int = 2, **config: Any) -> None:
-        self.dir, self.name, self.history, self.partitions, self.config = directory, name, history, partitions, config
+        super().__init__(directory, str(PROGRAM))
+        self.name, self.history, self.partitions, self.config = name, history, partitions, config
         self.id, self.nodes = os.urandom(16).hex(), (1, 2, 3)
-        self.program = str(PROGRAM)
-        self.running: dict[int, Process] = {}
-        self.node_env: dict[int, dict[str, str]] = {}
         self._ports: dict[int, list[int]] = defaultdict(lambda: free_ports(2))
-        self._cleanup = ExitStack()
         self.seeds, self.certs = ",".join(map(self.addr, self.nodes)), str(directory / "certs")
         self.env = os.environ | {
             "STOA_SEEDS": self.seeds,
@@ -63,10 +48,6 @@ class Cluster:
             "AWS_EC2_METADATA_DISABLED": "true",
         }
         directory.mkdir()
-
-    def close(self) -> None:
-        self._cleanup.close()
-        self.running.clear()
 
     # Nodes and volumes
 
@@ -92,13 +73,12 @@ class Cluster:
             "http": {"listen": self.http_addr(node), "guests": True, "drain_s": 0},
         }
         (self.dir / f"node-{node}.yaml").write_text(json.dumps(config | self.config | overrides))
-        arguments = "node", "--end-with-stdin", "--config", f"node-{node}.yaml"
-        self.running[node] = self.spawn(f"node-{node}", *arguments, env=self.node_env.get(node), stdin=subprocess.PIPE)
+        super().start(node)
 
     def launch(self, **overrides: Any) -> None:
         """Starts the nodes that are not running, without waiting."""
         for node in self.nodes:
-            if node not in self.running:
+            if node not in self.processes:
                 self.start(node, **overrides)
 
     def up(self, **overrides: Any) -> None:
@@ -108,15 +88,10 @@ class Cluster:
     def wait_until_healthy(self) -> None:
         self.until_ok("status")
 
-    def kill(self, *nodes: int, by: int = signal.SIGKILL) -> None:
-        """Kills these nodes, or all."""
-        for node in nodes or list(self.running):
-            stop(self.running.pop(node), by)
-
     def lose(self, *nodes: int) -> None:
         """Kills these nodes, or all, and deletes their volumes."""
-        for node in nodes or {*self.nodes, *self.running}:
-            if node in self.running:
+        for node in nodes or {*self.nodes, *self.processes}:
+            if node in self.processes:
                 self.kill(node)
             shutil.rmtree(self.dir / f"node-{node}")
 
@@ -150,21 +125,11 @@ class Cluster:
     # The command line
 
     def spawn(self, log: str, *arguments: object, env: Mapping[str, str] | None = None, **options: Any) -> Process:
-        """Starts `stoa` in the background. `self.log(log)` returns its output."""
-        with (self.dir / f"{log}.log").open("a") as file:
-            process = subprocess.Popen(
-                [self.program, *map(str, arguments)],
-                cwd=self.dir,
-                env={**self.env, **(env or {})},
-                text=True,
-                start_new_session="process_group" not in options,
-                **{"stdin": subprocess.DEVNULL, "stdout": file, "stderr": subprocess.STDOUT} | options,
-            )
-        self._cleanup.callback(stop, process)
-        return process
+        """Gives each process its own session by default, so that `stop` also ends its children."""
+        return super().spawn(log, *arguments, env=env, start_new_session="process_group" not in options, **options)
 
-    def log(self, name: str) -> str:
-        return (self.dir / f"{name}.log").read_text(errors="replace")
+    def environment(self) -> Mapping[str, str]:
+        return self.env
 
     def run(self, *arguments: object, timeout: float = 240) -> Result:
         process = self.spawn("commands", *arguments, stdout=subprocess.PIPE)
@@ -227,7 +192,7 @@ class Cluster:
         headers = {"Stoa-Deadline-Ms": "15000"} | ({"Authorization": f"Bearer {key}"} if key else {})
         method, content = ("GET", None) if body is None else ("POST", json.dumps(body))
         try:
-            with closing(http.client.HTTPConnection(self.http_addr(node or min(self.running)), timeout=40)) as link:
+            with closing(http.client.HTTPConnection(self.http_addr(node or min(self.processes)), timeout=40)) as link:
                 link.request(method, path, content, headers)
                 response = link.getresponse()
                 return Response(response.status, response.read().decode(errors="replace"))
@@ -280,11 +245,10 @@ class Cluster:
     def train(self, view: str, labels: Iterable[tuple[int, str]], **options: Any) -> list[Any] | str:
         """The features for (key, time) labels, shaped like the result of `read`. An error is "TYPE: MESSAGE"."""
         rows = [{"customer_id": key, "t": at} for key, at in labels]
+        options.setdefault("wait", False)
         try:
             with self.client() as client:
-                made = client.view(f"{view}@1").training_set(
-                    rows, time="t", progress=False, **{"wait": False} | options
-                )
+                made = client.view(f"{view}@1").training_set(rows, time="t", progress=False, **options)
                 return _unwrap(list(row.values())[2:] for row in made.to_arrow().to_pylist())
         except stoa.StoaError as error:
             return f"{type(error).__name__}: {error}"

@@ -164,7 +164,7 @@ class Day:
     def zone_lost(self) -> None:
         # A lost machine does not close its connections.
         for node in LOST_NODES:
-            self.nodes.running[node].send_signal(signal.SIGSTOP)
+            self.nodes.processes[node].send_signal(signal.SIGSTOP)
         time.sleep(self.phase_seconds / 2)
         self.await_write()
         self.nodes.kill(*LOST_NODES)
@@ -173,7 +173,7 @@ class Day:
         self.nodes.wait_for("status")
 
     def restarts(self) -> None:
-        for node in sorted(self.nodes.running):
+        for node in sorted(self.nodes.processes):
             self.nodes.wait_for("node", "can-stop", node)
             self.nodes.shut_down(node)
             self.nodes.start(node)

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from kafka_broker import Kafka
-from recovery_cluster import Cluster, Process, stop
+from node_processes import Process, stop
+from recovery_cluster import Cluster
 from s3 import S3
 from waiting import until
 
@@ -51,7 +52,7 @@ class Nodes(Cluster):
         super().start(node, raft={}, log={}, http={"listen": self.http_addr(node), "tls": True}, **overrides)
 
     def shut_down(self, node: int) -> None:
-        process = self.running.pop(node)
+        process = self.processes.pop(node)
         process.terminate()
         assert process.wait(SHUTDOWN_SECONDS_MAX) == 0, f"node {node} exited with status {process.returncode}"
 
@@ -131,5 +132,5 @@ class Deployment:
         return rankers
 
     def check_processes(self) -> None:
-        for process in (*self._services, *self.nodes.running.values()):
+        for process in (*self._services, *self.nodes.processes.values()):
             assert process.poll() is None, f"{process.args!r} exited with status {process.returncode}"

@@ -63,7 +63,7 @@ def test_a_backup_is_background_work_even_without_capabilities(testbed: Testbed)
     until(lambda: metric(cluster, "background_cpu_limit_cores") == [0, 0, 0])
     assert metric(cluster, "background_disk_limit_bytes") == [64 << 20] * 3
 
-    for process in cluster.running.values():
+    for process in cluster.processes.values():
         nice = niceness(process.pid)
         assert nice["reads"] <= nice["http"]
         assert nice["tokio"] == min(nice["http"] + 5, 19)

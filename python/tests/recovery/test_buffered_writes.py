@@ -19,7 +19,7 @@ def test_events_count_once_through_a_split_and_lost_leaders(cluster: Cluster) ->
 
     def disturb() -> None:
         cluster.must("partition", "split", cluster.first_partition(), "--wait", 120)
-        for node in sorted(cluster.running)[:2]:
+        for node in sorted(cluster.processes)[:2]:
             cluster.kill(node)
             cluster.start(node)
             cluster.wait_until_healthy()

@@ -45,17 +45,17 @@ def test_http_writes_are_retried_and_backups_keep_their_ids(testbed: Testbed) ->
     cluster.apply(project("shop"), CUSTOMER, *table("shop/buys", aggregates=SUMS[:1], event_id="n"))
     for _ in range(2):
         cluster.write("shop/buys", {1: 0}, 600)
-    nodes = sorted(cluster.running)
+    nodes = sorted(cluster.processes)
     metrics = "".join(cluster.http("/metrics", node=node).body for node in nodes)
     assert re.search(r'stoa_duplicate_events_total\{group="shop/buys@1"\} [1-9]', metrics)
 
     # One of them is the leader, which leaves the first attempt unanswered.
     for number, node in enumerate(nodes):
-        cluster.running[node].send_signal(signal.SIGSTOP)
+        cluster.processes[node].send_signal(signal.SIGSTOP)
         try:
             assert cluster.try_write("shop/buys", {1: number + 1}, 600, node=nodes[number - 1]).status == 200
         finally:
-            cluster.running[node].send_signal(signal.SIGCONT)
+            cluster.processes[node].send_signal(signal.SIGCONT)
         cluster.wait_until_healthy()
     assert cluster.read("shop/buys", [1]) == [4]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
-from recovery_cluster import stop
+from node_processes import stop
 from waiting import until
 
 

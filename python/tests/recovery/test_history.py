@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from documents import CUSTOMER, SUMS, N, ago, group, project, table, view
-from recovery_cluster import Cluster, stop
+from node_processes import stop
+from recovery_cluster import Cluster
 from stoa.offline._tables.state import State
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table

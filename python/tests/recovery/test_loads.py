@@ -6,7 +6,7 @@ import pytest
 
 import stoa
 from documents import CUSTOMER, SUMS, WIDE, ago, group, project, table
-from recovery_cluster import stop
+from node_processes import stop
 from stoa._load_job import LoadJob
 from waiting import until
 

@@ -11,7 +11,8 @@ import pytest
 
 import stoa
 from documents import CUSTOMER, SUMS, N, ago, group, project, table
-from recovery_cluster import Cluster, stop
+from node_processes import stop
+from recovery_cluster import Cluster
 from stoa.offline._archive.retention import apply_retention
 from stoa.offline._queries.live_rows import count_live
 from stoa.offline._tables.state import HistoryGap

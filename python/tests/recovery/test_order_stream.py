@@ -14,7 +14,7 @@ import duckdb
 import pytest
 
 import documents
-from recovery_cluster import stop
+from node_processes import stop
 from waiting import until
 
 ORDERS = int(os.environ.get("STOA_TEST_RECORDS", 20_000))

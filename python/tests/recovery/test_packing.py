@@ -62,7 +62,7 @@ def test_a_load_is_throttled_as_bulk_traffic_and_finishes_while_a_node_lags(test
     cluster = testbed.cluster(partitions=1)
     cluster.apply(project("shop"), CUSTOMER, *table("shop/wide", features=WIDE))
     cluster.write("shop/wide", {0: 0})
-    follower = cluster.running[min(cluster.nodes, key=lambda node: counter(cluster, "write_batches_proposed", node))]
+    follower = cluster.processes[min(cluster.nodes, key=lambda node: counter(cluster, "write_batches_proposed", node))]
     for _ in range(5):
         with ThreadPoolExecutor() as pool:
             load = pool.submit(cluster.load, "shop/wide", range(20_000), 2_000)

@@ -10,7 +10,8 @@ import pytest
 
 import stoa
 from documents import CUSTOMER, WIDE, N, ago, group, project, table
-from recovery_cluster import Cluster, stop
+from node_processes import stop
+from recovery_cluster import Cluster
 from waiting import WAIT_SECONDS_MAX, until
 
 from .test_older_releases import running
@@ -42,13 +43,13 @@ def gauge(cluster: Cluster, name: str, node: int = 1) -> float | None:
 
 
 def wait_until_purged(cluster: Cluster, seconds: float = WAIT_SECONDS_MAX) -> None:
-    until(lambda: {gauge(cluster, "pending", node) for node in cluster.running}, lambda seen: seen == {0}, seconds)
+    until(lambda: {gauge(cluster, "pending", node) for node in cluster.processes}, lambda seen: seen == {0}, seconds)
 
 
 def force_snapshots(cluster: Cluster, name: str, expected: set[str]) -> None:
     def load() -> set[str]:
         assert cluster.load(name, range(100, 400), 8_000).code == 0
-        return set.intersection(*(markers(cluster, str(node), "*.chunk") for node in cluster.running))
+        return set.intersection(*(markers(cluster, str(node), "*.chunk") for node in cluster.processes))
 
     until(load, expected.issubset)
 

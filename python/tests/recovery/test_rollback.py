@@ -11,7 +11,8 @@ import pytest
 
 import stoa
 from documents import CUSTOMER, WIDE, ago, group, project, table, view
-from recovery_cluster import Cluster, stop
+from node_processes import stop
+from recovery_cluster import Cluster
 from stoa._load_job import LoadJob
 from stoa.offline._repair import rollback
 from stoa.offline._tables.storage import Storage

@@ -85,7 +85,7 @@ def test_a_replacement_survives_a_killed_executor_and_node(spark_cluster, spark_
     # The reader starts once its replicas have the old rows.
     view.get({"customer_id": old_keys[:1000]}, max_age=0, timeout=READ_SECONDS_MAX)
     split_into_parts_of(monkeypatch, min(ROWS // 4, 250_000))
-    inject(monkeypatch, partial(kill_during_part_1, here / "killed", cluster.running[1].pid))
+    inject(monkeypatch, partial(kill_during_part_1, here / "killed", cluster.processes[1].pid))
     frame = spark_cluster.range(ROWS, numPartitions=4).selectExpr("id AS customer_id", "3 * id AS n")
     with ThreadPoolExecutor(1) as pool:
         reader = pool.submit(read)
@@ -96,7 +96,7 @@ def test_a_replacement_survives_a_killed_executor_and_node(spark_cluster, spark_
             has_ended.set()
         reader.result()
 
-    assert seen["old"] and cluster.running[1].poll() == -9
+    assert seen["old"] and cluster.processes[1].poll() == -9
     until(lambda: "SparkListenerExecutorRemoved" in logs_of(spark_directory))
     assert (report.rows_read, report.rows_written) == (ROWS, ROWS)
     keys, values = np.hstack([[batch["customer_id"].to_numpy(), batch["n"].to_numpy()] for batch in group.scan()])

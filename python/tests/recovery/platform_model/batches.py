@@ -11,7 +11,7 @@ import pyarrow as pa
 from deltalake import write_deltalake
 
 import documents
-from recovery_cluster import stop
+from node_processes import stop
 from waiting import poll, until
 
 from . import catalog, checks, loads, operations, remedies

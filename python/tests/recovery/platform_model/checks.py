@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import documents
 import stoa
-from recovery_cluster import stop
+from node_processes import stop
 from waiting import poll
 
 from . import remedies

@@ -7,7 +7,8 @@ from dataclasses import replace
 from functools import partial
 
 import documents
-from recovery_cluster import Cluster, stop
+from node_processes import stop
+from recovery_cluster import Cluster
 from waiting import poll
 
 from . import aggregates, catalog, checks, remedies, usage

@@ -5,7 +5,7 @@ import subprocess
 from contextlib import suppress
 
 from documents import Document
-from recovery_cluster import stop
+from node_processes import stop
 
 from . import checks
 from .model import GROUPS, KEYS, LATE, STREAMED, Event, Group, Model, now

@@ -5,7 +5,7 @@ import subprocess
 from contextlib import suppress
 
 import documents
-from recovery_cluster import stop
+from node_processes import stop
 from waiting import poll
 
 from . import checks, remedies

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import stoa
 from documents import Document
-from recovery_cluster import Cluster, Process, Response, Result
+from node_processes import Process
+from recovery_cluster import Cluster, Response, Result
 from waiting import poll, until
 
 from ..testbed import Testbed
@@ -137,7 +138,7 @@ class World:
 
     def read_http(self, cluster: Cluster, view: str, key: str | None = None) -> Column | str:
         """A linearizable read of all keys, or the reason why there is no result."""
-        nodes = sorted(cluster.running)
+        nodes = sorted(cluster.processes)
         key = key or self.owner_keys[project_of(view)]
         values = cluster.read(view, KEYS, key=key, node=nodes[self.model.serial % len(nodes)])
         if isinstance(values, str) or {"unavailable", "stale"} & set(values):
