@@ -1,11 +1,17 @@
-"""Compares the CPU time and allocation of a 100 x 48 read in the Java client with those of an earlier commit."""
+"""Compares the CPU time and allocation of a 100 x 48 read in the Java client with those of an earlier commit.
+
+Needs STOA_PROGRAM, Maven, and a Python with tests/http/requirements.txt.
+"""
 
 import argparse
 import json
 import statistics
+import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
+
+sys.path.extend(str(Path(__file__).resolve().parents[2] / "tests" / name) for name in ("harness", "http", "http/java"))
 
 from cluster import Cluster
 from java_program import compile_program, java

@@ -15,7 +15,7 @@ from playwright.sync_api import Browser, Locator, Page, Route, expect, sync_play
 from cluster import REPOSITORY, Cluster, until
 from lineage_graphs import clear_edges, random_lineage
 
-AXE = Path(__file__).parent / "node_modules/axe-core/axe.min.js"
+AXE = Path(__file__).parents[1] / "node_modules/axe-core/axe.min.js"
 MARKUP = '<img src=x onerror="alert(1)">, <b>bold</b>}'
 ODD_KEY = 'it\'s "$HOME" `id` \\n é!'
 LARGE = 2**63 - 1
