@@ -14,7 +14,8 @@ def compile_program(name: str, work: Path, commit: str | None = None) -> str:
     """Builds it with the client of a commit or of the working tree, and returns the class path."""
     work.mkdir()
     if commit:
-        run("git", "archive", "-o", work / "sources.zip", commit, SOURCES)
+        # The pattern also matches clients/java, where earlier commits have the client.
+        run("git", "archive", "-o", work / "sources.zip", commit, f"*{SOURCES}/*")
         shutil.unpack_archive(work / "sources.zip", work / "sources")
     else:
         shutil.copytree(REPOSITORY / SOURCES, work / "sources")
