@@ -4,22 +4,26 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import griffe
 import pytest
 
-pytestmark = pytest.mark.parametrize("release", ["636266f1"])
+pytestmark = pytest.mark.parametrize("release", ["636266f1", "ff41a94d"])
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = {"stoa": "python/package", "feast_stoa": "python/feast-stoa"}
 # Public methods take or return these, but griffe skips them because no public module exports them.
 UNEXPORTED = {
     "BackfillReport",
+    "CheckResult",
     "Comparison",
     "Difference",
     "History",
     "HistoryGap",
+    "HistoryReport",
+    "HistoryRows",
     "RefillReport",
     "SavedTrainingSet",
     "TrainingReport",
@@ -28,15 +32,21 @@ UNEXPORTED = {
 }
 
 
+def modules_of(package: griffe.Module) -> Iterator[griffe.Module]:
+    for member in package.members.values():
+        if isinstance(member, griffe.Module):
+            yield member
+            yield from modules_of(member)
+
+
 def load_api(tree: Path) -> dict[str, griffe.Object | griffe.Alias]:
     loader = griffe.GriffeLoader(search_paths=[tree / path for path in PACKAGES.values()], allow_inspection=False)
     api = {name: loader.load(name, try_relative_path=False) for name in PACKAGES}
-    for package in (api["stoa"], api["stoa"]["offline"]):
-        for module in (one for one in package.members.values() if isinstance(one, griffe.Module)):
-            for name in UNEXPORTED & module.members.keys():
-                if not module[name].is_alias:
-                    assert name not in api, f"two classes are named {name}"
-                    api[name] = module[name]
+    for module in modules_of(api["stoa"]):
+        for name in UNEXPORTED & module.members.keys():
+            if not module[name].is_alias:
+                assert name not in api, f"two classes are named {name}"
+                api[name] = module[name]
     return api
 
 
@@ -59,7 +69,8 @@ def test_griffe_finds_no_break(release: str, tmp_path: Path) -> None:
         give_up(f"needs commit {release} in the Git history")
     shutil.unpack_archive(tmp_path / "old.zip", tmp_path)
     old, new = load_api(tmp_path), load_api(ROOT)
-    found = [one for name in [*PACKAGES, *UNEXPORTED] for one in griffe.find_breaking_changes(old[name], new[name])]
+    assert new.keys() >= UNEXPORTED
+    found = [one for name in old for one in griffe.find_breaking_changes(old[name], new[name])]
     breaks = [one.explain() for one in found if affects_callers(one)]
     assert not breaks, "\n".join(breaks)
 

@@ -194,7 +194,11 @@ def call(syntax: Syntax, path: str, function: Json, owners: list[Json]) -> str:
 
 
 def impl_checks(syntax: Syntax, impl: Json) -> Iterator[str]:
-    syntax = replace(syntax, this=syntax.type(impl["for"]))
+    # An elided lifetime needs a name, so that every `Self` in a signature is the same type.
+    first, *rest = syntax.type(impl["for"]).split("'_")
+    syntax = replace(syntax, this=first + "".join(f"'self{at}{part}" for at, part in enumerate(rest)))
+    lifetimes = [{"name": f"'self{at}", "kind": {"lifetime": {}}} for at in range(len(rest))]
+    impl = impl | {"generics": impl["generics"] | {"params": impl["generics"]["params"] + lifetimes}}
     for item in syntax.items(impl["items"]):
         kind, inner = tagged(item["inner"])
         if kind == "assoc_type":

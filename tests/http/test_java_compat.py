@@ -14,6 +14,7 @@ pytestmark = pytest.mark.skipif(not (shutil.which("mvn") and shutil.which("javac
 
 COMPAT = REPOSITORY / "tests/compat"
 SOURCES = "java/src/main/java"
+# Both releases have the Java client in another directory.
 RELEASED_SOURCES = f"clients/{SOURCES}"
 PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1"
 SHORT_RUN = "-XX:TieredStopAtLevel=1"
@@ -52,7 +53,7 @@ def current(work: Path, libraries: str) -> Path:
     return build(REPOSITORY / SOURCES, libraries, work / "current.jar")
 
 
-@pytest.fixture(scope="module", params=["636266f1"])
+@pytest.fixture(scope="module", params=["636266f1", "ff41a94d"])
 def released(request: pytest.FixtureRequest, work: Path, libraries: str) -> Path:
     archive = work / f"{request.param}.zip"
     if subprocess.call(["git", "archive", "-o", archive, request.param, RELEASED_SOURCES], cwd=REPOSITORY) != 0:
