@@ -24,7 +24,7 @@ pub mod transport;
 pub use background::Background;
 pub use bounds::{Bounded, Bounds, Gauge, Hold, Taken};
 pub use clock::{BootTime, Clock, RealClock, WallTime};
-pub use disk::{Disk, DiskFile, DiskMap, RealDisk};
+pub use disk::{BoxedDisk, BoxedFile, Disk, DiskFile, DiskMap, RealDisk};
 pub use entropy::{Entropy, OsEntropy};
 pub use sharded::Sharded;
 pub use stoa_planted::planted;
@@ -33,6 +33,6 @@ pub use timer::{Elapsed, sleep, timeout};
 pub use transport::credentials::{Credentials, CredentialsError};
 pub use transport::quic::{BindError, FRAME_BYTES_MAX, QuicOptions, QuicTransport};
 pub use transport::{
-    Address, AnswerNow, Channel, Handler, Haste, NoAddress, Over, Peer, PeerIdentity, RealTransport, Transport,
-    TransportError,
+    Address, AnswerNow, BoxedTransport, Channel, Handler, Haste, NoAddress, Over, Peer, PeerIdentity, RealTransport,
+    Transport, TransportError,
 };

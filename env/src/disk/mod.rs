@@ -6,6 +6,7 @@
 //!   that file that was not durable before (the kernel may have dropped the pages and forgotten the error).
 //! - A created, linked, renamed or removed name is durable only after `sync_dir` of its directory.
 
+mod boxed;
 mod real;
 
 use std::future::Future;
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+pub use boxed::{BoxedDisk, BoxedFile, BoxedMap};
 pub use real::RealDisk;
 
 /// A directory tree on a device. Paths are relative to the root given to the implementation; `..` is refused.

@@ -7,6 +7,7 @@
 mod accept;
 mod address;
 mod anonymous;
+mod boxed;
 mod chain;
 mod complaints;
 pub mod credentials;
@@ -34,6 +35,7 @@ use bytes::Bytes;
 
 pub use self::address::{Address, NoAddress};
 pub use self::anonymous::ClientCertificates;
+pub use self::boxed::BoxedTransport;
 pub use self::descriptors::Descriptors;
 pub use self::federation::{PeerCluster, share_authority};
 pub use self::limits::Over;
