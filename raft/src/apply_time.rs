@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use stoa_env::Disk;
-
 use crate::replica::Replica;
 use crate::runtime::boot_time;
 
@@ -23,7 +21,7 @@ impl ApplyTime {
     }
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// The time spent applying entries since this replica started.
     pub fn apply_time(&self) -> Duration {
         Duration::from_nanos(self.apply_time.0.load(Ordering::Relaxed))

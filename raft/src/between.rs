@@ -3,7 +3,6 @@
 use std::any::Any;
 
 use openraft::errors::Fatal;
-use stoa_env::Disk;
 use stoa_protocol::ErrorBody;
 use tokio::sync::oneshot;
 
@@ -12,7 +11,7 @@ use crate::replica::Replica;
 use crate::state_machine::StateMachine;
 use crate::types::StoaTypes;
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Asks the machine something between two commands. The question names the kind that the replica was started with.
     pub async fn ask_machine<M: Machine, V: Send + 'static>(
         &self,
@@ -48,7 +47,7 @@ impl<D: Disk> Replica<D> {
     /// The caller may give up: openraft's `with_state_machine` would log an error then.
     pub(crate) async fn between_commands<V: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut StateMachine<D>) -> V + Send + 'static,
+        work: impl FnOnce(&mut StateMachine) -> V + Send + 'static,
     ) -> Result<V, Fatal<StoaTypes>> {
         let (answer, answered) = oneshot::channel();
         let sent = self.raft.external_state_machine_request(move |machine| {

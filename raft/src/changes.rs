@@ -7,7 +7,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
-use stoa_env::Disk;
 use stoa_protocol::change_stream::{CHANGES_BYTES_MAX, LoggedBatch, PartitionChanges, Stretch};
 use stoa_protocol::{FeatureGroup, LogIndex, RowBatch};
 use stoa_store::Command;
@@ -33,7 +32,7 @@ impl Scan {
     }
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// The batches of a group that were applied after an index, with the features that it has now.
     pub fn changes(&self, group: &FeatureGroup, after: LogIndex, scan: &mut Scan) -> PartitionChanges {
         // By Raft's word, which comes after the verdict; readers of the partition hear of an index before that.

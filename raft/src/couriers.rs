@@ -115,9 +115,9 @@ impl Couriers {
     }
 
     /// Sends a call with so many bytes of entries. Gives the envelope of its answer, or no bytes if that was not ready in time.
-    pub(crate) async fn call<T: Transport>(
+    pub(crate) async fn call(
         &self,
-        peers: &Peers<T>,
+        peers: &Peers,
         lane: Lane,
         (envelope, call): (Envelope, RaftCall),
         bytes: usize,
@@ -137,7 +137,7 @@ impl Couriers {
             .map_err(|_| CallError::BadAnswer { node: lane.node, why: "the response batch is incomplete".into() })?
     }
 
-    fn mailbox<T: Transport>(&self, peers: &Peers<T>, lane: Lane) -> Arc<Mailbox> {
+    fn mailbox(&self, peers: &Peers, lane: Lane) -> Arc<Mailbox> {
         let open = || {
             let mailbox = Arc::new(Mailbox::default());
             self.0.tasks.spawn("courier", carry(peers.clone(), lane, mailbox.clone(), self.0.slack_us.clone()));
@@ -197,7 +197,7 @@ fn is_full(letters: usize, bytes: usize) -> bool {
     letters >= BUNDLE_CALLS_MAX || bytes > BUNDLE_BYTES
 }
 
-async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>, slack_us: Arc<AtomicU64>) {
+async fn carry(peers: Peers, lane: Lane, mailbox: Arc<Mailbox>, slack_us: Arc<AtomicU64>) {
     let open_bytes = AtomicUsize::new(0);
     let (mut under_way, mut gatherer) = (FuturesUnordered::new(), Gatherer::default());
     loop {
@@ -221,12 +221,7 @@ async fn carry<T: Transport>(peers: Peers<T>, lane: Lane, mailbox: Arc<Mailbox>,
 }
 
 /// `open_bytes` counts the entries of the lane's bundles that have no answer yet.
-async fn deliver<T: Transport>(
-    peers: &Peers<T>,
-    lane: Lane,
-    (letters, bytes): (Vec<Letter>, usize),
-    open_bytes: &AtomicUsize,
-) {
+async fn deliver(peers: &Peers, lane: Lane, (letters, bytes): (Vec<Letter>, usize), open_bytes: &AtomicUsize) {
     let mut body = FramedBody::with_capacity(letters.len() * CALL_BYTES + bytes);
     let mut callers = Vec::with_capacity(letters.len());
     for Letter { envelope, call, answer, .. } in letters {

@@ -11,7 +11,6 @@
 //!
 //! A follower that is further behind holds nothing up: it needs a snapshot, and is waited for again from there on.
 
-use stoa_env::Disk;
 use stoa_protocol::LogIndex;
 
 use crate::replica::Replica;
@@ -31,7 +30,7 @@ pub struct CutBounds {
     pub lagging_max: u64,
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Bytes of entries that a start would have to apply: those after the last snapshot.
     pub fn replay_bytes(&self) -> u64 {
         let covered = index(self.metrics().snapshot);

@@ -7,14 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::{EntryPayload, Membership};
-use stoa_env::Disk;
 use stoa_protocol::{NodeId, ReplicaId};
 
 use crate::replica::Replica;
 use crate::types::{Entry, Member, log_id};
 use crate::wal::RecoveredGroup;
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Whether a leader is sending it a snapshot, which will name the voters.
     pub fn receives_snapshot(&self) -> bool {
         self.incoming.is_under_way()

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage;
-use stoa_env::Disk;
 use stoa_protocol::map::ReplicaInfo;
 use stoa_protocol::recovery::EPOCH_LENGTH;
 use stoa_protocol::{LogIndex, ReplicaId};
@@ -39,12 +38,12 @@ pub struct ForcedMembership {
 
 impl ForcedMembership {
     /// A crash before the last write leaves a log that the next start forces again.
-    pub(crate) async fn apply<D: Disk>(
+    pub(crate) async fn apply(
         self,
         id: ReplicaId,
         log: &mut GroupLog,
-        snapshots: &SnapshotStore<D>,
-        newest: &mut Option<SnapshotHandle<D>>,
+        snapshots: &SnapshotStore,
+        newest: &mut Option<SnapshotHandle>,
     ) -> io::Result<()> {
         let (term, covered) = (self.epoch * EPOCH_LENGTH, newest.as_ref().and_then(|of| of.meta.last_log_id));
         let ends = log.ends(covered);
@@ -79,7 +78,7 @@ impl ForcedMembership {
     }
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// The term and index of its last log entry, committed or not.
     pub fn last_entry(&self) -> Option<(u64, LogIndex)> {
         self.log.ends(None).last.map(|last| (last.leader_id.term, LogIndex(last.index)))

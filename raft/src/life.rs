@@ -24,7 +24,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-use stoa_env::{Disk, DiskFile, Transport};
+use stoa_env::{BoxedDisk, Disk, DiskFile};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::{PartitionId, ReplicaId};
 
@@ -68,7 +68,7 @@ impl fmt::Display for Life {
     }
 }
 
-impl<D: Disk, T: Transport> ReplicaEnvironment<D, T> {
+impl ReplicaEnvironment {
     /// Which replica the files of a group are of, if of any.
     pub async fn life_of(&self, partition: PartitionId) -> io::Result<Option<Life>> {
         read_life(&self.disk, &self.snapshot_dir.join(partition.to_string()), partition).await
@@ -135,7 +135,7 @@ impl<D: Disk, T: Transport> ReplicaEnvironment<D, T> {
     }
 }
 
-pub(crate) async fn read_life<D: Disk>(disk: &D, dir: &Path, partition: PartitionId) -> io::Result<Option<Life>> {
+pub(crate) async fn read_life(disk: &BoxedDisk, dir: &Path, partition: PartitionId) -> io::Result<Option<Life>> {
     let path = dir.join(FILE);
     let bytes = match disk.read(&path, FILE_BYTES_MAX).await {
         Ok(bytes) => bytes,
@@ -159,7 +159,7 @@ pub(crate) async fn read_life<D: Disk>(disk: &D, dir: &Path, partition: Partitio
     parse().map(Some).ok_or_else(damaged)
 }
 
-pub(crate) async fn write_life<D: Disk>(disk: &D, dir: &Path, partition: PartitionId, life: Life) -> io::Result<()> {
+pub(crate) async fn write_life(disk: &BoxedDisk, dir: &Path, partition: PartitionId, life: Life) -> io::Result<()> {
     let mut out = MAGIC.to_vec();
     partition.put(&mut out);
     life.put(&mut out);
@@ -186,7 +186,7 @@ mod tests {
     #[tokio::test]
     async fn the_file_says_what_it_was_told_an_old_one_too_and_no_flipped_bit_passes() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = RealDisk::new(dir.path()).unwrap();
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         let here = Path::new("");
         assert_eq!(read_life(&disk, here, PARTITION).await.unwrap(), None);
         for life in [Life::Lives(ReplicaId(3)), Life::Begins(ReplicaId(4)), Life::Gone(ReplicaId(u64::MAX))] {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Bounds, Channel, Clock, OsEntropy, Peer, RealClock, RealDisk, Transport, TransportError};
+use stoa_env::{Bounds, BoxedDisk, Channel, Clock, OsEntropy, Peer, RealClock, RealDisk, Transport, TransportError};
 use stoa_protocol::{ClusterId, ROOT_PARTITION, ReplicaId};
 use tokio::sync::Semaphore;
 
@@ -23,12 +23,12 @@ impl Transport for Alone {
 }
 
 /// The replica, and the directory that it needs.
-pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica>) {
     start_by(Arc::new(RealClock)).await
 }
 
 /// The same by another clock.
-pub(crate) async fn start_by(clock: Arc<dyn Clock>) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+pub(crate) async fn start_by(clock: Arc<dyn Clock>) -> (tempfile::TempDir, Arc<Replica>) {
     open(root(), RaftTiming::default(), clock, RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
 }
 
@@ -36,15 +36,12 @@ pub(crate) async fn start_by(clock: Arc<dyn Clock>) -> (tempfile::TempDir, Arc<R
 pub(crate) async fn start_with(
     recovered: RecoveredGroup,
     thawing: Arc<Semaphore>,
-) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+) -> (tempfile::TempDir, Arc<Replica>) {
     open(root(), RaftTiming::default(), Arc::new(RealClock), recovered, thawing).await
 }
 
 /// The same with another state machine.
-pub(crate) async fn start_machine(
-    machine: impl Machine,
-    timing: RaftTiming,
-) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+pub(crate) async fn start_machine(machine: impl Machine, timing: RaftTiming) -> (tempfile::TempDir, Arc<Replica>) {
     open(machine, timing, Arc::new(RealClock), RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
 }
 
@@ -58,14 +55,14 @@ async fn open(
     clock: Arc<dyn Clock>,
     mut recovered: RecoveredGroup,
     thawing: Arc<Semaphore>,
-) -> (tempfile::TempDir, Arc<Replica<RealDisk>>) {
+) -> (tempfile::TempDir, Arc<Replica>) {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::new(dir.path()).unwrap();
     let options = WalOptions { reserve_bytes: 0, ..WalOptions::default() };
     let identity = WalIdentity { cluster: 1, node: 1 };
     let (wal, _) = Wal::open(disk.clone(), "wal".into(), identity, options, Arc::new(RealClock)).await.unwrap();
     let env = ReplicaEnvironment {
-        disk,
+        disk: BoxedDisk::new(disk),
         snapshot_dir: "snapshots".into(),
         wal,
         peers: Peers::new(Alone, ClusterId(1)),

@@ -16,7 +16,6 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -32,7 +31,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
-use stoa_env::{Channel, Disk, Gauge, Transport, planted};
+use stoa_env::{Channel, Gauge, planted};
 use stoa_protocol::{NodeId, PartitionId, ReplicaId};
 
 use crate::couriers::{Couriers, Lane};
@@ -99,8 +98,8 @@ const WINDOW_BYTES_MIN: usize = 16 << 10;
 const _: () = assert!(WINDOW_BYTES_MIN <= WINDOW_BYTES_FIRST && WINDOW_BYTES_FIRST <= REPLICATION_BYTES_MAX);
 
 /// Makes the ways to the other replicas of one group.
-pub struct GroupNetwork<T, D> {
-    peers: Peers<T>,
+pub struct GroupNetwork {
+    peers: Peers,
     couriers: Couriers,
     vouched: Vouched,
     partition: PartitionId,
@@ -110,17 +109,11 @@ pub struct GroupNetwork<T, D> {
     appended: Gauge,
     pub(crate) pauses: Pauses,
     pacing: Arc<Pacing>,
-    disk: PhantomData<D>,
 }
 
-impl<T: Transport, D: Disk> GroupNetwork<T, D> {
+impl GroupNetwork {
     /// The ways from the replica `from`.
-    pub(crate) fn new(
-        env: &ReplicaEnvironment<D, T>,
-        partition: PartitionId,
-        from: ReplicaId,
-        pacing: Arc<Pacing>,
-    ) -> Self {
+    pub(crate) fn new(env: &ReplicaEnvironment, partition: PartitionId, from: ReplicaId, pacing: Arc<Pacing>) -> Self {
         let (peers, couriers, vouched) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
         let (transfers, acknowledged) = Default::default();
         let appended = env.context.bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
@@ -135,7 +128,6 @@ impl<T: Transport, D: Disk> GroupNetwork<T, D> {
             appended,
             pauses: Pauses::new(),
             pacing,
-            disk: PhantomData,
         }
     }
 }
@@ -177,8 +169,8 @@ impl Acknowledged {
 }
 
 /// The way to one replica.
-pub struct ReplicaLink<T, D> {
-    peers: Peers<T>,
+pub struct ReplicaLink {
+    peers: Peers,
     couriers: Couriers,
     vouched: Vouched,
     envelope: Envelope,
@@ -199,7 +191,6 @@ pub struct ReplicaLink<T, D> {
     acknowledged: Arc<Acknowledged>,
     /// Counts the bytes of entries of each append.
     appended: Gauge,
-    disk: PhantomData<D>,
 }
 
 /// How many bytes of entries are sent at once.
@@ -234,8 +225,8 @@ pub(crate) fn append_limit(heartbeat: Duration, bytes: usize) -> Duration {
     heartbeat + Duration::from_secs(1) * bytes as u32 / APPEND_RATE_MIN as u32
 }
 
-impl<T: Transport, D: Disk> RaftNetworkFactory<StoaTypes> for GroupNetwork<T, D> {
-    type Network = ReplicaLink<T, D>;
+impl RaftNetworkFactory<StoaTypes> for GroupNetwork {
+    type Network = ReplicaLink;
 
     async fn new_client(&mut self, target: u64, member: &Member) -> Self::Network {
         ReplicaLink {
@@ -254,7 +245,6 @@ impl<T: Transport, D: Disk> RaftNetworkFactory<StoaTypes> for GroupNetwork<T, D>
             window: Window(WINDOW_BYTES_FIRST),
             acknowledged: self.acknowledged.clone(),
             appended: self.appended.clone(),
-            disk: PhantomData,
         }
     }
 }
@@ -263,7 +253,7 @@ fn lost(why: impl ToString) -> NetworkError<StoaTypes> {
     NetworkError::new(&std::io::Error::other(why.to_string()))
 }
 
-impl<T: Transport, D: Disk> ReplicaLink<T, D> {
+impl ReplicaLink {
     /// An append has the time of its bytes beside `limit`.
     async fn call(
         &mut self,
@@ -307,7 +297,7 @@ impl<T: Transport, D: Disk> ReplicaLink<T, D> {
     async fn send_snapshot(
         &mut self,
         vote: Vote,
-        handle: SnapshotHandle<D>,
+        handle: SnapshotHandle,
     ) -> Result<SnapshotResponse<StoaTypes>, NetworkError<StoaTypes>> {
         // Unique among the transfers of this leader, whose term is its alone.
         let transfer = vote.leader_id.term << 20 | (self.transfers.fetch_add(1, Ordering::Relaxed) & 0xfffff);
@@ -507,8 +497,8 @@ fn entry_bytes(entry: &Entry) -> usize {
     }
 }
 
-impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
-    type SnapshotData = SnapshotHandle<D>;
+impl RaftNetworkV2<StoaTypes> for ReplicaLink {
+    type SnapshotData = SnapshotHandle;
 
     async fn append_entries(
         &mut self,
@@ -584,7 +574,7 @@ impl<T: Transport, D: Disk> RaftNetworkV2<StoaTypes> for ReplicaLink<T, D> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<StoaTypes, SnapshotHandle<D>>,
+        snapshot: SnapshotOf<StoaTypes, SnapshotHandle>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<StoaTypes>, StreamingError<StoaTypes>> {

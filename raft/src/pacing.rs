@@ -46,7 +46,7 @@ pub(crate) struct Schedule {
 }
 
 impl Pacing {
-    pub fn new<D, T>(env: &ReplicaEnvironment<D, T>, log: GroupLog) -> Self {
+    pub fn new(env: &ReplicaEnvironment, log: GroupLog) -> Self {
         let (throttle, clock) = (env.budget.throttle.clone(), env.context.clock.clone());
         Self { throttle, clock, log, metrics: OnceLock::new(), retained_bytes: AtomicU64::new(u64::MAX) }
     }

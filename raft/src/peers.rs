@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Channel, Peer, Transport, TransportError, planted};
+use stoa_env::{BoxedTransport, Channel, Peer, Transport, TransportError, planted};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FramedBody, decode_frame, encode_frame, seal_frame};
@@ -46,8 +46,9 @@ pub enum CallError {
 }
 
 /// The way to all other nodes; clones share it.
-pub struct Peers<T> {
-    transport: T,
+#[derive(Clone)]
+pub struct Peers {
+    transport: BoxedTransport,
     cluster: ClusterId,
     book: Arc<RwLock<BTreeMap<NodeId, Place>>>,
     next_request: Arc<AtomicU64>,
@@ -82,24 +83,11 @@ impl Place {
     }
 }
 
-impl<T: Clone> Clone for Peers<T> {
-    fn clone(&self) -> Self {
-        Self {
-            transport: self.transport.clone(),
-            cluster: self.cluster,
-            book: self.book.clone(),
-            awaited: self.awaited.clone(),
-            next_request: self.next_request.clone(),
-            epochs: self.epochs.clone(),
-        }
-    }
-}
-
-impl<T: Transport> Peers<T> {
+impl Peers {
     /// Knows nobody yet.
-    pub fn new(transport: T, cluster: ClusterId) -> Self {
+    pub fn new(transport: impl Transport, cluster: ClusterId) -> Self {
         Self {
-            transport,
+            transport: BoxedTransport::new(transport),
             cluster,
             book: Arc::default(),
             awaited: Arc::default(),

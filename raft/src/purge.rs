@@ -2,7 +2,7 @@
 
 use std::io;
 
-use stoa_env::{Disk, Transport};
+use stoa_env::Disk;
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 
 use crate::replica::{Replica, ReplicaEnvironment};
@@ -13,7 +13,7 @@ fn reaches(id: Option<LogId>, index: LogIndex) -> bool {
     id.is_some_and(|id| id.index >= index.0)
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Whether its newest snapshot includes an entry.
     pub fn has_snapshot_of(&self, index: LogIndex) -> bool {
         reaches(self.metrics().snapshot, index)
@@ -54,7 +54,7 @@ impl<D: Disk> Replica<D> {
     }
 }
 
-impl<D: Disk, T: Transport> ReplicaEnvironment<D, T> {
+impl ReplicaEnvironment {
     /// Whether a group has snapshot files that may be from before an index. If not, a crash brings none back.
     pub async fn has_snapshot_before(&self, partition: PartitionId, index: LogIndex) -> io::Result<bool> {
         let dir = self.snapshot_dir.join(partition.to_string());

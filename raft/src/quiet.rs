@@ -8,7 +8,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, planted};
+use stoa_env::{BootTime, planted};
 use stoa_protocol::pulse::{Beat, Echo};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, ROOT_PARTITION};
 
@@ -22,15 +22,15 @@ use crate::standing::LogPlace;
 type Beats = std::iter::Take<std::array::IntoIter<(NodeId, Beat), 2>>;
 
 /// See [`Replica::await_heartbeat`].
-pub(crate) struct AwaitsHeartbeat<'a, D: Disk>(&'a Replica<D>);
+pub(crate) struct AwaitsHeartbeat<'a>(&'a Replica);
 
-impl<D: Disk> Drop for AwaitsHeartbeat<'_, D> {
+impl Drop for AwaitsHeartbeat<'_> {
     fn drop(&mut self) {
         self.0.with_rest(|rest, _| rest.end_wait());
     }
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Whether beats stand for its heartbeats.
     pub fn rests(&self) -> bool {
         self.with_rest(|rest, _| !rest.is_awake())
@@ -174,7 +174,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Until the guard is dropped, a call counts as waiting for the answers to a heartbeat. Says whether there may be no next one.
-    pub(crate) fn await_heartbeat(&self) -> (AwaitsHeartbeat<'_, D>, bool) {
+    pub(crate) fn await_heartbeat(&self) -> (AwaitsHeartbeat<'_>, bool) {
         let may_rest = self.with_rest(|rest, _| rest.begin_wait());
         (AwaitsHeartbeat(self), may_rest)
     }

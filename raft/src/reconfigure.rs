@@ -24,7 +24,6 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
-use stoa_env::Disk;
 use stoa_protocol::message::{MoveInfo, MoveStage, MoveStep};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, ReplicaId};
 
@@ -108,7 +107,7 @@ fn lacking(
     others.find(|id| has(*id) < end).map(|id| (id, has(id)))
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// The members of the group, as far as this replica knows.
     pub fn members(&self) -> Members {
         let metrics = self.metrics();

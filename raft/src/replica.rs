@@ -20,7 +20,7 @@ use openraft::errors::RaftError;
 use openraft::raft::VoteResponse;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{EntryPayload, LinearizerOption, RaftMetrics};
-use stoa_env::{BootTime, Disk, TaskGroup, Transport, planted};
+use stoa_env::{BootTime, BoxedDisk, TaskGroup, planted};
 use stoa_protocol::message::ReplicaStatus;
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, PartitionId, ReplicaId};
@@ -57,15 +57,15 @@ use crate::wal::{RecoveredGroup, Wal, WalError, WalErrorClass};
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// Everything a replica needs from its node.
-pub struct ReplicaEnvironment<D, T> {
+pub struct ReplicaEnvironment {
     /// Files.
-    pub disk: D,
+    pub disk: BoxedDisk,
     /// The directory of all snapshots.
     pub snapshot_dir: std::path::PathBuf,
     /// The node's log.
     pub wal: Wal,
     /// The way to other nodes.
-    pub peers: Peers<T>,
+    pub peers: Peers,
     /// What gathers the calls of all groups to each of them.
     pub couriers: Couriers,
     /// Which of them vouch for this data directory: Raft speaks to no other.
@@ -83,10 +83,10 @@ pub struct ReplicaEnvironment<D, T> {
 }
 
 /// One replica of one group.
-pub struct Replica<D: Disk> {
+pub struct Replica {
     partition: PartitionId,
     id: ReplicaId,
-    pub(crate) raft: openraft::Raft<StoaTypes, StateMachine<D>>,
+    pub(crate) raft: openraft::Raft<StoaTypes, StateMachine>,
     /// Kept, since to ask Raft for a receiver costs more than the look, and loops look at every group.
     metrics: WatchReceiverOf<StoaTypes, RaftMetrics<StoaTypes>>,
     pub(crate) log: GroupLog,
@@ -96,7 +96,7 @@ pub struct Replica<D: Disk> {
     pub(crate) rest: Mutex<Rest>,
     /// Notified when it ceases to rest.
     pub(crate) woken: Notify,
-    pub(crate) incoming: Incoming<D>,
+    pub(crate) incoming: Incoming,
     /// Proposals pass it; it is closed while leadership is handed over, and while one waits to wake the group.
     pub(crate) door: tokio::sync::RwLock<()>,
     pub(crate) pauses: Pauses,
@@ -115,10 +115,10 @@ pub struct Replica<D: Disk> {
     tasks: TaskGroup,
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Starts the replica: newest snapshot, then the log after it, then Raft. `machine` is empty.
-    pub async fn start<T: Transport>(
-        env: &ReplicaEnvironment<D, T>,
+    pub async fn start(
+        env: &ReplicaEnvironment,
         partition: PartitionId,
         id: ReplicaId,
         machine: impl Machine,
@@ -128,8 +128,8 @@ impl<D: Disk> Replica<D> {
     }
 
     /// As [`start`](Self::start), with the membership that a recovery has decided, if any.
-    pub async fn start_with<T: Transport>(
-        env: &ReplicaEnvironment<D, T>,
+    pub async fn start_with(
+        env: &ReplicaEnvironment,
         partition: PartitionId,
         id: ReplicaId,
         machine: impl Machine,
@@ -137,15 +137,27 @@ impl<D: Disk> Replica<D> {
         forced: Option<ForcedMembership>,
     ) -> std::io::Result<Arc<Self>> {
         let log = GroupLog::new(partition, env.wal.clone(), recovered.clone())?;
-        let started = Self::start_on(env, partition, id, Box::new(machine), log.clone(), forced).await;
+        let started = Self::start_boxed(env, partition, id, Box::new(machine), log.clone(), forced).await;
         if started.is_err() {
             *recovered = log.recovered();
         }
         started
     }
 
-    async fn start_on<T: Transport>(
-        env: &ReplicaEnvironment<D, T>,
+    /// Boxed, so that openraft compiles in this crate and not in each caller's.
+    fn start_boxed(
+        env: &ReplicaEnvironment,
+        partition: PartitionId,
+        id: ReplicaId,
+        machine: Box<dyn Machine>,
+        log: GroupLog,
+        forced: Option<ForcedMembership>,
+    ) -> futures_util::future::BoxFuture<'_, std::io::Result<Arc<Self>>> {
+        Box::pin(Self::start_on(env, partition, id, machine, log, forced))
+    }
+
+    async fn start_on(
+        env: &ReplicaEnvironment,
         partition: PartitionId,
         id: ReplicaId,
         machine: Box<dyn Machine>,
@@ -594,7 +606,7 @@ pub(crate) fn log_refusal(partition: PartitionId, error: &WalError) -> ErrorBody
     ErrorBody { retry_after_ms, ..ErrorBody::new(code, format!("partition {partition}: {error}")) }
 }
 
-async fn campaign_after_silence<D: Disk>(replica: std::sync::Weak<Replica<D>>) {
+async fn campaign_after_silence(replica: std::sync::Weak<Replica>) {
     // A sleep ends early by a boot clock that is slower than the monotonic one.
     while let Some(strong) = replica.upgrade() {
         let left = strong.silent_until.since(strong.context.clock.boot());
@@ -606,7 +618,7 @@ async fn campaign_after_silence<D: Disk>(replica: std::sync::Weak<Replica<D>>) {
     }
 }
 
-async fn watch_for_halt<D: Disk>(replica: std::sync::Weak<Replica<D>>) {
+async fn watch_for_halt(replica: std::sync::Weak<Replica>) {
     // It changes seldom, and closes with the core. Metrics change with each message of a leader.
     let Some(mut votes) = replica.upgrade().map(|replica| replica.raft.watch_vote_progress()) else { return };
     loop {

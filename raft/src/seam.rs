@@ -34,7 +34,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
-use stoa_env::Disk;
+use stoa_env::BoxedDisk;
 use stoa_protocol::{PartitionId, ReplicaId};
 
 use crate::life::{Life, read_life, write_life};
@@ -114,8 +114,8 @@ pub(crate) fn judge(ends: &Ends, covered: Option<LogId>) -> Result<Seam, String>
 
 /// Checks what was found, makes it whole where a crash left it half done, and at a replica's first start leaves the marks
 /// that later starts are checked against. Nothing of the replica speaks before this has returned.
-pub(crate) async fn check_seam<D: Disk>(
-    disk: &D,
+pub(crate) async fn check_seam(
+    disk: &BoxedDisk,
     dir: &Path,
     partition: PartitionId,
     id: ReplicaId,

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
-use stoa_env::{Bounds, Disk, DiskFile, DiskMap, Gauge};
+use stoa_env::{Bounds, BoxedDisk, Disk, DiskFile, DiskMap, Gauge};
 use stoa_protocol::PartitionId;
 use stoa_protocol::codec::{Reader, Wire, put_bytes};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
@@ -85,8 +85,8 @@ pub struct ChunkInfo {
 
 /// A whole snapshot on disk. While a handle lives, its files stay.
 #[derive(Clone)]
-pub struct SnapshotHandle<D> {
-    disk: D,
+pub struct SnapshotHandle {
+    disk: BoxedDisk,
     /// Tells the store it lies in.
     home: Arc<AtomicU64>,
     dir: PathBuf,
@@ -101,19 +101,19 @@ pub struct SnapshotHandle<D> {
 
 /// All snapshots of one group; clones share them.
 #[derive(Clone)]
-pub struct SnapshotStore<D> {
-    disk: D,
+pub struct SnapshotStore {
+    disk: BoxedDisk,
     partition: PartitionId,
     dir: PathBuf,
     next: Arc<AtomicU64>,
-    shelf: Arc<Mutex<Shelf<D>>>,
+    shelf: Arc<Mutex<Shelf>>,
 }
 
 /// The whole snapshots there are. Whoever changes names holds its lock.
-struct Shelf<D> {
-    newest: Option<SnapshotHandle<D>>,
+struct Shelf {
+    newest: Option<SnapshotHandle>,
     /// Those that a newer one has replaced, until nobody reads them.
-    leaving: Vec<SnapshotHandle<D>>,
+    leaving: Vec<SnapshotHandle>,
     /// The replica has ended: nothing gets a name any more.
     closed: bool,
     /// Counts those that are leaving.
@@ -121,8 +121,8 @@ struct Shelf<D> {
 }
 
 /// A snapshot being written.
-pub struct SnapshotWriter<D> {
-    store: SnapshotStore<D>,
+pub struct SnapshotWriter {
+    store: SnapshotStore,
     dir: PathBuf,
     number: u64,
     meta: SnapshotMeta,
@@ -167,16 +167,16 @@ pub fn reach(covered: Option<&LogId>) -> Option<(u64, u64)> {
     covered.map(|id| (id.index, id.leader_id.term))
 }
 
-impl<D: Disk> SnapshotStore<D> {
+impl SnapshotStore {
     /// The snapshots of a group below `dir`, and the newest whole one. What an interrupted write or removal left is
     /// removed; a snapshot whose manifest is damaged is an error unless a whole one covers as much: the bytes below its
     /// index may be in no log any more.
     pub async fn open(
-        disk: D,
+        disk: BoxedDisk,
         dir: &Path,
         partition: PartitionId,
         bounds: &Bounds,
-    ) -> io::Result<(Self, Option<SnapshotHandle<D>>)> {
+    ) -> io::Result<(Self, Option<SnapshotHandle>)> {
         let dir = dir.join(partition.to_string());
         disk.create_dir(&dir).await?;
         // The directory and the one it lies in may be new: what is made durable below must have a durable way to it.
@@ -186,7 +186,7 @@ impl<D: Disk> SnapshotStore<D> {
         let counted = bounds.gauge("replaced snapshots of a group that are still read", LEAVING_MAX as u64);
         let shelf = Arc::new(Mutex::new(Shelf { newest: None, leaving: Vec::new(), closed: false, counted }));
         let store = Self { disk, partition, dir, next: Arc::new(AtomicU64::new(1)), shelf };
-        let mut whole: Vec<SnapshotHandle<D>> = Vec::new();
+        let mut whole: Vec<SnapshotHandle> = Vec::new();
         let mut damaged: Vec<(u64, PathBuf, io::Error)> = Vec::new();
         for name in store.disk.list(&store.dir).await? {
             let text = name.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
@@ -247,11 +247,11 @@ impl<D: Disk> SnapshotStore<D> {
     }
 
     /// The device that they lie on.
-    pub fn disk(&self) -> &D {
+    pub fn disk(&self) -> &BoxedDisk {
         &self.disk
     }
 
-    async fn read_manifest(&self, dir: &Path) -> io::Result<SnapshotHandle<D>> {
+    async fn read_manifest(&self, dir: &Path) -> io::Result<SnapshotHandle> {
         let path = dir.join("manifest");
         let bytes = self.disk.read(&path, MANIFEST_BYTES_MAX).await?;
         let bad = |why: &dyn std::fmt::Display| {
@@ -287,18 +287,18 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(self.handle(dir.to_owned(), meta, chunks))
     }
 
-    fn handle(&self, dir: PathBuf, meta: SnapshotMeta, chunks: Vec<ChunkInfo>) -> SnapshotHandle<D> {
+    fn handle(&self, dir: PathBuf, meta: SnapshotMeta, chunks: Vec<ChunkInfo>) -> SnapshotHandle {
         let (disk, home) = (self.disk.clone(), self.next.clone());
         SnapshotHandle { disk, home, dir, in_use: Arc::new(()), rotten: Arc::default(), meta, chunks: Arc::new(chunks) }
     }
 
     /// A snapshot that covers nothing, where a call must have one and there is none.
-    pub fn nothing(&self) -> SnapshotHandle<D> {
+    pub fn nothing(&self) -> SnapshotHandle {
         self.handle(self.dir.join("none"), SnapshotMeta::default(), Vec::new())
     }
 
     /// Begins a new snapshot; an error of kind `ResourceBusy` if too many are still read that were replaced before.
-    pub async fn create(&self, meta: SnapshotMeta) -> io::Result<SnapshotWriter<D>> {
+    pub async fn create(&self, meta: SnapshotMeta) -> io::Result<SnapshotWriter> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let dir = self.dir.join(format!("new-{number}"));
         let mut shelf = self.shelf.lock().await;
@@ -321,7 +321,7 @@ impl<D: Disk> SnapshotStore<D> {
     }
 
     /// The same snapshot in this store, or one that covers more: itself if it is here already, else a copy of it.
-    pub async fn adopt(&self, handle: SnapshotHandle<D>) -> io::Result<SnapshotHandle<D>> {
+    pub async fn adopt(&self, handle: SnapshotHandle) -> io::Result<SnapshotHandle> {
         if Arc::ptr_eq(&handle.home, &self.next) {
             return Ok(handle);
         }
@@ -347,7 +347,7 @@ impl<D: Disk> SnapshotStore<D> {
 
     /// Removes those that nobody reads any more. What cannot be removed now stays, and goes later, when there must be room for
     /// another one or at a start: the new snapshot is no worse for it.
-    async fn sweep(&self, shelf: &mut Shelf<D>) {
+    async fn sweep(&self, shelf: &mut Shelf) {
         for mut handle in std::mem::take(&mut shelf.leaving) {
             if Arc::strong_count(&handle.in_use) > 1 {
                 shelf.leaving.push(handle);
@@ -362,7 +362,7 @@ impl<D: Disk> SnapshotStore<D> {
     }
 }
 
-impl<D> Shelf<D> {
+impl Shelf {
     /// Whether one more may be begun: it may end together with another, and each then replaces one that is read.
     fn has_room(&self) -> bool {
         self.leaving.len() + 2 <= LEAVING_MAX
@@ -406,14 +406,14 @@ fn parse_name(text: &str) -> Name {
     }
 }
 
-impl<D> SnapshotHandle<D> {
+impl SnapshotHandle {
     /// Bytes of all its chunks.
     pub fn bytes(&self) -> u64 {
         self.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum()
     }
 }
 
-impl<D: Disk> SnapshotHandle<D> {
+impl SnapshotHandle {
     /// Reads one chunk file and checks it.
     pub async fn read_chunk(&self, number: usize) -> io::Result<Bytes> {
         let info = self.chunks[number];
@@ -506,7 +506,7 @@ impl<D: Disk> SnapshotHandle<D> {
     }
 }
 
-impl<D: Disk> SnapshotWriter<D> {
+impl SnapshotWriter {
     /// Adds a chunk of the machine, durably, in as many files as it needs.
     pub async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
         let mut rest = chunk;
@@ -523,7 +523,7 @@ impl<D: Disk> SnapshotWriter<D> {
     /// Adds files of another snapshot of this store, which get a second name here; they are copied where there is none to be had.
     /// Now and then a snapshot reads a file again before it keeps it: what has rotted on the device is found, and written anew from
     /// memory, before it is needed.
-    pub async fn keep(&mut self, of: &SnapshotHandle<D>, files: Range<usize>) -> io::Result<()> {
+    pub async fn keep(&mut self, of: &SnapshotHandle, files: Range<usize>) -> io::Result<()> {
         if self.chunks.len() + files.len() > CHUNKS_MAX {
             return Err(io::Error::other(format!("the snapshot exceeds the limit of {CHUNKS_MAX} chunk files")));
         }
@@ -578,7 +578,7 @@ impl<D: Disk> SnapshotWriter<D> {
 
     /// Writes the manifest and gives the snapshot its name. If one that covers as much is there, this one is removed, and
     /// the answer is that one.
-    pub async fn finish(self) -> io::Result<SnapshotHandle<D>> {
+    pub async fn finish(self) -> io::Result<SnapshotHandle> {
         if let Err(error) = self.write_manifest().await {
             self.abandon().await?;
             return Err(error);
@@ -655,12 +655,12 @@ mod tests {
         chunks.unwrap().into_iter().map(read).collect()
     }
 
-    async fn open(dir: &tempfile::TempDir) -> (SnapshotStore<RealDisk>, Option<SnapshotHandle<RealDisk>>) {
-        let disk = RealDisk::new(dir.path()).unwrap();
+    async fn open(dir: &tempfile::TempDir) -> (SnapshotStore, Option<SnapshotHandle>) {
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &Bounds::default()).await.unwrap()
     }
 
-    async fn write(store: &SnapshotStore<RealDisk>, term: u64, index: u64) -> SnapshotWriter<RealDisk> {
+    async fn write(store: &SnapshotStore, term: u64, index: u64) -> SnapshotWriter {
         let mut writer = store.create(meta(term, index)).await.unwrap();
         writer.write(Bytes::from(format!("state at {index}"))).await.unwrap();
         writer
@@ -737,7 +737,7 @@ mod tests {
     #[tokio::test]
     async fn none_is_begun_while_too_many_that_were_replaced_are_still_read() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, bounds) = (RealDisk::new(dir.path()).unwrap(), Bounds::default());
+        let (disk, bounds) = (stoa_env::BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), Bounds::default());
         let opened = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await;
         let (store, _) = opened.unwrap();
         let mut read = Vec::new();
@@ -777,7 +777,7 @@ mod tests {
         std::fs::create_dir(place.join("9-1-5")).unwrap();
         assert_eq!(open(&dir).await.1.unwrap().meta, meta(1, 10));
         std::fs::create_dir(place.join("11-1-6")).unwrap();
-        let disk = RealDisk::new(dir.path()).unwrap();
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         assert!(SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &Bounds::default()).await.is_err());
     }
 

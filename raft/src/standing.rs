@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use openraft::ServerState;
-use stoa_env::Disk;
 use stoa_protocol::{PartitionId, ReplicaId};
 
 use crate::replica::Replica;
@@ -45,7 +44,7 @@ pub struct Standing {
     pub purged: Option<LogPlace>,
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Where this replica stands.
     pub fn standing(&self) -> Standing {
         let metrics = self.metrics();

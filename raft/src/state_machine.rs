@@ -11,7 +11,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, Snapshot};
-use stoa_env::{Background, Disk, planted};
+use stoa_env::{Background, planted};
 use stoa_protocol::LogIndex;
 use tokio::sync::Notify;
 
@@ -22,10 +22,10 @@ use crate::turns::ApplyTurns;
 use crate::types::{LogId, Reply, SnapshotMeta, StoaTypes, StoredMembership};
 
 /// A machine with its place in the log. What kind it is, only those know who ask it: so openraft is compiled once for all kinds.
-pub struct StateMachine<D> {
+pub struct StateMachine {
     machine: Box<dyn Machine>,
-    snapshots: SnapshotStore<D>,
-    newest: Arc<Mutex<Option<SnapshotHandle<D>>>>,
+    snapshots: SnapshotStore,
+    newest: Arc<Mutex<Option<SnapshotHandle>>>,
     builds: Arc<Builds>,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -61,12 +61,12 @@ impl Builds {
     }
 }
 
-impl<D: Disk> StateMachine<D> {
+impl StateMachine {
     /// The machine as its newest snapshot has it, or as it is given if there is none.
     pub async fn open(
         mut machine: Box<dyn Machine>,
-        snapshots: SnapshotStore<D>,
-        newest: Option<SnapshotHandle<D>>,
+        snapshots: SnapshotStore,
+        newest: Option<SnapshotHandle>,
         turns: ApplyTurns,
         background: Background,
     ) -> io::Result<Self> {
@@ -116,20 +116,20 @@ impl<D: Disk> StateMachine<D> {
         self.machine.tidy()
     }
 
-    fn newest(&self) -> Option<SnapshotHandle<D>> {
+    fn newest(&self) -> Option<SnapshotHandle> {
         self.newest.lock().expect("nothing panics while it holds a handle").clone()
     }
 }
 
 /// Reads or maps all chunks, then restores: the machine is replaced whole or not at all.
-async fn restore<D: Disk>(machine: &mut dyn Machine, handle: &SnapshotHandle<D>) -> io::Result<()> {
+async fn restore(machine: &mut dyn Machine, handle: &SnapshotHandle) -> io::Result<()> {
     let chunks = if machine.checks_chunks() { handle.map_all().await? } else { handle.read_all().await? };
     machine.restore(chunks)
 }
 
-impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
-    type SnapshotData = SnapshotHandle<D>;
-    type SnapshotBuilder = SnapshotBuilder<D>;
+impl RaftStateMachine<StoaTypes> for StateMachine {
+    type SnapshotData = SnapshotHandle;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.applied, self.membership.clone()))
@@ -220,7 +220,7 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
         }
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle<D>) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> Result<(), io::Error> {
         let snapshot = self.snapshots.adopt(snapshot).await?;
         restore(self.machine.as_mut(), &snapshot).await?;
         // Otherwise the first reads of a new replica would each verify many chunks. An existing replica must not wait.
@@ -240,15 +240,15 @@ impl<D: Disk> RaftStateMachine<StoaTypes> for StateMachine<D> {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<StoaTypes, SnapshotHandle<D>>>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<StoaTypes, SnapshotHandle>>, io::Error> {
         Ok(self.newest().map(|handle| Snapshot { meta: handle.meta.clone(), snapshot: handle }))
     }
 }
 
 /// Takes a snapshot for the newest unless there is a newer one: a build may end after an install that began later.
-fn shelve<D>(newest: &Mutex<Option<SnapshotHandle<D>>>, snapshot: SnapshotHandle<D>) {
+fn shelve(newest: &Mutex<Option<SnapshotHandle>>, snapshot: SnapshotHandle) {
     let mut newest = newest.lock().expect("nothing panics while it holds a handle");
-    let covered = |handle: &SnapshotHandle<D>| reach(handle.meta.last_log_id.as_ref());
+    let covered = |handle: &SnapshotHandle| reach(handle.meta.last_log_id.as_ref());
     if newest.as_ref().is_none_or(|known| covered(known) <= covered(&snapshot)) {
         *newest = Some(snapshot);
     }
@@ -264,23 +264,23 @@ const VERIFY_PAUSE: Duration = Duration::from_millis(1);
 type Parts = Box<dyn Iterator<Item = io::Result<SnapshotPart>> + Send>;
 
 /// Writes one snapshot, chunk by chunk, while the machine goes on.
-pub struct SnapshotBuilder<D> {
+pub struct SnapshotBuilder {
     // In a mutex because openraft asks for a builder that threads may share; only `build_snapshot` uses it.
     parts: Mutex<Option<Parts>>,
     /// The snapshot before, which chunks may be kept of.
-    base: Option<SnapshotHandle<D>>,
-    snapshots: SnapshotStore<D>,
-    newest: Arc<Mutex<Option<SnapshotHandle<D>>>>,
+    base: Option<SnapshotHandle>,
+    snapshots: SnapshotStore,
+    newest: Arc<Mutex<Option<SnapshotHandle>>>,
     builds: Arc<Builds>,
     verdicts: Arc<crate::Verdicts>,
     background: Background,
     meta: SnapshotMeta,
 }
 
-impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
-    type SnapshotData = SnapshotHandle<D>;
+impl RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder {
+    type SnapshotData = SnapshotHandle;
 
-    async fn build_snapshot(&mut self) -> Result<SnapshotOf<StoaTypes, SnapshotHandle<D>>, io::Error> {
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<StoaTypes, SnapshotHandle>, io::Error> {
         let parts = self.parts.lock().expect("only this call locks it").take();
         let parts = parts.ok_or_else(|| io::Error::other("a snapshot can only be built once"))?;
         let through = LogIndex(self.meta.last_log_id.map_or(0, |id| id.index));
@@ -314,15 +314,15 @@ impl<D: Disk> RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder<D> {
     }
 }
 
-impl<D: Disk> SnapshotBuilder<D> {
+impl SnapshotBuilder {
     /// What Raft hears of the newest snapshot; it looks at the meta alone. One that a leader has sent may be on disk and not installed yet: taken
     /// for built, it would never be. It covers what this build would have.
-    fn told(&self, newest: SnapshotHandle<D>) -> SnapshotOf<StoaTypes, SnapshotHandle<D>> {
+    fn told(&self, newest: SnapshotHandle) -> SnapshotOf<StoaTypes, SnapshotHandle> {
         let meta = std::cmp::min_by_key(&newest.meta, &self.meta, |meta| reach(meta.last_log_id.as_ref())).clone();
         Snapshot { meta, snapshot: newest }
     }
 
-    async fn write(&self, parts: Parts) -> io::Result<SnapshotHandle<D>> {
+    async fn write(&self, parts: Parts) -> io::Result<SnapshotHandle> {
         let mut writer = self.snapshots.create(self.meta.clone()).await?;
         match self.write_parts(parts, &mut writer).await {
             Ok(bytes) => writer.finish().await.inspect(|_| self.builds.note_written(bytes)),
@@ -335,7 +335,7 @@ impl<D: Disk> SnapshotBuilder<D> {
     }
 
     /// Says how many bytes were written and not kept.
-    async fn write_parts(&self, mut parts: Parts, writer: &mut SnapshotWriter<D>) -> io::Result<u64> {
+    async fn write_parts(&self, mut parts: Parts, writer: &mut SnapshotWriter) -> io::Result<u64> {
         let files = self.base.as_ref().map_or(Ok(Vec::new()), |base| base.files())?;
         let files_of = |place: u32| {
             files.get(place as usize).ok_or_else(|| io::Error::other(format!("there is no chunk {place} to reuse")))
@@ -400,7 +400,7 @@ mod tests {
     #[tokio::test]
     async fn a_snapshot_is_charged_to_the_disk_budget_unless_it_is_urgent() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, bounds) = (RealDisk::new(dir.path()).unwrap(), Bounds::default());
+        let (disk, bounds) = (stoa_env::BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), Bounds::default());
         let (snapshots, _) = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await.unwrap();
         for is_urgent in [false, true] {
             let (machine, _) = crate::root::RootMachine::new(stoa_protocol::ClusterId(1), 1);
@@ -417,7 +417,7 @@ mod tests {
     #[tokio::test]
     async fn a_build_tells_of_nothing_beyond_itself_though_a_newer_snapshot_was_received() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, bounds) = (RealDisk::new(dir.path()).unwrap(), Bounds::default());
+        let (disk, bounds) = (stoa_env::BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), Bounds::default());
         let (snapshots, _) = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await.unwrap();
         let meta = |index| SnapshotMeta { last_log_id: Some(log_id(1, index)), ..SnapshotMeta::default() };
         let newest = Arc::default();

@@ -18,10 +18,10 @@ use crate::wal::{Wal, WalIdentity, WalOptions};
 
 struct Builder;
 
-impl StoreBuilder<StoaTypes, GroupLog, StateMachine<RealDisk>, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, GroupLog, StateMachine<RealDisk>), openraft::StorageError<StoaTypes>> {
+impl StoreBuilder<StoaTypes, GroupLog, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, GroupLog, StateMachine), openraft::StorageError<StoaTypes>> {
         let dir = TempDir::new().unwrap();
-        let disk = RealDisk::new(dir.path()).unwrap();
+        let disk = stoa_env::BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         let identity = WalIdentity { cluster: 1, node: 1 };
         let options = WalOptions { reserve_bytes: 0, ..WalOptions::default() };
         let (wal, _) =

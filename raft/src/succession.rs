@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use stoa_env::{Disk, planted};
+use stoa_env::planted;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
 
 use crate::replica::Replica;
@@ -12,7 +12,7 @@ use crate::types::LogId;
 /// Entries that a voter may lack when proposals are held for it: those that a busy leader has in flight.
 const LAG_MAX: u64 = 128;
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Hands leadership to a voter, and says whether that was begun. Under writes no voter ever has all of the log, so proposals wait
     /// meanwhile; they go on here if the voter does not catch up, and else are told who leads now.
     pub async fn hand_over(&self, to: ReplicaId) -> bool {

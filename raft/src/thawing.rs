@@ -6,7 +6,6 @@
 
 use std::sync::{Arc, Weak};
 
-use stoa_env::Disk;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::replica::Replica;
@@ -18,12 +17,7 @@ const COPIED_BYTES: u64 = 512 << 10;
 const NEW_REPLICA_ROWS: usize = THAWED_ROWS / 4;
 
 /// Copies the entries once, and loads the rows whenever the machine has been restored.
-pub(crate) async fn thaw<D: Disk>(
-    replica: Weak<Replica<D>>,
-    restored: Arc<Notify>,
-    turns: Arc<Semaphore>,
-    is_new: bool,
-) {
+pub(crate) async fn thaw(replica: Weak<Replica>, restored: Arc<Notify>, turns: Arc<Semaphore>, is_new: bool) {
     let Some(background) = replica.upgrade().map(|replica| replica.background.clone()) else { return };
     let rows = if is_new { NEW_REPLICA_ROWS } else { THAWED_ROWS };
     // In a turn of its own: the segments go when all replicas have had that, and so before the rows need the memory.

@@ -35,7 +35,7 @@ struct Shared {
     next_receive: Mutex<BootTime>,
 }
 
-impl<D, T> ReplicaEnvironment<D, T> {
+impl ReplicaEnvironment {
     /// Limits the bytes per second that this node sends to learners, and that its learners receive, over all groups.
     /// Zero, the initial value, means no limit. A transfer exceeds the limit if it could not otherwise catch up with
     /// the writes to its group.

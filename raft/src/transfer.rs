@@ -15,7 +15,7 @@ use bytes::Bytes;
 use openraft::Snapshot;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
-use stoa_env::{BootTime, Bounds, Disk, Gauge, Hold};
+use stoa_env::{BootTime, Bounds, Gauge, Hold};
 use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
 use crate::checksum::checksum;
@@ -33,13 +33,13 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// a leader before it may be here as well, each once more if the network has doubled it.
 const CALLS_MAX: usize = 8;
 
-type Raft<D> = openraft::Raft<StoaTypes, StateMachine<D>>;
+type Raft = openraft::Raft<StoaTypes, StateMachine>;
 
 /// The place for the one transfer.
-pub(crate) struct Incoming<D> {
-    snapshots: SnapshotStore<D>,
+pub(crate) struct Incoming {
+    snapshots: SnapshotStore,
     log: GroupLog,
-    slot: Arc<Mutex<Option<Transfer<D>>>>,
+    slot: Arc<Mutex<Option<Transfer>>>,
     calls: Calls,
 }
 
@@ -65,9 +65,9 @@ impl Calls {
     }
 }
 
-struct Transfer<D> {
+struct Transfer {
     number: u64,
-    writer: SnapshotWriter<D>,
+    writer: SnapshotWriter,
     chunks: Vec<ChunkInfo>,
     /// The slices received of the next chunk.
     partial: Vec<u8>,
@@ -82,13 +82,13 @@ pub(crate) struct Announcement {
     pub chunks: Vec<ChunkInfo>,
 }
 
-impl<D: Disk> Incoming<D> {
-    pub(crate) fn new(snapshots: SnapshotStore<D>, log: GroupLog, bounds: &Bounds) -> Self {
+impl Incoming {
+    pub(crate) fn new(snapshots: SnapshotStore, log: GroupLog, bounds: &Bounds) -> Self {
         Self { snapshots, log, slot: Arc::default(), calls: Calls::new(bounds) }
     }
 
     /// Answers where the sender should go on, or that there is no need to.
-    pub(crate) async fn begin(&self, raft: &Raft<D>, now: BootTime, asked: Announcement) -> Result<RaftAnswer, String> {
+    pub(crate) async fn begin(&self, raft: &Raft, now: BootTime, asked: Announcement) -> Result<RaftAnswer, String> {
         let _call = self.calls.enter()?;
         let heartbeat =
             AppendEntriesRequest { vote: asked.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
@@ -110,7 +110,7 @@ impl<D: Disk> Incoming<D> {
             self.log.flush().await.map_err(|e| e.to_string())?;
             return Ok(RaftAnswer::SnapshotInstalled(SnapshotResponse { vote: asked.vote }));
         }
-        let same = |t: &&mut Transfer<D>| *t.writer.meta() == asked.meta && t.chunks == asked.chunks;
+        let same = |t: &&mut Transfer| *t.writer.meta() == asked.meta && t.chunks == asked.chunks;
         if let Some(transfer) = slot.as_mut().filter(same) {
             (transfer.number, transfer.touched) = (asked.transfer, now);
             return Ok(RaftAnswer::SnapshotGoOn { next: transfer.writer.chunks().len() as u32 });
@@ -169,7 +169,7 @@ impl<D: Disk> Incoming<D> {
     /// Installs what has come whole.
     pub(crate) async fn install(
         &self,
-        raft: &Raft<D>,
+        raft: &Raft,
         context: &NodeContext,
         transfer: u64,
         vote: Vote,
@@ -222,16 +222,16 @@ impl<D: Disk> Incoming<D> {
     }
 }
 
-async fn drop_transfer<D: Disk>(slot: &mut Option<Transfer<D>>) -> Result<(), String> {
+async fn drop_transfer(slot: &mut Option<Transfer>) -> Result<(), String> {
     match slot.take() {
         Some(old) => old.writer.abandon().await.map_err(|e| e.to_string()),
         None => Ok(()),
     }
 }
 
-async fn install_whole<D: Disk>(
-    raft: Raft<D>,
-    mut slot: OwnedMutexGuard<Option<Transfer<D>>>,
+async fn install_whole(
+    raft: Raft,
+    mut slot: OwnedMutexGuard<Option<Transfer>>,
     vote: Vote,
 ) -> Result<RaftAnswer, String> {
     let transfer = slot.take().expect("it was there when the lock was taken");

@@ -16,7 +16,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use stoa_env::{Disk, DiskFile, planted};
+use stoa_env::{BoxedDisk, Disk, DiskFile, planted};
 use stoa_protocol::LogIndex;
 use stoa_protocol::codec::{Reader, Wire, get_list, put_list};
 use stoa_store::Outcome;
@@ -96,7 +96,7 @@ impl Verdicts {
     }
 
     /// Writes them down before a snapshot that ends at `through`, if the log is held. A failure must not keep the log from being cut.
-    pub(crate) async fn save<D: Disk>(&self, disk: &D, dir: &Path, through: LogIndex) {
+    pub(crate) async fn save(&self, disk: &BoxedDisk, dir: &Path, through: LogIndex) {
         let Some(bytes) = self.encode(through) else { return };
         if let Err(error) = replace(disk, dir, bytes).await {
             tracing::warn!(
@@ -107,7 +107,7 @@ impl Verdicts {
     }
 
     /// Reads those behind the snapshot that was just restored.
-    pub(crate) async fn load<D: Disk>(&self, disk: &D, dir: &Path) {
+    pub(crate) async fn load(&self, disk: &BoxedDisk, dir: &Path) {
         match disk.read(&dir.join(FILE), 64 + 16 * VOID_MAX).await.map(|bytes| decode(&bytes)) {
             Ok(Some(saved)) => self.lock().take(saved),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -174,7 +174,7 @@ fn decode(file: &[u8]) -> Option<Saved> {
     input.finish().ok().map(|()| Saved { after, through, void })
 }
 
-async fn replace<D: Disk>(disk: &D, dir: &Path, bytes: Vec<u8>) -> io::Result<()> {
+async fn replace(disk: &BoxedDisk, dir: &Path, bytes: Vec<u8>) -> io::Result<()> {
     let draft = dir.join(DRAFT);
     match disk.remove(&draft).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

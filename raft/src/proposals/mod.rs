@@ -11,7 +11,6 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::Disk;
 use stoa_protocol::versions::PACKING_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_store::{Command, Pack};
@@ -36,7 +35,7 @@ pub struct Proposed {
     pub position: usize,
 }
 
-impl<D: Disk> Replica<D> {
+impl Replica {
     /// Proposes a command and waits until this replica, as leader, has applied it. An error of class retry with code
     /// `OutcomeUnknown` says that it may or may not have happened; every other error says that it has not.
     pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Reply, ErrorBody> {

@@ -8,7 +8,6 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::impls::ProgressResponder;
-use stoa_env::Disk;
 use stoa_protocol::{ErrorBody, ErrorCode, PartitionId};
 
 use super::Proposed;
@@ -20,10 +19,10 @@ use crate::state_machine::StateMachine;
 use crate::types::{Command, Reply, StoaTypes};
 use crate::wal::Wal;
 
-pub(crate) struct Proposer<D: Disk> {
+pub(crate) struct Proposer {
     pub partition: PartitionId,
     pub queue: Arc<Queue>,
-    pub raft: openraft::Raft<StoaTypes, StateMachine<D>>,
+    pub raft: openraft::Raft<StoaTypes, StateMachine>,
     pub wal: Wal,
     pub timing: RaftTiming,
 }
@@ -31,7 +30,7 @@ pub(crate) struct Proposer<D: Disk> {
 /// Completes when the callers of an entry have their results.
 type InFlight<'a> = BoxFuture<'a, ()>;
 
-impl<D: Disk> Proposer<D> {
+impl Proposer {
     pub async fn run(self) {
         // The partly filled entry in flight, if any, and all others.
         let (mut partial, mut others) = (FuturesUnordered::new(), FuturesUnordered::new());
@@ -117,7 +116,7 @@ impl<D: Disk> Proposer<D> {
     }
 }
 
-impl<D: Disk> Drop for Proposer<D> {
+impl Drop for Proposer {
     fn drop(&mut self) {
         self.queue.close();
     }

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use stoa_env::{RealClock, RealDisk};
+use stoa_env::RealClock;
 use stoa_protocol::change_stream::PartitionChanges;
 use stoa_protocol::message::{SessionStep, WriteAnswer};
 use stoa_protocol::{ClusterId, FeatureGroup, FeatureType, KeyType, LogIndex, NodeId, RowBatchBuilder, Value, Wire};
@@ -14,7 +14,7 @@ use crate::{PartitionMachine, RaftTiming, Scan};
 const LIMIT: Duration = Duration::from_secs(60);
 
 struct Leader {
-    replica: Arc<Replica<RealDisk>>,
+    replica: Arc<Replica>,
     metadata: RootState,
     /// The last index before the test's writes.
     start: LogIndex,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Disk, DiskFile};
+use stoa_env::{BoxedDisk, BoxedFile, Disk, DiskFile};
 
 /// How long one operation may take. A device that is silent for so long will hardly answer, and a node that waits for it
 /// leads groups which it can serve no more.
@@ -19,9 +19,12 @@ const DEVICE_SILENCE_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(super) struct InTime<D>(pub D);
 
-impl<D: Disk> Disk for InTime<D> {
-    type File = InTime<D::File>;
-    type Map = D::Map;
+pub(super) type WalDisk = InTime<BoxedDisk>;
+pub(super) type WalFile = InTime<BoxedFile>;
+
+impl Disk for WalDisk {
+    type File = WalFile;
+    type Map = <BoxedDisk as Disk>::Map;
 
     async fn create(&self, path: &Path) -> io::Result<Self::File> {
         in_time(self.0.create(path)).await.map(InTime)
@@ -55,7 +58,7 @@ impl<D: Disk> Disk for InTime<D> {
     }
 }
 
-impl<F: DiskFile> DiskFile for InTime<F> {
+impl DiskFile for WalFile {
     async fn append(&mut self, bytes: Bytes) -> io::Result<()> {
         in_time(self.0.append(bytes)).await
     }

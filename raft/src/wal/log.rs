@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stoa_env::{Bounded, Bounds, Clock, Disk, Gauge};
+use futures_util::future::BoxFuture;
+use stoa_env::{Bounded, Bounds, BoxedDisk, Clock, Disk, Gauge};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::message::LogHeight;
 use tokio::sync::oneshot;
 
 use super::frame::frame_bytes;
-use super::in_time::InTime;
+use super::in_time::{InTime, WalDisk};
 use super::options::{GROUPS_MAX, PAYLOAD_BYTES_MAX, SMALL_BYTES_MAX};
 use super::queue::{Completion, Payload, Queue, Request};
 use super::recovery::{self, Loaded};
@@ -102,34 +103,46 @@ impl Wal {
     /// # Errors
     /// Of class stop: the files cannot be read or written, or are another node's, or a later version's. Damage is no
     /// error: it is in the answer.
-    pub async fn open<D: Disk>(
-        disk: D,
+    pub async fn open(
+        disk: impl Disk,
         dir: PathBuf,
         identity: WalIdentity,
         options: WalOptions,
         clock: Arc<dyn Clock>,
     ) -> Result<(Wal, Recovered), WalError> {
-        options.check()?;
-        let disk = InTime(disk);
-        disk.create_dir(&dir).await.map_err(|e| WalError::io(&dir, e))?;
-        if let Some(parent) = dir.parent() {
-            disk.sync_dir(parent).await.map_err(|e| WalError::io(parent, e))?;
-        }
-        let loaded = recovery::load(&disk, &dir, identity).await?;
-        let recovered = recovered(&loaded);
-        let found = loaded.found.height();
-        let next = loaded.groups.iter().map(|(id, group)| {
-            let last = group.state.entries.map(|(_, last)| last);
-            let last = last.max(group.state.purged.as_ref().map(|(upto, _)| *upto));
-            (*id, last.and_then(|last| last.checked_add(1)))
-        });
-        let queue = Queue::new(options.clone(), next.collect(), recovered.suspect.keys().copied().collect());
-        let queue = Arc::new(queue);
-        let writer = Writer::start(disk, dir, identity, options, clock, queue.clone(), loaded).await?;
-        stoa_env::spawn("wal writer", writer.run());
-        let bounds = Bounds::default();
-        let memory = bounds.node_gauge("log: bytes of entries in memory", Limits::of(queue.options()).live);
-        Ok((Wal { handle: Arc::new(Handle { queue, found, bounds, memory }) }, recovered))
+        Self::open_boxed(InTime(BoxedDisk::new(disk)), dir, identity, options, clock).await
+    }
+
+    /// Boxed, so that it compiles in this crate and not in each caller's.
+    fn open_boxed(
+        disk: WalDisk,
+        dir: PathBuf,
+        identity: WalIdentity,
+        options: WalOptions,
+        clock: Arc<dyn Clock>,
+    ) -> BoxFuture<'static, Result<(Wal, Recovered), WalError>> {
+        Box::pin(async move {
+            options.check()?;
+            disk.create_dir(&dir).await.map_err(|e| WalError::io(&dir, e))?;
+            if let Some(parent) = dir.parent() {
+                disk.sync_dir(parent).await.map_err(|e| WalError::io(parent, e))?;
+            }
+            let loaded = recovery::load(&disk, &dir, identity).await?;
+            let recovered = recovered(&loaded);
+            let found = loaded.found.height();
+            let next = loaded.groups.iter().map(|(id, group)| {
+                let last = group.state.entries.map(|(_, last)| last);
+                let last = last.max(group.state.purged.as_ref().map(|(upto, _)| *upto));
+                (*id, last.and_then(|last| last.checked_add(1)))
+            });
+            let queue = Queue::new(options.clone(), next.collect(), recovered.suspect.keys().copied().collect());
+            let queue = Arc::new(queue);
+            let writer = Writer::start(disk, dir, identity, options, clock, queue.clone(), loaded).await?;
+            stoa_env::spawn("wal writer", writer.run());
+            let bounds = Bounds::default();
+            let memory = bounds.node_gauge("log: bytes of entries in memory", Limits::of(queue.options()).live);
+            Ok((Wal { handle: Arc::new(Handle { queue, found, bounds, memory }) }, recovered))
+        })
     }
 
     /// Whether entries would be admitted now.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::in_time::WalDisk;
 use bytes::Bytes;
 use stoa_env::{Disk, planted};
 
@@ -56,7 +57,7 @@ pub(super) struct LoadedSegment {
 }
 
 /// Reads the log in `dir`, changing nothing.
-pub(super) async fn load<D: Disk>(disk: &D, dir: &Path, identity: WalIdentity) -> Result<Loaded, WalError> {
+pub(super) async fn load(disk: &WalDisk, dir: &Path, identity: WalIdentity) -> Result<Loaded, WalError> {
     let (ids, drafts, highest) = names(disk, dir).await?;
     let next_segment = highest.checked_add(1).ok_or_else(|| {
         let text =
@@ -83,7 +84,7 @@ pub(super) async fn load<D: Disk>(disk: &D, dir: &Path, identity: WalIdentity) -
     Ok(walk.finish(dir, drafts))
 }
 
-async fn names<D: Disk>(disk: &D, dir: &Path) -> Result<(Vec<u64>, Vec<PathBuf>, u64), WalError> {
+async fn names(disk: &WalDisk, dir: &Path) -> Result<(Vec<u64>, Vec<PathBuf>, u64), WalError> {
     let (mut ids, mut drafts, mut highest) = (Vec::new(), Vec::new(), 0);
     for name in disk.list(dir).await.map_err(|e| WalError::io(dir, e))? {
         match segment::parse_name(&name) {
@@ -102,7 +103,7 @@ async fn names<D: Disk>(disk: &D, dir: &Path) -> Result<(Vec<u64>, Vec<PathBuf>,
     Ok((ids, drafts, highest))
 }
 
-async fn read<D: Disk>(disk: &D, dir: &Path, id: u64, identity: WalIdentity) -> Result<File, WalError> {
+async fn read(disk: &WalDisk, dir: &Path, id: u64, identity: WalIdentity) -> Result<File, WalError> {
     let path = dir.join(segment_name(id));
     let bytes = disk.read(&path, SEGMENT_FILE_BYTES_MAX).await.map_err(|e| WalError::io(&path, e))?;
     let at = Position { segment: id, offset: 0 };

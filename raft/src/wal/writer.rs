@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::in_time::{WalDisk, WalFile};
 use bytes::Bytes;
 use stoa_env::task::Gatherer;
 use stoa_env::{Clock, Disk, DiskFile, planted};
@@ -97,15 +98,15 @@ impl Segment {
     }
 }
 
-pub(super) struct Writer<D: Disk> {
-    disk: D,
+pub(super) struct Writer {
+    disk: WalDisk,
     dir: PathBuf,
     identity: WalIdentity,
     salt: u32,
     options: WalOptions,
     clock: Arc<dyn Clock>,
     queue: Arc<Queue>,
-    file: D::File,
+    file: WalFile,
     /// Frames encoded and not yet appended; the first will stand at `at`.
     buffer: Unwritten,
     frames: u64,
@@ -122,10 +123,10 @@ pub(super) struct Writer<D: Disk> {
     reserve: bool,
 }
 
-impl<D: Disk> Writer<D> {
+impl Writer {
     /// Writes the segment that makes what was loaded durable, and removes what it replaces.
     pub(super) async fn start(
-        disk: D,
+        disk: WalDisk,
         dir: PathBuf,
         identity: WalIdentity,
         options: WalOptions,
@@ -655,7 +656,7 @@ impl Preamble<'_> {
 /// 3. sync the directory.
 ///
 /// A crash before 3 leaves a draft, or the whole segment.
-async fn create_segment<D: Disk>(disk: &D, dir: &std::path::Path, id: u64, bytes: Vec<u8>) -> io::Result<D::File> {
+async fn create_segment(disk: &WalDisk, dir: &std::path::Path, id: u64, bytes: Vec<u8>) -> io::Result<WalFile> {
     let draft = dir.join(draft_name(id));
     let written = write_draft(disk, &draft, bytes).await;
     if written.is_err() {
@@ -668,7 +669,7 @@ async fn create_segment<D: Disk>(disk: &D, dir: &std::path::Path, id: u64, bytes
     Ok(file)
 }
 
-async fn write_draft<D: Disk>(disk: &D, draft: &std::path::Path, bytes: Vec<u8>) -> io::Result<D::File> {
+async fn write_draft(disk: &WalDisk, draft: &std::path::Path, bytes: Vec<u8>) -> io::Result<WalFile> {
     let mut file = disk.create(draft).await?;
     file.append(bytes.into()).await?;
     if planted!(BelieveUnsyncedTail) {

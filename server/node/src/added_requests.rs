@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_env::PeerIdentity;
 use stoa_protocol::added_operations::{self, AddedKind, AddedOperation, AnyKind};
 use stoa_protocol::checks::CHECKED_AGAINST;
 use stoa_protocol::generation::GenerationCommand;
@@ -12,10 +12,10 @@ use stoa_protocol::operations::{CLIENT_VERSION, REQUEST_ID, Right};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
-use crate::Node;
+use crate::Services;
 use crate::metadata::propose::Attempt;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn answer_added(
         &self,
         from: &PeerIdentity,

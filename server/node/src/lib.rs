@@ -13,6 +13,7 @@ mod federation;
 mod generations;
 mod health;
 mod metadata;
+mod node;
 mod placement;
 mod purge;
 mod read;
@@ -32,16 +33,17 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, RwLock, Weak};
+use std::sync::{Arc, Mutex, RwLock, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use stoa_env::trace::SpanSink;
-use stoa_env::{BootTime, Bounded, Bounds, Channel, Clock, Disk, Entropy, Gauge, TaskGroup, Transport, planted};
+use futures_util::future::BoxFuture;
+use stoa_env::{
+    BootTime, Bounded, Bounds, BoxedDisk, BoxedTransport, Channel, Clock, Disk, Entropy, Gauge, TaskGroup, planted,
+};
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX, WRITER_SESSIONS_MAX};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::LogHeight;
-use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId};
 use stoa_raft::root::RootState;
 use stoa_raft::wal::{RecoveredGroup, Wal, WalIdentity, WalOptions};
@@ -58,6 +60,7 @@ pub use metadata::listing;
 use metadata::questions::Searched;
 use metadata::tell::Told;
 use metadata::{follow, state_file, versions};
+pub use node::{Hosted, Node};
 pub use placement::controller::PlacementOptions;
 pub use placement::repartition::{Fit, RepartitionOptions};
 pub use placement::scaling::Scaling;
@@ -250,9 +253,9 @@ pub(crate) struct Barrier {
 }
 
 /// One partition's replica on this node.
-pub struct Hosted<D: Disk> {
+pub(crate) struct HostedReplica {
     /// The replica.
-    pub replica: Arc<Replica<D>>,
+    pub replica: Arc<Replica>,
     /// The rows.
     pub view: PartitionView,
     /// What it has to reach before it serves.
@@ -273,8 +276,8 @@ pub struct Hosted<D: Disk> {
     pub(crate) filtered_writes: tokio::sync::RwLock<()>,
 }
 
-impl<D: Disk> Hosted<D> {
-    pub(crate) fn new(replica: Arc<Replica<D>>, view: PartitionView, now: BootTime, gauges: &NodeGauges) -> Self {
+impl HostedReplica {
+    pub(crate) fn new(replica: Arc<Replica>, view: PartitionView, now: BootTime, gauges: &NodeGauges) -> Self {
         Self {
             replica,
             view,
@@ -355,21 +358,22 @@ impl NodeGauges {
     }
 }
 
-/// A node.
-pub struct Node<D: Disk, T: Transport> {
+/// The state of a node.
+#[doc(hidden)]
+pub struct Services {
     pub(crate) options: NodeOptions,
     /// Holds the address at startup. Send [`Node::current_info`] to others.
     pub(crate) info: NodeInfo,
     /// The latest address of the advertised host name; `None` if the node advertises an IP address.
     resolved_addr: Mutex<Option<SocketAddr>>,
-    pub(crate) env: ReplicaEnvironment<D, T>,
-    pub(crate) root: RwLock<Option<Arc<Replica<D>>>>,
+    pub(crate) env: ReplicaEnvironment,
+    pub(crate) root: RwLock<Option<Arc<Replica>>>,
     pub(crate) state: watch::Sender<Arc<RootState>>,
     /// The map version of `state`, which reads load without its lock.
     state_version: AtomicU64,
-    pub(crate) partitions: RwLock<BTreeMap<PartitionId, Arc<Hosted<D>>>>,
+    pub(crate) partitions: RwLock<BTreeMap<PartitionId, Arc<HostedReplica>>>,
     pub(crate) rounds: Rounds,
-    serving: Serving<D>,
+    serving: Serving,
     lulls: lulls::Lulls,
     /// Whether it is about to end, and wants to lead nothing. Held while it asks for something to lead.
     is_leaving: tokio::sync::Mutex<bool>,
@@ -412,19 +416,22 @@ pub struct Node<D: Disk, T: Transport> {
     pub gate: Gate,
     /// Counters and histograms.
     pub metrics: metrics::Metrics,
-    /// Where spans go, if anywhere.
-    pub spans: OnceLock<SpanSink>,
-    /// Other names for the zones, which clients ask for. Set them before the node serves.
-    pub zone_aliases: OnceLock<ZoneAliases>,
-    pub(crate) audit: Audit<D>,
+    pub(crate) audit: Audit,
     pub(crate) fatal: watch::Sender<Option<String>>,
     tasks: TaskGroup,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Opens the data directory, starts what it holds, and begins to find the others. The caller hands requests to
     /// [`Node::handle_frame`](requests) and watches [`Node::wait_fatal`].
-    pub async fn start(options: NodeOptions, world: World<D, T>) -> Result<Arc<Self>, NodeError> {
+    pub(crate) fn start(
+        options: NodeOptions,
+        world: World<BoxedDisk, BoxedTransport>,
+    ) -> BoxFuture<'static, Result<Arc<Self>, NodeError>> {
+        Self::open(options, world).boxed()
+    }
+
+    async fn open(options: NodeOptions, world: World<BoxedDisk, BoxedTransport>) -> Result<Arc<Self>, NodeError> {
         options.timing.check()?;
         let World { disk, transport, clock, entropy, bounds } = world;
         let mine =
@@ -535,8 +542,6 @@ impl<D: Disk, T: Transport> Node<D, T> {
             followers,
             gate,
             metrics: metrics::Metrics::default(),
-            spans: OnceLock::new(),
-            zone_aliases: OnceLock::new(),
             audit: Audit::default(),
             fatal: watch::Sender::new(None),
             tasks: TaskGroup::new(),
@@ -588,17 +593,17 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The budget for background work.
-    pub fn background(&self) -> &stoa_env::Background {
+    pub(crate) fn background(&self) -> &stoa_env::Background {
         &self.env.budget.background
     }
 
     /// Learns where a node is by what the configuration calls it.
-    pub fn learn_named(&self, node: NodeId, addr: SocketAddr) {
+    pub(crate) fn learn_named(&self, node: NodeId, addr: SocketAddr) {
         self.env.peers.learn_configured(node, addr);
     }
 
     /// Records what this node's advertised host name resolves to. The node registers again if the address has changed.
-    pub fn set_resolved_addr(&self, addr: SocketAddr) {
+    pub(crate) fn set_resolved_addr(&self, addr: SocketAddr) {
         *self.resolved_addr.lock().unwrap_or_else(|e| e.into_inner()) = Some(addr);
     }
 
@@ -607,28 +612,28 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// This node's identity, with the address that it advertises now.
-    pub fn current_info(&self) -> NodeInfo {
+    pub(crate) fn current_info(&self) -> NodeInfo {
         NodeInfo { addr: self.resolved_addr().unwrap_or(self.info.addr), ..self.info.clone() }
     }
 
     /// This node's identity, with the address that it had at startup.
-    pub fn info(&self) -> &NodeInfo {
+    pub(crate) fn info(&self) -> &NodeInfo {
         &self.info
     }
 
     /// The node's copy of the root group's state.
-    pub fn state(&self) -> Arc<RootState> {
+    pub(crate) fn state(&self) -> Arc<RootState> {
         self.state.borrow().clone()
     }
 
     /// Subscribes to changes of the cluster metadata.
-    pub fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<RootState>> {
         self.state.subscribe()
     }
 
     /// What this node bounds, and the most of each that it has held since it started; of replicas, of what they remember, and
     /// of nodes that it knows, the most that was there when this was asked.
-    pub fn bounds(&self) -> Vec<Bounded> {
+    pub(crate) fn bounds(&self) -> Vec<Bounded> {
         let all_hosted = self.all_hosted();
         self.gauges.replicas.note_len(all_hosted.len());
         for hosted in all_hosted {
@@ -642,45 +647,45 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The version of the map that this node has.
-    pub fn map_version(&self) -> MapVersion {
+    pub(crate) fn map_version(&self) -> MapVersion {
         MapVersion(self.state_version.load(Ordering::Acquire))
     }
 
     /// The root group's replica on this node, if it hosts one.
-    pub fn root_replica(&self) -> Option<Arc<Replica<D>>> {
+    pub(crate) fn root_replica(&self) -> Option<Arc<Replica>> {
         self.root.read().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
     /// Whether this node gets the root state by its own replica of the root group: one that works, is a member, and knows a
     /// leader. One that was replaced while it was down has none.
     pub(crate) fn has_root(&self) -> bool {
-        let works = |root: &Replica<D>| root.trouble().is_none() && root.is_member();
+        let works = |root: &Replica| root.trouble().is_none() && root.is_member();
         self.root_replica().is_some_and(|root| works(&root) && root.heard_leader().is_some())
     }
 
     /// This node's replica of a partition.
-    pub fn hosted(&self, partition: PartitionId) -> Option<Arc<Hosted<D>>> {
+    pub(crate) fn hosted(&self, partition: PartitionId) -> Option<Arc<HostedReplica>> {
         self.partitions.read().unwrap_or_else(|e| e.into_inner()).get(&partition).cloned()
     }
 
     /// All replicas of partitions on this node.
-    pub fn all_hosted(&self) -> Vec<Arc<Hosted<D>>> {
+    pub(crate) fn all_hosted(&self) -> Vec<Arc<HostedReplica>> {
         self.partitions.read().unwrap_or_else(|e| e.into_inner()).values().cloned().collect()
     }
 
     /// Those of them of which something holds, which must not ask the node for replicas.
-    pub(crate) fn hosted_where(&self, holds: impl Fn(&Hosted<D>) -> bool) -> Vec<Arc<Hosted<D>>> {
+    pub(crate) fn hosted_where(&self, holds: impl Fn(&HostedReplica) -> bool) -> Vec<Arc<HostedReplica>> {
         let all = self.partitions.read().unwrap_or_else(|e| e.into_inner());
         all.values().filter(|hosted| holds(hosted)).cloned().collect()
     }
 
     /// Those that lead, as far as they know.
-    pub(crate) fn all_leading(&self) -> Vec<Arc<Hosted<D>>> {
+    pub(crate) fn all_leading(&self) -> Vec<Arc<HostedReplica>> {
         self.hosted_where(|hosted| hosted.replica.leads())
     }
 
     /// Waits until the node cannot go on, and says why.
-    pub async fn wait_fatal(&self) -> String {
+    pub(crate) async fn wait_fatal(&self) -> String {
         let mut watch = self.fatal.subscribe();
         loop {
             if let Some(why) = watch.borrow_and_update().clone() {
@@ -693,7 +698,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Ends the node: replicas first, then the log.
-    pub async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         self.tasks.abort_all();
         for hosted in self.all_hosted() {
             hosted.replica.shutdown().await;
@@ -733,7 +738,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Ends the node when its log has ended: after that it could still lead, and would refuse every write for ever.
-async fn watch_log<D: Disk, T: Transport>(node: Weak<Node<D, T>>, wal: Wal) {
+async fn watch_log(node: Weak<Services>, wal: Wal) {
     let error = wal.ended().await;
     if let Some(node) = node.upgrade() {
         node.fail(error.to_string());
@@ -742,7 +747,7 @@ async fn watch_log<D: Disk, T: Transport>(node: Weak<Node<D, T>>, wal: Wal) {
 
 /// Whether the log's directory holds any part of a log; what else lies there promises nothing. A directory that cannot be
 /// looked into is not one without a log.
-async fn has_segments<D: Disk>(disk: &D, wal_dir: &Path) -> Result<bool, NodeError> {
+async fn has_segments(disk: &BoxedDisk, wal_dir: &Path) -> Result<bool, NodeError> {
     let names = match disk.list(wal_dir).await {
         Ok(names) => names,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),

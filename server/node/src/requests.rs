@@ -5,9 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use stoa_catalog::{Sight, Who};
+use stoa_env::trace::SpanSink;
 use stoa_env::trace::{Span, SpanKind};
-use stoa_env::{Bounds, Disk, Gauge, PeerIdentity, Taken, Transport};
+use stoa_env::{Bounds, Gauge, PeerIdentity, Taken};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::extension::{Extended, ExtensionMap};
@@ -24,6 +26,7 @@ use stoa_protocol::read::{ReadBody, ReadLevel};
 use stoa_protocol::repartition::NewestSessionsRequest;
 use stoa_protocol::row_block::Form;
 use stoa_protocol::tagged::Tagged;
+use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
 use stoa_raft::root::{RootCommand, RootState};
 use stoa_raft::{Epochs, NODE_BYTES_MAX, RaftAnswer, RaftCall, answer_bundle, open_envelope, open_message, seal};
@@ -35,7 +38,7 @@ use crate::metadata::older_clients::{
     ListsDefinitions, check_definitions, check_extensions, encode_group, encode_view,
 };
 use crate::metadata::propose::Attempt;
-use crate::{Node, federation};
+use crate::{Services, federation};
 
 /// Requests of clients that this node answers at once, over all connections. A read that waits for nothing takes some
 /// hundred microseconds, so that so many are there only if they wait: for other nodes, for a commit, for a device. Each
@@ -114,9 +117,25 @@ fn overloaded(what: &str) -> ErrorBody {
     ErrorBody { retry_after_ms: OVERLOADED_PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+/// The options that the process sets on a [`Node`](crate::Node) after it has started.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LateOptions<'a> {
+    pub spans: Option<&'a SpanSink>,
+    pub zone_aliases: Option<&'a ZoneAliases>,
+}
+
+impl Services {
     /// Answers one frame. Bytes that are no frame get no answer.
-    pub async fn handle_frame(self: &Arc<Self>, from: &PeerIdentity, request: Bytes) -> Bytes {
+    pub(crate) fn handle_frame<'a>(
+        self: &'a Arc<Self>,
+        late: LateOptions<'a>,
+        from: &'a PeerIdentity,
+        request: Bytes,
+    ) -> BoxFuture<'a, Bytes> {
+        Box::pin(self.respond(late, from, request))
+    }
+
+    async fn respond(self: &Arc<Self>, late: LateOptions<'_>, from: &PeerIdentity, request: Bytes) -> Bytes {
         let (header, body) = match decode_frame(&request) {
             Ok(parts) => parts,
             Err(FrameError::NotAFrame | FrameError::Damaged(_)) => return Bytes::new(),
@@ -129,9 +148,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
             }
         };
         if header.kind == Kind::Traced as u16 {
-            return Box::pin(self.answer_traced(from, header, body)).await;
+            return Box::pin(self.answer_traced(late, from, header, body)).await;
         }
-        self.answer_frame(from, &header, &body, self.answer(from, &header, body.clone()).await)
+        self.answer_frame(from, &header, &body, self.answer(late, from, &header, body.clone()).await)
     }
 
     /// The frame of an answer to the request of this header and body.
@@ -165,7 +184,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Waits until no request of a client is open, `limit` at the most.
-    pub async fn finish_requests(&self, limit: Duration) {
+    pub(crate) async fn finish_requests(&self, limit: Duration) {
         let until = self.now().plus(limit);
         while !self.requests.are_none() && self.now() < until {
             stoa_env::sleep(Duration::from_millis(OVERLOADED_PAUSE_MS.into())).await;
@@ -210,6 +229,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     pub(crate) async fn answer(
         self: &Arc<Self>,
+        late: LateOptions<'_>,
         from: &PeerIdentity,
         header: &FrameHeader,
         body: Bytes,
@@ -281,7 +301,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
                 Err(ErrorBody::new(ErrorCode::Forbidden, "traced requests cannot be nested"))
             }
             // Boxed: every write would have room for the largest of them.
-            Route::Control(kind) => Box::pin(self.answer_client(from, header, kind, body)).await,
+            Route::Control(kind) => Box::pin(self.answer_client(late, from, header, kind, body)).await,
         }
     }
 
@@ -446,6 +466,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     async fn answer_client(
         self: &Arc<Self>,
+        late: LateOptions<'_>,
         from: &PeerIdentity,
         header: &FrameHeader,
         kind: ControlKind,
@@ -485,7 +506,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             ControlKind::Ping => Ok(Vec::new()),
             ControlKind::Map => {
                 let (_, Empty) = asked!(Map);
-                self.answer_map(&state, &decode_control::<of::Map>(&body)?.1.fields)
+                self.answer_map(&state, late.zone_aliases, &decode_control::<of::Map>(&body)?.1.fields)
             }
             ControlKind::View => {
                 let (who, request) = asked!(View);

@@ -8,7 +8,6 @@ use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::root::RootState;
 use stoa_raft::{Members, Replica};
 
-use crate::disk::SimDisk;
 use crate::judges::can_stop::{Impairment, VoterSets};
 use crate::links::End;
 use crate::machine::Machine;
@@ -46,7 +45,7 @@ impl Truth {
     }
 }
 
-fn replica(machine: &Machine, group: PartitionId) -> Option<Arc<Replica<SimDisk>>> {
+fn replica(machine: &Machine, group: PartitionId) -> Option<Arc<Replica>> {
     let node = machine.node()?;
     if group == ROOT_PARTITION { node.root_replica() } else { Some(node.hosted(group)?.replica.clone()) }
 }

@@ -115,7 +115,7 @@ impl Machine for Tape {
     }
 }
 
-pub type Member = Arc<Replica<SimDisk>>;
+pub type Member = Arc<Replica>;
 
 #[derive(Default)]
 struct State {
@@ -250,7 +250,7 @@ pub fn bounds(after_max: u64, kept_max: u64) -> CutBounds {
 pub struct Process {
     pub disk: SimDisk,
     pub wal: Wal,
-    pub env: ReplicaEnvironment<SimDisk, Net>,
+    pub env: ReplicaEnvironment,
 }
 
 impl Process {
@@ -272,7 +272,7 @@ impl Process {
             vouched.add(NodeId(other));
         }
         let env = ReplicaEnvironment {
-            disk: disk.clone(),
+            disk: stoa_env::BoxedDisk::new(disk.clone()),
             snapshot_dir: PathBuf::from("snapshots"),
             wal: wal.clone(),
             peers,

@@ -22,7 +22,7 @@ use crate::wal::frame::{self, Item, Kind};
 use crate::wal::options::SEGMENT_FILE_BYTES_MAX;
 use crate::wal::segment::segment_name;
 
-impl<D: Disk> Writer<D> {
+impl Writer {
     /// Whether it is time to make old segments go: half of the maximum is reached, or the device is full.
     fn is_pressed(&self) -> bool {
         self.live_bytes() > self.options.max_live_bytes / 2 || self.lacks_reserve()

@@ -1,19 +1,19 @@
 //! Clients without a certificate: every request needs a valid API key or token.
 
 use bytes::Bytes;
-use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_env::PeerIdentity;
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::message::{Caller, KIND_ERROR, Kind};
 use stoa_protocol::traffic::TraceHead;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, Reader, Wire};
 
-use crate::Node;
+use crate::Services;
 
 /// The name in audit records, if the client has no valid API key or token either.
 pub(crate) const AUDIT_NAME: &str = "a client without a certificate";
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Authenticates a new connection. The error is a response that has neither the cluster's ID nor its map version.
     pub(crate) fn authenticate_connection(&self, request: &Bytes) -> Result<(), Bytes> {
         let (header, body) = decode_frame(request).map_err(|_| Bytes::new())?;

@@ -21,7 +21,7 @@ use std::time::Duration;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use stoa_catalog::{Catalog, Who};
-use stoa_env::{Disk, DiskFile, Transport};
+use stoa_env::{BoxedDisk, BoxedFile, Disk, DiskFile};
 use stoa_protocol::about::{About, DefinitionId};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
 use stoa_protocol::catalog::Definition;
@@ -30,7 +30,7 @@ use stoa_protocol::history::HistorySetting;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::Node;
+use crate::Services;
 use crate::auth::gate::Admitted;
 use stoa_catalog::{write_definition, write_extensions};
 
@@ -87,17 +87,17 @@ impl Part {
 }
 
 /// The end of a chain.
-struct Trail<D: Disk> {
+struct Trail {
     dir: PathBuf,
     parts: VecDeque<Part>,
-    file: Option<D::File>,
+    file: Option<BoxedFile>,
     next: u64,
     last: String,
 }
 
 /// The records of a node.
-pub(crate) struct Audit<D: Disk> {
-    trails: [tokio::sync::Mutex<Option<Trail<D>>>; CHAINS.len()],
+pub(crate) struct Audit {
+    trails: [tokio::sync::Mutex<Option<Trail>>; CHAINS.len()],
     /// Also guards the files of the copies.
     copying: tokio::sync::Mutex<copies::Progress>,
     waiting: Mutex<Vec<Value>>,
@@ -105,7 +105,7 @@ pub(crate) struct Audit<D: Disk> {
     refusals: AtomicU64,
 }
 
-impl<D: Disk> Default for Audit<D> {
+impl Default for Audit {
     fn default() -> Self {
         let zero = AtomicU64::default;
         Self {
@@ -118,9 +118,9 @@ impl<D: Disk> Default for Audit<D> {
     }
 }
 
-impl<D: Disk> Trail<D> {
+impl Trail {
     /// Finds the end of a chain. A line that was half written when the node ended is no record, and a file without one is none.
-    async fn open(disk: &D, dir: &Path) -> std::io::Result<Self> {
+    async fn open(disk: &BoxedDisk, dir: &Path) -> std::io::Result<Self> {
         disk.create_dir(dir).await?;
         let names = disk.list(dir).await?;
         let inside = |name: PathBuf| if name.starts_with(dir) { name } else { dir.join(name) };
@@ -145,7 +145,13 @@ impl<D: Disk> Trail<D> {
         Ok(Self { dir: dir.to_owned(), parts: parts.into(), file: None, next, last })
     }
 
-    async fn put(&mut self, disk: &D, options: AuditOptions, now_us: i64, mut record: Value) -> std::io::Result<()> {
+    async fn put(
+        &mut self,
+        disk: &BoxedDisk,
+        options: AuditOptions,
+        now_us: i64,
+        mut record: Value,
+    ) -> std::io::Result<()> {
         record["number"] = self.next.into();
         record["prev"] = self.last.clone().into();
         let (line, hash) = seal(&record.to_string());
@@ -181,7 +187,7 @@ impl<D: Disk> Trail<D> {
     }
 
     /// Removes what is too old or too much, the oldest first.
-    async fn clear(&mut self, disk: &D, options: AuditOptions, now: i64) -> std::io::Result<()> {
+    async fn clear(&mut self, disk: &BoxedDisk, options: AuditOptions, now: i64) -> std::io::Result<()> {
         loop {
             let bytes: u64 = self.parts.iter().map(|part| part.bytes).sum();
             let ends = self.parts.get(1).map_or(i64::MAX, |next| next.begun);
@@ -212,7 +218,7 @@ pub fn check_line(line: &str) -> Option<(Value, String, bool)> {
     Some((serde_json::from_str(&record).ok()?, hash.to_owned(), is_right))
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     fn record(&self, who: &dyn std::fmt::Display, what: &str, more: Value) -> Value {
         let mut record = json!({
             "node": self.info.id.0, "time": timestamp(self.env.context.clock.wall().0), "who": who.to_string(), "what": what,
@@ -246,7 +252,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Writes down what a request was refused, soon.
-    pub fn audit_refusal(&self, who: &str, what: &str, why: &str) {
+    pub(crate) fn audit_refusal(&self, who: &str, what: &str, why: &str) {
         // The second, and how many there were in it.
         let now = Duration::from_nanos(self.now().0).as_secs();
         let before = self.audit.refusals.load(Ordering::Relaxed);
@@ -406,7 +412,7 @@ fn cut(mut text: String) -> String {
 }
 
 /// Writes down what waits.
-pub(crate) async fn write<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn write(node: Weak<Services>) {
     loop {
         stoa_env::sleep(WRITE_EVERY).await;
         let Some(strong) = node.upgrade() else { return };
@@ -422,9 +428,9 @@ mod tests {
 
     use super::*;
 
-    async fn lines(disk: &RealDisk) -> Vec<String> {
+    async fn lines(disk: &BoxedDisk) -> Vec<String> {
         let mut out = Vec::new();
-        let trail: Trail<RealDisk> = Trail::open(disk, Path::new("audit")).await.unwrap();
+        let trail: Trail = Trail::open(disk, Path::new("audit")).await.unwrap();
         for part in &trail.parts {
             let bytes = disk.read(&part.path, 1 << 30).await.unwrap();
             out.extend(String::from_utf8_lossy(&bytes).lines().map(ToOwned::to_owned));
@@ -438,8 +444,8 @@ mod tests {
         let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: FILE_BYTES_MAX };
         for steps in 0.. {
             let dir = tempfile::tempdir().unwrap();
-            let disk = RealDisk::new(dir.path()).unwrap();
-            let mut trail: Trail<RealDisk> = Trail::open(&disk, Path::new("audit")).await.unwrap();
+            let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
+            let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
             let (mut put, mut waits) = (Box::pin(trail.put(&disk, options, 0, json!({}))), 0..steps);
             let step = std::future::poll_fn(|context| match put.as_mut().poll(context) {
                 Poll::Pending if waits.next().is_some() => Poll::Pending,
@@ -457,10 +463,10 @@ mod tests {
     #[tokio::test]
     async fn the_chain_goes_on_after_a_start_shows_what_was_changed_and_stays_in_its_bounds() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = RealDisk::new(dir.path()).unwrap();
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         let options = AuditOptions { keep: Duration::from_secs(1_000), bytes_max: 3 * FILE_BYTES_MAX };
         for start in 0..3 {
-            let mut trail: Trail<RealDisk> = Trail::open(&disk, Path::new("audit")).await.unwrap();
+            let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
             assert_eq!(trail.next, 1 + start * 4);
             for at in 0..4 {
                 trail.put(&disk, options, at, json!({"who": format!("anna {at}")})).await.unwrap();
@@ -482,7 +488,7 @@ mod tests {
         assert_eq!(whole.len(), 12);
         assert!(!check_line(&whole[3].replace("anna", "bert")).unwrap().2);
 
-        let mut trail: Trail<RealDisk> = Trail::open(&disk, Path::new("audit")).await.unwrap();
+        let mut trail: Trail = Trail::open(&disk, Path::new("audit")).await.unwrap();
         let long = "x".repeat(1 << 20);
         for at in 0..30 {
             trail.put(&disk, options, at * 1_000_000, json!({"who": long})).await.unwrap();

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::access::OpenAnswer;
 use stoa_raft::root::RootState;
 
-use crate::Node;
+use crate::Services;
 
 /// Projects that are named when somebody asks which are open.
 const OPEN_NAMED_MAX: usize = 20;
@@ -21,7 +21,7 @@ pub(crate) struct Rights {
     heard: AtomicU64,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Notes that a node of the root group has answered.
     pub(crate) fn note_heard(&self) {
         self.rights.heard.store(self.now().0, Ordering::Relaxed);

@@ -2,7 +2,6 @@
 
 use serde_json::json;
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::backup::{BackupCommand, CatalogExport, ExportRequest};
 use stoa_protocol::extension::options::OfflineOnly;
@@ -10,7 +9,7 @@ use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::RootCommand;
 
-use crate::Node;
+use crate::Services;
 use crate::metadata::propose::Attempt;
 use crate::write::writes::check_json_defaults;
 
@@ -18,7 +17,7 @@ use crate::write::writes::check_json_defaults;
 const PAGE_BYTES: usize = 256 << 10;
 const PAGE_DEFINITIONS: u32 = 256;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn export_catalog(
         &self,
         (who, request): (Who, ExportRequest),

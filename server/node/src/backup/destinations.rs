@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::{ErrorBody, Wire};
 use stoa_raft::root::RootCommand;
 
-use crate::Node;
+use crate::Services;
 use crate::metadata::propose::Attempt;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn backup_destinations(
         &self,
         (who, scope): (Who, Option<ErasureScope>),

@@ -11,11 +11,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::ErrorBody;
 
 pub(crate) use self::older_clients::OlderLeases;
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 
 /// A backup sends thousands of requests. One audit record covers those of a caller and project for this long.
@@ -25,7 +25,7 @@ const RECORD_COVERS: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct BulkAudit(Mutex<BTreeMap<[String; 3], BootTime>>);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Records access to a project's rows before it happens, whatever the project's `audit_reads` says.
     pub(crate) async fn audit_bulk(&self, who: &Who, what: &str, project: &str) -> Result<(), ErrorBody> {
         let (key, now) = ([who.to_string(), what.to_owned(), project.to_owned()], self.now());

@@ -8,19 +8,19 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::ErrorBody;
 use stoa_protocol::backup::RestoreCatalog;
 use stoa_protocol::generation::{HOLD_US, Hold};
 
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 
 /// The lease of each operator with a client of version 15: its end, and whether it covers feature groups.
 #[derive(Default)]
 pub(crate) struct OlderLeases(Mutex<BTreeMap<String, (BootTime, bool)>>);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) fn note_older_lease(&self, (who, hold): &(Who, Hold), client_version: Option<u32>) {
         if client_version.is_some() || self.state().catalog.may_operate(who).is_err() {
             return;

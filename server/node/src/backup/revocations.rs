@@ -3,19 +3,18 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, Wire};
 use stoa_raft::root::RootCommand;
 
-use crate::Node;
+use crate::Services;
 use crate::metadata::propose::Attempt;
 
 /// Changes that one audit record lists.
 const AUDITED_MAX: usize = 200;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn list_revocations(
         &self,
         (who, (project, after)): (Who, (Option<String>, Option<Rule>)),

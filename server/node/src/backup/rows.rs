@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::backup::RestoreRows;
 use stoa_protocol::generation::RestoreCounts;
@@ -16,7 +15,7 @@ use stoa_protocol::versions::{BACKUP_VERSION, LOADS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire, text};
 use stoa_store::Command;
 
-use crate::Node;
+use crate::Services;
 use crate::changes::known_group;
 use crate::erasure::filter::Filter;
 use crate::federation::mirror_epoch;
@@ -25,7 +24,7 @@ use crate::replicas::upkeep::teach;
 use crate::write::memory_quota::count_unknown;
 use crate::write::rates::Traffic;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn restore_rows(
         &self,
         (project, who, request): (String, Who, RestoreRows),

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use stoa_catalog::Who;
 use stoa_cluster::history_starts::LogMarks;
-use stoa_env::{BootTime, Bounds, Disk, Gauge, Taken, Transport, planted};
+use stoa_env::{BootTime, Bounds, Gauge, Taken, planted};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::change_stream::{Follower, FollowersAnswer, HOLD_BYTES_MAX, RegisterRequest, ReleaseRequest};
 use stoa_protocol::codec::{Wire, check_name};
@@ -22,7 +22,7 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use crate::changes::{followed, known_group};
 use crate::metadata::propose::Attempt;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// Requests for changes at once. Most of them wait, and must not take the places of reads and writes.
 const REQUESTS_MAX: u64 = 1_024;
@@ -44,7 +44,7 @@ pub(crate) struct Followers {
 }
 
 /// Replicas, each with the index after which its log is held.
-pub(super) type Holds<D> = BTreeMap<PartitionId, (Arc<Hosted<D>>, LogIndex)>;
+pub(super) type Holds = BTreeMap<PartitionId, (Arc<HostedReplica>, LogIndex)>;
 
 impl Followers {
     pub(crate) fn new(bounds: &Bounds, state: &RootState, log_bytes: u64) -> Self {
@@ -77,7 +77,7 @@ impl Followers {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Has the root group register a follower or remove it.
     pub(crate) async fn register(
         &self,
@@ -139,7 +139,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Tells replicas what to leave of their logs, before these are cut.
-    pub(crate) fn hold_logs(&self, hosted: &[Arc<Hosted<D>>]) {
+    pub(crate) fn hold_logs(&self, hosted: &[Arc<HostedReplica>]) {
         let state = self.state();
         let are_any = !state.followers.is_empty() && !planted!(HoldNothing);
         if !self.followers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
@@ -165,7 +165,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Whether a partition that has left is kept for somebody who needs its log from before an index on. It keeps all its rows too, so it goes
     /// when room runs out.
-    pub(crate) fn is_followed(&self, state: &RootState, hosted: &Hosted<D>, until: LogIndex) -> bool {
+    pub(crate) fn is_followed(&self, state: &RootState, hosted: &HostedReplica, until: LogIndex) -> bool {
         let (partition, marks) = (hosted.replica.partition(), state.log_marks());
         let needs =
             |follower| self.holds_of(state, &marks, follower).get(&partition).is_some_and(|(_, after)| *after < until);
@@ -183,7 +183,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         positions
     }
 
-    fn holds_of(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds<D> {
+    fn holds_of(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds {
         let (newest, log_bytes) = self.followers.at_start;
         let has_released = self.followers.released().contains_key(&follower.id);
         let forgotten = if !has_released && Some(follower.id) <= newest { log_bytes } else { 0 };
@@ -193,7 +193,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The entries that a follower may still ask for, regardless of any limit.
-    pub(super) fn unreleased(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds<D> {
+    pub(super) fn unreleased(&self, state: &RootState, marks: &LogMarks, follower: &Follower) -> Holds {
         let released = self.followers.released().get(&follower.id).cloned();
         let from_start = || {
             let mut start = start_of(state, follower.group)?;
@@ -259,11 +259,11 @@ pub(super) fn is_archiver(state: &RootState, follower: &Follower) -> bool {
     follower.name == HISTORY_CONSUMER && state.catalog.history(follower.group).is_some()
 }
 
-pub(super) fn held_bytes<D: Disk>(holds: &Holds<D>) -> u64 {
+pub(super) fn held_bytes(holds: &Holds) -> u64 {
     holds.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).sum()
 }
 
-fn merge<D: Disk>(holds: &mut Holds<D>, more: Holds<D>) {
+fn merge(holds: &mut Holds, more: Holds) {
     for (partition, (hosted, after)) in more {
         holds.entry(partition).and_modify(|(_, held)| *held = after.min(*held)).or_insert((hosted, after));
     }
@@ -271,7 +271,7 @@ fn merge<D: Disk>(holds: &mut Holds<D>, more: Holds<D>) {
 
 /// Lets the oldest entries of the longest logs go, until all together are within so many bytes. The entries of
 /// `preferred`, which are among them, stay; the others share what is left.
-fn shorten<D: Disk>(holds: &mut Holds<D>, bytes_max: u64, preferred: &Holds<D>) {
+fn shorten(holds: &mut Holds, bytes_max: u64, preferred: &Holds) {
     let kept =
         |partition| preferred.get(&partition).map_or(0, |(hosted, after)| hosted.replica.log_bytes_after(*after));
     let lengths =

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_cluster::history_starts::AppliedIndexes;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::FullName;
 use stoa_protocol::backlog::{Backlog, BacklogAnswer};
 use stoa_protocol::catalog::Definition;
@@ -19,7 +18,7 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::followed;
 use super::followers::{held_bytes, is_archiver};
-use crate::Node;
+use crate::Services;
 use crate::metadata::propose::Attempt;
 
 /// How long a definition waits for a node to report its indexes. One replica of each partition is enough.
@@ -28,7 +27,7 @@ const PROBE_LIMIT: Duration = Duration::from_millis(500);
 /// node that can retain nothing must not stop loads.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Commits a [mark](stoa_cluster::history_starts) if `command` would enable the history of a feature group.
     pub(crate) async fn mark_logs_before(&self, command: &RootCommand, limit: Duration) -> Result<(), ErrorBody> {
         let definitions: Vec<&Definition> = match command.split().0 {

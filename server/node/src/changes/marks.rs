@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::aggregate::{Layout, State};
 use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMark, StreamMarks};
 use stoa_protocol::{ErrorBody, ErrorCode};
@@ -11,9 +10,9 @@ use stoa_raft::PartitionMachine;
 use stoa_store::Scanned;
 
 use super::known_group;
-use crate::Node;
+use crate::Services;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn stream_marks(
         &self,
         (who, ((partition, id), after)): (Who, MarksRequest),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_env::PeerIdentity;
 use stoa_protocol::change_stream::{CHANGES_WAIT_MS_MAX, ChangesAnswer, ChangesRequest, PartitionChanges, Stretch};
 use stoa_protocol::codec::{Wire, put_list};
 use stoa_protocol::frame::FramedBody;
@@ -23,14 +23,14 @@ use stoa_raft::{Replica, Scan};
 use crate::federation::streamed;
 use crate::generations::discarded;
 use crate::metadata::dropped::dropped;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// Between an entry and the look at it: a busy log is looked at for many entries at once, and not for each.
 const GATHER: Duration = Duration::from_millis(5);
 /// A replica that has nothing to tell, and may lack what was written so long ago, sends the asker to another one.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Answers as soon as there is something to tell, or the request has waited for as long as it wants.
     pub(crate) async fn answer_changes(
         &self,
@@ -107,7 +107,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Whether a replica keeps up with its group.
-    fn is_fresh(&self, hosted: &Hosted<D>) -> bool {
+    fn is_fresh(&self, hosted: &HostedReplica) -> bool {
         let (now, replica) = (self.now(), &hosted.replica);
         let is_recent = |at| now.since(at) <= AGE_MAX;
         let reader = hosted.view.reader();

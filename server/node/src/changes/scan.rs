@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_env::PeerIdentity;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::message::decode_request;
 use stoa_protocol::scan::{
@@ -18,11 +18,11 @@ use stoa_raft::root::RootState;
 use stoa_store::{Scanned, scan_order};
 
 use super::known_group;
-use crate::Node;
+use crate::Services;
 use crate::federation::{backed_up, redact, streamed};
 use crate::generations::{check_complete, check_scan};
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// An index that covers every acknowledged write to the partition's keys.
     pub(crate) async fn commit_index(&self, partition: PartitionId, limit: Duration) -> Result<LogIndex, ErrorBody> {
         let hosted = self.hosted_leader(partition)?;

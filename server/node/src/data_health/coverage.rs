@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounterVec, Opts, Registry};
 use stoa_catalog::Catalog;
-use stoa_env::{Disk, Sharded, Transport};
+use stoa_env::Sharded;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::codec::{Reader, get_list, put_list};
 use stoa_protocol::data_health::{Coverage, NodeFindings, Problem, RowCounts, kind};
@@ -16,7 +16,7 @@ use stoa_protocol::traffic::INTERVAL_US;
 use super::baseline::{Baseline, threshold};
 use super::findings::Findings;
 use super::percent;
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 use crate::telemetry::metrics::{OTHER, register};
 
@@ -173,9 +173,9 @@ impl CoverageTable {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Ends an interval of reads. Returns the encoded baselines if they should be saved.
-    pub fn turn_coverage(&self) -> Option<Vec<u8>> {
+    pub(crate) fn turn_coverage(&self) -> Option<Vec<u8>> {
         let table = &mut *lock(&self.data_health.coverage.0);
         table.remove_dropped(&self.state().catalog);
         let verdict = |baseline: Baseline| (baseline.usual().is_some(), baseline.has_risen());
@@ -196,7 +196,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Continues with saved baselines. Returns `None` if they are damaged.
-    pub fn restore_coverage(&self, saved: &[u8]) -> Option<()> {
+    pub(crate) fn restore_coverage(&self, saved: &[u8]) -> Option<()> {
         let (bytes, _) =
             saved.split_last_chunk().filter(|(bytes, sum)| crc32fast::hash(bytes).to_le_bytes() == **sum)?;
         let baselines: Vec<(Pair, Baseline)> = get_list(&mut Reader::new(bytes), "baselines").ok()?;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::data_health::{Problem, kind};
 use stoa_protocol::drift::DriftInterval;
@@ -13,7 +13,7 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_raft::root::{RootMachine, RootState};
 
 use super::findings::Findings;
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 
 /// How soon a new training set, or a new metadata leader, leads to a comparison.
@@ -36,9 +36,9 @@ pub(super) struct Comparison {
     unknown: Option<String>,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The training sets, without profiles, whose views are due for a comparison, and when to ask again.
-    pub async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
+    pub(crate) async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
         // Older nodes would audit the samples, and list this node as a reader.
         let is_supported = self.state().cluster_version >= QUALITY_VERSION;
         let state = match self.root_replica().filter(|root| is_supported && root.leads()) {
@@ -60,7 +60,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Stores the problems that a comparison found and what it could not judge, or why it failed.
-    pub fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
+    pub(crate) fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
         let (mut all, has_failed) = (lock(&self.data_health.drift), outcome.is_err());
         // A failure must not resolve an alert.
         let (problems, unknown) = outcome.map(|(found, unknown)| (Some(found), unknown)).unwrap_or_else(|why| {

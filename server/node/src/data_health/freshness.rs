@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use stoa_catalog::Catalog;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::Subject;
 use stoa_protocol::data_health::{Freshness, Problem, kind};
 use stoa_protocol::freshness::{FeatureFreshness, FreshnessShare, GroupProbe, TimeSample};
@@ -14,7 +13,7 @@ use stoa_raft::root::RootState;
 
 use super::findings::Findings;
 use super::{duration, name_of, pace, percent, subject_of};
-use crate::Node;
+use crate::Services;
 
 /// Low enough for incremental jobs, and too high for a few manual corrections.
 const SHARE_DEFAULT: f64 = 0.01;
@@ -28,7 +27,7 @@ const PAGE_GROUPS: usize = 64;
 /// A target, and the position of its feature.
 type Target = (Option<u16>, Freshness);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(super) async fn evaluate_rows(
         &self,
         state: &RootState,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::checks::CheckResult;
 use stoa_protocol::data_health::{NodeFindings, Problem, kind};
@@ -10,7 +9,7 @@ use stoa_protocol::memory_quota::ProjectMemory;
 use stoa_raft::root::RootState;
 
 use super::findings::Findings;
-use crate::Node;
+use crate::Services;
 
 /// The share of a memory quota from which it counts as nearly full.
 const NEAR_SHARE: f64 = 0.8;
@@ -18,7 +17,7 @@ const NEAR_SHARE: f64 = 0.8;
 const WRITES_REMEDY: &str = "Correct the data or the check, and resend the rows unless you already have. \
                              This problem clears 15 minutes after the last failing write.";
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) fn local_findings(&self, subject: Option<&Subject>) -> NodeFindings {
         let mut findings = NodeFindings::default();
         findings.problems.extend(self.project_memory().iter().filter_map(of_memory));

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use prometheus::proto::MetricFamily;
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::data_health::{DataHealth, NodeFindings};
@@ -26,7 +26,7 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroup, NodeId};
 use stoa_raft::root::RootState;
 
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 use findings::Findings;
 use scope::Scope;
@@ -56,9 +56,9 @@ pub(crate) struct Monitor {
     last: Mutex<Option<(Arc<Findings>, BootTime)>>,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The data health metrics if this node leads the metadata group, and none otherwise.
-    pub async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
+    pub(crate) async fn gather_data_health(self: Arc<Self>) -> Vec<MetricFamily> {
         // Before that version, other nodes cannot be asked, and the remedies of the alerts are refused.
         if !self.root_replica().is_some_and(|root| root.leads()) || self.state().cluster_version < QUALITY_VERSION {
             return Vec::new();

@@ -1,6 +1,5 @@
 //! The problems that the metadata leader knows of by itself.
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::about::Subject;
 use stoa_protocol::checks::CheckOutcome;
@@ -14,7 +13,7 @@ use stoa_raft::root::RootState;
 use super::findings::Findings;
 use super::local::of_check;
 use super::{duration, subject_of};
-use crate::Node;
+use crate::Services;
 
 /// A failed load is reported until the next one ends, or for this long: a weekend.
 const FAILED_LOAD_US_MAX: i64 = 3 * 86_400_000_000;
@@ -23,7 +22,7 @@ const ERASURES_MAX: usize = 100;
 /// The threshold of the alert `StoaMirrorLagging`.
 const MIRROR_LAG_US_MAX: i64 = 30_000_000;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(super) async fn evaluate_pipelines(
         &self,
         state: &RootState,

@@ -5,20 +5,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::NodeId;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::freshness::{GroupProbe, GroupTimes, TimesAnswer, TimesRequest};
 use stoa_protocol::map::PartitionSet;
 
-use crate::Node;
+use crate::Services;
 
 /// How long a node has for one request.
 const SAMPLE_LIMIT: Duration = Duration::from_secs(5);
 /// The rows that are sampled before other tasks get a turn.
 const STEP_ROWS: u32 = 1_024;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Runs the probes, or returns `None` if no replica of some partition can. Nodes that fail leave `responsive`.
     pub(super) async fn sample_set(
         &self,

@@ -7,7 +7,6 @@ mod records;
 use std::collections::BTreeSet;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::erasure::{
     CHANGE_KEYS_MAX, ErasureChange, ErasurePlan, ErasurePlanRequest, ErasureScope, ListPage, ListPageRequest,
     ListSummary, ListsAnswer,
@@ -16,13 +15,13 @@ use stoa_protocol::limits::{EVENT_FUTURE_US_MAX, KEY_COLUMNS_MAX};
 use stoa_protocol::{Entity, ErrorBody, ErrorCode, text};
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::Node;
+use crate::Services;
 use crate::metadata::propose::Attempt;
 
 /// The most entities that a scope can exclude.
 const EXCLUDED_MAX: usize = 256;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Adds to an erasure list. The audit record has neither keys nor hashes.
     pub(crate) async fn erase(
         &self,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_catalog::{ErasureList, Who};
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::erasure::{
     ALL_ERASURES, ERASURE_SEQUENCE, KeyHash, KeyHasher, PURGE_KEYS_MAX, PurgeRequest, PurgeRows, Purged,
 };
@@ -18,7 +18,7 @@ use stoa_store::{Command, Fate};
 
 use super::filter::has_erased_values;
 use crate::changes::known_group;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// A request stops scanning after this long, or once it has found this many rows.
 const SCAN_LIMIT: Duration = Duration::from_millis(500);
@@ -40,7 +40,7 @@ struct Found {
     is_row: bool,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn purge(
         &self,
         (who, request): (Who, PurgeRequest),
@@ -97,7 +97,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     async fn delete_found(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         group: FeatureGroupId,
         found: &[Found],
         end: BootTime,
@@ -119,7 +119,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Scans from an index position on, one page between two commands. Also returns where to continue.
     async fn find(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         group: FeatureGroupId,
         first: u64,
         examiner: Arc<Examiner>,
@@ -148,7 +148,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Returns once every write that passed the filter before this node had the erasure has been applied, or never
     /// will be.
-    pub(crate) async fn settle_writes(&self, hosted: &Hosted<D>, end: BootTime) -> Result<(), ErrorBody> {
+    pub(crate) async fn settle_writes(&self, hosted: &HostedReplica, end: BootTime) -> Result<(), ErrorBody> {
         self.await_filtered_writes(hosted, end).await?;
         let stamp = self.first_stamp(hosted, end.since(self.now())).await;
         self.commit(hosted, Command::Stamp { stamp_us: stamp.us }, end).await?;
@@ -159,20 +159,25 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Such writes are with Raft once they have released the lock, and so before the next entry.
-    pub(crate) async fn await_filtered_writes(&self, hosted: &Hosted<D>, end: BootTime) -> Result<(), ErrorBody> {
+    pub(crate) async fn await_filtered_writes(&self, hosted: &HostedReplica, end: BootTime) -> Result<(), ErrorBody> {
         let busy = |_| ErrorBody::new(ErrorCode::NotReady, "earlier writes to the partition have not finished");
         drop(stoa_env::timeout(end.since(self.now()) / 2, hosted.filtered_writes.write()).await.map_err(busy)?);
         Ok(())
     }
 
-    pub(crate) async fn commit(&self, hosted: &Hosted<D>, command: Command, end: BootTime) -> Result<(), ErrorBody> {
+    pub(crate) async fn commit(
+        &self,
+        hosted: &HostedReplica,
+        command: Command,
+        end: BootTime,
+    ) -> Result<(), ErrorBody> {
         let outcome = hosted.replica.propose(command.encode(), end.since(self.now())).await?.outcome;
         outcome.transpose().map(drop)
     }
 }
 
-fn look_up<D: Disk>(
-    hosted: &Hosted<D>,
+fn look_up(
+    hosted: &HostedReplica,
     group: FeatureGroupId,
     keys: &KeyBlock,
     examiner: &Examiner,

@@ -8,7 +8,6 @@ use serde_json::json;
 use stoa_catalog::{ErasureRecord, KnownTable, Who};
 use stoa_cluster::erasures::{ErasureCommand, ErasureView};
 use stoa_cluster::records::RecordChange;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::access::Role;
 use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::erasure_status::{
@@ -22,15 +21,15 @@ use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 use stoa_raft::root::{RootMachine, RootState};
 
 use crate::metadata::propose::Attempt;
-use crate::{NODE_CALL_LIMIT, Node};
+use crate::{NODE_CALL_LIMIT, Services};
 
 /// The size of an update. It has room for the names of several hundred entities.
 const UPDATE_BYTES_MAX: usize = 32 << 10;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the
     /// cluster time, if others are pending.
-    pub async fn pending_erasures(&self) -> Option<(RootState, i64)> {
+    pub(crate) async fn pending_erasures(&self) -> Option<(RootState, i64)> {
         let root = self.root_replica().filter(|root| root.leads())?;
         let state = root.ask_machine(|machine: &RootMachine| machine.state().clone()).await.ok()?;
         let state = self.settle_erasures(state, NODE_CALL_LIMIT).await.ok()?;

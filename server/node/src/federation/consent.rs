@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use stoa_catalog::Catalog;
 use stoa_cluster::member_checks::MemberCheck;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::failover::Takeover;
 use stoa_protocol::federation_status::DISCONNECTED_AFTER_US;
 use stoa_protocol::versions::LOADS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 use crate::metadata::propose::Attempt;
 
@@ -20,7 +19,7 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 /// A member reports a takeover after its first synchronization. The others allow for reports that fail.
 const REPORT_ROUNDS_MAX: u32 = 5;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Counts a member's synchronizations since it was last cut off. Call it before its report is stored.
     pub(super) fn count_round(&self, member: &str) {
         let heard = lock(&self.federated.members).get(member).map(|(at, _)| *at);

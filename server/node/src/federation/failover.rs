@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use serde_json::json;
 use stoa_catalog::{Catalog, Who};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::FullName;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::failover::{FailoverCommand, GroupCopy, ProjectCopy, Takeover};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 use stoa_raft::root::RootCommand;
 
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 use crate::metadata::propose::Attempt;
 
@@ -35,7 +34,7 @@ pub(crate) fn backed_up<'c>(catalog: &Catalog, group: &'c FeatureGroup) -> Resul
     Ok(group)
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn failover(
         &self,
         (who, command): (Who, FailoverCommand),

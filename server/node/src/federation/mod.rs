@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use stoa_catalog::{Catalog, Who};
 use stoa_cluster::federation::AgentReport;
 use stoa_cluster::records::RecordChange;
+use stoa_env::BootTime;
 use stoa_env::transport::share_authority;
-use stoa_env::{BootTime, Disk, Transport};
 use stoa_protocol::extension::Extended;
 use stoa_protocol::federation::{ClusterInfo, Contact, FederationCommand, MemberReport, ProgressRequest, Step};
 use stoa_protocol::operations::ControlKind;
@@ -26,7 +26,7 @@ use stoa_raft::root::RootCommand;
 pub(crate) use self::failover::backed_up;
 pub(crate) use self::rows::{mirror_epoch, redact, streamed};
 pub(crate) use self::stopped::STOPPED_MIRRORS;
-use crate::Node;
+use crate::Services;
 use crate::metadata::propose::Attempt;
 
 /// Steps that one audit record lists.
@@ -73,14 +73,14 @@ fn shown_to(catalog: &Catalog, who: &Who, cluster: &ClusterInfo) -> ClusterInfo 
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Where the federation agent reports to this node.
-    pub fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
+    pub(crate) fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
         self.federated.agent.clone()
     }
 
     /// Whether this node should run the federation agent.
-    pub fn runs_agent(&self) -> bool {
+    pub(crate) fn runs_agent(&self) -> bool {
         let acked = self.root_replica().filter(|root| root.leads()).and_then(|root| root.quorum_acked());
         acked.is_some_and(|at| self.now().since(at) < LEADER_SILENCE_MAX)
     }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::aggregate::{Layout, State};
 use stoa_protocol::federation::FenceRequest;
 use stoa_protocol::message::Caller;
@@ -14,7 +14,7 @@ use stoa_raft::root::RootState;
 
 use crate::changes::{followed, known_group};
 use crate::generations::{check_scan, logged_schema, replaced};
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// The writer of a mirror is a node that sends its epoch in place of a project.
 pub(crate) fn mirror_epoch(who: &Who, project: &str) -> Option<u64> {
@@ -80,12 +80,12 @@ pub(crate) fn redact(rows: StoredRows, group: &FeatureGroup) -> Result<StoredRow
     StoredRows::new(rows.layout().clone(), out.into())
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Checks that a feature group accepts rows in this cluster, and returns the schema version that was checked.
     /// A fence raises that version, so a catalog that is behind the partition's log is not trusted.
     pub(crate) async fn check_writable(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         id: FeatureGroupId,
         epoch: Option<u64>,
         end: BootTime,
@@ -98,7 +98,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Withholds the acknowledgement of an applied write that may have come after a fence in the log.
     pub(crate) async fn confirm_write(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         (id, checked): (FeatureGroupId, u32),
         epoch: Option<u64>,
         end: BootTime,

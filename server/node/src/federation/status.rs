@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_cluster::federation::AgentReport;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::federation_status::{FederationStatus, MemberStatus, MirrorState, MirrorStatus};
 use stoa_protocol::{ErrorBody, FeatureGroup, Wire};
 use stoa_raft::root::{RootMachine, RootState};
 
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 
 /// What other callers see in place of a problem, which may name any project.
 const HIDDEN_PROBLEM: &str = "some changes have not been applied; admin can see the details";
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn federation_status(&self, who: &Who, limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         let state = self.read_metadata(limit, |machine| machine.state().clone()).await?;
         Ok(self.status_of(&state, who).to_bytes())

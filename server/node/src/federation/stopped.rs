@@ -5,13 +5,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::memory_quota::mentions_refusal;
 use stoa_protocol::read::{OnStale, ReadLevel, ReadRequest};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 use crate::read::reads::{Answering, Ready};
 
@@ -45,7 +44,7 @@ impl StoppedList {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Updates the list at the metadata leader, and returns it unless it is empty.
     pub(crate) fn find_stopped_mirrors(&self) -> Option<StoppedList> {
         let (before, state) = (lock(&self.federated.stopped.list).clone(), self.state());

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use stoa_catalog::{Catalog, Who};
 use stoa_cluster::member_checks::MemberCheck;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::federation::{FederationCommand, MemberReport, SyncPage, SyncRequest};
 use stoa_protocol::versions::{
     EXTENSIONS_VERSION, FEDERATION_VERSION, GENERATIONS_VERSION, LOADS_VERSION, QUALITY_VERSION, SPOKEN_VERSIONS,
@@ -14,7 +13,7 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use super::check_authorities;
 use super::consent::refusal;
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 use crate::metadata::propose::Attempt;
 use crate::metadata::questions::apart;
@@ -27,7 +26,7 @@ const PAGE_BYTES: usize = 1 << 20;
 const PROBLEMS_MAX: usize = 20;
 const PROBLEM_CHARS_MAX: usize = 500;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn sync(
         &self,
         (who, request): (Who, SyncRequest),

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::message::{Caller, GroupRequest};
 use stoa_protocol::read::{Projection, ReadRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, PartitionId, ViewId};
 use stoa_raft::root::RootState;
 
-use crate::Node;
+use crate::Services;
 use crate::metadata::dropped::dropped;
 
 pub(crate) fn replaced(group: &FeatureGroup) -> ErrorBody {
@@ -72,7 +71,7 @@ pub(crate) fn open_group(
     found.and_then(|group| state.catalog.seen_by(&who, group)).ok_or_else(|| dropped(id))
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// After a linearizable read, waits for any switch that its partitions have logged. The read may lack writes then.
     pub(crate) async fn await_switches(&self, request: &ReadRequest, limit: Duration) -> Result<(), ErrorBody> {
         let (state, end) = (self.state(), self.now().plus(limit));

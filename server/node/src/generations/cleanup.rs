@@ -5,13 +5,13 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::generation::{ABANDONED_AFTER_US, Cause, EVICT_AT_PERCENT, GenerationCommand, PREVIOUS_KEPT_US};
 use stoa_protocol::message::{Empty, Kind, RoomAnswer};
 
 use crate::metadata::propose::Attempt;
-use crate::{NODE_CALL_LIMIT, Node};
+use crate::{NODE_CALL_LIMIT, Services};
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
 
@@ -52,7 +52,7 @@ impl Timers {
     }
 }
 
-pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn run(node: Weak<Services>) {
     let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
     let mut timers = Timers::default();
     while states.wait_for(|state| state.catalog.has_hidden()).await.is_ok() {
@@ -70,7 +70,7 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Oldest first.
     async fn discardable(&self) -> Vec<(FeatureGroupId, Reason)> {
         let (state, now_us) = (self.state(), self.cluster_time_us());

@@ -5,20 +5,20 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use stoa_catalog::{CATALOG_ITEMS_MAX, Who};
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::generation::{HOLD_US, Hold};
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::root::RootCommand;
 
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 
 /// The holder of each feature group, and the end of its lease.
 #[derive(Default)]
 pub(crate) struct Holds(Mutex<BTreeMap<FullName, (u64, BootTime)>>);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn hold_groups(&self, (who, hold): (Who, Hold), limit: Duration) -> Result<Vec<u8>, ErrorBody> {
         self.newest_version(limit).await?;
         let (state, now) = (self.state(), self.now());

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use serde_json::json;
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::{Fenced, GenerationCommand, GenerationList, Generations};
 use stoa_protocol::message::GroupRequest;
@@ -22,14 +21,14 @@ pub(crate) use self::access::{check_complete, check_read, check_scan, discarded,
 pub(crate) use self::holds::Holds;
 pub(crate) use self::loads::check_fill;
 pub(crate) use self::writes::{PendingWrite, logged_schema};
-use crate::Node;
+use crate::Services;
 use crate::auth::audit::differences;
 use crate::changes::known_group;
 use crate::metadata::propose::Attempt;
 use crate::write::checks::check_replacement;
 use crate::write::writes::check_json_defaults;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn list_generations(
         &self,
         (who, name): (Who, Option<FullName>),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport, planted};
+use stoa_env::{BootTime, planted};
 use stoa_protocol::batch::Retarget;
 use stoa_protocol::extension::options::StreamName;
 use stoa_protocol::generation::{COPY_SCHEMA, Cause};
@@ -23,7 +23,7 @@ use stoa_store::Command;
 use super::replaced;
 use crate::changes::known_group;
 use crate::replicas::upkeep::teach;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// The last round of a rebuild takes about a second.
 const PAUSE_RETRY_MS: u32 = 100;
@@ -36,7 +36,7 @@ pub(crate) struct PendingWrite {
     pub copied_to: Option<FeatureGroupId>,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The batch for the current generation, if `batch` names the previous one.
     pub(crate) async fn redirect(
         &self,
@@ -63,7 +63,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// The copy to log together with a batch, if a generation is staged.
     pub(crate) async fn prepare_copy(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         batch: &RowBatch,
         end: BootTime,
     ) -> Result<Option<(Retarget, RowBatch)>, ErrorBody> {
@@ -78,7 +78,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Called before a write is acknowledged if the partition's schema has changed since it was checked.
     pub(crate) async fn complete_copy(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         write: PendingWrite,
         end: BootTime,
     ) -> Result<(), ErrorBody> {
@@ -100,7 +100,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// This node's metadata, once its schema of a feature group is as new as the partition's.
     pub(crate) async fn catalog_for(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         id: FeatureGroupId,
         end: BootTime,
     ) -> Result<Arc<RootState>, ErrorBody> {
@@ -119,7 +119,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Returns once the partition has this schema or a newer one.
     pub(crate) async fn log_schema(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         group: &FeatureGroup,
         end: BootTime,
     ) -> Result<(), ErrorBody> {
@@ -134,7 +134,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     async fn copy_for_successor(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         state: &RootState,
         batch: &RowBatch,
         end: BootTime,
@@ -195,7 +195,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// The schema version of a generation in a partition, or 0.
-pub(crate) fn logged_schema<D: Disk>(hosted: &Hosted<D>, id: FeatureGroupId) -> u32 {
+pub(crate) fn logged_schema(hosted: &HostedReplica, id: FeatureGroupId) -> u32 {
     let known = hosted.view.definitions();
     known.binary_search_by_key(&id, |group| group.id).map_or(0, |at| known[at].schema_version)
 }

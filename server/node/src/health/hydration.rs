@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::DecodeError;
 use stoa_protocol::hydration::{HYDRATION, Hydration, WANTS_HYDRATION};
 use stoa_protocol::tagged::{Tagged, TaggedFields};
 
 use super::lock;
-use crate::Node;
+use crate::Services;
 use crate::replicas::upkeep::THAW_WAITS_MAX;
 
 /// After this long without progress, other nodes no longer wait. Hydration may begin [`THAW_WAITS_MAX`] after startup.
@@ -27,7 +27,7 @@ impl Progress {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) fn hydration(&self) -> Hydration {
         let mut hydration = Hydration::default();
         for hosted in self.all_hosted() {

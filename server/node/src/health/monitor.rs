@@ -6,7 +6,7 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport, planted};
+use stoa_env::{BootTime, Channel, JoinSet, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::health::{Cause, ProbeAnswer, ProbeRequest};
 use stoa_protocol::message::{Caller, Kind, encode_request};
@@ -17,7 +17,7 @@ use stoa_raft::{CallError, Replica};
 use super::backlog::Backlog;
 use super::lock;
 use crate::replicas::upkeep::each;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// While something is wrong, so that recovery shows quickly.
@@ -71,7 +71,7 @@ struct Monitor {
     checks: usize,
 }
 
-pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn run(node: Weak<Services>) {
     let Some(now) = node.upgrade().map(|node| node.now()) else { return };
     let mut monitor = Monitor {
         shared: Default::default(),
@@ -124,10 +124,7 @@ fn shared_partitions(state: &RootState, me: NodeId) -> BTreeMap<NodeId, Vec<Part
 }
 
 impl Monitor {
-    async fn probe<D: Disk, T: Transport>(
-        &mut self,
-        node: &Node<D, T>,
-    ) -> BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)> {
+    async fn probe(&mut self, node: &Services) -> BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)> {
         let (state, now) = (node.state(), node.now());
         if self.shared.0 != state.map.version {
             self.shared = (state.map.version, shared_partitions(&state, node.info.id));
@@ -165,11 +162,7 @@ impl Monitor {
         answers
     }
 
-    fn evaluate<D: Disk, T: Transport>(
-        &mut self,
-        node: &Node<D, T>,
-        answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>,
-    ) -> Findings {
+    fn evaluate(&mut self, node: &Services, answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>) -> Findings {
         let now = node.now();
         let elapsed = now.since(std::mem::replace(&mut self.checked, now));
         self.heard.extend(answers.keys().map(|peer| (*peer, now)));
@@ -197,7 +190,7 @@ impl Monitor {
             furthest.entry(*partition).and_modify(|known| *known = (*known).max(*applied)).or_insert(*applied);
         }
         let mut before = std::mem::take(&mut self.replicas);
-        let mut track = |replica: &Replica<D>, applied: u64, followed: Option<BootTime>, keys: u64| {
+        let mut track = |replica: &Replica, applied: u64, followed: Option<BootTime>, keys: u64| {
             let key = (replica.partition(), replica.id());
             let new = || Tracked { backlog: Backlog::default(), contact: now, was_level: false };
             let tracked = self.replicas.entry(key).or_insert(before.remove(&key).unwrap_or_else(new));
@@ -227,9 +220,9 @@ impl Monitor {
         findings
     }
 
-    fn check_metadata<D: Disk, T: Transport>(
+    fn check_metadata(
         &mut self,
-        node: &Node<D, T>,
+        node: &Services,
         answers: &BTreeMap<NodeId, (ProbeRequest, ProbeAnswer)>,
     ) -> Option<String> {
         let (now, ours) = (node.now(), node.map_version());
@@ -252,11 +245,11 @@ impl Monitor {
     }
 }
 
-fn applied<D: Disk>(hosted: &Hosted<D>) -> u64 {
+fn applied(hosted: &HostedReplica) -> u64 {
     hosted.view.reader().applied().0
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) fn answer_probe(&self, from: NodeId, request: &ProbeRequest) -> ProbeAnswer {
         self.note_sender(from, request.sender);
         if self.map_version() == MapVersion(0) && self.env.peers.addr(from).is_none() {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::health::{Cause, Fault, Load, NodeReport, ReplicaReport};
 use stoa_protocol::{PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::Replica;
@@ -12,15 +11,15 @@ use stoa_raft::root::RootState;
 
 use super::lock;
 use super::monitor::Finding;
-use crate::Node;
+use crate::Services;
 
 /// How long entries may wait for a sync before the disk counts as stalled.
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
 const DISK_FREE_MIN: u64 = 1 << 20;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Why this node is unhealthy, sorted by cause; empty if it is healthy.
-    pub fn faults(&self) -> Vec<Fault> {
+    pub(crate) fn faults(&self) -> Vec<Fault> {
         let state = self.state();
         if let Some(fault) = self.membership_fault(&state) {
             return vec![fault];
@@ -52,7 +51,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     ///
     /// A node that is behind stays ready unless it knows of a healthy peer. A fault that affects every node must not
     /// empty the load balancer, and an isolated zone keeps serving reads with their staleness.
-    pub fn lack(&self) -> Option<String> {
+    pub(crate) fn lack(&self) -> Option<String> {
         let state = self.state();
         if let Some(fault) = self.membership_fault(&state) {
             return Some(fault.detail);
@@ -69,9 +68,9 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// This node's health, replicas and load.
-    pub fn report(&self) -> NodeReport {
+    pub(crate) fn report(&self) -> NodeReport {
         let probed = lock(&self.health.findings).probed;
-        let describe = |replica: &Replica<D>, bytes| {
+        let describe = |replica: &Replica, bytes| {
             let (partition, id) = (replica.partition(), replica.id());
             (!replica.is_out()).then(|| ReplicaReport {
                 partition,
@@ -100,12 +99,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Reports this node as shutting down, so that no other is told it can stop.
-    pub fn note_stopping(&self) {
+    pub(crate) fn note_stopping(&self) {
         self.health.stopping.store(true, Ordering::Relaxed);
     }
 
     /// Records recent traffic, CPU use and free disk space. The memory fields are ignored; see [`Node::note_memory`].
-    pub fn note_load(&self, load: Load) {
+    pub(crate) fn note_load(&self, load: Load) {
         *lock(&self.health.load) = load;
     }
 
@@ -178,7 +177,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         found.into_values().map(summarize).collect()
     }
 
-    pub(super) fn finding(&self, replica: &Replica<D>) -> Finding {
+    pub(super) fn finding(&self, replica: &Replica) -> Finding {
         lock(&self.health.findings).replicas.get(&(replica.partition(), replica.id())).copied().unwrap_or_default()
     }
 
@@ -187,7 +186,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         &self,
         partition: PartitionId,
         id: ReplicaId,
-        running: Option<&Replica<D>>,
+        running: Option<&Replica>,
     ) -> Option<Fault> {
         let failure = running.map_or_else(|| self.failure(partition).map(|failure| failure.why), Replica::trouble);
         let replica = match (failure, running) {

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::ROOT_PARTITION;
 use stoa_protocol::health::Cause;
 use stoa_protocol::message::{NodeStatus, ReplicaStatus};
 use stoa_raft::Replica;
 
-use crate::Node;
+use crate::Services;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Includes lag and disk faults, because earlier releases of the CLI judge health by this text alone.
-    fn replica_status(&self, replica: &Replica<D>, disk: Option<&str>) -> ReplicaStatus {
+    fn replica_status(&self, replica: &Replica, disk: Option<&str>) -> ReplicaStatus {
         let mut status = replica.status();
         if status.trouble.is_empty() {
             let lag = self.finding(replica).behind.filter(|(cause, _)| *cause == Cause::Lagging);
@@ -28,7 +27,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// What this node knows of itself.
-    pub fn status(&self) -> NodeStatus {
+    pub(crate) fn status(&self) -> NodeStatus {
         let (state, disk) = (self.state(), self.disk_fault().map(|fault| fault.detail));
         let mut replicas = Vec::new();
         if let Some(root) = self.root_replica() {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use stoa_cluster::health::{Hydrations, Reports, Survey};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::health::{ClusterHealth, ClusterSummary, NodeReport};
@@ -19,19 +18,19 @@ use stoa_raft::CallError;
 use stoa_raft::root::RootState;
 
 use super::lock;
-use crate::{HELD_CALLS, Node};
+use crate::{HELD_CALLS, Services};
 
 /// How long a node has to send its report.
 const REPORT_LIMIT: Duration = Duration::from_secs(1);
 /// How long the metadata leader's summary stays valid.
 const SUMMARY_VALID: Duration = Duration::from_secs(30);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Assesses the cluster from reports made after this call began.
     ///
     /// # Errors
     /// If another node has newer metadata and this one cannot fetch it.
-    pub async fn cluster_health(&self) -> Result<ClusterHealth, ErrorBody> {
+    pub(crate) async fn cluster_health(&self) -> Result<ClusterHealth, ErrorBody> {
         let asked = self.now();
         let mut assessed = self.health.assessed.lock().await;
         if let Some((health, _)) = assessed.as_ref().filter(|(_, began)| *began > asked) {

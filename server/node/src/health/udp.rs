@@ -5,12 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use stoa_cluster::health::Reports;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::NodeId;
 use stoa_protocol::health::{Cause, Fault};
 
 use super::lock;
-use crate::Node;
+use crate::Services;
 
 /// The Kubernetes controller looks for the words "on TCP but not on UDP".
 const BLOCKED: &str = "on TCP but not on UDP; allow UDP on that port between all nodes, in firewalls, security groups \
@@ -18,9 +17,9 @@ const BLOCKED: &str = "on TCP but not on UDP; allow UDP on that port between all
 /// How long a node that missed a survey is probed. Only the metadata leader surveys without being asked.
 const UNREPORTED_FOR: Duration = Duration::from_secs(300);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The peers that do not answer this node's health probes or surveys. Only surveys reach nodes without replicas.
-    pub fn silent_peers(&self) -> Vec<(NodeId, SocketAddr)> {
+    pub(crate) fn silent_peers(&self) -> Vec<(NodeId, SocketAddr)> {
         let mut silent = BTreeSet::from_iter(lock(&self.health.findings).silent.iter().copied());
         let unreported = lock(&self.health.unreported).clone();
         silent
@@ -29,7 +28,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Records which [silent peers](Self::silent_peers) answer on TCP only.
-    pub fn note_tcp_only(&self, peers: BTreeMap<NodeId, SocketAddr>) {
+    pub(crate) fn note_tcp_only(&self, peers: BTreeMap<NodeId, SocketAddr>) {
         let before = std::mem::replace(&mut *lock(&self.health.tcp_only), peers);
         if let Some(fault) = self.udp_fault().filter(|_| before.is_empty()) {
             tracing::warn!(cause = fault.name(), "this node is unhealthy: {fault}");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use stoa_env::{Disk, JoinSet, Transport};
+use stoa_env::JoinSet;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, FollowAnswer, FollowRequest, Kind, WatchRequest, encode_request};
 use stoa_protocol::{DecodeError, ErrorCode, NodeId};
@@ -16,7 +16,7 @@ use stoa_raft::{CallError, Peers};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::health::lock;
-use crate::{HELD_CALLS, LOOP_PAUSE, Node};
+use crate::{HELD_CALLS, LOOP_PAUSE, Services};
 
 /// How long the asker of a watch waits: the watch's own time, and as much for the way.
 const WATCH_CALL_LIMIT: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ pub(crate) struct Fetch {
     from: Mutex<Option<NodeId>>,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Asks the metadata nodes, and `from` if given, for a newer version.
     pub(crate) fn fetch_metadata(&self, from: Option<NodeId>) {
         if from.is_some() {
@@ -93,7 +93,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Copies what this node's replica of the root group applies.
-pub(crate) async fn copy<D: Disk, T: Transport>(node: Weak<Node<D, T>>, mut applied: watch::Receiver<Arc<RootState>>) {
+pub(crate) async fn copy(node: Weak<Services>, mut applied: watch::Receiver<Arc<RootState>>) {
     loop {
         let state = applied.borrow_and_update().clone();
         let Some(strong) = node.upgrade() else { return };
@@ -113,7 +113,7 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Follows the root state at all nodes that host the root group, while this node has no replica of it that works. One
 /// watch is held at each; the first that brings something newer ends the others, which then ask anew.
-pub(crate) async fn follow<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn follow(node: Weak<Services>) {
     let mut watches: JoinSet<(NodeId, Option<Heard>)> = JoinSet::new();
     let mut asked: BTreeSet<NodeId> = BTreeSet::new();
     let mut requested = false;
@@ -171,7 +171,7 @@ pub(crate) async fn follow<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 }
 
 /// What a root node has that is newer than `known`, if it has, after a while at the latest; `None` if it did not answer.
-async fn watch_one<T: Transport>(peers: Peers<T>, to: NodeId, known: Arc<RootState>) -> (NodeId, Option<Heard>) {
+async fn watch_one(peers: Peers, to: NodeId, known: Arc<RootState>) -> (NodeId, Option<Heard>) {
     match fetch(&peers, to, &known).await {
         Ok(newer) => (to, Some(newer)),
         Err(error) => {
@@ -183,7 +183,7 @@ async fn watch_one<T: Transport>(peers: Peers<T>, to: NodeId, known: Arc<RootSta
 }
 
 /// Fetches what is newer, piece by piece.
-async fn fetch<T: Transport>(peers: &Peers<T>, to: NodeId, known: &RootState) -> Result<Heard, CallError> {
+async fn fetch(peers: &Peers, to: NodeId, known: &RootState) -> Result<Heard, CallError> {
     let version = known.map.version;
     let bad = |error: DecodeError| CallError::BadAnswer { node: to, why: error.to_string() };
     let (mut piece, mut piece_of, mut got) = (None, None, Vec::new());

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use stoa_catalog::{Catalog, Records, Who};
 use stoa_cluster::records::{Record, RecordChange};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::Subject;
 use stoa_protocol::history::{HistoriesAnswer, HistoryReport, HistoryStatus, check_location};
 use stoa_protocol::message::GroupRequest;
@@ -17,7 +16,7 @@ use stoa_raft::root::{RootCommand, RootMachine};
 use super::older_clients::refuse_unchecked_load;
 use super::propose::Attempt;
 use super::sources::truncate;
-use crate::Node;
+use crate::Services;
 
 /// The catalog and the records at one log index.
 pub(super) struct Recorded {
@@ -60,7 +59,7 @@ impl Recorded {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The status of all histories if this node leads the metadata group. It contacts no other node.
     pub(crate) async fn local_histories(&self) -> Option<Vec<HistoryStatus>> {
         let root = self.root_replica().filter(|root| root.leads())?;

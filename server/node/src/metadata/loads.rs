@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_cluster::records::RecordChange;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::checks::{CHECKS_MAX, CheckResult, CheckResults};
 use stoa_protocol::codec::check_name;
@@ -15,9 +14,9 @@ use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 use super::older_clients::mark_unchecked;
 use super::propose::Attempt;
-use crate::Node;
+use crate::Services;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn list_loads(
         &self,
         (who, FullName { project, name, version }): (Who, FullName),

@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde_json::json;
 use stoa_catalog::Who;
 use stoa_cluster::records::RecordChange;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::history::HistoryStatus;
 use stoa_protocol::message::GroupRequest;
@@ -18,7 +17,7 @@ use stoa_raft::root::RootCommand;
 use super::propose::Attempt;
 use super::training::readable_view;
 use crate::changes::known_group;
-use crate::{NODE_CALL_LIMIT, Node};
+use crate::{NODE_CALL_LIMIT, Services};
 
 const RUN_EVERY: Duration = Duration::from_millis(500);
 
@@ -26,7 +25,7 @@ const RUN_EVERY: Duration = Duration::from_millis(500);
 type Tickets = BTreeMap<FeatureGroupId, u64>;
 
 /// Deletes the online rows of an offline-only feature group once its archiver has confirmed that the history has them.
-pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn run(node: Weak<Services>) {
     let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
     let mut tickets = Tickets::new();
     while !tickets.is_empty() || states.wait_for(|state| !state.emptying().is_empty()).await.is_ok() {
@@ -43,7 +42,7 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn list_unserved(&self, (who, of): (Who, Option<Subject>)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.state();
         let catalog = &state.catalog;

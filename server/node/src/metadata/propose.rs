@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use stoa_cluster::outcomes::Once;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::message::{ApplyRequest, VersionAnswer};
 use stoa_protocol::versions::{FIRST_VERSION, PLACEMENT_VERSION};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode};
 use stoa_raft::root::command::Definitions;
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
 
-use crate::Node;
+use crate::Services;
 use crate::write::writes::check_json_defaults;
 
 /// How long a change of the catalog waits for the cluster to be raised to a version that all its nodes speak.
@@ -24,7 +23,7 @@ pub(crate) struct Attempt {
     pub id: Option<u128>,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Takes definitions into the catalog, and answers once this node's copy has them.
     pub(crate) async fn define(&self, request: ApplyRequest, attempt: Attempt) -> Result<Vec<u8>, ErrorBody> {
         check_json_defaults(&request.definitions)?;

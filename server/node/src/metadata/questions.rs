@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_catalog::{Catalog, SearchIndex, Who};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::{ApiKey, KeysRequest};
 use stoa_protocol::catalog::Definition;
@@ -19,7 +18,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::COMMAND_BYTES_MAX;
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::Node;
+use crate::Services;
 use crate::auth::audit::differences;
 use crate::metadata::propose::Attempt;
 use crate::write::writes::check_json_defaults;
@@ -32,7 +31,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 /// The words of the catalog, made at the first search.
 pub(crate) type Searched = Arc<Mutex<SearchIndex>>;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Definitions as they were given, as many as an answer takes. Who may see them is decided by the rights of now, however old they are.
     pub(crate) async fn definitions(
         &self,

@@ -5,12 +5,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::{ROOT_PARTITION, ReplicaId};
 use stoa_raft::root::RootMachine;
 use stoa_raft::{Life, Replica};
 
-use crate::Node;
+use crate::Services;
 use crate::metadata::follow;
 use crate::recovery::restart::forced_membership;
 use crate::replicas::failures::Failure;
@@ -18,7 +17,7 @@ use crate::startup::bootstrap;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) async fn host<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn host(node: Weak<Services>) {
     let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
     let mut settled = None;
     while let Some(node) = node.upgrade() {
@@ -36,7 +35,7 @@ pub(crate) async fn host<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Returns false if it should be tried again.
     pub(crate) async fn host_metadata_replica(self: &Arc<Self>) -> bool {
         if let Err(failure) = self.reconcile_metadata_replica().await {
@@ -104,7 +103,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Ok(())
     }
 
-    async fn stop_metadata_replica(&self, replica: &Replica<D>) {
+    async fn stop_metadata_replica(&self, replica: &Replica) {
         self.hand_over_one(replica, 0).await;
         *self.root.write().unwrap_or_else(|e| e.into_inner()) = None;
         replica.shutdown().await;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use stoa_catalog::{Catalog, KnownSource, SourceProgress, Who};
 use stoa_cluster::sources::StampedReport;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::field_path::PATH_BYTES_MAX;
 use stoa_protocol::source_counts::{COUNTS, DetailMap, OPTIONS_VERSION, SourceDetails};
 use stoa_protocol::source_status::{
@@ -17,7 +16,7 @@ use stoa_protocol::versions::STREAMS_VERSION;
 use stoa_protocol::{ErrorBody, MapVersion, Wire};
 use stoa_raft::root::{RootCommand, RootMachine};
 
-use crate::Node;
+use crate::Services;
 use crate::metadata::propose::Attempt;
 
 /// A page of the status ends after this many bytes. One source adds at most 4 MiB.
@@ -37,9 +36,9 @@ impl Sources {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The status of all sources if this node leads the metadata group. It contacts no other node.
-    pub async fn local_sources(&self) -> Option<SourcesAnswer> {
+    pub(crate) async fn local_sources(&self) -> Option<SourcesAnswer> {
         Some(self.local_source_counts().await?.answer)
     }
 

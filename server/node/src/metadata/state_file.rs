@@ -7,7 +7,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Disk, Transport};
+use stoa_env::{BoxedDisk, Disk};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{ClusterId, MapVersion};
@@ -15,7 +15,7 @@ use stoa_raft::root::RootState;
 use stoa_raft::root::difference::{apply_difference, difference};
 
 use crate::startup::identity::write_pieces;
-use crate::{LOOP_PAUSE, Node, NodeError};
+use crate::{LOOP_PAUSE, NodeError, Services};
 
 const STATE_FILE: &str = "root-state";
 const STATE_MAGIC: &[u8; 8] = b"STOARS01";
@@ -45,7 +45,7 @@ impl Written {
         Self { version, whole: None }
     }
 
-    async fn write<D: Disk>(&mut self, disk: &D, state: &RootState) -> std::io::Result<()> {
+    async fn write(&mut self, disk: &BoxedDisk, state: &RootState) -> std::io::Result<()> {
         match self.changes(state).await {
             Some(changes) => write_pieces(disk, CHANGES_FILE, std::iter::once(changes)).await?,
             None => {
@@ -75,7 +75,7 @@ impl Written {
 }
 
 /// They are of no use beside a newer whole, and would spoil it if they were damaged.
-async fn remove_changes<D: Disk>(disk: &D) -> std::io::Result<()> {
+async fn remove_changes(disk: &BoxedDisk) -> std::io::Result<()> {
     match disk.remove(Path::new(CHANGES_FILE)).await {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         removed => removed,
@@ -87,7 +87,7 @@ fn changes_head(whole: &RootState) -> Vec<u8> {
 }
 
 /// Reads the copy; a missing one is that of a cluster not formed yet. A damaged one is thrown away: it is a copy.
-pub(crate) async fn load_state<D: Disk>(disk: &D, cluster: ClusterId) -> Result<RootState, NodeError> {
+pub(crate) async fn load_state(disk: &BoxedDisk, cluster: ClusterId) -> Result<RootState, NodeError> {
     let Some(bytes) = read(disk, STATE_FILE).await? else { return Ok(RootState::new(cluster)) };
     let changes = read(disk, CHANGES_FILE).await?;
     let state = async {
@@ -105,7 +105,7 @@ pub(crate) async fn load_state<D: Disk>(disk: &D, cluster: ClusterId) -> Result<
     }))
 }
 
-async fn read<D: Disk>(disk: &D, name: &str) -> Result<Option<Bytes>, NodeError> {
+async fn read(disk: &BoxedDisk, name: &str) -> Result<Option<Bytes>, NodeError> {
     match disk.read(Path::new(name), STATE_BYTES_MAX).await {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -120,7 +120,7 @@ fn checked(file: &[u8]) -> Option<&[u8]> {
 }
 
 /// Writes down what the node comes to know of the catalog. What it comes to know of the cluster is written before it goes by that.
-pub(crate) async fn keep<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn keep(node: Weak<Services>) {
     let Some(mut watch) = node.upgrade().map(|node| node.state.subscribe()) else { return };
     // What came before this task did.
     watch.mark_changed();
@@ -137,7 +137,7 @@ pub(crate) async fn keep<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Writes a state down, unless one as new is there; whether it is there then.
     pub(crate) async fn write_state(&self, state: &RootState) -> bool {
         let mut written = self.written_state.lock().await;
@@ -156,7 +156,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Writes a state in pieces, none of which holds anybody up; gives its bytes.
-async fn write_whole<D: Disk>(disk: &D, state: &RootState) -> std::io::Result<usize> {
+async fn write_whole(disk: &BoxedDisk, state: &RootState) -> std::io::Result<usize> {
     let mut pieces = state.clone().pieces();
     let (mut piece, mut crc) = (STATE_MAGIC.to_vec(), crc32fast::Hasher::new());
     let (mut is_over, mut bytes) = (false, 0);
@@ -201,7 +201,7 @@ mod tests {
     #[tokio::test]
     async fn small_changes_leave_the_whole_as_it_is_and_a_start_finds_the_newest_state() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, cluster) = (RealDisk::new(dir.path()).unwrap(), ClusterId(1));
+        let (disk, cluster) = (BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), ClusterId(1));
         let whole = || std::fs::read(dir.path().join(STATE_FILE)).ok();
         let mut state = RootState { cluster_version: CATALOG_VERSION, ..RootState::new(cluster) };
         let mut written = Written::of(MapVersion(0));

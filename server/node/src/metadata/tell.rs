@@ -6,13 +6,12 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{FollowAnswer, FollowRequest, WatchRequest};
 use stoa_protocol::{ClusterId, MapVersion};
 use stoa_raft::root::difference::{History, difference};
 
-use crate::Node;
+use crate::Services;
 
 /// How long a question for something new waits here.
 const WATCH_LIMIT: Duration = Duration::from_secs(1);
@@ -84,7 +83,7 @@ impl Told {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Answers a watch of a program of before: the state if it is newer than what the asker has, now or soon; else nothing.
     pub(crate) async fn watch_state(&self, request: WatchRequest, limit: Duration) -> Bytes {
         match self.newer_than(request.known, limit).await {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use stoa_catalog::{Catalog, KnownView, Who};
 use stoa_cluster::records::RecordChange;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::message::ViewRequest;
 use stoa_protocol::training::{
@@ -16,12 +15,12 @@ use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 use super::histories::Recorded;
 use super::propose::Attempt;
-use crate::Node;
+use crate::Services;
 
 /// A page ends after this many bytes. One record adds at most 260 KiB.
 const PAGE_BYTES: usize = 1 << 20;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn training_sets(
         &self,
         (who, request): (Who, TrainingSetsRequest),

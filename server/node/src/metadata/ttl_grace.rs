@@ -3,14 +3,13 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
 use stoa_raft::root::RootCommand;
 
-use crate::{NODE_CALL_LIMIT, Node};
+use crate::{NODE_CALL_LIMIT, Services};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn advance<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn advance(node: Weak<Services>) {
     while let Some(node) = node.upgrade() {
         if let Some(now_us) = node.settled_time_us().filter(|_| node.leads_metadata())
             && node.state().ttl_graces().is_due(now_us)

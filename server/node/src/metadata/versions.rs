@@ -7,15 +7,14 @@
 
 use std::sync::Weak;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::versions::HEARTBEAT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::{LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+use crate::{LOOP_PAUSE, NODE_CALL_LIMIT, Services};
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Why this node can be no part of a cluster with that state, if so.
     pub(crate) fn cannot_speak(&self, state: &RootState) -> Option<String> {
         let (low, high) = self.options.versions;
@@ -46,7 +45,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Raises the cluster's version when every node speaks a later one and this node leads the root group.
-pub(crate) async fn raise<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn raise(node: Weak<Services>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         if let Some(version) =

@@ -7,14 +7,14 @@ use stoa_cluster::capacity::{Advisor, CapacityPolicy};
 use stoa_cluster::health::Survey;
 use stoa_cluster::lifecycle::{Action, Actions};
 use stoa_cluster::planner::{History, Plan, Policy, plan};
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::ErrorBody;
 use stoa_protocol::health::ClusterSummary;
 use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_raft::root::RootCommand;
 
 use crate::placement::{empty_disk, repartition};
-use crate::{Fit, NODE_CALL_LIMIT, Node};
+use crate::{Fit, NODE_CALL_LIMIT, Services};
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
 /// While replicas move, so that free slots are filled quickly.
@@ -36,9 +36,9 @@ pub struct PlacementOptions {
     pub rebuild_empty_disk: bool,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Starts automatic placement. Call it once on every node.
-    pub fn start_placement(self: &Arc<Self>, options: PlacementOptions) {
+    pub(crate) fn start_placement(self: &Arc<Self>, options: PlacementOptions) {
         self.env.limit_transfers(options.planner.transfer_bytes_per_s);
         if let Some(bytes_max) = options.default_split_bytes.filter(|_| self.options.repartition.fit.is_none()) {
             let fit = Fit { bytes_max, partitions_min: usize::MAX };
@@ -69,7 +69,7 @@ struct Controller {
     last_run: Option<BootTime>,
 }
 
-async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>, options: PlacementOptions) {
+async fn run(node: Weak<Services>, options: PlacementOptions) {
     let mut controller = Controller::default();
     while let Some(node) = node.upgrade() {
         if !node.leads_metadata() {
@@ -84,11 +84,7 @@ async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>, options: PlacementOp
 }
 
 impl Controller {
-    async fn step<D: Disk, T: Transport>(
-        &mut self,
-        node: &Node<D, T>,
-        options: &PlacementOptions,
-    ) -> Result<(), ErrorBody> {
+    async fn step(&mut self, node: &Services, options: &PlacementOptions) -> Result<(), ErrorBody> {
         let (state, reports) = node.survey(node.summary()).await?;
         let now = node.now();
         let elapsed = self.last_run.replace(now).map_or(Duration::ZERO, |last| now.since(last).min(STEP_MAX));

@@ -4,7 +4,6 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use stoa_cluster::health::Survey;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::{Caller, Kind, ReplaceNode, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, ROOT_PARTITION, ReplicaId};
@@ -12,14 +11,14 @@ use stoa_raft::CallError;
 use stoa_raft::root::RootCommand;
 
 use crate::health::lock;
-use crate::{HELD_CALLS, NODE_CALL_LIMIT, Node};
+use crate::{HELD_CALLS, NODE_CALL_LIMIT, Services};
 
 /// Before the first request, so that a process that is restarting on the registered directory comes first.
 const GRACE: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// Ends once this data directory is registered.
-pub(crate) async fn request_rebuild<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn request_rebuild(node: Weak<Services>) {
     stoa_env::sleep(GRACE).await;
     while let Some(node) = node.upgrade() {
         let state = node.state();
@@ -52,7 +51,7 @@ pub(crate) async fn request_rebuild<D: Disk, T: Transport>(node: Weak<Node<D, T>
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// A directory that holds replicas may be a volume mounted by mistake, and is left to the operator.
     pub(crate) fn is_empty(&self) -> bool {
         self.all_hosted().is_empty() && lock(&self.recovered).keys().all(|group| *group == ROOT_PARTITION.0)

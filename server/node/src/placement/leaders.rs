@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::pulse::ClaimRequest;
@@ -16,7 +16,7 @@ use stoa_protocol::{MapVersion, NodeId, PartitionId};
 use stoa_raft::Replica;
 use stoa_raft::root::RootState;
 
-use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
 
 /// Between two looks at the device and the leaders.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
@@ -70,7 +70,7 @@ struct Looks {
 
 impl Looks {
     /// What to ask of whom.
-    fn claims<D: Disk, T: Transport>(&mut self, node: &Node<D, T>) -> BTreeMap<NodeId, Vec<PartitionId>> {
+    fn claims(&mut self, node: &Services) -> BTreeMap<NodeId, Vec<PartitionId>> {
         let (state, now) = (node.state(), node.now());
         if self.at_home.0 != state.map.version {
             let here = homes(&state).into_iter().filter(|(_, home)| *home == node.info.id);
@@ -99,7 +99,7 @@ impl Looks {
 }
 
 /// Asks for what is at home here, or hands over all while the device is in trouble.
-pub(crate) async fn place<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn place(node: Weak<Services>) {
     let (mut looks, mut attempts) = (Looks::default(), 0);
     loop {
         let Some(strong) = node.upgrade() else { return };
@@ -131,7 +131,7 @@ pub(crate) async fn place<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Hands partitions to the node that asks for them, as far as this one leads them.
     pub(crate) async fn grant_claim(&self, to: NodeId, request: &ClaimRequest) {
         let grant = async |partition: PartitionId| {
@@ -144,7 +144,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// Hands over what this node leads before it ends, within the limit, so that nobody has to wait for an election. It gives up when
     /// nobody takes anything twice in a row.
-    pub async fn hand_over_all(&self, limit: Duration) {
+    pub(crate) async fn hand_over_all(&self, limit: Duration) {
         self.note_stopping();
         let attempts = async {
             *self.is_leaving.lock().await = true;
@@ -159,13 +159,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let _the_rest_is_elected = stoa_env::timeout(limit, attempts).await;
     }
 
-    fn led(&self) -> Vec<Arc<Replica<D>>> {
+    fn led(&self) -> Vec<Arc<Replica>> {
         let hosted = self.all_hosted().into_iter().map(|hosted| hosted.replica.clone());
         hosted.chain(self.root_replica()).filter(|replica| replica.leads()).collect()
     }
 
     /// Returns whether a transfer to another voter has started.
-    pub(crate) async fn hand_over_one(&self, replica: &Replica<D>, attempt: usize) -> bool {
+    pub(crate) async fn hand_over_one(&self, replica: &Replica, attempt: usize) -> bool {
         let others = replica.successors(self.info.id);
         for turn in attempt..attempt + others.len() {
             let to = others[turn % others.len()];
@@ -180,7 +180,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Each attempt begins with another voter: one of them may be in no state to lead. A group that was `begun` in its term is left alone: a second
     /// voter would campaign against the first.
     async fn hand_over_once(&self, attempt: usize, begun: &mut BTreeSet<(PartitionId, u64)>) {
-        let to_any = async |replica: Arc<Replica<D>>| {
+        let to_any = async |replica: Arc<Replica>| {
             let term = replica.standing().term;
             self.hand_over_one(&replica, attempt).await.then_some((replica.partition(), term))
         };

@@ -4,16 +4,15 @@ use stoa_catalog::Who;
 use stoa_cluster::command::Join;
 use stoa_cluster::health::Survey;
 use stoa_cluster::planner::check_drain;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::root::{RootCommand, RootState};
 
 use crate::metadata::propose::Attempt;
-use crate::{NODE_CALL_LIMIT, Node};
+use crate::{NODE_CALL_LIMIT, Services};
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn lifecycle(
         &self,
         (who, request): (Who, LifecycleRequest),

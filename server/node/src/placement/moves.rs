@@ -4,7 +4,7 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use stoa_env::{Disk, JoinSet, Transport};
+use stoa_env::JoinSet;
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::message::{Caller, Kind, MoveInfo, MoveReport, PlacementRequest, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, ROOT_PARTITION, ReplicaId};
@@ -13,13 +13,13 @@ use stoa_raft::{CallError, Replica};
 
 use crate::metadata::propose::Attempt;
 use crate::replicas::upkeep::each;
-use crate::{HELD_CALLS, NODE_CALL_LIMIT, Node};
+use crate::{HELD_CALLS, NODE_CALL_LIMIT, Services};
 
 /// Nodes that are asked for the leader of the root group before the next look: each may point at one more.
 const ROOT_ATTEMPTS: usize = 8;
 
 /// Drives the moves of all groups that this node leads.
-pub(crate) async fn drive_moves<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn drive_moves(node: Weak<Services>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         let state = strong.state();
@@ -44,13 +44,13 @@ pub(crate) async fn drive_moves<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 }
 
 /// Learners that were issued and that no move brings: their move was given up, and they get no place any more.
-fn unknown_learners<D: Disk>(replica: &Replica<D>, state: &RootState) -> Vec<ReplicaId> {
+fn unknown_learners(replica: &Replica, state: &RootState) -> Vec<ReplicaId> {
     let coming = state.move_of(replica.partition()).map(|moved| moved.to.id);
     let learners = replica.members().learners.into_iter().map(|(id, _)| id);
     learners.filter(|id| Some(*id) != coming && state.knows_replica(*id)).collect()
 }
 
-async fn remove_learner<D: Disk>(replica: &Replica<D>, learner: ReplicaId) {
+async fn remove_learner(replica: &Replica, learner: ReplicaId) {
     if let Err(error) = replica.remove_learner(learner, NODE_CALL_LIMIT).await {
         tracing::debug!(partition = replica.partition().0, learner = learner.0, %error, "cannot remove a learner");
     }
@@ -58,7 +58,7 @@ async fn remove_learner<D: Disk>(replica: &Replica<D>, learner: ReplicaId) {
 
 /// The same for the root group. Its replicas' numbers are not issued in order, so what counts is the state that its
 /// leader has after a quorum has confirmed it.
-async fn tidy_root<D: Disk>(root: &Replica<D>) {
+async fn tidy_root(root: &Replica) {
     if root.members().learners.is_empty() {
         return;
     }
@@ -78,7 +78,7 @@ async fn tidy_root<D: Disk>(root: &Replica<D>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Does the next step of a move, if this node leads its group.
     async fn drive(self: Arc<Self>, moved: MoveInfo) {
         let partition = moved.partition;

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::{Caller, Kind, PlacementRequest, ReplaceReplica, encode_request};
 use stoa_protocol::{PartitionId, ReplicaId};
 use stoa_raft::root::{RootCommand, RootState};
 
-use crate::Node;
+use crate::Services;
 
 /// Between two looks, each of which has one partition asked at the most.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1_800);
 type Lost = (PartitionId, ReplicaId);
 
 /// Has replicas built anew that have been out for so long, and will be.
-pub(crate) async fn rebuild<D: Disk, T: Transport>(node: Weak<Node<D, T>>, after: Duration) {
+pub(crate) async fn rebuild(node: Weak<Services>, after: Duration) {
     let mut since: BTreeMap<Lost, BootTime> = BTreeMap::new();
     let mut begun: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
     loop {
@@ -49,7 +49,7 @@ pub(crate) async fn rebuild<D: Disk, T: Transport>(node: Weak<Node<D, T>>, after
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Replicas that are placed here, and that no further attempt and no waiting will have serve.
     fn lost_replicas<'a>(&self, state: &'a RootState) -> Vec<(&'a PartitionInfo, Lost)> {
         let is_ours = state.map.node(self.info.id).is_some_and(|known| known.incarnation == self.info.incarnation);

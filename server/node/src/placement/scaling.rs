@@ -1,8 +1,6 @@
 //! Settings that follow the size of the node.
 
-use stoa_env::{Disk, Transport};
-
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 
 /// Which fixed settings give way to ones that follow the size of the node. By default, none do.
@@ -17,9 +15,9 @@ pub struct Scaling {
     pub default_minimum: bool,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Call it right after the start.
-    pub fn set_scaling(&self, scaling: Scaling) {
+    pub(crate) fn set_scaling(&self, scaling: Scaling) {
         *lock(&self.scaling) = scaling;
     }
 

@@ -5,7 +5,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::purge::PurgeRound;
 use stoa_protocol::{LogIndex, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
@@ -15,7 +15,7 @@ use stoa_raft::{Life, Replica};
 use super::{ASK_LIMIT, between, pause_after};
 use crate::health::lock;
 use crate::replicas::upkeep::FirstCatchUp;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// Snapshots that a purge writes at a time. Each takes up to half a core.
 const SNAPSHOTS_MAX: usize = 4;
@@ -57,7 +57,7 @@ struct Pass {
     pinged: BTreeSet<NodeId>,
 }
 
-pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn run(node: Weak<Services>) {
     let Some(mut states) = node.upgrade().map(|node| node.subscribe()) else { return };
     let (mut first, mut purge) = (FirstCatchUp::of(&node), Purge::default());
     loop {
@@ -89,7 +89,7 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     async fn purge_files(&self, state: &RootState, purge: &mut Purge) -> Step {
         let mut unmarked = self.mark_led_partitions(state, purge.round.id).await;
         let (consumers, mut waiting) = (self.consumer_positions(state), Vec::new());
@@ -150,7 +150,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     async fn purge_replica(
         &self,
         state: &RootState,
-        replica: &Replica<D>,
+        replica: &Replica,
         mark: LogIndex,
         consumers: &[(u64, LogIndex)],
         purge: &mut Purge,
@@ -209,7 +209,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         (has_time && !self.is_purge_urgent(state)) || now.since(marked) < reserve.min(GRACE_MAX)
     }
 
-    async fn await_followers(&self, replica: &Replica<D>, mark: LogIndex, purge: &mut Purge) -> Step {
+    async fn await_followers(&self, replica: &Replica, mark: LogIndex, purge: &mut Purge) -> Step {
         for node in replica.nodes_lacking(mark) {
             let heard = purge.heard.entry(node).or_insert(self.now());
             if let Some(addr) = self.env.peers.addr(node).filter(|_| purge.pass.pinged.insert(node))
@@ -267,12 +267,12 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// A sealed partition keeps the rows that are erased in its successors, and an unopened one is still receiving rows.
-fn is_in_use<D: Disk>(hosted: &Hosted<D>) -> bool {
+fn is_in_use(hosted: &HostedReplica) -> bool {
     let reader = hosted.view.reader();
     hosted.is_open(&reader) && reader.sealed().is_none()
 }
 
-fn mark_of<D: Disk>(hosted: &Hosted<D>, round: MapVersion) -> Result<LogIndex, String> {
+fn mark_of(hosted: &HostedReplica, round: MapVersion) -> Result<LogIndex, String> {
     match hosted.view.reader().purge_mark() {
         _ if !is_in_use(hosted) => Err("a split or merge has not ended".to_owned()),
         mark if mark.round == round => Ok(mark.index),

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::{FeatureGroup, MapVersion};
 use stoa_raft::root::RootState;
 use stoa_store::Command;
 
-use crate::{Hosted, NODE_CALL_LIMIT, Node};
+use crate::{HostedReplica, NODE_CALL_LIMIT, Services};
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The error says what it waits for.
     pub(super) async fn mark_purge(
         &self,
         state: &RootState,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         round: MapVersion,
     ) -> Result<(), String> {
         let (end, purges) = (self.now().plus(NODE_CALL_LIMIT), state.purges());

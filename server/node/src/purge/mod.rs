@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use stoa_catalog::Who;
 use stoa_cluster::purges::PurgeCommand;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::erasure::Salt;
 use stoa_protocol::message::{Caller, Empty, encode_request};
@@ -25,7 +24,7 @@ use stoa_raft::root::{RootCommand, RootState};
 
 use crate::health::lock;
 use crate::metadata::propose::Attempt;
-use crate::{Hosted, LOOP_PAUSE, Node};
+use crate::{HostedReplica, LOOP_PAUSE, Services};
 
 /// The default time from an erasure to the deadline of its purge.
 pub const PURGE_PERIOD: Duration = Duration::from_secs(86_400);
@@ -58,9 +57,9 @@ impl Purging {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Sets the time from an erasure to the deadline of its purge. Call it once, right after the start.
-    pub fn set_purge_period(&self, period: Duration) {
+    pub(crate) fn set_purge_period(&self, period: Duration) {
         self.purging.period.get_or_init(|| period);
     }
 
@@ -103,7 +102,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Call it after deleting erased rows. If the partition's mark may precede the deletes, it schedules another purge.
-    pub(crate) async fn ensure_later_purge(&self, hosted: &Hosted<D>, salt: Salt) -> Result<(), ErrorBody> {
+    pub(crate) async fn ensure_later_purge(&self, hosted: &HostedReplica, salt: Salt) -> Result<(), ErrorBody> {
         let state = self.state();
         let is_behind = hosted.view.reader().purge_mark().round > state.map.version;
         if !is_behind && !state.purges().has_started(salt, state.erasures.list(salt)?.revision()) {

@@ -4,12 +4,12 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use stoa_cluster::purges::PurgeCommand;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::purge::Purges;
 use stoa_raft::root::{RootCommand, RootState};
 
 use super::{PAUSE_MAX, between, has_work, pause_after};
-use crate::{NODE_CALL_LIMIT, Node};
+use crate::{NODE_CALL_LIMIT, Services};
 
 /// What a node knows of the time. Durations are by its monotonic clock.
 #[derive(Debug, Clone, Copy)]
@@ -21,7 +21,7 @@ struct Times {
     waited: Duration,
 }
 
-pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn run(node: Weak<Services>) {
     let Some((mut states, started)) = node.upgrade().map(|node| (node.subscribe(), node.now())) else { return };
     let mut seen: (Option<i64>, BootTime) = (None, started);
     while states.wait_for(|state| has_work(state)).await.is_ok() {
@@ -45,7 +45,7 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     async fn next_purge_command(&self, state: &RootState, purges: &Purges, times: Times) -> Option<PurgeCommand> {
         let version = state.purge_check_version();
         if purges.running.is_some() && self.unpurged_nodes(state, version).await.is_empty() {

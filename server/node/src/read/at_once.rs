@@ -1,10 +1,9 @@
 //! The node as its transport sees it. Reads that need no waiting, which are nearly all, are answered by the thread that has them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{AnswerNow, Channel, Disk, Handler, Haste, PeerIdentity, Transport};
+use stoa_env::{AnswerNow, Haste, PeerIdentity};
 use stoa_protocol::frame::{FramedBody, decode_frame, glance, readdress};
 use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
 use stoa_protocol::message::Kind;
@@ -12,7 +11,7 @@ use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
 use stoa_protocol::row_block::Form;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::Node;
+use crate::Services;
 use crate::read::mixed::{Shelves, declined};
 
 /// When a read that was turned away may come again: one with the usual deadline does not, so overload does not feed itself.
@@ -21,45 +20,33 @@ const RETRY_AFTER_MS: u32 = (READ_DEADLINE_US_DEFAULT / 1_000) as u32;
 /// Values of a read behind which others may wait: half a millisecond of work.
 const VALUES_MAX: usize = 128 << 10;
 
-impl<D: Disk, T: Transport> Handler for Node<D, T> {
-    async fn handle(self: Arc<Self>, from: Arc<PeerIdentity>, _channel: Channel, request: Bytes) -> Bytes {
-        self.handle_frame(&from, request).await
-    }
+pub(crate) fn haste(request: &[u8]) -> Option<Haste> {
+    let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
+    let patience = Duration::from_micros(header.remaining_us);
+    Some(if patience <= DEADLINE_URGENT_MAX { Haste::Urgent(patience) } else { Haste::Patient })
+}
 
-    fn authenticate(&self, request: &Bytes) -> Result<(), Bytes> {
-        self.authenticate_connection(request)
-    }
+pub(crate) fn shares_task(request: &[u8]) -> bool {
+    glance(request).is_some_and(|header| header.kind == Kind::Write as u16)
+}
 
-    fn haste(&self, request: &[u8]) -> Option<Haste> {
-        let header = glance(request).filter(|header| header.kind == Kind::Read as u16)?;
-        let patience = Duration::from_micros(header.remaining_us);
-        Some(if patience <= DEADLINE_URGENT_MAX { Haste::Urgent(patience) } else { Haste::Patient })
-    }
+pub(crate) fn is_bulk(request: &[u8]) -> bool {
+    let kinds = [Kind::Scan, Kind::Changes, Kind::Restore, Kind::Replace].map(|kind| kind as u16);
+    glance(request).is_some_and(|header| kinds.contains(&header.kind))
+}
 
-    fn shares_task(&self, request: &[u8]) -> bool {
-        glance(request).is_some_and(|header| header.kind == Kind::Write as u16)
-    }
-
-    fn is_bulk(&self, request: &[u8]) -> bool {
-        let kinds = [Kind::Scan, Kind::Changes, Kind::Restore, Kind::Replace].map(|kind| kind as u16);
-        glance(request).is_some_and(|header| kinds.contains(&header.kind))
-    }
-
-    fn background(&self) -> Option<&stoa_env::Background> {
-        Some(&self.env.budget.background)
-    }
-
-    fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
+impl Services {
+    pub(crate) fn answer_now(&self, from: &PeerIdentity, request: &Bytes, waited: Duration) -> Option<Bytes> {
         self.with_shelves(|shelves| self.answer_with(shelves, from, request, waited))
     }
 
-    fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
+    pub(crate) fn during_stay(&self, stay: impl FnOnce(&mut AnswerNow<'_>)) {
         self.with_shelves(|shelves| {
             stay(&mut |from, request, waited| self.answer_with(shelves, from, request, waited))
         });
     }
 
-    fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
+    pub(crate) fn refuse(&self, request: &[u8], refusal: &mut Vec<u8>) {
         self.metrics.refused(ErrorCode::Overloaded);
         let request_id = glance(request).map_or(0, |header| header.request_id);
         if !refusal.is_empty() {
@@ -75,15 +62,15 @@ pub fn too_many_reads() -> ErrorBody {
     ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..error }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     fn answer_with(
         &self,
-        shelves: &mut Shelves<'_, '_, D>,
+        shelves: &mut Shelves<'_, '_>,
         from: &PeerIdentity,
         request: &Bytes,
         waited: Duration,
     ) -> Option<Bytes> {
-        self.haste(request)?;
+        haste(request)?;
         // What is wrong with a request is told on the long way.
         let (header, body) = decode_frame(request).ok().filter(|(header, _)| header.cluster == self.options.cluster)?;
         let answer = match waited > Duration::from_micros(header.remaining_us) {
@@ -98,7 +85,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// `None`, and nothing is counted or charged, unless every section can be answered or refused now, or all are mixed.
     pub(crate) fn read_at_once(
         &self,
-        shelves: &mut Shelves<'_, '_, D>,
+        shelves: &mut Shelves<'_, '_>,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
         form: Form,

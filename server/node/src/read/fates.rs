@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::fate::{Deletion, FatesAnswer, FatesRequest, KeyFate};
 use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_store::Fate;
 
-use crate::Node;
+use crate::Services;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// What became of keys, with all that was acknowledged before: a quorum confirms that this node leads.
     pub(crate) async fn fates(&self, request: &FatesRequest, limit: Duration) -> Result<FatesAnswer, ErrorBody> {
         if request.keys.len() > READ_ROWS_MAX {

@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, Gauge, Transport, planted};
+use stoa_env::{BootTime, Gauge, planted};
 use stoa_protocol::LogIndex;
 use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::versions::HEARTBEAT_VERSION;
 
 use crate::read::rounds::{Lane, ROUND_LIMIT};
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// How often leaders are asked for replicas that are read: ages stay below half a second in health, with heartbeats of
 /// 100 ms. Each question costs two small messages per pair of nodes; the leaders' next heartbeats, which come anyway, confirm
@@ -142,7 +142,7 @@ impl Freshness {
 }
 
 /// Keeps replicas fresh that are read: asks their leaders, one message for all partitions that a node leads.
-pub(crate) async fn keep_fresh<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn keep_fresh(node: Weak<Services>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         strong.refresh();
@@ -155,16 +155,17 @@ pub(crate) async fn keep_fresh<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     fn refresh(self: &Arc<Self>) {
         let (now, by) = (self.env.context.clock.boot(), self.confirms_by());
         // Pulses keep one fresh that rests, unless they fail.
-        let awaits_pulse = |hosted: &Hosted<D>| {
+        let awaits_pulse = |hosted: &HostedReplica| {
             let asked = BootTime(hosted.freshness.asked.load(Ordering::Relaxed));
             now.since(asked) < FRESH_EVERY * 3 / 2 && !hosted.view.expires() && hosted.replica.rests()
         };
-        let is_due =
-            |hosted: &Hosted<D>| hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_pulse(hosted);
+        let is_due = |hosted: &HostedReplica| {
+            hosted.freshness.is_due(now) && hosted.replica.is_caught_up() && !awaits_pulse(hosted)
+        };
         for hosted in self.hosted_where(is_due) {
             if let Some(lane) = Lane::of(&hosted, by) {
                 self.join_round(lane, [hosted.replica.partition()], None);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::key::{KeyRange, key_prefix, partition_hash};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
@@ -18,7 +18,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, KeyType,
 use stoa_raft::root::RootState;
 use stoa_store::{Newcomer, SectionSource, Shelf, Stay, read_sections};
 
-use crate::Node;
+use crate::Services;
 use crate::read::reads::Bound;
 use crate::read::sampling::KeySampler;
 use crate::read::serving::{Served, Table};
@@ -31,16 +31,16 @@ const KEY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 const TIME_GRAIN: Duration = Duration::from_millis(1);
 
 /// What the reads of one stay share.
-pub(crate) struct Shelves<'g, 't, D: Disk> {
-    pub table: &'t Table<D>,
+pub(crate) struct Shelves<'g, 't> {
+    pub table: &'t Table,
     pub state: &'g RootState,
     stay: &'g Stay<'t>,
     /// Ascending by group.
-    groups: Vec<Stocked<'g, D>>,
+    groups: Vec<Stocked<'g>>,
 }
 
 /// A group on its shelf.
-struct Stocked<'g, D: Disk> {
+struct Stocked<'g> {
     group: &'g FeatureGroup,
     key_types: Vec<KeyType>,
     set: &'g PartitionSet,
@@ -48,7 +48,7 @@ struct Stocked<'g, D: Disk> {
     /// For each partition of the set: its number on the shelf, or [`ABSENT`].
     numbers: Vec<u16>,
     /// By these numbers.
-    partitions: Vec<Seen<'g, D>>,
+    partitions: Vec<Seen<'g>>,
     /// Counts the sections that were looked at.
     sections: u32,
 }
@@ -56,10 +56,10 @@ struct Stocked<'g, D: Disk> {
 const ABSENT: u16 = u16::MAX;
 
 /// What was so of a partition before it came onto a shelf, or was renewed there: its rows may be newer, never older.
-struct Seen<'g, D: Disk> {
+struct Seen<'g> {
     id: PartitionId,
     /// `None` until it is on the shelf.
-    served: Option<&'g Served<D>>,
+    served: Option<&'g Served>,
     applied: LogIndex,
     reached: Option<BootTime>,
     is_behind: bool,
@@ -82,7 +82,7 @@ struct Found {
     is_behind: bool,
 }
 
-impl<'g, D: Disk> Shelves<'g, '_, D> {
+impl<'g> Shelves<'g, '_> {
     fn place(&self, group: FeatureGroupId) -> Result<usize, usize> {
         self.groups.binary_search_by_key(&group, |stocked| stocked.group.id)
     }
@@ -99,7 +99,7 @@ impl<'g, D: Disk> Shelves<'g, '_, D> {
     }
 }
 
-impl<D: Disk> Stocked<'_, D> {
+impl Stocked<'_> {
     /// The number of each key's partition, with room for as many more. Those that are new get the next ones.
     fn number(&mut self, keys: KeyRange<'_>) -> Option<Vec<u16>> {
         let mut numbers = Vec::with_capacity(2 * keys.len());
@@ -127,7 +127,7 @@ impl<D: Disk> Stocked<'_, D> {
     }
 
     /// Catches up with what these partitions have applied since they came onto the shelf, and with their time. `None` if one needs a new shelf.
-    fn renew(&mut self, touched: &[u16], now: BootTime, time_of: impl Fn(&Served<D>) -> i64) -> Option<()> {
+    fn renew(&mut self, touched: &[u16], now: BootTime, time_of: impl Fn(&Served) -> i64) -> Option<()> {
         let expires = self.shelf.expires();
         for &number in touched {
             let seen = &mut self.partitions[usize::from(number)];
@@ -171,9 +171,9 @@ pub(crate) fn declined(request: &ReadRequest, form: Form) -> FramedBody {
     AnswerWriter::default().finish_as(form, &vec![failed; request.sections.len()])
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Runs a stay.
-    pub(crate) fn with_shelves<V>(&self, reads: impl FnOnce(&mut Shelves<'_, '_, D>) -> V) -> V {
+    pub(crate) fn with_shelves<V>(&self, reads: impl FnOnce(&mut Shelves<'_, '_>) -> V) -> V {
         let (table, state) = (self.serving.table(), self.state());
         let stay = Stay::new(table.len());
         reads(&mut Shelves { table: &table, state: &state, stay: &stay, groups: Vec::new() })
@@ -182,7 +182,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Where the keys of all sections lie, if all their partitions serve here, and are as young as the read asks.
     fn find_partitions(
         &self,
-        shelves: &mut Shelves<'_, '_, D>,
+        shelves: &mut Shelves<'_, '_>,
         request: &ReadRequest,
         came: BootTime,
     ) -> Option<Vec<Found>> {
@@ -208,13 +208,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Puts the partitions of keys onto a shelf; gives [`Found::numbers`]. After `None` the shelf is of no use.
-    fn stock(
-        &self,
-        shelves: &mut Shelves<'_, '_, D>,
-        at: usize,
-        keys: KeyRange<'_>,
-        now: BootTime,
-    ) -> Option<Vec<u16>> {
+    fn stock(&self, shelves: &mut Shelves<'_, '_>, at: usize, keys: KeyRange<'_>, now: BootTime) -> Option<Vec<u16>> {
         let stocked = &mut shelves.groups[at];
         let known = stocked.partitions.len();
         let mut numbers = stocked.number(keys)?;
@@ -246,7 +240,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Answers a request of mixed sections; `None` if it is to be declined.
     pub(crate) fn read_mixed(
         &self,
-        shelves: &mut Shelves<'_, '_, D>,
+        shelves: &mut Shelves<'_, '_>,
         request: &ReadRequest,
         counters: &[Arc<RowCounters>],
         form: Form,
@@ -262,7 +256,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     fn read_from(
         &self,
-        shelves: &mut Shelves<'_, '_, D>,
+        shelves: &mut Shelves<'_, '_>,
         request: &ReadRequest,
         counters: &[Arc<RowCounters>],
         form: Form,
@@ -301,7 +295,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     fn read_nowhere(
         &self,
         state: &RootState,
-        stocked: &Stocked<'_, D>,
+        stocked: &Stocked<'_>,
         (projection, keys): (&Projection, KeyRange<'_>),
         answer: &mut AnswerWriter,
     ) -> Option<SectionHead> {
@@ -313,7 +307,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 impl Found {
-    fn of<D: Disk>(stocked: &Stocked<'_, D>, numbers: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
+    fn of(stocked: &Stocked<'_>, numbers: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
         let mut reaches = Vec::with_capacity(numbers.len() - keys);
         let (mut applied, mut reached, mut is_behind) = (LogIndex(u64::MAX), Some(now), false);
         for seen in numbers[keys..].iter().map(|number| &stocked.partitions[usize::from(*number)]) {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, Transport, planted};
+use stoa_env::{BootTime, planted};
 use stoa_protocol::data_health::RowCounts;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel, ReadRequest, ReadSection, SectionHead, SectionResult};
@@ -23,7 +23,7 @@ use crate::read::rounds::Confirmed;
 use crate::read::sampling::KeySampler;
 use crate::read::serving::Table;
 use crate::telemetry::metrics::{Answered, RowCounters};
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// What a local read allows.
 #[derive(Clone, Copy)]
@@ -151,7 +151,7 @@ impl<'a> Answering<'a> {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Answers all sections, in order, within `limit`; gives the answer's bytes. What can be answered at once is; then
     /// sections that have to wait are waited for, all within three quarters of the caller's time, so that the answer still
     /// reaches it in time with everything else in it.
@@ -175,7 +175,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// All sections, unless one would have to wait. That a replica does not serve is said at once, too: the node is busiest while its replicas
     /// catch up, and the reader needs its time to ask another.
-    pub(crate) fn all_settled<'t>(&self, table: &'t Table<D>, request: &ReadRequest) -> Option<Settled<'t>> {
+    pub(crate) fn all_settled<'t>(&self, table: &'t Table, request: &ReadRequest) -> Option<Settled<'t>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         let bound = Bound { max_staleness, on_stale, came: self.now() };
         let mut all = Settled { ready: Vec::with_capacity(request.sections.len()), failed: Vec::new() };
@@ -351,7 +351,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Ok(Ready { age: Some(Duration::ZERO), is_broken: false, confirmed: Some(index), ..now })
     }
 
-    async fn wait_applied(&self, hosted: &Hosted<D>, index: LogIndex, end: BootTime) -> Result<(), ErrorBody> {
+    async fn wait_applied(&self, hosted: &HostedReplica, index: LogIndex, end: BootTime) -> Result<(), ErrorBody> {
         let left = end.since(self.env.context.clock.boot());
         if hosted.view.reader().applied() >= index || left.is_zero() {
             return Ok(());
@@ -360,14 +360,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// What a replica can answer a section with, and how old that may be at `now`.
-    fn look(&self, hosted: &Hosted<D>, at: usize, bound: Option<Bound>, now: BootTime) -> Ready<'static> {
+    fn look(&self, hosted: &HostedReplica, at: usize, bound: Option<Bound>, now: BootTime) -> Ready<'static> {
         self.look_by(hosted, Cow::Owned(hosted.view.reader()), at, bound, now)
     }
 
     #[inline(always)]
     fn look_by<'r>(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         reader: Cow<'r, PartitionReader>,
         at: usize,
         bound: Option<Bound>,
@@ -388,7 +388,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The time of a partition, where that matters to anything.
-    pub(crate) fn time_of(&self, hosted: &Hosted<D>, now: BootTime) -> i64 {
+    pub(crate) fn time_of(&self, hosted: &HostedReplica, now: BootTime) -> i64 {
         match hosted.view.expires() {
             false => i64::MIN,
             true if planted!(TimeByOwnCalendar) => self.env.context.clock.wall().0,
@@ -397,7 +397,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The replica that answers a section, if it is here and serves.
-    fn serving(&self, section: &ReadSection) -> Result<Arc<Hosted<D>>, ErrorBody> {
+    fn serving(&self, section: &ReadSection) -> Result<Arc<HostedReplica>, ErrorBody> {
         let partition = section.partition;
         let Some(hosted) = self.hosted(partition) else {
             let (code, message) = match self.failure(partition) {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use stoa_env::{BootTime, Bounds, Disk, Gauge, Transport, planted};
+use stoa_env::{BootTime, Bounds, Gauge, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::NODES_MAX;
 use stoa_protocol::message::{BarrierAnswer, BarrierRequest, Caller, Kind, encode_request};
@@ -17,7 +17,7 @@ use stoa_protocol::read::ConfirmBy;
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 use tokio::sync::oneshot;
 
-use crate::{HELD_CALLS, Hosted, Node};
+use crate::{HELD_CALLS, HostedReplica, Services};
 
 /// How long one round may take. A round is a few milliseconds in health; whoever waits behind one to a node that is gone
 /// must not lose all of its time.
@@ -42,7 +42,7 @@ pub(crate) struct Lane {
 
 impl Lane {
     /// The lane of a replica's partition; `None` if it knows no leader.
-    pub(crate) fn of<D: Disk>(hosted: &Hosted<D>, by: ConfirmBy) -> Option<Self> {
+    pub(crate) fn of(hosted: &HostedReplica, by: ConfirmBy) -> Option<Self> {
         let leader = hosted.replica.leader()?;
         Some(Self { leader, by, in_doubt: hosted.freshness.is_in_doubt() })
     }
@@ -112,7 +112,7 @@ impl Rounds {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Puts partitions into the next round of a lane; `waiter` is told what it has brought.
     pub(crate) fn join_round(
         self: &Arc<Self>,
@@ -191,7 +191,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Runs the rounds of a lane, one after the other, until nobody waits for another.
-async fn run_rounds<D: Disk, T: Transport>(node: Arc<Node<D, T>>, lane: Lane) {
+async fn run_rounds(node: Arc<Services>, lane: Lane) {
     while let Some(Next { wanted, waiting }) = node.rounds.take(lane) {
         // Before the question goes out: the age counts from here.
         let asked = node.env.context.clock.boot();

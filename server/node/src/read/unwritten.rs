@@ -4,13 +4,13 @@
 
 use std::sync::{Arc, Mutex};
 
-use stoa_env::{Clock, Disk, Transport};
+use stoa_env::Clock;
 use stoa_protocol::read::{ReadSection, SectionHead, SectionResult};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, LogIndex};
 use stoa_raft::{Machine, PartitionMachine, PartitionView, partition_entry};
 use stoa_store::{Command, PartitionReader, SectionSource, StoreOptions, read_sections};
 
-use crate::Node;
+use crate::Services;
 use crate::generations::lacks_fill;
 use crate::read::reads::{Answering, Ready};
 
@@ -45,7 +45,7 @@ impl Unwritten {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Answers sections whose partitions do not know the group that is read: there are no rows, if that is still so. Of what the
     /// catalog does not have either nothing can be said.
     pub(crate) fn read_unwritten(&self, answering: &mut Answering<'_>, mut unknown: Vec<Ready>) {

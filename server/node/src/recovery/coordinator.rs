@@ -10,7 +10,6 @@ use stoa_cluster::command::Join;
 use stoa_cluster::moves::NO_INCARNATION;
 use stoa_cluster::recovery::Recover;
 use stoa_cluster::recovery::plan::Situation;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::recovery::{Inventory, RecoverRequest, RecoveryPlan};
 use stoa_protocol::versions::BACKUP_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION, ReplicaId};
@@ -18,13 +17,13 @@ use stoa_raft::root::{RootCommand, RootState};
 use tokio::sync::oneshot;
 
 use super::inventory::too_old;
-use crate::{NODE_CALL_LIMIT, Node};
+use crate::{NODE_CALL_LIMIT, Services};
 
 fn refuse<V>(code: ErrorCode, message: impl Into<String>) -> Result<V, ErrorBody> {
     Err(ErrorBody::new(code, message))
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Runs in its own task, so that a caller who disconnects cannot interrupt the commit.
     pub(crate) fn recover(
         self: &Arc<Self>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use stoa_env::{Channel, Disk, PeerIdentity, Transport};
+use stoa_env::{Channel, PeerIdentity};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::FrameHeader;
@@ -14,7 +14,7 @@ use stoa_protocol::operations::Right;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use stoa_raft::{CallError, Epochs};
 
-use crate::{LOOP_PAUSE, Node};
+use crate::{LOOP_PAUSE, Services};
 
 /// How long nodes that start together wait for the others. It is finite because two zones must be able to start while the
 /// third is down.
@@ -22,7 +22,7 @@ const STARTUP_CHECK_LIMIT: Duration = Duration::from_secs(3);
 /// One request of that check.
 const ATTEMPT_LIMIT: Duration = Duration::from_millis(500);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Whether this node has missed a recovery that the sender of a request, or another node, knows of.
     #[inline]
     pub(crate) fn is_outdated(&self, header: &FrameHeader) -> bool {

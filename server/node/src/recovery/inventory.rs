@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::catalog::FeatureGroup;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::NODES_MAX;
@@ -22,12 +21,12 @@ use stoa_raft::{CallError, Peers, Replica};
 use stoa_store::Command;
 
 use crate::health::lock;
-use crate::{HELD_CALLS, Hosted, Node};
+use crate::{HELD_CALLS, HostedReplica, Services};
 
 /// A node that is silent for this long counts as down.
 const INSPECT_LIMIT: Duration = Duration::from_secs(3);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Responds to a coordinator, if possible with the same metadata.
     pub(crate) async fn answer_inspect(&self, from: NodeId, version: MapVersion) -> Inventory {
         if self.map_version() < version {
@@ -75,7 +74,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         })
     }
 
-    fn log_of(&self, replica: &Replica<D>) -> Survivor {
+    fn log_of(&self, replica: &Replica) -> Survivor {
         let mut configurations = replica.members().voters;
         let mut pop =
             || configurations.pop().into_iter().flatten().map(|(id, node)| ReplicaInfo { id, node }).collect();
@@ -92,7 +91,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    fn survivor_of(&self, hosted: &Hosted<D>) -> Survivor {
+    fn survivor_of(&self, hosted: &HostedReplica) -> Survivor {
         let reader = hosted.view.reader();
         let age = hosted.reached(&reader, reader.applied()).map(|reached| self.now().since(reached));
         Survivor {
@@ -180,7 +179,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Includes those in entries that the recovery will commit.
-fn newer_schemas<D: Disk>(state: &RootState, all: &[Arc<Hosted<D>>]) -> Vec<FeatureGroup> {
+fn newer_schemas(state: &RootState, all: &[Arc<HostedReplica>]) -> Vec<FeatureGroup> {
     let mut newer = BTreeMap::new();
     let mut note = |group: &FeatureGroup| {
         if state.catalog.group(group.id).is_some_and(|known| known.group.schema_version < group.schema_version) {
@@ -209,8 +208,8 @@ pub(super) fn too_old(node: NodeId) -> ErrorBody {
 }
 
 /// Boxed, because a request handler that calls other nodes would otherwise have a recursive type.
-fn inspect<T: Transport>(
-    peers: Peers<T>,
+fn inspect(
+    peers: Peers,
     node: NodeId,
     version: MapVersion,
 ) -> BoxFuture<'static, (NodeId, Result<Inventory, CallError>)> {

@@ -3,12 +3,11 @@
 use std::sync::{Arc, PoisonError};
 
 use futures_util::future::join_all;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::{LogIndex, PartitionId, ROOT_PARTITION, ReplicaId};
 use stoa_raft::ForcedMembership;
 use stoa_raft::root::RootState;
 
-use crate::Node;
+use crate::Services;
 
 /// The membership that a replica must adopt if its group continues from it.
 pub(crate) fn forced_membership(state: &RootState, partition: PartitionId, id: ReplicaId) -> Option<ForcedMembership> {
@@ -26,7 +25,7 @@ pub(crate) fn forced_membership(state: &RootState, partition: PartitionId, id: R
     Some(ForcedMembership { epoch: seed.epoch, voters: map.partition(partition)?.replicas.clone(), metadata: None })
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Stops the replicas of sets with a new incarnation. Returns how far those that were serving had applied their logs.
     pub(crate) async fn stop_earlier_incarnations(&self, state: &RootState) -> Vec<(PartitionId, ReplicaId, LogIndex)> {
         let sets = state.map.sets.iter().filter(|set| set.incarnation > 0);

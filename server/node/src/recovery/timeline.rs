@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use stoa_cluster::timelines::{BeginTimeline, LogEnds};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::message::{Empty, Kind};
@@ -15,12 +14,13 @@ use stoa_protocol::operations::Right;
 use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
 use stoa_protocol::timeline::{SKIPPED_VERSIONS_MIN, TIMELINES, TimelineId, Verdict, WANTS_TIMELINES};
 use stoa_protocol::versions::{FIRST_VERSION, GENERATIONS_VERSION};
+use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, PartitionId, Wire};
 use stoa_raft::root::{RootCommand, RootState};
 use stoa_raft::wal::RecoveredGroup;
 
-use crate::{LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+use crate::{LOOP_PAUSE, NODE_CALL_LIMIT, Services};
 
 /// In an `Epoch` request, and in its response.
 const WANTS_LOG_ENDS: Tag<TimelineId> = Tag::new(24);
@@ -66,7 +66,7 @@ fn load(id: &AtomicU64) -> TimelineId {
     TimelineId::from_bits(id.load(Ordering::Acquire))
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The current timeline, or `NONE` until it is confirmed.
     #[inline]
     pub(crate) fn confirmed_timeline(&self) -> TimelineId {
@@ -169,10 +169,15 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    pub(crate) fn answer_map(&self, state: &RootState, asked: &TaggedFields) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn answer_map(
+        &self,
+        state: &RootState,
+        aliases: Option<&ZoneAliases>,
+        asked: &TaggedFields,
+    ) -> Result<Vec<u8>, ErrorBody> {
         let (mut answer, mut fields) = (self.formed_map(state)?.to_bytes(), TaggedFields::default());
         fields.set(TIMELINES, asked.value(WANTS_TIMELINES)?.map(|Empty| state.timelines()).as_ref());
-        fields.set(ZONE_ALIASES, asked.value(WANTS_ZONE_ALIASES)?.and(self.zone_aliases.get()));
+        fields.set(ZONE_ALIASES, asked.value(WANTS_ZONE_ALIASES)?.and(aliases));
         fields.put(&mut answer);
         Ok(answer)
     }
@@ -256,7 +261,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Confirms or starts the timeline, and completes its record.
-pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn run(node: Weak<Services>) {
     while let Some(strong) = node.upgrade() {
         if let Err(error) = strong.advance_timeline().await {
             tracing::debug!(%error, "cannot start or record the timeline");

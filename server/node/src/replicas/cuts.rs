@@ -12,12 +12,11 @@
 
 use std::sync::{Arc, Weak};
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::versions::{PLACEMENT_VERSION, WRITES_VERSION};
 use stoa_raft::CutBounds;
 
 use crate::replicas::upkeep::FirstCatchUp;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// Without deltas a group's log must have grown by this share of what its last snapshot wrote before it takes another for the budget's sake.
 const WRITTEN_SHARE: u64 = 16;
@@ -32,7 +31,7 @@ const KEPT_BYTES: u64 = 1 << 20;
 const LAGGING_SHARE: u64 = 4;
 
 /// Takes snapshots of groups whose log has grown, and of those that keep old segments of the log from going.
-pub(crate) async fn cut_logs<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn cut_logs(node: Weak<Services>) {
     let mut first = FirstCatchUp::of(&node);
     loop {
         let Some(strong) = node.upgrade() else { return };
@@ -43,7 +42,7 @@ pub(crate) async fn cut_logs<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Cuts the logs of groups that have grown.
     async fn cut_logs_once(&self, first: &mut FirstCatchUp) {
         let hosted = self.all_hosted();
@@ -72,7 +71,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         }
     }
 
-    fn log_room(&self, hosted: &[Arc<Hosted<D>>]) -> LogRoom {
+    fn log_room(&self, hosted: &[Arc<HostedReplica>]) -> LogRoom {
         let stats = self.env.wal.stats();
         LogRoom {
             live_bytes: stats.live_bytes,
@@ -141,7 +140,7 @@ struct Logged {
     helps: bool,
 }
 
-fn logged<D: Disk>(hosted: &Arc<Hosted<D>>, cluster_version: u32) -> Logged {
+fn logged(hosted: &Arc<HostedReplica>, cluster_version: u32) -> Logged {
     let replica = &hosted.replica;
     let written = if cluster_version >= WRITES_VERSION { 0 } else { replica.snapshot_written() };
     Logged { after: replica.replay_bytes(), written, helps: replica.can_snapshot() }

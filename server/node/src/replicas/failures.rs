@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::{PartitionId, ReplicaId};
 use stoa_raft::wal::RecoveredGroup;
 
-use crate::Node;
+use crate::Services;
 
 /// The pause after a start that failed for a reason that may pass.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ impl Failure {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The present moment, in boot time.
     pub(crate) fn now(&self) -> BootTime {
         self.env.context.clock.boot()

@@ -24,7 +24,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use stoa_catalog::KnownView;
-use stoa_env::{BootTime, Disk, JoinSet, Transport, planted};
+use stoa_env::{BootTime, JoinSet, planted};
 use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
 use stoa_protocol::message::{Caller, Kind, SpareRequest, encode_request};
 use stoa_protocol::{FeatureGroupId, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
@@ -38,7 +38,7 @@ use crate::placement::repartition::Gone;
 use crate::recovery::restart::forced_membership;
 use crate::replicas::failures::Failure;
 use crate::replicas::upkeep::each;
-use crate::{HELD_CALLS, Hosted, Node};
+use crate::{HELD_CALLS, HostedReplica, Services};
 
 /// How long a voter that is not the preferred leader waits before it forms a group that nobody has formed.
 const FORM_PATIENCE: Duration = Duration::from_secs(3);
@@ -119,7 +119,7 @@ fn orders_of(state: &RootState) -> LaneOrders {
 }
 
 /// Keeps the replicas on this node as the root state says.
-pub(crate) async fn host_partitions<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn host_partitions(node: Weak<Services>) {
     let mut looks = Looks::default();
     loop {
         let Some(strong) = node.upgrade() else { return };
@@ -132,7 +132,7 @@ pub(crate) async fn host_partitions<D: Disk, T: Transport>(node: Weak<Node<D, T>
 
 /// One look at the map: starts what is placed here and has not been started, forms what nobody has formed, stops and
 /// erases what has been replaced.
-pub(crate) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, looks: &mut Looks) {
+pub(crate) async fn host_placed(node: &Arc<Services>, looks: &mut Looks) {
     let state = node.state();
     // Nothing is placed on a removed node, so it stops and erases what it still has.
     if state.map.node(node.info.id).is_none() && !state.placement().was_removed(&node.info) {
@@ -172,7 +172,7 @@ pub(crate) async fn host_placed<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, l
 
 /// Starts side by side those replicas that go on with their own files, as all do after a restart, and those that find none. Says whether
 /// there were any. All other cases are for [`host_one`].
-async fn start_plain<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, state: &Arc<RootState>, looks: &mut Looks) -> bool {
+async fn start_plain(node: &Arc<Services>, state: &Arc<RootState>, looks: &mut Looks) -> bool {
     let threads = tokio::runtime::Handle::current().metrics().num_workers();
     let (mut starts, mut begun) = (JoinSet::new(), Vec::new());
     for (incarnation, partition) in missing(node, state) {
@@ -208,14 +208,14 @@ async fn start_plain<D: Disk, T: Transport>(node: &Arc<Node<D, T>>, state: &Arc<
 }
 
 /// The partitions of which no replica runs here, and none has failed or is damaged; each with the incarnation of its set.
-fn missing<'a, D: Disk, T: Transport>(node: &Node<D, T>, state: &'a RootState) -> Vec<(u32, &'a PartitionInfo)> {
+fn missing<'a>(node: &Services, state: &'a RootState) -> Vec<(u32, &'a PartitionInfo)> {
     let all = state.map.sets.iter().flat_map(|set| set.partitions.iter().map(|of| (set.incarnation, of)));
     let is_missing = |id| node.hosted(id).is_none() && node.failure(id).is_none() && node.damaged(id, false).is_none();
     all.filter(|(_, partition)| is_missing(partition.id)).collect()
 }
 
-async fn host_one<D: Disk, T: Transport>(
-    node: &Arc<Node<D, T>>,
+async fn host_one(
+    node: &Arc<Services>,
     state: &RootState,
     set: &PartitionSet,
     partition: &PartitionInfo,
@@ -248,11 +248,7 @@ async fn host_one<D: Disk, T: Transport>(
 
 /// Stops a replica that the root state does not place here any more; false if it should wait for another one to lead: the
 /// vote that it gives may be the one that counts.
-async fn stop_replaced<D: Disk, T: Transport>(
-    node: &Arc<Node<D, T>>,
-    hosted: &Arc<Hosted<D>>,
-    looks: &mut Looks,
-) -> bool {
+async fn stop_replaced(node: &Arc<Services>, hosted: &Arc<HostedReplica>, looks: &mut Looks) -> bool {
     let partition = hosted.replica.partition();
     let now = node.env.context.clock.boot();
     let since = *looks.leaving.entry(partition).or_insert(now);
@@ -282,8 +278,8 @@ async fn stop_replaced<D: Disk, T: Transport>(
 }
 
 /// Whether a replica's data may go: it is no voter of its group any more, or the group can do without it.
-async fn is_spared<D: Disk, T: Transport>(
-    node: &Arc<Node<D, T>>,
+async fn is_spared(
+    node: &Arc<Services>,
     state: &RootState,
     partition: &PartitionInfo,
     replica: ReplicaId,
@@ -302,8 +298,8 @@ async fn is_spared<D: Disk, T: Transport>(
     node.ask_to_spare(state, partition, replica).await
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
-    fn add_hosted(&self, hosted: Hosted<D>) {
+impl Services {
+    fn add_hosted(&self, hosted: HostedReplica) {
         let partition = hosted.replica.partition();
         self.forget_recovered(partition);
         self.partitions.write().unwrap_or_else(|e| e.into_inner()).insert(partition, Arc::new(hosted));
@@ -338,8 +334,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Erases what a replica left that the root state does not place here any more, if it left anything.
-async fn erase_replaced<D: Disk, T: Transport>(
-    node: &Arc<Node<D, T>>,
+async fn erase_replaced(
+    node: &Arc<Services>,
     state: &RootState,
     info: &PartitionInfo,
     looks: &mut Looks,
@@ -372,8 +368,8 @@ async fn erase_replaced<D: Disk, T: Transport>(
 }
 
 /// Starts the replica that the root state places here; the table above.
-async fn start_placed<D: Disk, T: Transport>(
-    node: &Arc<Node<D, T>>,
+async fn start_placed(
+    node: &Arc<Services>,
     state: &RootState,
     set: &PartitionSet,
     partition: &PartitionInfo,
@@ -423,10 +419,10 @@ async fn start_placed<D: Disk, T: Transport>(
     Ok(())
 }
 
-async fn form_if_nobody_has<D: Disk, T: Transport>(
-    node: &Arc<Node<D, T>>,
+async fn form_if_nobody_has(
+    node: &Arc<Services>,
     partition: &PartitionInfo,
-    hosted: &Hosted<D>,
+    hosted: &HostedReplica,
     looks: &mut Looks,
 ) {
     let Some(overdue) = looks.unformed.get(&partition.id).copied() else { return };
@@ -476,13 +472,13 @@ async fn form_if_nobody_has<D: Disk, T: Transport>(
 
 /// Starts a replica by what recovery found of it. That stays until the start has succeeded: a start that fails for a
 /// reason that passes must not make the next one begin empty.
-async fn start_one<D: Disk, T: Transport>(
-    node: &Arc<Node<D, T>>,
+async fn start_one(
+    node: &Arc<Services>,
     state: &RootState,
     incarnation: u32,
     (partition, replica): (PartitionId, ReplicaId),
     lane_orders: Arc<LaneOrders>,
-) -> std::io::Result<Hosted<D>> {
+) -> std::io::Result<HostedReplica> {
     assert_ne!(partition, ROOT_PARTITION, "the root group is no partition of a set");
     let seed = state.index_seed(partition);
     let options = StoreOptions {
@@ -500,9 +496,9 @@ async fn start_one<D: Disk, T: Transport>(
     let forced = forced_membership(state, partition, replica);
     let started = Replica::start_with(&node.env, partition, replica, machine, &mut recovered, forced).await;
     let replica = started.inspect_err(|_| node.keep_recovered(partition, recovered))?;
-    Ok(Hosted {
+    Ok(HostedReplica {
         was_coming: state.is_coming(partition),
         incarnation,
-        ..Hosted::new(replica, view, node.now(), &node.gauges)
+        ..HostedReplica::new(replica, view, node.now(), &node.gauges)
     })
 }

@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
 use tokio::sync::{Mutex, watch};
 
-use crate::{LOOP_PAUSE, Node};
+use crate::{LOOP_PAUSE, Services};
 
 /// Pulses between two looks of a calm node.
 const CALM_PULSES: u64 = 8;
@@ -86,9 +85,9 @@ impl Lulls {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The pause of a loop that has nothing to do while all groups rest: `usual`, or longer for as long as they do.
-    pub fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
+    pub(crate) fn lull(&self, usual: Duration) -> impl Future<Output = ()> + use<> {
         self.lulls.pause(usual, 0, self.state.subscribe())
     }
 
@@ -98,7 +97,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The [`lull`](Self::lull) of a loop that looks at every replica, and can wait where many rest.
-    pub(crate) fn lull_of_scan(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
+    pub(crate) fn lull_of_scan(&self, usual: Duration) -> impl Future<Output = ()> + use<> {
         self.lulls.pause_of_scan(usual, self.state.subscribe())
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport};
+use stoa_env::{BootTime, Channel, JoinSet};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Kind, LogHeight, encode_request};
 use stoa_protocol::pulse::{Beat, Echo, PulseAnswer, PulseRequest};
@@ -14,7 +14,7 @@ use stoa_protocol::versions::WRITES_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ROOT_PARTITION};
 use stoa_raft::{CallError, Peers, Replica};
 
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// Elections that a node begins in one pulse: a bundle of votes. More would wait until they are too late.
 const ELECTIONS_MAX: usize = 256;
@@ -27,13 +27,13 @@ const PARTS_MAX: usize = 8;
 
 /// The replicas of a node, each at a place; the root group's is behind the others. It is kept from pulse to pulse: to count the references
 /// to a thousand replicas up and down costs a quarter of what the pulse does.
-struct Roll<D: Disk> {
-    hosted: Vec<Arc<Hosted<D>>>,
-    root: Option<Arc<Replica<D>>>,
+struct Roll {
+    hosted: Vec<Arc<HostedReplica>>,
+    root: Option<Arc<Replica>>,
 }
 
-impl<D: Disk> Roll<D> {
-    fn of<T: Transport>(node: &Node<D, T>, last: Option<Arc<Self>>) -> Arc<Self> {
+impl Roll {
+    fn of(node: &Services, last: Option<Arc<Self>>) -> Arc<Self> {
         let (root, all) = (node.root_replica(), node.partitions.read().unwrap_or_else(|e| e.into_inner()));
         let is_same = |last: &Arc<Self>| {
             last.root.as_ref().map(Arc::as_ptr) == root.as_ref().map(Arc::as_ptr)
@@ -47,7 +47,7 @@ impl<D: Disk> Roll<D> {
     }
 
     /// Those of one of so many parts, with their places. The root group's comes first, and so does its election.
-    fn part(&self, part: usize, parts: usize) -> impl Iterator<Item = (usize, &Replica<D>)> {
+    fn part(&self, part: usize, parts: usize) -> impl Iterator<Item = (usize, &Replica)> {
         let root = self.root.as_deref().filter(|_| part == 0).map(|root| (self.hosted.len(), root));
         let border = |part| self.hosted.len() * part / parts;
         root.into_iter().chain((border(part)..border(part + 1)).map(|place| (place, &*self.hosted[place].replica)))
@@ -83,7 +83,7 @@ type Requests = BTreeMap<NodeId, (Vec<usize>, PulseRequest)>;
 
 impl Tally {
     /// Looks at the replicas of one of so many parts. `last` is of the pulse before.
-    async fn look<D: Disk>(&mut self, roll: &Roll<D>, (part, parts): (usize, usize), last: Self) -> Requests {
+    async fn look(&mut self, roll: &Roll, (part, parts): (usize, usize), last: Self) -> Requests {
         // While it is behind with its own turns, so is the other follower's node.
         let is_behind = last.elections > ELECTIONS_MAX;
         let mut requests = Requests::new();
@@ -113,7 +113,7 @@ impl Tally {
 }
 
 /// Sends pulses. None waits for the one before: a node that is silent must not make this one seem so.
-pub(crate) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn send(node: Weak<Services>) {
     let mut sent = JoinSet::new();
     let (mut last_roll, mut last, mut seen) = (None, Tally::default(), None);
     for number in 0_u64.. {
@@ -156,7 +156,7 @@ pub(crate) async fn send<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Where the root state and the log stand.
     fn standing(&self) -> (MapVersion, LogHeight) {
         (self.map_version(), self.env.wal.height())
@@ -204,10 +204,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
-async fn pulse<D: Disk, T: Transport>(
-    peers: Peers<T>,
+async fn pulse(
+    peers: Peers,
     (to, limit): (NodeId, Duration),
-    (roll, places): (Arc<Roll<D>>, Vec<usize>),
+    (roll, places): (Arc<Roll>, Vec<usize>),
     request: PulseRequest,
     asked: BootTime,
 ) {

@@ -25,7 +25,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
 use stoa_protocol::versions::{EXPIRY_VERSION, GENERATIONS_VERSION};
@@ -34,7 +34,7 @@ use stoa_raft::partition_entry;
 use stoa_raft::root::state::RootState;
 use stoa_store::{Command, Sweep};
 
-use crate::{Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+use crate::{HostedReplica, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
 
 /// How far the log's time of a partition that is asked for may be behind.
 const STAMP_BEHIND_US_MAX: i64 = 1_000_000;
@@ -74,7 +74,7 @@ struct Pass {
 }
 
 /// Goes through what this node leads, one step at a time.
-pub(crate) async fn sweep<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn sweep(node: Weak<Services>) {
     let mut passes = BTreeMap::new();
     let mut last = None;
     loop {
@@ -87,7 +87,7 @@ pub(crate) async fn sweep<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Takes a step in the next partitions after `last` that are due, and in more if their passes end. Returns the last.
     async fn sweep_step(
         &self,
@@ -99,7 +99,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
             return None;
         }
         let now = self.now();
-        let led: BTreeMap<PartitionId, Arc<Hosted<D>>> = { self.all_leading().into_iter() }
+        let led: BTreeMap<PartitionId, Arc<HostedReplica>> = { self.all_leading().into_iter() }
             .filter(|hosted| hosted.replica.is_caught_up() && hosted.view.reader().leaving().is_none())
             .map(|hosted| (hosted.replica.partition(), hosted))
             .collect();
@@ -140,7 +140,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Takes one step, and returns whether the pass has completed.
-    async fn advance_pass(&self, hosted: &Hosted<D>, pass: &mut Pass) -> bool {
+    async fn advance_pass(&self, hosted: &HostedReplica, pass: &mut Pass) -> bool {
         pass.is_freeing = false;
         let Err(error) = self.sweep_on(hosted, pass).await else { return pass.at.is_none() };
         tracing::debug!(partition = hosted.replica.partition().0, %error, "expiry sweep failed");
@@ -149,7 +149,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Looks at the next rows of a partition, and has removed what has had its time.
-    async fn sweep_on(&self, hosted: &Hosted<D>, pass: &mut Pass) -> Result<(), ErrorBody> {
+    async fn sweep_on(&self, hosted: &HostedReplica, pass: &mut Pass) -> Result<(), ErrorBody> {
         let Some(now_us) = self.cluster_clock().map(|clock| clock.time_us(self.now())) else {
             pass.due = self.now().plus(PASS_EVERY_MIN);
             pass.at = None;
@@ -225,7 +225,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// The time as of which a feature group's rows may be removed, or `None` if they must all stay for now.
-    fn sweep_time(&self, hosted: &Hosted<D>, group: &FeatureGroup, now_us: i64) -> Option<i64> {
+    fn sweep_time(&self, hosted: &HostedReplica, group: &FeatureGroup, now_us: i64) -> Option<i64> {
         if group.has_ended() {
             return Some(now_us);
         }
@@ -242,7 +242,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Ends the life of a group's rows.
-    async fn end(&self, hosted: &Hosted<D>, group: &FeatureGroup) -> Result<(), ErrorBody> {
+    async fn end(&self, hosted: &HostedReplica, group: &FeatureGroup) -> Result<(), ErrorBody> {
         let entry = partition_entry(Command::Define(group.ended()), self.state().cluster_version);
         hosted.replica.propose(entry, NODE_CALL_LIMIT).await?.outcome.transpose()?;
         let partition = hosted.replica.partition().0;
@@ -253,7 +253,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Whether a replica that has just begun knows the time of its partition: as near as its leader keeps the log to
     /// cluster time. A leader that has heard nobody yet, or whose log is slow, gives its
     /// replicas an index and no stamp; they ask again then.
-    pub(crate) fn knows_time(&self, hosted: &Hosted<D>) -> bool {
+    pub(crate) fn knows_time(&self, hosted: &HostedReplica) -> bool {
         if !hosted.view.expires() {
             return true;
         }
@@ -265,7 +265,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Stamps the time into the log of a partition that this node leads, whose rows expire, and where it is not known well
     /// enough. Other nodes' calendars are waited for, since a log that has stood still says nothing. It need not succeed:
     /// what is read then goes by the time that is known.
-    pub(crate) async fn stamp_if_due(&self, hosted: &Hosted<D>, limit: Duration) {
+    pub(crate) async fn stamp_if_due(&self, hosted: &HostedReplica, limit: Duration) {
         let end = self.now().plus(limit);
         if !hosted.view.expires() || !hosted.replica.leads() {
             return;

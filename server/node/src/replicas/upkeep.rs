@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use stoa_env::{BootTime, Disk, JoinSet, Transport};
+use stoa_env::{BootTime, JoinSet};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{BarrierAnswer, BarrierRequest, Caller, Kind, encode_request};
 use stoa_protocol::read::ConfirmBy;
@@ -19,7 +19,7 @@ use stoa_raft::root::RootState;
 use stoa_raft::{Replica, partition_entry};
 use stoa_store::Command;
 
-use crate::{HELD_CALLS, Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+use crate::{HELD_CALLS, HostedReplica, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
 
 /// How long one replica may take to reach its barrier before the barrier is asked again.
 const CATCH_UP_STEP: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ const TIME_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Partitions that this node leads learn what has become of the groups that they know, as soon as this node has heard of it. Each has
 /// its lesson by itself: one without a quorum keeps no other from learning.
-pub(crate) async fn teach_schemas<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn teach_schemas(node: Weak<Services>) {
     let Some(mut catalog) = node.upgrade().map(|node| node.state.subscribe()) else { return };
     let mut lessons: JoinSet<PartitionId> = JoinSet::new();
     let mut in_lesson: BTreeSet<PartitionId> = BTreeSet::new();
@@ -70,7 +70,7 @@ pub(crate) async fn teach_schemas<D: Disk, T: Transport>(node: Weak<Node<D, T>>)
     }
 }
 
-async fn teach_all<D: Disk>(hosted: Arc<Hosted<D>>, groups: Vec<FeatureGroup>, cluster_version: u32) -> PartitionId {
+async fn teach_all(hosted: Arc<HostedReplica>, groups: Vec<FeatureGroup>, cluster_version: u32) -> PartitionId {
     let partition = hosted.replica.partition();
     for group in &groups {
         if let Err(error) = teach(&hosted, group, cluster_version, NODE_CALL_LIMIT).await {
@@ -91,8 +91,8 @@ async fn teach_all<D: Disk>(hosted: Arc<Hosted<D>>, groups: Vec<FeatureGroup>, c
 
 /// Teaches a partition a group; done when its leader, this node, has applied it, or refused it in words of the log. A second time
 /// changes nothing.
-pub(crate) async fn teach<D: Disk>(
-    hosted: &Hosted<D>,
+pub(crate) async fn teach(
+    hosted: &HostedReplica,
     group: &FeatureGroup,
     cluster_version: u32,
     limit: Duration,
@@ -159,12 +159,12 @@ pub(crate) struct FirstCatchUp {
 
 impl FirstCatchUp {
     /// Of a node that has just started.
-    pub(crate) fn of<D: Disk, T: Transport>(node: &Weak<Node<D, T>>) -> Self {
+    pub(crate) fn of(node: &Weak<Services>) -> Self {
         Self { until: node.upgrade().map(|node| node.now().plus(THAW_WAITS_MAX)) }
     }
 
     /// Whether all replicas that may have caught up for once, or had their time for it.
-    pub(crate) fn is_over<D: Disk, T: Transport>(&mut self, node: &Node<D, T>) -> bool {
+    pub(crate) fn is_over(&mut self, node: &Services) -> bool {
         self.until = self.until.filter(|until| node.is_catching_up() && node.now() < *until);
         self.until.is_none()
     }
@@ -172,7 +172,7 @@ impl FirstCatchUp {
 
 /// Replicas that do not serve yet ask their leaders for a confirmed commit index, one message per node, and serve once
 /// they have applied it. When all do, rows are taken into memory.
-pub(crate) async fn catch_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn catch_up(node: Weak<Services>) {
     let (mut first, mut thaws) = (FirstCatchUp::of(&node), false);
     loop {
         let Some(strong) = node.upgrade() else { return };
@@ -191,7 +191,7 @@ pub(crate) async fn catch_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Whether a replica that the map gives to this node does not serve yet, and may come to.
     fn is_catching_up(&self) -> bool {
         let state = self.state();
@@ -206,10 +206,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Lets replicas serve that have reached their barriers, and gives those that have none, by their leaders.
-    fn without_barrier(&self) -> BTreeMap<NodeId, Vec<Arc<Hosted<D>>>> {
-        let mut waiting: BTreeMap<NodeId, Vec<Arc<Hosted<D>>>> = BTreeMap::new();
+    fn without_barrier(&self) -> BTreeMap<NodeId, Vec<Arc<HostedReplica>>> {
+        let mut waiting: BTreeMap<NodeId, Vec<Arc<HostedReplica>>> = BTreeMap::new();
         for hosted in self.hosted_where(|hosted| !hosted.replica.is_caught_up() && !hosted.replica.is_out()) {
-            let replica: &Replica<D> = &hosted.replica;
+            let replica: &Replica = &hosted.replica;
             let barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner()).index;
             if barrier.is_some_and(|index| hosted.view.reader().applied() >= index) {
                 if self.knows_time(&hosted) || !self.is_patient(&hosted) {
@@ -229,13 +229,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Whether a replica that has reached its barrier waits for the time still.
-    fn is_patient(&self, hosted: &Hosted<D>) -> bool {
+    fn is_patient(&self, hosted: &HostedReplica) -> bool {
         let mut barrier = hosted.barrier.lock().unwrap_or_else(|e| e.into_inner());
         let now = self.now();
         now.since(*barrier.timeless.get_or_insert(now)) < TIME_PATIENCE
     }
 
-    async fn ask_barriers(self: Arc<Self>, leader: NodeId, waiting: Vec<Arc<Hosted<D>>>) {
+    async fn ask_barriers(self: Arc<Self>, leader: NodeId, waiting: Vec<Arc<HostedReplica>>) {
         let partitions: Vec<PartitionId> = waiting.iter().map(|hosted| hosted.replica.partition()).collect();
         let request = BarrierRequest { by: ConfirmBy::ReadIndex, partitions };
         let answer = match leader == self.info.id {
@@ -257,7 +257,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         let limit = limit / 4 * 3;
         let end = self.now().plus(limit);
         // Each once, and none that is not here: the request is foreign.
-        let wanted: BTreeMap<PartitionId, Arc<Hosted<D>>> =
+        let wanted: BTreeMap<PartitionId, Arc<HostedReplica>> =
             request.partitions.iter().filter_map(|partition| Some((*partition, self.hosted(*partition)?))).collect();
         let by = request.by;
         let asked = wanted.into_iter().map(|(partition, hosted)| async move {
@@ -276,7 +276,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 const TIDY_LIMIT: Duration = Duration::from_secs(1);
 
 /// Partitions to which no command comes give memory back that has come out of use; where commands come, they do that.
-pub(crate) async fn tidy_up<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn tidy_up(node: Weak<Services>) {
     let mut seen: BTreeMap<PartitionId, LogIndex> = BTreeMap::new();
     loop {
         let Some(strong) = node.upgrade() else { return };

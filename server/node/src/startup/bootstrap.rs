@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stoa_cluster::state::nowhere;
-use stoa_env::{Channel, Disk, JoinSet, Transport, planted};
+use stoa_env::{Channel, JoinSet, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::map::{NodeInfo, ReplicaInfo, SHARED_POOL};
 use stoa_protocol::message::{Caller, HelloAnswer, HelloRequest, JoinRequest, Kind, encode_request};
@@ -27,7 +27,7 @@ use stoa_raft::root::command::{CreateSet, Form};
 use stoa_raft::root::{RootCommand, RootMachine, RootState};
 
 use crate::replicas::upkeep::each;
-use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, Node, RootMember};
+use crate::{HELD_CALLS, LOOP_PAUSE, NODE_CALL_LIMIT, RootMember, Services};
 
 /// How long a node that was refused waits before it asks again: each time costs the root group an entry.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// The name of the set that projects share unless they have one of their own.
 pub const DEFAULT_SET: &str = SHARED_POOL;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Puts a command to the root group: here if this node leads it, else at the node that does.
     pub(crate) async fn propose_to_root(&self, command: RootCommand, limit: Duration) -> Result<Bytes, ErrorBody> {
         let Some(root) = self.root_replica() else {
@@ -103,7 +103,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Forms the cluster, makes its default set. Runs on every first member; ends when the default set exists.
-pub(crate) async fn form<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn form(node: Weak<Services>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         if !strong.state().map.sets.is_empty() {
@@ -117,7 +117,7 @@ pub(crate) async fn form<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-pub(crate) async fn form_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) -> Result<(), String> {
+pub(crate) async fn form_step(node: &Arc<Services>) -> Result<(), String> {
     let root = node.root_replica().ok_or("this node has no metadata group replica")?;
     let first = node.options.root.iter().map(|m| m.node).min() == Some(node.info.id);
     let state = node.state();
@@ -145,7 +145,7 @@ pub(crate) async fn form_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) -> 
     Ok(())
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Whoever was elected first writes down who the members are: those of the group, and no others.
     async fn write_down(&self, infos: Vec<NodeInfo>, voters: &[(ReplicaId, NodeId)]) -> Result<(), String> {
         let replicas: Vec<ReplicaInfo> =
@@ -219,7 +219,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Joins the cluster, and again whenever the root state has this node at another address or with other versions.
-pub(crate) async fn join<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn join(node: Weak<Services>) {
     let mut has_waited = false;
     loop {
         let Some(strong) = node.upgrade() else { return };
@@ -254,7 +254,7 @@ fn has_pools(state: &RootState) -> bool {
     !state.map.sets.is_empty() && state.cluster_version >= CATALOG_VERSION
 }
 
-async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
+async fn join_step(node: &Arc<Services>) {
     let (pool, state) = (&node.options.pool, node.state());
     let request = node.join_request();
     let (kind, body) = match !has_pools(&state) || state.pool_of(node.info.id) == pool {
@@ -299,7 +299,7 @@ async fn join_step<D: Disk, T: Transport>(node: &Arc<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Takes a node into the cluster; only the root leader can. Its address counts once the root group has committed it,
     /// and not before: whoever is refused must not have changed the address of the node that it says it is.
     pub(crate) async fn take_join(

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use stoa_env::Disk;
+use stoa_env::{BoxedDisk, Disk};
 use stoa_protocol::PartitionId;
 use stoa_raft::wal::Recovered;
 
@@ -30,7 +30,7 @@ pub(crate) struct Damage {
 
 impl Damage {
     /// What recovery found, and what was found at an earlier start. Durable when this returns.
-    pub async fn find<D: Disk>(disk: &D, recovered: &Recovered) -> Result<Self, NodeError> {
+    pub async fn find(disk: &BoxedDisk, recovered: &Recovered) -> Result<Self, NodeError> {
         let groups = recovered.suspect.iter().map(|(group, suspicion)| {
             (PartitionId(*group), format!("its log is damaged ({suspicion}); replace this replica"))
         });
@@ -45,7 +45,7 @@ impl Damage {
     }
 }
 
-async fn unknown<D: Disk>(disk: &D, recovered: &Recovered) -> Result<Option<String>, NodeError> {
+async fn unknown(disk: &BoxedDisk, recovered: &Recovered) -> Result<Option<String>, NodeError> {
     let io = |doing: &str| {
         let doing = format!("{doing} the file {FILE}");
         move |source| NodeError::Io { doing, source }

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use stoa_env::{Channel, JoinSet, Transport, TransportError};
+use stoa_env::{Channel, JoinSet, TransportError};
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorCode, NodeId};
 use stoa_raft::{CallError, Peers};
@@ -28,7 +28,7 @@ pub(crate) fn stranger(error: &CallError) -> Option<String> {
 }
 
 /// Whether a neighbour is of this cluster. Another node of it may have the neighbour's address by now, which is as good a sign.
-pub(crate) async fn greet<T: Transport>(peers: &Peers<T>, node: NodeId, limit: Duration) -> Result<(), CallError> {
+pub(crate) async fn greet(peers: &Peers, node: NodeId, limit: Duration) -> Result<(), CallError> {
     let ask = async || peers.call(node, Channel::Liveness, Kind::Ping, &[], limit).await.map(drop);
     let Some(addr) = peers.addr(node) else { return ask().await };
     match ask().await {
@@ -46,7 +46,7 @@ pub(crate) async fn greet<T: Transport>(peers: &Peers<T>, node: NodeId, limit: D
 ///
 /// # Errors
 /// [`NodeError::Strangers`] if two of them answered that they are not of this cluster, and none that it is.
-pub(crate) async fn check<T: Transport>(peers: &Peers<T>, root: &[RootMember], me: NodeId) -> Result<(), NodeError> {
+pub(crate) async fn check(peers: &Peers, root: &[RootMember], me: NodeId) -> Result<(), NodeError> {
     let mut asked = JoinSet::new();
     for node in root.iter().map(|member| member.node).filter(|node| *node != me) {
         let peers = peers.clone();

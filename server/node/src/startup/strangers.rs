@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, JoinSet, Transport};
+use stoa_env::{BootTime, JoinSet};
 use stoa_protocol::NodeId;
 use stoa_raft::CallError;
 
 use crate::replicas::upkeep::each;
 use crate::startup::preflight::{greet, stranger};
-use crate::{Node, NodeError};
+use crate::{NodeError, Services};
 
 /// How long a node that has met a stranger may look for a neighbour of its own cluster. Nodes that are started together
 /// meet within a second or two; a supervisor that starts the node again gives it as long once more.
@@ -94,7 +94,7 @@ impl Known {
 
 /// Asks the neighbours until one is of this cluster, or the node has to end. What was found out before the start, and what
 /// others find out meanwhile, counts too.
-pub(crate) async fn look_around<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn look_around(node: Weak<Services>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         let neighbours: Vec<NodeId> = strong.root_nodes().into_iter().filter(|id| *id != strong.info.id).collect();

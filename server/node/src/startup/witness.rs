@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use stoa_env::{Bounds, Channel, Disk, Gauge, JoinSet, Transport, planted};
+use stoa_env::{Bounds, BoxedDisk, Channel, Disk, Gauge, JoinSet, planted};
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::limits::NODES_MAX;
 use stoa_protocol::message::{Caller, Kind, LogHeight, WitnessAnswer, WitnessRequest, encode_request};
@@ -34,7 +34,7 @@ use stoa_raft::CallError;
 
 use crate::replicas::upkeep::each;
 use crate::startup::identity::write_whole;
-use crate::{LOOP_PAUSE, Node, NodeError};
+use crate::{LOOP_PAUSE, NodeError, Services};
 
 /// How often others are told of a log that has risen.
 const TELL_PAUSE: Duration = Duration::from_millis(250);
@@ -112,7 +112,7 @@ struct Known {
 impl Witness {
     /// What was written down before the last end. A file that is missing or damaged says nothing: those who run say it
     /// again.
-    pub async fn load<D: Disk>(disk: &D, bounds: &Bounds) -> Result<Self, NodeError> {
+    pub async fn load(disk: &BoxedDisk, bounds: &Bounds) -> Result<Self, NodeError> {
         let bytes = match disk.read(Path::new(FILE), FILE_BYTES_MAX).await {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -139,7 +139,7 @@ impl Witness {
     }
 
     /// Refuses a data directory that was found to be an old image of itself at an earlier start.
-    pub async fn check<D: Disk>(disk: &D) -> Result<(), NodeError> {
+    pub async fn check(disk: &BoxedDisk) -> Result<(), NodeError> {
         match disk.read(Path::new(OLD_FILE), OLD_FILE_BYTES_MAX).await {
             Ok(why) => Err(NodeError::FoundOld { why: String::from_utf8_lossy(&why).into_owned() }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -208,7 +208,7 @@ fn decode(bytes: &[u8]) -> Option<BTreeMap<NodeId, Vec<Sighting>>> {
     Some(list.into_iter().map(|node| (node.node, node.of)).collect())
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Answers as a witness.
     pub(crate) fn bear_witness(&self, from: NodeId, told: &WitnessRequest) -> WitnessAnswer {
         let current = self.state().map.node(from).map(|node| node.incarnation);
@@ -325,7 +325,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// Tells witnesses how far this node's log reaches: at once after the start, and whenever it has risen.
-pub(crate) async fn tell<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn tell(node: Weak<Services>) {
     // Raft exchanges no messages until witnesses have responded, so this holds it back too.
     if let Some(node) = node.upgrade() {
         node.check_for_missed_recovery().await;
@@ -340,7 +340,7 @@ pub(crate) async fn tell<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
 }
 
 /// Writes down what others told.
-pub(crate) async fn write_down<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn write_down(node: Weak<Services>) {
     loop {
         let Some(strong) = node.upgrade() else { return };
         let began = strong.now();
@@ -379,7 +379,7 @@ mod tests {
     #[tokio::test]
     async fn a_directory_that_was_found_to_be_old_stays_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = RealDisk::new(dir.path()).unwrap();
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         assert!(Witness::check(&disk).await.is_ok());
         write_whole(&disk, OLD_FILE, b"it is old".to_vec()).await.unwrap();
         let refused = Witness::check(&disk).await.unwrap_err().to_string();
@@ -401,7 +401,7 @@ mod tests {
     #[tokio::test]
     async fn what_was_written_down_is_found_again_and_no_flipped_bit_passes() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = RealDisk::new(dir.path()).unwrap();
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         let witness = Witness::new(BTreeMap::new(), &Bounds::default());
         for node in 1..=NODES_MAX as u64 + 1 {
             witness.hear(NodeId(node), &told(7, 2, 100), None);

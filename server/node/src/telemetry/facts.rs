@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use stoa_catalog::{Catalog, Who};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::facts::{EXAMPLES_MAX, FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
 use stoa_protocol::key::KeyBlock;
@@ -12,7 +11,7 @@ use stoa_protocol::message::{GroupRequest, ViewRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, PartitionId};
 use stoa_raft::root::RootState;
 
-use crate::Node;
+use crate::Services;
 
 /// Rows of a group that are looked at for nulls, over all partitions: shares are then right within 2 in 100, 99 times in 100.
 const SAMPLE_ROWS: usize = 4_096;
@@ -21,7 +20,7 @@ const VALUES_AT_ONCE: usize = 1 << 17;
 /// Readers that are told, the busiest first.
 const READERS_TOLD_MAX: usize = 1_000;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn facts(
         &self,
         asked: &FactsRequest,

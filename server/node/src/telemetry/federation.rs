@@ -2,16 +2,15 @@
 
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, Opts, Registry};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::federation_status::{FederationStatus, MirrorState};
 
-use crate::Node;
+use crate::Services;
 use crate::telemetry::metrics::register;
 use crate::telemetry::sources::WAIT_MAX;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The metrics of the federation if this node leads the metadata group, and none otherwise.
-    pub async fn gather_federation(&self) -> Vec<MetricFamily> {
+    pub(crate) async fn gather_federation(&self) -> Vec<MetricFamily> {
         let status = stoa_env::timeout(WAIT_MAX, self.local_federation()).await;
         status.ok().flatten().as_ref().map(metrics).unwrap_or_default()
     }

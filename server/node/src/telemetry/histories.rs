@@ -2,16 +2,15 @@
 
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, Opts, Registry};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::history::{HistoryState, HistoryStatus};
 
-use crate::Node;
+use crate::Services;
 use crate::telemetry::metrics::register;
 use crate::telemetry::sources::WAIT_MAX;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The metrics of all histories if this node leads the metadata group, and none otherwise.
-    pub async fn gather_histories(&self) -> Vec<MetricFamily> {
+    pub(crate) async fn gather_histories(&self) -> Vec<MetricFamily> {
         let histories = stoa_env::timeout(WAIT_MAX, self.local_histories()).await;
         histories.ok().flatten().as_deref().map(metrics).unwrap_or_default()
     }

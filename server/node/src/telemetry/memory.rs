@@ -2,16 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::message::{GroupMemory, MemoryUse, NodeMemory, PartitionMemory};
 use stoa_store::MemoryReport;
 
-use crate::Node;
+use crate::Services;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// What this node's memory is used for: the rows of each group over all replicas, and what groups share.
-    pub fn memory(&self) -> NodeMemory {
+    pub(crate) fn memory(&self) -> NodeMemory {
         let mut groups: BTreeMap<FeatureGroupId, (String, MemoryReport)> = BTreeMap::new();
         let mut shared = MemoryReport::default();
         let mut partitions = Vec::new();

@@ -21,7 +21,8 @@ pub(crate) const NAMED_MAX: usize = 200;
 pub const OTHER: &str = "other";
 const LEVELS: [&str; 3] = ["local", "bounded", "linearizable"];
 
-/// The counters and histograms of one node.
+/// The counters and histograms of one node. Clones share them.
+#[derive(Clone)]
 pub struct Metrics {
     pub(crate) registry: Registry,
     durations: HistogramVec,
@@ -40,11 +41,11 @@ pub struct Metrics {
     duplicates: IntCounterVec,
     unchecked: IntCounterVec,
     /// The feature groups that those two have a label for.
-    groups: Mutex<BTreeSet<String>>,
+    groups: Arc<Mutex<BTreeSet<String>>>,
     pub(crate) syncs: Histogram,
-    views: Mutex<BTreeMap<String, Arc<ViewMetrics>>>,
+    views: Arc<Mutex<BTreeMap<String, Arc<ViewMetrics>>>>,
     /// The last hour, and the sums at its end.
-    past: Mutex<(VecDeque<Interval>, Interval)>,
+    past: Arc<Mutex<(VecDeque<Interval>, Interval)>>,
 }
 
 /// Those of one view, so that a read looks up no label.
@@ -120,7 +121,7 @@ impl Default for Metrics {
                 "stoa_unchecked_events_total",
                 "Number of events counted although their keys no longer remembered event IDs that old.",
             ),
-            groups: Mutex::default(),
+            groups: Arc::default(),
             durations: histograms(
                 "stoa_read_duration_seconds",
                 "Read latency on this node, including time spent waiting. The level is `local`, `bounded` (local with \
@@ -181,8 +182,8 @@ impl Default for Metrics {
                     "Number of write batches throttled because of a lagging node.",
                 ),
             ),
-            views: Mutex::default(),
-            past: Mutex::default(),
+            views: Arc::default(),
+            past: Arc::default(),
             overloads: refusals.with_label_values(&[format!("{:?}", ErrorCode::Overloaded)]),
             refusals,
             registry,

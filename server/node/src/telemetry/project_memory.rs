@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use stoa_catalog::{Sight, Who};
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::memory_quota::{GroupUsage, NodeUsage, ProjectMemory};
 use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{FeatureGroupId, MapVersion};
 use stoa_raft::root::RootState;
 
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 
 /// A blocked project accepts upserts again below this percentage of its quota.
@@ -77,9 +77,9 @@ impl MirrorBudget {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The memory on this node of each project that has rows or a quota.
-    pub fn project_memory(&self) -> Vec<ProjectMemory> {
+    pub(crate) fn project_memory(&self) -> Vec<ProjectMemory> {
         self.measure_projects().projects.values().cloned().collect()
     }
 

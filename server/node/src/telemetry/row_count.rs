@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::row_count::{CountPage, CountRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, OnExpired};
 
-use crate::Node;
+use crate::Services;
 use crate::changes::known_group;
 
 /// Rows examined per request: a few milliseconds of work.
 const PAGE_ROWS: usize = 1 << 17;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn count_rows(
         &self,
         (who, request): (Who, CountRequest),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, PeerIdentity, Transport};
+use stoa_env::PeerIdentity;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::codec::put_list;
 use stoa_protocol::drift::IgnoreDrift;
@@ -22,7 +22,7 @@ use stoa_raft::root::RootState;
 use stoa_store::{SectionSource, read_sections};
 
 use super::measures::{DetailTally, Tally};
-use crate::Node;
+use crate::Services;
 use crate::changes::known_group;
 
 /// The most bytes that are read at once: half a frame.
@@ -32,7 +32,7 @@ const STEP_ROWS_MAX: usize = 32;
 /// Bytes of values that one request may read. Beyond this, the sample is smaller than requested.
 const SAMPLE_BYTES_MAX: usize = 128 << 20;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn sample(
         &self,
         (from, caller): (&PeerIdentity, Caller),

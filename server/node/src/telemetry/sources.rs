@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use prometheus::proto::MetricFamily;
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::source_counts::SourceDetails;
 use stoa_protocol::source_status::{SourceState, SourcesAnswer};
 
-use crate::Node;
+use crate::Services;
 use crate::telemetry::metrics::register;
 
 /// A blocked metadata replica must not cost a scrape the node's other metrics.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The metrics of all sources if this node leads the metadata group, and none otherwise.
-    pub async fn gather_sources(&self) -> Vec<MetricFamily> {
+    pub(crate) async fn gather_sources(&self) -> Vec<MetricFamily> {
         let sources = stoa_env::timeout(WAIT_MAX, self.local_source_counts()).await;
         sources.ok().flatten().as_ref().map(metrics).unwrap_or_default()
     }

@@ -3,19 +3,21 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use stoa_env::PeerIdentity;
 use stoa_env::trace::{SpanKind, Trace};
-use stoa_env::{Disk, PeerIdentity, Transport};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::FrameHeader;
 use stoa_protocol::message::Kind;
 use stoa_protocol::traffic::TraceHead;
 use stoa_protocol::{Reader, Wire};
 
-use crate::Node;
+use crate::Services;
+use crate::requests::LateOptions;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn answer_traced(
         self: &Arc<Self>,
+        late: LateOptions<'_>,
         from: &PeerIdentity,
         header: FrameHeader,
         body: Bytes,
@@ -26,10 +28,10 @@ impl<D: Disk, T: Transport> Node<D, T> {
             Err(error) => return self.error_frame(header.request_id, error.into()),
         };
         let (header, body) = (FrameHeader { kind: head.kind, ..header }, body.slice(input.position()..));
-        let sink = self.spans.get().cloned().unwrap_or_else(|| Arc::new(|_| {}));
+        let sink = late.spans.cloned().unwrap_or_else(|| Arc::new(|_| {}));
         let name = format!("stoa/{:?}", AnyKind::from_number(head.kind).unwrap_or(Kind::Traced.into()));
         let mut span = Trace { id: head.trace, parent: head.span, sink }.span(SpanKind::Server, name);
-        let answer = span.within().over(self.answer(from, &header, body.clone())).await;
+        let answer = span.within().over(self.answer(late, from, &header, body.clone())).await;
         span.error = answer.as_ref().err().map(|error| format!("{:?}", error.code));
         self.answer_frame(from, &header, &body, answer)
     }

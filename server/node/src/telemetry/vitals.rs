@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 
 use prometheus::proto::MetricFamily;
 use prometheus::{Gauge, GaugeVec, Opts, Registry};
-use stoa_env::{Disk, Transport};
 use stoa_protocol::health::{Cause, ClusterSummary, Fault};
 
-use crate::Node;
+use crate::Services;
 use crate::telemetry::metrics::{NAMED_MAX, OTHER, register};
 
 #[derive(Default)]
@@ -24,9 +23,9 @@ impl Gauges {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// All metrics.
-    pub fn gather(&self) -> Vec<MetricFamily> {
+    pub(crate) fn gather(&self) -> Vec<MetricFamily> {
         let gauges = Gauges::default();
         self.of_replicas(&gauges);
         self.of_memory(&gauges);

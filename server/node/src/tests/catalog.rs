@@ -88,8 +88,9 @@ async fn what_somebody_reads_is_not_dropped_and_a_namesake_has_none_of_the_old_r
     let view = Droppable::View("shop/order@1".into());
     assert_eq!(client.drop(&view, LIMIT).await.unwrap().dropped, 1);
     assert!(client.drop(&view, LIMIT).await.unwrap_err().to_string().contains("there is no feature view shop/order@1"));
-    let rows =
-        |node| cluster.node(node).all_hosted().iter().map(|hosted| hosted.view.reader().memory().rows).sum::<u64>();
+    let rows = |node| {
+        cluster.node(node).services.all_hosted().iter().map(|hosted| hosted.view.reader().memory().rows).sum::<u64>()
+    };
     until("all replicas have the row", || (1..=3).all(|node| rows(node) == 1)).await;
     assert_eq!(client.drop(&group, LIMIT).await.unwrap().dropped, 1);
     assert!(client.group("shop/stats@1").await.is_err());

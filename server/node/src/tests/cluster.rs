@@ -285,7 +285,7 @@ impl Cluster {
                 let told = state.spoken_by(node.info().id) == Some(node.options.versions);
                 let has_timeline = !node.needs_timeline() && state.timelines().pending().next().is_none();
                 told && has_timeline && state.version_ahead().is_none() && !state.map.sets.is_empty() && { placed }
-                    .all(|p| node.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up()))
+                    .all(|p| node.services.hosted(p.id).is_some_and(|hosted| hosted.replica.is_caught_up()))
             })
         })
         .await;
@@ -377,7 +377,7 @@ impl Cluster {
     /// A replica that has never been seen level with its peers would report that it is catching up, not that it lags.
     pub(super) async fn stall_quiescent_follower(
         &self,
-        replica: impl Fn(&TestNode) -> Option<Arc<Replica<RealDisk>>>,
+        replica: impl Fn(&TestNode) -> Option<Arc<Replica>>,
     ) -> Arc<TestNode> {
         let find = || {
             let mut idle = self.nodes.values().filter(|node| node.lulls.is_calm() && node.faults().is_empty());
@@ -399,5 +399,13 @@ impl Cluster {
         let leader = || self.nodes.values().find(|node| node.root_replica().is_some_and(|root| root.leads())).cloned();
         until("the root group has a leader", || leader().is_some()).await;
         leader().expect("it was there a line ago")
+    }
+}
+
+impl std::ops::Deref for TestNode {
+    type Target = Arc<crate::Services>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.services
     }
 }

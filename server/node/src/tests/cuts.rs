@@ -14,7 +14,7 @@ async fn there_is_no_budget_while_replicas_catch_up_after_a_start() {
     }
     // Alone it finds nobody to catch up with.
     let node = cluster.start(1).await;
-    let mut first = FirstCatchUp::of(&Arc::downgrade(&node));
+    let mut first = FirstCatchUp::of(&Arc::downgrade(&node.services));
     assert_eq!(node.replay_budget(&mut first), u64::MAX);
     for other in 2..=3 {
         cluster.start(other).await;

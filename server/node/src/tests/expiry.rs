@@ -32,7 +32,7 @@ async fn define(cluster: &Cluster, lines: &str) -> (FeatureGroup, PartitionId) {
     cluster.root_leader().await.propose_to_root(command, LIMIT).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.clone());
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
-    (known(1).unwrap(), cluster.node(1).all_hosted()[0].replica.partition())
+    (known(1).unwrap(), cluster.node(1).services.all_hosted()[0].replica.partition())
 }
 
 fn key(id: i64) -> Vec<u8> {
@@ -42,20 +42,21 @@ fn key(id: i64) -> Vec<u8> {
 }
 
 async fn leader(cluster: &Cluster) -> Arc<TestNode> {
-    let led = |node: &u64| cluster.node(*node).all_hosted().first().is_some_and(|hosted| hosted.replica.leads());
+    let led =
+        |node: &u64| cluster.node(*node).services.all_hosted().first().is_some_and(|hosted| hosted.replica.leads());
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     cluster.node((1..=3).find(led).unwrap())
 }
 
 /// Has a node lead the partition.
 async fn let_lead(cluster: &Cluster, partition: PartitionId, node: &Arc<TestNode>) {
-    let heir = node.hosted(partition).unwrap().replica.id();
+    let heir = node.services.hosted(partition).unwrap().replica.id();
     loop {
         let leader = leader(cluster).await;
         if leader.info().id == node.info().id {
             return;
         }
-        leader.hosted(partition).unwrap().replica.transfer_leader(heir).await;
+        leader.services.hosted(partition).unwrap().replica.transfer_leader(heir).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -110,13 +111,13 @@ async fn a_leader_whose_calendar_is_a_year_ahead_expires_nothing_and_takes_no_ev
     write(&cluster, &group, partition, 1, now_us()).await;
     for node in (1..=3).map(|node| cluster.node(node)) {
         assert_eq!(read(&node, &group, partition, 1, STRONG).await, Some((RowStatus::Found, true)));
-        let time = node.hosted(partition).unwrap().view.time_us(node.now());
+        let time = node.services.hosted(partition).unwrap().view.time_us(node.now());
         assert!(time < now_us() + 3 * SECOND, "{time}");
     }
     let mut batch = RowBatchBuilder::new(&group, &[0]);
     batch.upsert(&key(2), now_us() + YEAR, 0, &[Value::Int(2)]).unwrap();
     let request = WriteRequest { partition, step: None, batch: batch.finish().unwrap().bytes().to_vec() };
-    if wrong.hosted(partition).unwrap().replica.leads() {
+    if wrong.services.hosted(partition).unwrap().replica.leads() {
         let refused = wrong.write(request, &Who::Node, "", MapVersion(0), LIMIT).await.unwrap_err();
         // It may have lost its lead since it was asked.
         assert!(
@@ -140,8 +141,8 @@ async fn a_replica_that_starts_again_comes_to_know_the_time_of_a_leader_whose_ca
     write(&cluster, &group, partition, 1, now_us()).await;
     cluster.stop(2).await;
     let node = cluster.start(2).await;
-    until("the replica starts", || node.hosted(partition).is_some()).await;
-    let hosted = node.hosted(partition).unwrap();
+    until("the replica starts", || node.services.hosted(partition).is_some()).await;
+    let hosted = node.services.hosted(partition).unwrap();
     for _ in 0..1_000 {
         let_lead(&cluster, partition, &wrong).await;
         let leader = hosted.replica.leader().filter(|leader| *leader == wrong.info().id);
@@ -172,7 +173,7 @@ async fn two_hours_down() -> (Cluster, FeatureGroup, PartitionId) {
 /// The first thing that each replica says of the row.
 async fn expect_expired(cluster: &Cluster, group: &FeatureGroup, partition: PartitionId) {
     for node in (1..=3).map(|node| cluster.node(node)) {
-        until("a replica serves", || node.hosted(partition).is_some_and(|h| h.replica.is_caught_up())).await;
+        until("a replica serves", || node.services.hosted(partition).is_some_and(|h| h.replica.is_caught_up())).await;
         let seen = read(&node, group, partition, 1, ReadLevel::default()).await;
         assert_eq!(seen, Some((RowStatus::Expired, true)), "node {}", node.info().id);
     }
@@ -196,8 +197,10 @@ async fn replicas_that_start_again_wait_for_the_time_if_their_leader_cannot_tell
     }
     // It has heard no calendar but its own, and stamps nothing.
     let leader = leader(&cluster).await;
-    until("an index was confirmed", || leader.hosted(partition).is_some_and(|hosted| hosted.has_reached_barrier()))
-        .await;
+    until("an index was confirmed", || {
+        leader.services.hosted(partition).is_some_and(|hosted| hosted.has_reached_barrier())
+    })
+    .await;
     cluster.net.lose_nothing_more();
     expect_expired(&cluster, &group, partition).await;
 }
@@ -210,8 +213,8 @@ async fn rows_that_have_had_their_time_are_removed_by_themselves() {
         let age = if id % 2 == 0 { 2 * 3_600 * SECOND } else { 0 };
         write(&cluster, &group, partition, id, now_us() - age).await;
     }
-    let rows = |node| cluster.node(node).hosted(partition).unwrap().view.reader().rows();
-    assert_eq!(leader(&cluster).await.hosted(partition).unwrap().view.reader().rows(), 20);
+    let rows = |node| cluster.node(node).services.hosted(partition).unwrap().view.reader().rows();
+    assert_eq!(leader(&cluster).await.services.hosted(partition).unwrap().view.reader().rows(), 20);
     until("half of the rows are gone on every replica", || (1..=3).all(|node| rows(node) == 10)).await;
     for (id, wanted) in [(0, RowStatus::NotFound), (1, RowStatus::Found)] {
         assert_eq!(read(&cluster.node(2), &group, partition, id, STRONG).await.unwrap().0, wanted);

@@ -238,7 +238,8 @@ async fn every_added_operation_checks_the_callers_permissions() {
             remaining_us: 30_000_000,
         };
         let body = encode_request(&Caller::default(), &Encoded(request));
-        let answer = leader.answer(&PeerIdentity::Client(caller.into()), &header, body.into()).await;
+        let answer =
+            leader.answer(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into()).await;
         assert_eq!(answer.unwrap_err().code, ErrorCode::Forbidden, "{kind:?}");
     }
 }
@@ -257,7 +258,7 @@ async fn checks_stop_the_backfill_of_an_older_client() {
         let header =
             FrameHeader { kind, request_id: 1, cluster: CLUSTER, map_version: MapVersion(0), remaining_us: 30_000_000 };
         let body = encode_request(&Caller::default(), &Encoded(request));
-        leader.answer(&PeerIdentity::Client(caller.into()), &header, body.into()).await.is_ok()
+        leader.answer(Default::default(), &PeerIdentity::Client(caller.into()), &header, body.into()).await.is_ok()
     };
     let mut load = Load::new(client.group("shop/row@1").await.unwrap().definition(), LoadMode::Backfill, "a frame");
     for outcome in [LoadOutcome::Running, LoadOutcome::Failed] {

@@ -38,7 +38,7 @@ async fn a_partition_gets_a_leader_though_the_node_that_formed_it_is_lost_betwee
         cluster.start(node).await;
     }
     let nodes = [2, 3].map(|node| cluster.node(node));
-    let replicas = || nodes.iter().flat_map(|node| node.all_hosted()).map(|hosted| hosted.replica.clone());
+    let replicas = || nodes.iter().flat_map(|node| node.services.all_hosted()).map(|hosted| hosted.replica.clone());
     until("both have voted", || replicas().filter(|replica| replica.standing().term > 0).count() == 2).await;
     cluster.wipe(1).await;
     until("both serve", || replicas().filter(|replica| replica.is_caught_up()).count() == 2).await;
@@ -47,7 +47,10 @@ async fn a_partition_gets_a_leader_though_the_node_that_formed_it_is_lost_betwee
     for node in 2..=3 {
         cluster.stop(node).await;
         let node = cluster.start(node).await;
-        until("its log is whole", || node.all_hosted().iter().any(|hosted| hosted.replica.log_size().last > 0)).await;
+        until("its log is whole", || {
+            node.services.all_hosted().iter().any(|hosted| hosted.replica.log_size().last > 0)
+        })
+        .await;
     }
 }
 

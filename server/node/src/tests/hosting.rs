@@ -41,7 +41,7 @@ fn placed(first: &NodeInfo, partitions: u32) -> RootState {
 }
 
 fn ids(node: &TestNode) -> Vec<u64> {
-    node.all_hosted().iter().map(|hosted| hosted.replica.partition().0).collect()
+    node.services.all_hosted().iter().map(|hosted| hosted.replica.partition().0).collect()
 }
 
 #[tokio::test]
@@ -66,7 +66,8 @@ pub(super) fn refusal(node: &TestNode) -> String {
 async fn a_node_without_its_data_is_built_anew_by_one_command_the_root_groups_replica_too() {
     let mut cluster = Cluster::formed(3, 3).await;
     let before = cluster.node(2).info().incarnation;
-    let replicas = |node: &TestNode| -> Vec<u64> { node.all_hosted().iter().map(|h| h.replica.id().0).collect() };
+    let replicas =
+        |node: &TestNode| -> Vec<u64> { node.services.all_hosted().iter().map(|h| h.replica.id().0).collect() };
     let old = replicas(&cluster.node(2));
     cluster.wipe(2).await;
     let node = cluster.start(2).await;
@@ -101,11 +102,11 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     let partition = state.map.sets[0].partitions.iter().find(|p| p.replicas.iter().any(|r| r.node.0 == 1)).unwrap();
     let from = *partition.replicas.iter().find(|r| r.node.0 == 1).unwrap();
     let id = partition.id;
-    let old = cluster.node(1).hosted(id).unwrap();
+    let old = cluster.node(1).services.hosted(id).unwrap();
     let asked = ReplaceReplica { partition: id, replica: from.id, to: NodeId(4) };
     leader.place(PlacementRequest::Replica(asked), Attempt { limit: NODE_CALL_LIMIT, id: None }).await.unwrap();
     until("it has moved", || {
-        let here = |node: u64| cluster.node(node).hosted(id).is_some();
+        let here = |node: u64| cluster.node(node).services.hosted(id).is_some();
         cluster.node(1).state().moves.is_empty() && here(4) && !here(1)
     })
     .await;
@@ -130,9 +131,12 @@ async fn a_replica_moves_within_its_zone_and_the_old_one_is_erased_for_good() {
     [2, 3, 4].iter().for_each(|other| cluster.net.cut(1, *other));
     let node = cluster.start(1).await;
     assert_eq!(node.state().map.version, state.map.version);
-    host_placed(&node, &mut Looks::default()).await;
-    host_placed(&node, &mut Looks::default()).await;
-    assert!(node.hosted(id).is_none(), "an old copy says that it is placed here, its files say that it is gone");
+    host_placed(&node.services, &mut Looks::default()).await;
+    host_placed(&node.services, &mut Looks::default()).await;
+    assert!(
+        node.services.hosted(id).is_none(),
+        "an old copy says that it is placed here, its files say that it is gone"
+    );
 }
 
 #[tokio::test]
@@ -142,8 +146,9 @@ async fn a_start_that_fails_for_a_reason_that_passes_is_tried_again_with_what_it
     let state = placed(node.info(), 1);
     let id = state.map.sets[0].partitions[0].id;
     node.take_state(Arc::new(state)).await;
-    until("the replica has written", || node.hosted(id).is_some_and(|h| h.replica.log_size().entries > 0)).await;
-    let entries = node.hosted(id).unwrap().replica.log_size();
+    until("the replica has written", || node.services.hosted(id).is_some_and(|h| h.replica.log_size().entries > 0))
+        .await;
+    let entries = node.services.hosted(id).unwrap().replica.log_size();
     drop(node);
     cluster.stop(4).await;
     // A directory in the way of a snapshot's manifest: reading it gives no answer, which may pass.
@@ -151,10 +156,14 @@ async fn a_start_that_fails_for_a_reason_that_passes_is_tried_again_with_what_it
     std::fs::create_dir_all(&way).unwrap();
     let node = cluster.start(4).await;
     until("the start fails", || node.failure(id).is_some()).await;
-    assert!(node.hosted(id).is_none());
+    assert!(node.services.hosted(id).is_none());
     std::fs::remove_dir_all(way.parent().unwrap()).unwrap();
-    until("it starts", || node.hosted(id).is_some()).await;
-    assert_eq!(node.hosted(id).unwrap().replica.log_size(), entries, "nothing is forgotten by a start that failed");
+    until("it starts", || node.services.hosted(id).is_some()).await;
+    assert_eq!(
+        node.services.hosted(id).unwrap().replica.log_size(),
+        entries,
+        "nothing is forgotten by a start that failed"
+    );
     assert!(node.failure(id).is_none());
 }
 
@@ -165,7 +174,7 @@ async fn a_node_that_is_not_in_the_map_starts_nothing_that_is_placed_on_it() {
     let mut state = placed(node.info(), 2);
     state.map.nodes.retain(|known| known.id != node.info().id);
     node.take_state(Arc::new(state)).await;
-    host_placed(&node, &mut Looks::default()).await;
+    host_placed(&node.services, &mut Looks::default()).await;
     assert_eq!(ids(&node), Vec::<u64>::new());
     // Once it is there, they start.
     let mut state = placed(node.info(), 2);
@@ -202,7 +211,8 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
     let node = cluster.start(4).await;
     let info = node.info().clone();
     node.take_state(Arc::new(placed(&info, 1))).await;
-    until("the replica has written", || node.all_hosted().iter().any(|h| h.replica.log_size().entries > 0)).await;
+    until("the replica has written", || node.services.all_hosted().iter().any(|h| h.replica.log_size().entries > 0))
+        .await;
     let first = ids(&node);
     // By the copy of the root state a second partition was here as well; where the log had it is damaged now.
     node.take_state(Arc::new(placed(&info, 2))).await;
@@ -218,7 +228,7 @@ async fn damage_that_no_group_owns_keeps_every_group_out_that_the_log_does_not_k
     let expected: Vec<PartitionId> = placed(&info, 2).map.sets[0].partitions.iter().map(|p| p.id).collect();
     for start in 0..2 {
         let node = cluster.start(4).await;
-        host_placed(&node, &mut Looks::default()).await;
+        host_placed(&node.services, &mut Looks::default()).await;
         assert_eq!(ids(&node), Vec::<u64>::new(), "start {start}, {first:?} was there before");
         let status = node.status();
         for partition in &expected {
@@ -250,7 +260,8 @@ async fn a_log_without_its_identity_is_nobodys() {
     let mut cluster = Cluster::new(1, 3);
     let node = cluster.start(4).await;
     node.take_state(Arc::new(placed(node.info(), 1))).await;
-    until("the replica has written", || node.all_hosted().iter().any(|h| h.replica.log_size().entries > 0)).await;
+    until("the replica has written", || node.services.all_hosted().iter().any(|h| h.replica.log_size().entries > 0))
+        .await;
     drop(node);
     cluster.stop(4).await;
     std::fs::remove_file(cluster.dir(4).join("identity")).unwrap();
@@ -263,7 +274,7 @@ async fn a_log_without_its_identity_is_nobodys() {
 async fn a_barrier_of_one_partition_waits_for_no_dead_one() {
     let cluster = Cluster::formed(12, 3).await;
     let led = |node: &TestNode| -> Vec<PartitionId> {
-        node.all_hosted().iter().filter(|h| h.replica.leads()).map(|h| h.replica.partition()).collect()
+        node.services.all_hosted().iter().filter(|h| h.replica.leads()).map(|h| h.replica.partition()).collect()
     };
     let leader = || (1..=3).map(|id| cluster.node(id)).find(|node| led(node).len() >= 4);
     until("a node leads four partitions", || leader().is_some()).await;
@@ -305,15 +316,15 @@ async fn a_follower_without_a_leader_says_so_and_serves_on() {
         let replicas = cluster.node(node).status().replicas;
         replicas.into_iter().filter(|r| r.partition != ROOT_PARTITION).map(|r| r.trouble).collect()
     };
-    let leads = |id: u64| cluster.node(id).all_hosted().iter().any(|hosted| hosted.replica.leads());
+    let leads = |id: u64| cluster.node(id).services.all_hosted().iter().any(|hosted| hosted.replica.leads());
     until("the partition has a leader", || (1..=3).any(leads)).await;
     let follower = (1..=3).find(|id| !leads(*id)).unwrap();
-    let followed = || cluster.node(follower).all_hosted()[0].followed.load(Ordering::Relaxed);
+    let followed = || cluster.node(follower).services.all_hosted()[0].followed.load(Ordering::Relaxed);
     let before = followed();
     until("it hears from its leader", || followed() > before).await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != follower).collect();
     others.iter().for_each(|other| cluster.net.cut(follower, *other));
     until("it says so", || trouble(follower)[0].contains("has had no leader")).await;
     until("the others are as they were", || others.iter().all(|other| trouble(*other)[0].is_empty())).await;
-    assert!(cluster.node(follower).all_hosted()[0].replica.is_caught_up(), "it serves on");
+    assert!(cluster.node(follower).services.all_hosted()[0].replica.is_caught_up(), "it serves on");
 }

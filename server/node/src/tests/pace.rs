@@ -28,7 +28,7 @@ async fn a_writer_that_outruns_a_follower_is_held_until_that_is_gone() {
     for id in 0..32 {
         batch.upsert(&encode_number(KeyType::Int64, id).unwrap(), 1, 0, &[Value::Binary(vec![7; 8 << 10])]).unwrap();
     }
-    let (batch, replica) = (batch.finish().unwrap(), cluster.node(1).all_hosted()[0].replica.clone());
+    let (batch, replica) = (batch.finish().unwrap(), cluster.node(1).services.all_hosted()[0].replica.clone());
     let options = WriteOptions { deadline: LIMIT, ..WriteOptions::default() };
     let write = async || drop(client.write(replica.partition(), &batch, &options).await.unwrap());
     write().await;

@@ -20,8 +20,12 @@ use crate::replicas::upkeep::teach;
 async fn a_section_that_is_late_takes_no_other_one_with_it() {
     let cluster = Cluster::formed(2, 3).await;
     let node = cluster.node(1);
-    until("both replicas serve", || node.all_hosted().iter().filter(|h| h.replica.is_caught_up()).count() == 2).await;
-    let partitions: Vec<PartitionId> = node.all_hosted().iter().map(|hosted| hosted.replica.partition()).collect();
+    until("both replicas serve", || {
+        node.services.all_hosted().iter().filter(|h| h.replica.is_caught_up()).count() == 2
+    })
+    .await;
+    let partitions: Vec<PartitionId> =
+        node.services.all_hosted().iter().map(|hosted| hosted.replica.partition()).collect();
     let section = |at: usize, at_least: u64| ReadSection {
         partition: partitions[at],
         at_least: LogIndex(at_least),
@@ -54,7 +58,7 @@ async fn cluster_with_group() -> (Cluster, ReadRequest) {
     root.propose_to_root(command, Duration::from_secs(10)).await.unwrap();
     let known = |node| cluster.node(node).state().catalog.groups().next().map(|known| known.group.id);
     until("all nodes know the group", || (1..=3).all(|node| known(node).is_some())).await;
-    let hosted = cluster.node(1).all_hosted().remove(0);
+    let hosted = cluster.node(1).services.all_hosted().remove(0);
     let group = known(1).unwrap();
     let partition = hosted.replica.partition();
     let request = ReadRequest {
@@ -110,7 +114,7 @@ async fn every_replica_answers_at_every_level_and_says_how_old_it_is() {
 #[tokio::test]
 async fn a_replica_without_its_leader_grows_old_says_so_and_refuses_what_it_cannot_promise() {
     let (cluster, request) = cluster_with_group().await;
-    let led = |node: &u64| cluster.node(*node).all_hosted()[0].replica.leads();
+    let led = |node: &u64| cluster.node(*node).services.all_hosted()[0].replica.leads();
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     let alone = (1..=3).find(|node| !led(node)).unwrap();
     let node = cluster.node(alone);
@@ -136,7 +140,7 @@ async fn a_replica_without_its_leader_grows_old_says_so_and_refuses_what_it_cann
 #[tokio::test]
 async fn a_leader_that_no_quorum_answers_says_so_and_gives_no_strong_read() {
     let (cluster, request) = cluster_with_group().await;
-    let led = |node: &u64| cluster.node(*node).all_hosted()[0].replica.leads();
+    let led = |node: &u64| cluster.node(*node).services.all_hosted()[0].replica.leads();
     until("the partition has a leader", || (1..=3).any(|node| led(&node))).await;
     let leader = (1..=3).find(led).unwrap();
     (1..=3).filter(|other| *other != leader).for_each(|other| cluster.net.cut(leader, other));
@@ -154,10 +158,11 @@ async fn a_leader_that_no_quorum_answers_says_so_and_gives_no_strong_read() {
 async fn a_node_says_what_its_memory_is_used_for_by_group_and_by_partition() {
     let (cluster, request) = cluster_with_group().await;
     let group = cluster.node(1).state().catalog.groups().next().unwrap().group.clone();
-    let known = |node: u64| !cluster.node(node).all_hosted()[0].view.definitions().is_empty();
+    let known = |node: u64| !cluster.node(node).services.all_hosted()[0].view.definitions().is_empty();
     while !known(2) {
         for node in (1..=3).map(|node| cluster.node(node)) {
-            let _one_leads = teach(&node.all_hosted()[0], &group, SPOKEN_VERSIONS.1, Duration::from_secs(1)).await;
+            let _one_leads =
+                teach(&node.services.all_hosted()[0], &group, SPOKEN_VERSIONS.1, Duration::from_secs(1)).await;
         }
     }
     let memory = cluster.node(2).memory();

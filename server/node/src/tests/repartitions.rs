@@ -55,12 +55,12 @@ async fn a_new_partition_answers_no_read_before_it_has_its_rows() {
     let node = cluster.node(1);
     let mut targets = Vec::new();
     until("both targets have all of their logs", || {
-        let all = node.all_hosted().into_iter().filter(|of| of.replica.is_caught_up());
+        let all = node.services.all_hosted().into_iter().filter(|of| of.replica.is_caught_up());
         targets = all.map(|of| of.replica.partition()).filter(|partition| *partition != source).collect();
         targets.len() == 2
     })
     .await;
-    node.serving.renew(&node.all_hosted());
+    node.serving.renew(&node.services.all_hosted());
     for target in targets {
         assert!(node.serving.table().get(target).is_none(), "{target} is read at once");
         assert_eq!(refusal(&node, target).await, ErrorCode::NotReady);
@@ -75,12 +75,16 @@ async fn a_node_that_missed_a_whole_split_erases_the_source_and_serves_the_targe
     until("the source has ended", || cluster.node(1).state().map.partition(source).is_none()).await;
     let back = cluster.start(3).await;
     let serve = || {
-        back.all_hosted().iter().filter(|of| of.replica.is_caught_up() && of.view.reader().opened().is_some()).count()
+        back.services
+            .all_hosted()
+            .iter()
+            .filter(|of| of.replica.is_caught_up() && of.view.reader().opened().is_some())
+            .count()
     };
-    until("both targets serve, and nothing else", || serve() == 2 && back.hosted(source).is_none()).await;
+    until("both targets serve, and nothing else", || serve() == 2 && back.services.hosted(source).is_none()).await;
     for node in (1..=3).map(|node| cluster.node(node)) {
         while node.env.life_of(source).await.unwrap() != Some(Life::Gone(ReplicaId(u64::MAX))) {
-            until("the source is stopped", || node.hosted(source).is_none()).await;
+            until("the source is stopped", || node.services.hosted(source).is_none()).await;
             tokio::task::yield_now().await;
         }
     }
@@ -152,7 +156,7 @@ async fn an_old_partition_is_kept_for_a_stalled_follower_until_one_of_its_nodes_
     let is_kept = || nodes[0].state().map.partition(source).is_some();
     assert!(is_kept(), "the follower has not read it");
 
-    let full = nodes.iter().position(|node| !node.hosted(source).unwrap().replica.leads()).unwrap();
+    let full = nodes.iter().position(|node| !node.services.hosted(source).unwrap().replica.leads()).unwrap();
     let erased = async {
         while is_kept() {
             for (at, node) in nodes.iter().enumerate() {

@@ -152,6 +152,7 @@ async fn clients_of_the_earlier_schema_work_on_while_features_are_widened_droppe
     let known = |node| {
         cluster
             .node(node)
+            .services
             .all_hosted()
             .iter()
             .all(|hosted| hosted.view.definitions().first().is_some_and(|group| group.schema_version == 2))

@@ -123,7 +123,7 @@ async fn a_leader_is_asked_for_what_its_program_knows_as_long_as_the_cluster_has
     }
     cluster.settle().await;
     let node = cluster.node(3);
-    let hosted = node.all_hosted().remove(0);
+    let hosted = node.services.all_hosted().remove(0);
     let (partition, mut heirs) = (hosted.replica.partition(), hosted.replica.voters().into_iter().cycle());
     while hosted.replica.leader().is_none_or(|leader| leader == node.info().id) {
         hosted.replica.transfer_leader(heirs.next().expect("three voters, for ever").0).await;

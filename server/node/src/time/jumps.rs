@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, RowBatch, RowOp};
 
 use super::cluster_clock::{ClusterClock, SKEW_US_MAX};
 use super::skew::ACCEPTED_FOR;
 use super::sync::Time;
-use crate::Node;
+use crate::Services;
 use crate::health::lock;
 
 /// Clients of all releases ask every 10 s.
@@ -32,7 +32,7 @@ impl Time {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Refuses a batch that takes its event times from cluster time if it could hide a later write.
     pub(crate) fn check_jump(&self, group: &FeatureGroup, batch: &RowBatch, stamp_us: i64) -> Result<(), ErrorBody> {
         let (Time { jump, accepted_until, .. }, now) = (*lock(&self.time), self.now());

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::health::Fault;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::versions::{GENERATIONS_VERSION, LOADS_VERSION};
@@ -14,7 +13,7 @@ use stoa_store::Command;
 use super::cluster_clock::{ClusterClock, SKEW_US_MAX};
 use super::sync::Time;
 use crate::health::lock;
-use crate::{Hosted, NODE_CALL_LIMIT, Node};
+use crate::{HostedReplica, NODE_CALL_LIMIT, Services};
 
 const REMEDY: &str = "correct the clocks, or if they are right, run `stoa clock accept`";
 
@@ -24,7 +23,7 @@ pub(super) const ACCEPTED_FOR: Duration = Duration::from_secs(60);
 /// How far the operator's clock may be from the accepted ones.
 const OPERATOR_SKEW_US_MAX: u64 = 60_000_000;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// How far this node's wall clock is ahead of cluster time.
     pub(crate) fn clock_skew_us(&self) -> i64 {
         let Some(clock) = self.cluster_clock() else { return 0 };
@@ -43,7 +42,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Refuses a request that is ordered by the clock if it could lose to earlier writes with later timestamps.
-    pub(crate) fn check_time(&self, hosted: &Hosted<D>) -> Result<(), ErrorBody> {
+    pub(crate) fn check_time(&self, hosted: &HostedReplica) -> Result<(), ErrorBody> {
         match excess(hosted.logged_us(), self.cluster_time_us()) {
             // Older clusters cannot follow the remedy.
             Some(behind_us) if self.state().cluster_version >= GENERATIONS_VERSION => {
@@ -88,7 +87,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         join_all(self.all_leading().iter().map(|hosted| self.rewind(hosted))).await;
     }
 
-    async fn rewind(&self, hosted: &Hosted<D>) {
+    async fn rewind(&self, hosted: &HostedReplica) {
         let (stamp_us, partition) = (self.cluster_time_us(), hosted.replica.partition().0);
         let Some(by_us) = excess(hosted.logged_us(), stamp_us) else { return };
         let command = match self.state().cluster_version >= LOADS_VERSION {
@@ -103,7 +102,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
-impl<D: Disk> Hosted<D> {
+impl HostedReplica {
     /// The newest timestamp in the log, unless a split or merge has replaced the partition.
     pub(super) fn logged_us(&self) -> Option<i64> {
         let reader = self.view.reader();

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
 
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// How long the first timestamp of a partition waits for another node's clock.
 const FIRST_STAMP_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -18,9 +17,9 @@ pub(crate) struct Stamp {
     pub events_until_us: i64,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Cluster time. Until a peer has responded, partition time continues from the log instead.
-    pub(crate) fn stamp(&self, hosted: &Hosted<D>) -> Stamp {
+    pub(crate) fn stamp(&self, hosted: &HostedReplica) -> Stamp {
         let now = self.now();
         let (us, latest_us) = match self.cluster_clock() {
             Some(clock) => (clock.time_us(now), clock.latest_us(now)),
@@ -33,7 +32,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Like [`Self::stamp`], but waits briefly for cluster time if the log has no time to continue from.
-    pub(crate) async fn first_stamp(&self, hosted: &Hosted<D>, limit: Duration) -> Stamp {
+    pub(crate) async fn first_stamp(&self, hosted: &HostedReplica, limit: Duration) -> Stamp {
         if hosted.view.time_us(self.now()) == i64::MIN {
             _ = self.wait_for_time(FIRST_STAMP_WAIT_MAX.min(limit / 4)).await;
         }

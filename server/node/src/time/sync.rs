@@ -5,7 +5,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use stoa_env::{BootTime, Channel, Disk, Transport};
+use stoa_env::{BootTime, Channel};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, ClockAnswer, Empty, Kind, encode_request};
 use stoa_protocol::tagged::{Tag, Tagged};
@@ -15,7 +15,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 use super::cluster_clock::{ClusterClock, Offset, Samples};
 use super::jumps::Jump;
 use crate::health::lock;
-use crate::{LOOP_PAUSE, Node};
+use crate::{LOOP_PAUSE, Services};
 
 /// In a `Clock` response: the node's cluster time, once it has settled.
 const CLUSTER_TIME: Tag<i64> = Tag::new(40);
@@ -48,7 +48,7 @@ pub(crate) struct Time {
     pub follows_jumps: bool,
 }
 
-pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn run(node: Weak<Services>) {
     while let Some(node) = node.upgrade() {
         let samples = node.sample_clocks().await;
         let answered = !samples.peer_walls.is_empty();
@@ -65,12 +65,12 @@ pub(crate) async fn run<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Cluster time in microseconds since 1970.
     ///
     /// # Errors
     /// If no peer has responded since the node started, and none does within `limit`.
-    pub async fn wait_for_time(&self, limit: Duration) -> Result<i64, ErrorBody> {
+    pub(crate) async fn wait_for_time(&self, limit: Duration) -> Result<i64, ErrorBody> {
         let end = self.now().plus(limit);
         while self.cluster_clock().is_none() {
             if self.now() >= end {
@@ -142,7 +142,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// For development clusters: in a virtual machine, a laptop's sleep looks like a jump of all clocks.
-    pub fn follow_clock_jumps(&self) {
+    pub(crate) fn follow_clock_jumps(&self) {
         lock(&self.time).follows_jumps = true;
     }
 

@@ -5,13 +5,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::about::FullName;
 use stoa_protocol::added_operations::{AddedOperation, ReportChecks};
 use stoa_protocol::checks::{Check, CheckResult, CheckResults, Checker};
 use stoa_protocol::{ErrorBody, FeatureGroupId};
 
-use crate::Node;
+use crate::Services;
 
 /// How long a failure is reported.
 const KEPT: Duration = Duration::from_secs(15 * 60);
@@ -31,9 +31,9 @@ struct Tally {
     last_failure: Option<(BootTime, CheckResult)>,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The checks that have failed on this node in the last 15 minutes, and are unchanged since.
-    pub fn failing_checks(&self) -> Vec<(FullName, CheckResult)> {
+    pub(crate) fn failing_checks(&self) -> Vec<(FullName, CheckResult)> {
         let (state, now, mut failing) = (self.state(), self.now(), Vec::new());
         self.check_failures.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|id, tallies| {
             let Some(group) = state.catalog.stored_group(*id).map(|known| &known.group) else { return false };

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::checks::{Checker, WriteMark};
 use stoa_protocol::generation::{Cause, GenerationCommand};
 use stoa_protocol::message::{SessionRequest, SessionStep};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, PartitionId, RowBatch};
 use stoa_raft::root::RootState;
 
-use crate::Node;
+use crate::Services;
 
 /// The checks of the generations that were written under one version of the catalog.
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl CompiledChecks {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The checks that a write to a generation has yet to pass.
     pub(super) fn pending_checks(&self, id: FeatureGroupId, mark: Option<WriteMark>) -> Option<Arc<Checker>> {
         let state = self.state();

@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::added_operations::{AddedOperation, CheckEvents};
 use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 use stoa_raft::PartitionMachine;
 use stoa_store::Partition;
 
 use crate::changes::known_group;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn check_events(
         &self,
         (who, ((partition, id), bytes)): (Who, <CheckEvents as AddedOperation>::Request),
@@ -34,7 +33,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 }
 
-impl<D: Disk> Hosted<D> {
+impl HostedReplica {
     /// Runs a query between two commands. Fails with a retryable error until all rows are in memory.
     pub(crate) async fn with_loaded_rows<V: Send + 'static>(
         &self,

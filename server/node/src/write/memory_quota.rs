@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport};
+use stoa_env::{BootTime, Channel, JoinSet};
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::memory_quota::{ProjectMemory, USAGE, WANTS_USAGE};
 use stoa_protocol::message::{Caller, Empty, Kind, RoomAnswer, encode_request};
@@ -21,7 +21,7 @@ use stoa_store::Fate;
 use super::room::{ASK_LIMIT, REMEMBERED, nodes_of};
 use crate::health::lock;
 use crate::replicas::upkeep::each;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// A leader admits one of this many parts of the free memory per round. The rest covers other leaders, and copies to a
 /// staged generation.
@@ -103,11 +103,11 @@ impl Ledger {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Admits a write. A delete of a key without a row adds a tombstone, which is as wide as a row.
     pub(crate) async fn reserve_for_batch(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         group: &FeatureGroup,
         batch: &RowBatch,
         end: BootTime,
@@ -142,7 +142,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Admits rows to a feature group. `size` returns their number and encoded bytes.
     pub(crate) async fn reserve_memory(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         group: &FeatureGroup,
         size: impl FnOnce() -> (usize, usize),
         end: BootTime,
@@ -235,8 +235,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// The number of keys that have neither a row nor a tombstone.
-pub(crate) fn count_unknown<'k, D: Disk>(
-    hosted: &Hosted<D>,
+pub(crate) fn count_unknown<'k>(
+    hosted: &HostedReplica,
     group: &FeatureGroup,
     keys: impl Iterator<Item = &'k [u8]>,
 ) -> usize {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stoa_env::{BootTime, Disk, Transport, planted};
+use stoa_env::{BootTime, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Empty, Kind, NodeStatus, encode_request};
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
@@ -20,7 +20,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::write::lag::{Lag, Place};
 use crate::write::rates::{Rates, Traffic};
-use crate::{HELD_CALLS, Hosted, Node};
+use crate::{HELD_CALLS, HostedReplica, Services};
 
 /// Of its time a write keeps a third for itself, and no less than this.
 const LEFT_MIN: Duration = Duration::from_millis(200);
@@ -86,7 +86,7 @@ fn lock<V>(shared: &Mutex<V>) -> MutexGuard<'_, V> {
 }
 
 /// Finds out who lags, for as long as writes are heavy.
-pub(crate) async fn watch_followers<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn watch_followers(node: Weak<Services>) {
     let Some(heavy) = node.upgrade().map(|node| node.pace.heavy.clone()) else { return };
     let mut told: BTreeMap<NodeId, BootTime> = BTreeMap::new();
     loop {
@@ -115,9 +115,9 @@ pub(crate) async fn watch_followers<D: Disk, T: Transport>(node: Weak<Node<D, T>
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Holds a batch back while a voter of its partition lags, for a part of `limit`.
-    pub(crate) async fn keep_pace(&self, hosted: &Hosted<D>, traffic: Traffic, bytes: usize, limit: Duration) {
+    pub(crate) async fn keep_pace(&self, hosted: &HostedReplica, traffic: Traffic, bytes: usize, limit: Duration) {
         let wait = lock(&self.pace.rates)
             .count(traffic, bytes, self.options.hold_max, self.now())
             .min(limit.saturating_sub(LEFT_MIN.max(limit / 3)));

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use stoa_catalog::Who;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::recent_writes::RecentWritesRequest;
 use stoa_protocol::{ErrorBody, Wire};
 use stoa_raft::PartitionMachine;
 
-use crate::Node;
+use crate::Services;
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn recent_writes(
         &self,
         (who, ((partition, group), session)): (Who, RecentWritesRequest),

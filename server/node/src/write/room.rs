@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use stoa_env::{BootTime, Channel, Disk, JoinSet, Transport};
+use stoa_env::{BootTime, Channel, JoinSet};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Empty, Kind, RoomAnswer, encode_request};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, RowBatch, RowOp};
 
 use crate::replicas::upkeep::each;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// How long another node may take to say how full it is.
 pub(super) const ASK_LIMIT: Duration = Duration::from_millis(300);
@@ -91,19 +91,19 @@ impl Room {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// How full this node's memory is.
-    pub fn room(&self) -> RoomAnswer {
+    pub(crate) fn room(&self) -> RoomAnswer {
         self.room.lock().own
     }
 
     /// Whether this node is full, or one that it knows of.
-    pub fn is_tight(&self) -> bool {
+    pub(crate) fn is_tight(&self) -> bool {
         self.room.is_tight.load(Ordering::Relaxed)
     }
 
     /// Takes note of what the process has, and asks other nodes if that matters.
-    pub async fn note_memory(&self, process: ProcessMemory) {
+    pub(crate) async fn note_memory(&self, process: ProcessMemory) {
         let rows: u64 = self.all_hosted().iter().map(|hosted| hosted.view.reader().memory().total).sum();
         let log = self.env.wal.bytes_in_memory();
         let ProcessMemory { max, own, mapped } = process;
@@ -160,13 +160,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Refuses what may add rows to a partition if one of its nodes is full.
-    pub(crate) fn check_room(&self, hosted: &Hosted<D>, batch: &RowBatch) -> Result<(), ErrorBody> {
+    pub(crate) fn check_room(&self, hosted: &HostedReplica, batch: &RowBatch) -> Result<(), ErrorBody> {
         let only_deletes = || (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete);
         self.check_room_for_rows(hosted).or_else(|full| if only_deletes() { Ok(()) } else { Err(full) })
     }
 
     /// Refuses rows for a partition if one of its nodes is full.
-    pub(crate) fn check_room_for_rows(&self, hosted: &Hosted<D>) -> Result<(), ErrorBody> {
+    pub(crate) fn check_room_for_rows(&self, hosted: &HostedReplica) -> Result<(), ErrorBody> {
         self.room.is_wanted.store(true, Ordering::Relaxed);
         if !self.room.is_tight.load(Ordering::Relaxed) {
             return Ok(());
@@ -188,7 +188,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// The nodes with replicas of a partition.
-pub(super) fn nodes_of<D: Disk>(hosted: &Hosted<D>) -> Vec<NodeId> {
+pub(super) fn nodes_of(hosted: &HostedReplica) -> Vec<NodeId> {
     let members = hosted.replica.members();
     members.voters.into_iter().flatten().chain(members.learners).map(|(_, node)| node).collect()
 }

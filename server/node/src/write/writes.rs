@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_catalog::Who;
 use stoa_env::trace::{Span, SpanKind};
-use stoa_env::{BootTime, Disk, PeerIdentity, Transport};
+use stoa_env::{BootTime, PeerIdentity};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::checks::WriteMark;
 use stoa_protocol::codec::Wire;
@@ -29,7 +29,7 @@ use crate::metadata::dropped::{dropped, refuse_dropped};
 use crate::replicas::upkeep::{lesson, teach};
 use crate::requests::BEHIND_LIMIT;
 use crate::write::rates::Traffic;
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
 /// How long a write waits here for an election, so that its writer need not ask again and again. Not longer: it may be this node that is
 /// cut off.
@@ -43,7 +43,7 @@ const UPPER_HALVES_MAX: usize = 4_096;
 /// How long it waits here for the end of a split or merge, likewise.
 const SEAL_WAIT_MAX: Duration = Duration::from_millis(200);
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     pub(crate) async fn answer_write(
         &self,
         from: &PeerIdentity,
@@ -214,7 +214,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// session then goes to the log, which tells whether it was applied before the seal.
     async fn check_seal(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         step: Option<SessionStep>,
         limit: Duration,
     ) -> Result<bool, ErrorBody> {
@@ -235,7 +235,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// has room for all the rows. All other cases are for [`learn`](Self::learn).
     fn first_lesson(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         known: &[FeatureGroup],
         batch: &RowBatch,
         who: &Who,
@@ -255,7 +255,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Teaches a partition that this node leads the schema of a batch: rows may come before the catalog's way has brought it.
     async fn learn(
         &self,
-        hosted: &Hosted<D>,
+        hosted: &HostedReplica,
         batch: &RowBatch,
         who: &Who,
         heard: MapVersion,
@@ -338,7 +338,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         Ok(NewestSessionAnswer { session, time_us })
     }
 
-    pub(crate) fn hosted_leader(&self, partition: PartitionId) -> Result<Arc<Hosted<D>>, ErrorBody> {
+    pub(crate) fn hosted_leader(&self, partition: PartitionId) -> Result<Arc<HostedReplica>, ErrorBody> {
         let Some(hosted) = self.hosted(partition) else {
             let (code, message) = match self.failure(partition) {
                 Some(failure) => (ErrorCode::ReplicaOut, format!("partition {partition}: {}", failure.why)),

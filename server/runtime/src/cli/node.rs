@@ -10,7 +10,7 @@ use stoa_env::{Clock, QuicTransport, RealClock, Transport};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::{AddedConfig, Config};
-use crate::machine::{NodeTransport, RealNode, WrapTransport};
+use crate::machine::{RealNode, WrapTransport};
 
 /// How long the exit waits for the runtime's threads. A DNS lookup cannot be cancelled and may take much longer.
 const RUNTIME_SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ impl NodeCommand {
         clock: Arc<dyn Clock>,
         over: impl FnOnce(&Config, QuicTransport) -> anyhow::Result<T>,
     ) -> anyhow::Result<u8> {
-        self.run_boxed(clock, Box::new(|config, transport| over(config, transport).map(NodeTransport::new)))
+        self.run_boxed(clock, Box::new(|config, transport| over(config, transport).map(stoa_env::BoxedTransport::new)))
     }
 
     #[inline(never)]

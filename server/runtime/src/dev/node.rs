@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use stoa_env::RealClock;
 
 use crate::config::{AddedConfig, Config};
-use crate::machine::{NodeTransport, RealNode};
+use crate::machine::RealNode;
 
 /// A running node. Its futures are boxed so that the generic node is compiled here and not again in each calling crate.
 pub struct DevNode(RealNode);
@@ -20,7 +20,7 @@ impl DevNode {
                 config,
                 &AddedConfig::from_env().map_err(anyhow::Error::msg)?,
                 Arc::new(RealClock),
-                Box::new(|_, real| Ok(NodeTransport::Real(real))),
+                Box::new(|_, real| Ok(stoa_env::BoxedTransport::new(real))),
             )
             .await
             .inspect(|real| real.node.follow_clock_jumps())

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Weak;
 use std::time::Duration;
 
-use stoa_env::{RealDisk, Transport};
+use stoa_env::RealDisk;
 use stoa_protocol::traffic::INTERVAL_US;
 
 use super::apart;
@@ -13,7 +13,7 @@ use crate::node::Node;
 
 const FILE: &str = "read-baselines";
 
-pub(super) async fn watch<T: Transport>(node: Weak<Node<RealDisk, T>>, data_dir: PathBuf) {
+pub(super) async fn watch(node: Weak<Node<RealDisk>>, data_dir: PathBuf) {
     let path = data_dir.join(FILE);
     if let Ok(Ok(saved)) = apart("baselines", move || std::fs::read(path)).await
         && node.upgrade().is_some_and(|node| node.restore_coverage(&saved).is_none())

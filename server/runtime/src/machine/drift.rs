@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use stoa_client::Client;
-use stoa_env::{Clock, Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport, Transport};
+use stoa_env::{Clock, Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport};
 use stoa_protocol::about::Subject;
 use stoa_protocol::data_health::{Problem, kind};
 use stoa_protocol::message::{Caller, ViewAnswer};
@@ -28,7 +28,7 @@ const NOT_PROFILED: &str = "Not in the training set's profile, which has room fo
 const OPT_OUT: &str =
     "To leave them unmonitored, add them to the view's `ignore_drift`, or set `drift_interval: never`.";
 
-pub(super) async fn watch<T: Transport>(node: Weak<Node<RealDisk, T>>, credentials: watch::Receiver<Credentials>) {
+pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiver<Credentials>) {
     while let Some(strong) = node.upgrade() {
         let (due, wait) = strong.due_drift_comparisons().await;
         let background = strong.background().clone();
@@ -52,11 +52,7 @@ pub(super) async fn watch<T: Transport>(node: Weak<Node<RealDisk, T>>, credentia
     }
 }
 
-async fn compare_all<T: Transport>(
-    node: &Weak<Node<RealDisk, T>>,
-    credentials: Credentials,
-    due: &[TrainingSet],
-) -> anyhow::Result<()> {
+async fn compare_all(node: &Weak<Node<RealDisk>>, credentials: Credentials, due: &[TrainingSet]) -> anyhow::Result<()> {
     let me = node.upgrade().context("the node has stopped")?.current_info();
     let transport = RealTransport::client_only(credentials, QuicOptions::default())?;
     let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use stoa_catalog::ErasureRecord;
-use stoa_env::{Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport, Transport};
+use stoa_env::{Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport};
 use stoa_erasure::by_ids;
 use stoa_protocol::erasure::{ErasureChange, KeyHash};
 use stoa_protocol::erasure_status::{ERASURE_LEASE_US, ErasureStep, ErasureUpdate, STATUS_PAGE_MAX};
@@ -38,7 +38,7 @@ enum Task {
 /// The metadata and the cluster time, while erasures are pending.
 type Pending = Option<Arc<(RootState, i64)>>;
 
-pub(super) async fn watch<T: Transport>(node: Weak<Node<RealDisk, T>>, credentials: watch::Receiver<Credentials>) {
+pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiver<Credentials>) {
     let pending = watch::Sender::new(None);
     let tasks =
         [Task::Rows, Task::Purges, Task::Members].map(|task| task.run(pending.subscribe(), &node, &credentials));
@@ -58,10 +58,10 @@ pub(super) async fn watch<T: Transport>(node: Weak<Node<RealDisk, T>>, credentia
 }
 
 impl Task {
-    async fn run<T: Transport>(
+    async fn run(
         self,
         mut pending: watch::Receiver<Pending>,
-        node: &Weak<Node<RealDisk, T>>,
+        node: &Weak<Node<RealDisk>>,
         credentials: &watch::Receiver<Credentials>,
     ) {
         let (mut kept, mut checks, mut pause) = (None, 0, CHECK_EVERY);
@@ -123,10 +123,7 @@ impl Task {
     }
 }
 
-async fn connect<T: Transport>(
-    node: &Weak<Node<RealDisk, T>>,
-    credentials: &watch::Receiver<Credentials>,
-) -> anyhow::Result<Client> {
+async fn connect(node: &Weak<Node<RealDisk>>, credentials: &watch::Receiver<Credentials>) -> anyhow::Result<Client> {
     let me = node.upgrade().context("the node has stopped")?.current_info();
     let transport = RealTransport::client_only(credentials.borrow().clone(), QuicOptions::default())?;
     let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use stoa_client::Client;
 use stoa_env::priority::Priority;
 use stoa_env::transport::PeerCluster;
-use stoa_env::{Background, Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport, Transport};
+use stoa_env::{Background, Credentials, OsEntropy, QuicOptions, RealClock, RealDisk, RealTransport};
 use stoa_federation::{Agent, AgentReport};
 use stoa_protocol::map::NodeInfo;
 use stoa_protocol::message::Caller;
@@ -30,8 +30,8 @@ struct Inputs {
     report: Arc<Mutex<AgentReport>>,
 }
 
-pub(super) async fn watch<T: Transport>(
-    node: Weak<Node<RealDisk, T>>,
+pub(super) async fn watch(
+    node: Weak<Node<RealDisk>>,
     transport: RealTransport,
     credentials: watch::Receiver<Credentials>,
 ) {

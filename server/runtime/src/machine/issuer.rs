@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
-use stoa_env::{Clock, RealClock, RealDisk, Transport};
+use stoa_env::{Clock, RealClock, RealDisk};
 use ureq::http::Uri;
 
 use super::apart;
@@ -25,11 +25,11 @@ const FETCH_EVERY: Duration = Duration::from_mins(5);
 const KEY_SET_BYTES_MAX: u64 = 1 << 20;
 
 /// Keeps the node's keys those of the issuer, for as long as there is the node.
-pub(super) fn watch<T: Transport>(
-    node: &Arc<Node<RealDisk, T>>,
+pub(super) fn watch(
+    node: &Arc<Node<RealDisk>>,
     config: OidcConfig,
     data_dir: &Path,
-) -> impl Future<Output = ()> + use<T> {
+) -> impl Future<Output = ()> + use<> {
     let copy = match &config.keys {
         KeySource::File(_) => None,
         // By its origin: the keys of an issuer that was configured before are not this one's.
@@ -44,12 +44,7 @@ pub(super) fn watch<T: Transport>(
     follow(Arc::downgrade(node), config, copy, known)
 }
 
-async fn follow<T: Transport>(
-    node: Weak<Node<RealDisk, T>>,
-    config: OidcConfig,
-    copy: Option<PathBuf>,
-    mut known: Option<Vec<u8>>,
-) {
+async fn follow(node: Weak<Node<RealDisk>>, config: OidcConfig, copy: Option<PathBuf>, mut known: Option<Vec<u8>>) {
     let Some(fetches) = node.upgrade().map(|node| node.gate.key_fetches.clone()) else { return };
     let mut failed = false;
     loop {

@@ -5,14 +5,14 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
-use stoa_env::{Clock, Disk, RealClock, Transport};
+use stoa_env::{Clock, Disk, RealClock, RealDisk};
 use stoa_node::Node;
 use stoa_protocol::health::Load;
 use stoa_protocol::traffic::{DURATIONS_S, quantile};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
-pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, data_dir: PathBuf, threads: Option<u16>) {
+pub(super) async fn watch(node: Weak<Node<RealDisk>>, data_dir: PathBuf, threads: Option<u16>) {
     let mut previous = None;
     loop {
         let dir = data_dir.clone();

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Weak;
 use std::time::Duration;
 
-use stoa_env::{Clock, Disk, RealClock, Transport};
+use stoa_env::{Clock, RealClock, RealDisk};
 
 use crate::node::{Node, ProcessMemory};
 
@@ -27,7 +27,7 @@ fn budget(max_mib: Option<u64>) -> io::Result<u64> {
 }
 
 /// Reports the process's memory usage and budget to the node until the node is dropped.
-pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, max_mib: Option<u64>) {
+pub(super) async fn watch(node: Weak<Node<RealDisk>>, max_mib: Option<u64>) {
     let (mut max, mut read_at, mut has_warned) = (0, None, false);
     loop {
         let Some(strong) = node.upgrade() else { return };

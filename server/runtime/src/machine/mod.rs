@@ -31,14 +31,15 @@ mod mapping;
 mod memory;
 mod names;
 mod telemetry;
-mod transport;
 mod udp;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use stoa_env::{Bounds, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, TaskGroup};
+use stoa_env::{
+    Bounds, BoxedTransport, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, RealTransport, TaskGroup,
+};
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_raft::wal::WalOptions;
 
@@ -50,7 +51,9 @@ use certificates::Certificates;
 pub use code::keep_code_in_memory;
 pub use data_dir::{DataDir, DataDirError};
 pub use heap::{Heap, begin_in_small_pages};
-pub use transport::{NodeTransport, WrapTransport};
+
+/// Turns the network transport of a node into the one that it sends through.
+pub type WrapTransport<'a> = Box<dyn FnOnce(&Config, RealTransport) -> anyhow::Result<BoxedTransport> + 'a>;
 
 /// How long an orderly end may take before the process ends anyhow; everything acknowledged is durable.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(2);
@@ -73,7 +76,7 @@ const PEER_CONNECTIONS: usize = 4_096;
 
 /// A node that runs in this process.
 pub struct RealNode {
-    pub(crate) node: Arc<Node<RealDisk, NodeTransport>>,
+    pub(crate) node: Arc<Node<RealDisk>>,
     transport: QuicTransport,
     port: Option<Port>,
     _upkeep: TaskGroup,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::join_all;
-use stoa_env::{Address, Clock, Disk, RealClock, Transport};
+use stoa_env::{Address, Clock, RealClock, RealDisk};
 use stoa_protocol::NodeId;
 
 use crate::config::Config;
@@ -44,7 +44,7 @@ pub(super) async fn own(config: &Config) -> anyhow::Result<SocketAddr> {
 }
 
 /// Resolves the advertised name periodically and passes changes to the node, which registers them with the cluster.
-pub(super) async fn watch_own<D: Disk, T: Transport>(node: Weak<Node<D, T>>, config: Config) {
+pub(super) async fn watch_own(node: Weak<Node<RealDisk>>, config: Config) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         // During a DNS outage the last address stays in use.
@@ -93,7 +93,7 @@ fn best(found: &[SocketAddr], config: &Config) -> SocketAddr {
 }
 
 /// Tells a node where its neighbours are by now, as long as there is one.
-pub(super) async fn watch<D: Disk, T: Transport>(node: Weak<Node<D, T>>, config: Config) {
+pub(super) async fn watch(node: Weak<Node<RealDisk>>, config: Config) {
     let named: Vec<(NodeId, &Address)> = config
         .root
         .iter()

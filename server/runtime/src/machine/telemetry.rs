@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use stoa_env::trace::{Span, SpanSink};
-use stoa_env::{Clock, RealClock, RealDisk, Transport};
+use stoa_env::{Clock, RealClock, RealDisk};
 use stoa_protocol::traffic::INTERVAL_US;
 
 use super::collector::Collector;
@@ -20,7 +20,7 @@ const WAITING_MAX: usize = 2_048;
 const GATHER: Duration = Duration::from_millis(200);
 
 /// Ends intervals by the calendar, so that those of all nodes can be added.
-pub(super) async fn turn<T: Transport>(node: Weak<Node<RealDisk, T>>) {
+pub(super) async fn turn(node: Weak<Node<RealDisk>>) {
     loop {
         let now_us = RealClock.wall().0;
         let left_us = INTERVAL_US - now_us.rem_euclid(INTERVAL_US);

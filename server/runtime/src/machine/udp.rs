@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::transport::Over;
-use stoa_env::{Channel, Credentials, QuicOptions, RealDisk, RealTransport, Transport, TransportError};
+use stoa_env::{Channel, Credentials, QuicOptions, RealDisk, RealTransport, TransportError};
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ClusterId, NodeId};
 use stoa_raft::{CallError, Peers};
@@ -20,11 +20,7 @@ const PING_LIMIT: Duration = Duration::from_secs(2);
 /// Peers probed in one round. Each takes a file descriptor.
 const PEERS_MAX: usize = 16;
 
-pub(super) async fn watch<T: Transport>(
-    node: Weak<Node<RealDisk, T>>,
-    cluster: ClusterId,
-    credentials: watch::Receiver<Credentials>,
-) {
+pub(super) async fn watch(node: Weak<Node<RealDisk>>, cluster: ClusterId, credentials: watch::Receiver<Credentials>) {
     let mut suspects: BTreeMap<NodeId, SocketAddr> = BTreeMap::new();
     for round in 0.. {
         tokio::time::sleep(ROUND_PAUSE).await;

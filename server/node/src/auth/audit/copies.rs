@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use stoa_catalog::Who;
-use stoa_env::{Disk, DiskFile, Transport};
+use stoa_env::{BoxedDisk, Disk, DiskFile};
 use stoa_protocol::access::{AuditAnswer, AuditChain, AuditRequest};
 use stoa_protocol::message::Kind;
 use stoa_protocol::text::timestamp;
@@ -19,7 +19,7 @@ use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
 use super::{ANSWER_BYTES_MAX, CHAINS, RECORD_BYTES_MAX, check_line};
-use crate::Node;
+use crate::Services;
 
 /// These values of [`AuditRequest::from`] number the pages of the copies. Earlier releases return no records for them.
 pub const COPIES: Range<u64> = (1 << 52)..(1 << 53);
@@ -38,7 +38,7 @@ pub(super) struct Progress {
     requests: Vec<AuditRequest>,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Copies the log of a node that can be removed. A node that is down is skipped, because it may never return.
     pub(crate) async fn copy_audit_log(&self, who: &Who, node: NodeId) -> Result<(), ErrorBody> {
         let state = self.state();
@@ -154,7 +154,7 @@ fn directory(chain: AuditChain) -> PathBuf {
 }
 
 /// Oldest first.
-async fn pages<D: Disk>(disk: &D, chain: AuditChain) -> io::Result<Vec<PathBuf>> {
+async fn pages(disk: &BoxedDisk, chain: AuditChain) -> io::Result<Vec<PathBuf>> {
     let dir = directory(chain);
     let mut names = match disk.list(&dir).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -165,7 +165,7 @@ async fn pages<D: Disk>(disk: &D, chain: AuditChain) -> io::Result<Vec<PathBuf>>
 }
 
 /// Makes a page durable, unless a version with at least as many records exists.
-async fn store<D: Disk>(disk: &D, dir: &Path, name: &str, lines: Vec<u8>) -> io::Result<()> {
+async fn store(disk: &BoxedDisk, dir: &Path, name: &str, lines: Vec<u8>) -> io::Result<()> {
     let (path, partial) = (dir.join(name), dir.join("partial"));
     disk.create_dir(dir).await?;
     disk.sync_dir(Path::new("audit")).await?;

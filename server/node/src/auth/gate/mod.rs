@@ -36,20 +36,21 @@ pub use tokens::{Issuer, IssuerOptions};
 const KEY_FETCH_RETRY_MS: u32 = 100;
 
 /// The gate of one node.
+#[derive(Clone)]
 pub struct Gate {
     node: NodeId,
     clock: Arc<dyn Clock>,
-    passes: Passes,
+    passes: Arc<Passes>,
     /// Whose tokens are believed, or what those are told who bring one.
-    issuer: RwLock<Result<Issuer, ErrorBody>>,
+    issuer: Arc<RwLock<Result<Issuer, ErrorBody>>>,
     /// How often that has changed.
-    issuers: AtomicU64,
+    issuers: Arc<AtomicU64>,
     /// Whether a token has come that none of the keys has signed.
-    lacks_key: AtomicBool,
+    lacks_key: Arc<AtomicBool>,
     /// The progress of fetching the issuer's keys.
     pub key_fetches: Arc<KeyFetches>,
-    pub(crate) quotas: Quotas,
-    pub(crate) readers: Readers,
+    pub(crate) quotas: Arc<Quotas>,
+    pub(crate) readers: Arc<Readers>,
 }
 
 /// Who asks, as it was proven.
@@ -86,13 +87,15 @@ impl Gate {
         Self {
             node,
             clock,
-            passes: Passes::default(),
-            issuer: RwLock::new(forbidden(format!("node {node} does not accept tokens: `oidc` is not configured"))),
-            issuers: AtomicU64::new(0),
-            lacks_key: AtomicBool::new(false),
+            passes: Arc::default(),
+            issuer: Arc::new(RwLock::new(forbidden(format!(
+                "node {node} does not accept tokens: `oidc` is not configured"
+            )))),
+            issuers: Arc::default(),
+            lacks_key: Arc::default(),
             key_fetches: Arc::default(),
-            quotas: Quotas::default(),
-            readers: Readers::default(),
+            quotas: Arc::default(),
+            readers: Arc::default(),
         }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
-use stoa_env::{Channel, Disk, Transport, planted};
+use stoa_env::{Channel, planted};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::repartition::{Part, Repartition, Stage, TransferRequest};
@@ -21,7 +21,7 @@ use stoa_raft::{COMMAND_BYTES_MAX, CallError, PartitionMachine};
 use stoa_store::{Command, Export, ExportPart, Finish, Round, Transfer};
 
 use super::SEALED_MAX;
-use crate::{Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+use crate::{HostedReplica, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
 
 /// After a round of so few bytes the next one is short enough to hold writes up for.
 const SMALL_BYTES: usize = 1 << 20;
@@ -38,9 +38,9 @@ const WAIT: Duration = Duration::from_millis(200);
 /// What a target has whole of a source that is finished.
 const ALL: LogIndex = LogIndex(u64::MAX);
 
-struct Copier<'a, D: Disk, T: Transport> {
-    node: &'a Node<D, T>,
-    source: &'a Hosted<D>,
+struct Copier<'a> {
+    node: &'a Services,
+    source: &'a HostedReplica,
     plan: Repartition,
     /// For each target: as of which index it has all rows.
     whole: Vec<LogIndex>,
@@ -50,9 +50,9 @@ struct Copier<'a, D: Disk, T: Transport> {
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Brings a source that this node leads to the switch, from wherever it is.
-    pub(super) async fn copy(&self, source: &Hosted<D>, id: PartitionSetId) -> Result<(), ErrorBody> {
+    pub(super) async fn copy(&self, source: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let partition = source.replica.partition();
         let plan = under_way(self, id)?;
         self.propose_transfer(source, Transfer::Leave(id.0)).await?;
@@ -100,12 +100,12 @@ fn may_seal(rounds: u32, bytes: usize, took: Duration) -> Result<bool, ErrorBody
     }
 }
 
-fn under_way<D: Disk, T: Transport>(node: &Node<D, T>, id: PartitionSetId) -> Result<Repartition, ErrorBody> {
+fn under_way(node: &Services, id: PartitionSetId) -> Result<Repartition, ErrorBody> {
     let plan = node.state().repartition(id).filter(|of| !of.has_switched()).cloned();
     plan.ok_or_else(|| ErrorBody::new(ErrorCode::NotFound, format!("split or merge {id} is no longer in progress")))
 }
 
-impl<D: Disk, T: Transport> Copier<'_, D, T> {
+impl Copier<'_> {
     /// Sends what the targets lack; gives what would end it here, and how many bytes that were.
     async fn round(&mut self) -> Result<(Finish, usize), ErrorBody> {
         let mut export = self.export().await?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use stoa_cluster::health::Survey;
 use stoa_cluster::sizing::{ApplyLoad, Candidate, SizeSettings, Sizing};
-use stoa_env::{BootTime, Disk, Transport};
+use stoa_env::BootTime;
 use stoa_protocol::PartitionId;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::repartition::RepartitionRequest;
@@ -14,7 +14,7 @@ use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_raft::root::RootState;
 use stoa_raft::root::repartitions::UNENDED_MAX;
 
-use crate::{Node, Scaling};
+use crate::{Scaling, Services};
 
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -34,7 +34,7 @@ pub struct Fit {
 }
 
 /// Asks for what is due, second by second.
-pub(crate) async fn fit<D: Disk, T: Transport>(node: Weak<Node<D, T>>, fit: Fit) {
+pub(crate) async fn fit(node: Weak<Services>, fit: Fit) {
     let mut fitter = Fitter::default();
     while let Some(node) = node.upgrade() {
         Box::pin(fitter.step(&node, fit)).await;
@@ -53,7 +53,7 @@ struct Fitter {
 }
 
 impl Fitter {
-    async fn step<D: Disk, T: Transport>(&mut self, node: &Node<D, T>, fit: Fit) {
+    async fn step(&mut self, node: &Services, fit: Fit) {
         let (state, now, load) = (node.state(), node.now(), node.load());
         self.paused.retain(|_, (since, pause)| now.since(*since) < *pause);
         self.observe(node, &state, now);
@@ -92,7 +92,7 @@ impl Fitter {
     }
 
     /// Filling a new partition and catching up do not count as load.
-    fn observe<D: Disk, T: Transport>(&mut self, node: &Node<D, T>, state: &RootState, now: BootTime) {
+    fn observe(&mut self, node: &Services, state: &RootState, now: BootTime) {
         let elapsed = self.last_step.replace(now).map_or(Duration::ZERO, |last| now.since(last));
         let before = std::mem::take(&mut self.loads);
         let hosted = state.map.partitions_in_use().filter_map(|of| node.hosted(of.id));
@@ -111,7 +111,7 @@ fn takes_another(state: &RootState, set: &PartitionSet) -> bool {
     is_free && !set.is_aside() && state.cluster_version >= REPARTITION_VERSION
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// The logical bytes of a partition, if a replica of it serves here and the node has room for it once more.
     fn bytes_to_copy(&self, partition: PartitionId) -> Option<u64> {
         let hosted = self.hosted(partition).filter(|of| of.replica.is_caught_up() && !of.replica.is_out())?;

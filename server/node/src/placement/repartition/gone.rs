@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::PoisonError;
 
-use stoa_env::{Disk, Transport};
 use stoa_protocol::versions::REPARTITION_VERSION;
 use stoa_protocol::{MapVersion, PartitionId, ROOT_PARTITION};
 use stoa_raft::root::RootState;
 
-use crate::Node;
+use crate::Services;
 
 /// What the node remembers between two looks for them.
 #[derive(Debug, Default)]
@@ -25,7 +24,7 @@ pub(crate) struct Gone {
 
 impl Gone {
     /// Stops and erases what a node has of them. What fails is tried again at the next look.
-    pub async fn erase<D: Disk, T: Transport>(&mut self, node: &Node<D, T>, state: &RootState) {
+    pub async fn erase(&mut self, node: &Services, state: &RootState) {
         if self.done == state.map.version || state.cluster_version < REPARTITION_VERSION {
             return;
         }
@@ -38,7 +37,7 @@ impl Gone {
         }
     }
 
-    async fn try_erase<D: Disk, T: Transport>(&mut self, node: &Node<D, T>, state: &RootState) -> io::Result<()> {
+    async fn try_erase(&mut self, node: &Services, state: &RootState) -> io::Result<()> {
         let on_disk = match &mut self.on_disk {
             Some(known) => known,
             unknown => unknown.insert(node.env.groups_with_files().await?),

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa_env::{Disk, Transport};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::repartition::TransferRequest;
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 use stoa_store::{Command, Transfer};
 
-use crate::{Hosted, Node};
+use crate::{HostedReplica, Services};
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Answers what the log does.
     pub(crate) async fn take_transfer(&self, request: TransferRequest, limit: Duration) -> Result<LogIndex, ErrorBody> {
         let (partition, entry) = (request.partition, Bytes::from(request.command));
@@ -42,7 +41,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
 }
 
 /// The answer to a command of a split or merge; the index of a definition, which has none.
-pub(super) async fn propose<D: Disk>(hosted: &Hosted<D>, entry: Bytes, limit: Duration) -> Result<LogIndex, ErrorBody> {
+pub(super) async fn propose(hosted: &HostedReplica, entry: Bytes, limit: Duration) -> Result<LogIndex, ErrorBody> {
     let reply = hosted.replica.propose(entry, limit).await?;
     let answer =
         reply.outcome.ok_or_else(|| ErrorBody::new(ErrorCode::OutcomeUnknown, "the entry carried no command"))??;

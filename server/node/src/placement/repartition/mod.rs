@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use stoa_catalog::Who;
-use stoa_env::{BootTime, Disk, JoinSet, Transport};
+use stoa_env::{BootTime, JoinSet};
 use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 use stoa_protocol::map::NodeInfo;
@@ -34,7 +34,7 @@ pub(crate) use fit::fit;
 pub(crate) use gone::Gone;
 
 use crate::metadata::propose::Attempt;
-use crate::{Hosted, LOOP_PAUSE, NODE_CALL_LIMIT, Node};
+use crate::{HostedReplica, LOOP_PAUSE, NODE_CALL_LIMIT, Services};
 
 /// How long a source may refuse writes before its repartition is given up: less than a write waits by default, and time for two elections.
 const SEALED_MAX: Duration = Duration::from_secs(4);
@@ -80,7 +80,7 @@ enum Duty {
 type Seen = BTreeMap<PartitionSetId, (Stage, BootTime)>;
 
 /// Does the duties of all sources that this node leads.
-pub(crate) async fn drive<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
+pub(crate) async fn drive(node: Weak<Services>) {
     let Some(mut states) = node.upgrade().map(|node| node.state.subscribe()) else { return };
     let (mut tasks, mut busy, mut seen) = (JoinSet::new(), BTreeSet::new(), Seen::new());
     loop {
@@ -117,7 +117,7 @@ pub(crate) async fn drive<D: Disk, T: Transport>(node: Weak<Node<D, T>>) {
     }
 }
 
-impl<D: Disk, T: Transport> Node<D, T> {
+impl Services {
     /// Has the root group begin a split or merge, or give one up.
     pub(crate) async fn repartition(
         &self,
@@ -141,7 +141,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.propose_to_root(RootCommand::ReportRepartition(report), NODE_CALL_LIMIT).await.map(|_| Vec::new())
     }
 
-    fn duties(&self, state: &RootState, seen: &Seen, hosted: &Hosted<D>) -> Vec<(PartitionSetId, Duty)> {
+    fn duties(&self, state: &RootState, seen: &Seen, hosted: &HostedReplica) -> Vec<(PartitionSetId, Duty)> {
         let partition = hosted.replica.partition();
         let Some(repartition) = state.repartition_from(partition) else {
             let given_up = hosted.view.reader().leaving().map(PartitionSetId).filter(|id| state.was_given_up(*id));
@@ -171,7 +171,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
         duties.into_iter().map(|duty| (repartition.id, duty)).collect()
     }
 
-    async fn carry_out(&self, hosted: &Hosted<D>, id: PartitionSetId, duty: Duty) {
+    async fn carry_out(&self, hosted: &HostedReplica, id: PartitionSetId, duty: Duty) {
         let partition = hosted.replica.partition();
         let done = match duty {
             Duty::Copy => self.copy_or_give_up(hosted, id).await,
@@ -185,7 +185,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// Tries for as long as this node leads the source.
-    async fn copy_or_give_up(&self, hosted: &Hosted<D>, id: PartitionSetId) -> Result<(), ErrorBody> {
+    async fn copy_or_give_up(&self, hosted: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let mut first_failure = None;
         loop {
             let Err(error) = self.copy(hosted, id).await else { return Ok(()) };
@@ -247,7 +247,7 @@ impl<D: Disk, T: Transport> Node<D, T> {
     }
 
     /// A command for the log of a source that this node leads.
-    async fn propose_transfer(&self, hosted: &Hosted<D>, transfer: Transfer) -> Result<LogIndex, ErrorBody> {
+    async fn propose_transfer(&self, hosted: &HostedReplica, transfer: Transfer) -> Result<LogIndex, ErrorBody> {
         let command = Command::Transfer { stamp_us: self.stamp(hosted).us, transfer };
         intake::propose(hosted, command.encode(), NODE_CALL_LIMIT).await
     }
