@@ -24,7 +24,7 @@ const ID_MARGIN: u64 = 1 << 24;
 /// Larger IDs in a backup are ignored, so that IDs stay exact in JSON.
 const ID_MAX: u64 = 1 << 48;
 
-/// What the cluster knows about backups.
+/// The cluster's record of backups and restores.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backups {
     /// When the newest complete backup of the whole cluster began, in microseconds since 1970.
@@ -42,7 +42,7 @@ impl RootState {
         backups
     }
 
-    /// Where the whole cluster has been backed up to.
+    /// The destinations of recent whole-cluster backups, newest first.
     pub fn backup_destinations(&self) -> BackupDestinations {
         self.fields.value(DESTINATIONS).ok().flatten().unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! Recommends the number of nodes for each pool and zone. It grows at once and shrinks slowly.
+//! Recommends the number of nodes for each pool and zone. A recommendation rises immediately and falls slowly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,11 +57,11 @@ impl Default for CapacityPolicy {
 pub struct ScheduledMinimum {
     /// Shown as the reason.
     pub name: String,
-    /// The pool; every pool if absent.
+    /// The pool to which it applies, or `None` for every pool.
     pub pool: Option<String>,
-    /// In microseconds since the Unix epoch.
+    /// When it applies, in microseconds since the Unix epoch.
     pub period_us: std::ops::Range<i64>,
-    /// The minimum.
+    /// The minimum number of nodes per zone.
     pub min_nodes: u32,
 }
 
@@ -104,7 +104,8 @@ fn reason(signal: &str, nodes: impl Into<u64>, detail: String) -> CapacityReason
 }
 
 impl Advisor {
-    /// Takes a survey made `elapsed` after the previous one, at calendar time `now_us`.
+    /// Returns a recommendation for each pool and zone. `survey` was taken `elapsed` after the previous one, at wall
+    /// clock time `now_us`.
     pub fn advise(
         &mut self,
         survey: &Survey<'_>,
@@ -159,7 +160,8 @@ fn minimums<'a>(policy: &'a CapacityPolicy, pool: &'a str, now_us: i64) -> impl 
     scheduled.chain([reason("minimum", policy.min_nodes, "capacity.min_nodes".into())])
 }
 
-/// What a zone must carry while another is down. The clients of a failed zone spread evenly over the other two.
+/// The load that a zone must carry while another is down. The clients of a failed zone spread evenly over the other
+/// two.
 fn with_zone_down(pool: &Pool<'_>, zone: &str, value: fn(&Load) -> u64) -> u64 {
     let own = pool[zone].sum(value);
     let others = pool.iter().filter(|(name, _)| **name != zone).map(|(_, usage)| usage.sum(value));

@@ -1,4 +1,4 @@
-//! What may change the root group's state.
+//! The commands that change the cluster metadata, and the cluster version that each requires.
 
 use std::sync::Arc;
 
@@ -38,40 +38,40 @@ use super::records::{Record, RecordChange};
 use super::repartitions::Repartitioning;
 use super::sources::StampedReport;
 
-/// A command of the root group.
+/// A command in the metadata group's Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RootCommand {
-    /// The first members of the root group, as its first leader knows them.
+    /// Records the initial members of the metadata group, as known to its first leader.
     Form(Form),
-    /// A node joins, or comes back with another address.
+    /// Registers a node, or updates its address and supported versions.
     Join(Join),
-    /// Makes a partition set and places its replicas.
+    /// Creates a partition set and places its replicas.
     CreateSet(CreateSet),
-    /// Takes definitions into the catalog, all or none.
+    /// Adds definitions to the catalog atomically.
     Define(Definitions),
-    /// Takes a view, a group or a grant out of the catalog.
+    /// Removes a view, a feature group or a grant from the catalog.
     Drop(DropRequest),
-    /// Raises the version that the whole cluster speaks.
+    /// Raises the cluster version.
     RaiseVersion(u32),
     /// Replaces one replica.
     ReplaceReplica(ReplaceReplica),
-    /// Gives up a node's data, and replaces all its replicas.
+    /// Discards a node's data and replaces all its replicas.
     ReplaceNode(ReplaceNode),
-    /// Gives a move up.
+    /// Aborts a move.
     AbortMove(AbortMove),
-    /// A step of a move is done.
+    /// Records that a step of a move has finished.
     ReportMove(MoveReport),
-    /// Changes several definitions at once.
+    /// Changes several definitions atomically.
     Change(ChangeRequest),
-    /// Adds and ends keys.
+    /// Creates and revokes API keys.
     Keys(KeysRequest),
-    /// A node joins, and says which pool it is of.
+    /// Like [`Self::Join`], with the name of the node's pool.
     JoinPool((Join, String)),
-    /// Registers a follower of changes, or removes it.
+    /// Registers, updates or removes a change stream consumer.
     Register(Register),
-    /// Begins a split or merge, or gives one up.
+    /// Starts or aborts a split or merge.
     Repartition(Repartitioning),
-    /// A source of one has come further.
+    /// Records that a source partition of a split or merge has reached its next stage.
     ReportRepartition(RepartitionReport),
     /// An operator's change to a node or to the planner.
     Lifecycle(LifecycleRequest),
@@ -91,7 +91,7 @@ pub enum RootCommand {
     Generation((GenerationCommand, i64)),
     /// Records the progress of an ingestion worker, without raising the version.
     ReportSources(StampedReport),
-    /// The same, with increments of the sources' counters.
+    /// Like [`Self::ReportSources`], with increments of the sources' counters.
     ReportCounts((StampedReport, stoa_protocol::source_counts::CountsReports)),
     /// Stops the source with this epoch, for this reason.
     StopSource((u64, String)),
@@ -115,7 +115,7 @@ pub enum RootCommand {
     AdvanceGraces(i64),
     /// Changes the schedule of purges.
     Purge(crate::purges::PurgeCommand),
-    /// Records what a home cluster has found out about a member.
+    /// Records the outcome of a home cluster's check of a federation member.
     CheckMember(crate::member_checks::MemberCheck),
     /// Changes the federation.
     Federate(Arc<FederationCommand>),
@@ -163,7 +163,7 @@ impl RootCommand {
         )
     }
 
-    /// The cluster version from which on it may be proposed: an earlier program cannot read it.
+    /// The lowest cluster version at which the command may be proposed. Older releases cannot decode it.
     pub fn version(&self) -> u32 {
         let definitions = self.definitions().into_iter().map(version_of);
         let extensions = self.split().1.values().map(Extensions::version);
@@ -194,7 +194,7 @@ impl RootCommand {
         }
     }
 
-    /// What it names besides those definitions.
+    /// The definitions that the command refers to, apart from [`Self::definitions`].
     fn other_ids(&self) -> Vec<DefinitionId> {
         match self.split().0 {
             Self::Change(change) => {
@@ -263,24 +263,24 @@ impl RootCommand {
     }
 }
 
-/// The root group's replicas.
+/// The initial members of the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Form {
-    /// One in each of three zones.
+    /// One replica in each of three zones.
     pub replicas: Vec<ReplicaInfo>,
-    /// Their nodes.
+    /// The nodes that host them.
     pub nodes: Vec<NodeInfo>,
 }
 stoa_protocol::wire_struct!(Form { replicas: list, nodes: list });
 
-/// A node and the versions it speaks.
+/// A node and the cluster versions that it supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Join {
     /// The node.
     pub node: NodeInfo,
-    /// The lowest cluster version it speaks.
+    /// The lowest supported cluster version.
     pub version_min: u32,
-    /// The highest.
+    /// The highest supported cluster version.
     pub version_max: u32,
 }
 stoa_protocol::wire_struct!(Join { node, version_min, version_max });
@@ -290,17 +290,17 @@ stoa_protocol::wire_struct!(Join { node, version_min, version_max });
 pub struct CreateSet {
     /// Its name.
     pub name: String,
-    /// How many partitions it gets.
+    /// The number of partitions.
     pub partitions: u32,
-    /// Random, drawn by the proposer: what the seeds of its partitions' indexes are made of.
+    /// A random secret chosen by the proposer. The hash seeds of the partitions' indexes derive from it.
     pub seed: u64,
 }
 stoa_protocol::wire_struct!(CreateSet { name, partitions, seed });
 
-/// Definitions, by names.
+/// Definitions that refer to each other by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Definitions {
-    /// In the order in which they refer to each other.
+    /// The definitions, in dependency order.
     pub definitions: Vec<Definition>,
 }
 
@@ -313,10 +313,10 @@ impl Wire for Definitions {
     }
 }
 
-/// The first replica id of a partition's group, of [`FIRST_REPLICAS`] that it is formed of: below every number that is issued
-/// later; those of the root group are its members' incarnations.
+/// The lowest of the [`INITIAL_REPLICAS`] consecutive replica IDs with which a partition starts. The initial replicas
+/// of the metadata group use the incarnations of their nodes instead.
 pub const FIRST_REPLICA: ReplicaId = ReplicaId(1);
 
-/// The replicas that a partition's group is formed of. Later ones have numbers that the root group issues; those begin
-/// above, since a set and a partition have taken numbers before.
+/// The number of replicas with which a partition starts. Later replicas get IDs that the metadata group issues. Those
+/// are always higher, because the partition and its set have already taken IDs from the same counter.
 pub const FIRST_REPLICAS: u64 = 3;

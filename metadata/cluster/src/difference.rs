@@ -1,8 +1,8 @@
-//! What a root state has that an earlier one has not: nodes that know the one are told the other by this. The catalog by its changes, all
-//! else whole, which is small.
+//! Diffs between two versions of the cluster metadata, which update a node's copy. A diff contains only the changes to
+//! the catalog and the erasure lists. Everything else is small and is sent in full.
 //!
 //! ```text
-//! u32 length and the state with an empty catalog and only the erasures that changed; then changes of the catalog up to the end
+//! u32 length | the new state, with an empty catalog and only the changed erasures | catalog changes, up to the end
 //! ```
 
 use std::collections::VecDeque;
@@ -14,10 +14,10 @@ use stoa_protocol::{ClusterId, MapVersion};
 
 use super::state::RootState;
 
-/// Bytes that are made between two chances for others to run.
+/// The approximate number of bytes to encode or apply before the caller can yield.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Versions that are remembered, to tell what has changed since. They share what is equal in them.
+/// The number of versions that [`History`] keeps as bases for diffs. They share their unchanged parts in memory.
 pub const REMEMBERED_MAX: usize = 64;
 
 /// The bytes that turn `before` into `after`, in pieces, so that the caller can yield between them.
@@ -65,7 +65,7 @@ impl<'a> Patch<'a> {
     }
 }
 
-/// The last versions of a root state.
+/// The most recent versions of the cluster metadata.
 #[derive(Debug)]
 pub struct History {
     empty: Arc<RootState>,
@@ -73,12 +73,12 @@ pub struct History {
 }
 
 impl History {
-    /// That of a cluster that has not been formed.
+    /// Creates an empty history.
     pub fn new(cluster: ClusterId) -> Self {
         Self { empty: Arc::new(RootState::new(cluster)), states: VecDeque::new() }
     }
 
-    /// Remembers a state, newer than those before.
+    /// Adds a state, which must be newer than all earlier ones. Evicts the oldest if the history is full.
     pub fn note(&mut self, state: &Arc<RootState>) {
         if self.states.len() == REMEMBERED_MAX {
             self.states.pop_front();
@@ -86,13 +86,13 @@ impl History {
         self.states.push_back(state.clone());
     }
 
-    /// The state of a version, if it is remembered.
+    /// The state at `version`, if it is still kept.
     pub fn get(&self, version: MapVersion) -> Option<&Arc<RootState>> {
         let known = self.states.binary_search_by_key(&version, |state| state.map.version);
         known.ok().map(|at| &self.states[at])
     }
 
-    /// The same, or the state that everybody knows: nothing.
+    /// Like [`Self::get`], but falls back to the state of an unformed cluster, which is a valid base for every node.
     pub fn get_or_empty(&self, version: MapVersion) -> &Arc<RootState> {
         self.get(version).unwrap_or(&self.empty)
     }

@@ -26,7 +26,7 @@ const ABANDONED: &str = "the request stopped before all its keys were recorded; 
 pub struct ErasureCommand {
     /// The update.
     pub update: ErasureUpdate,
-    /// Who sent it.
+    /// The principal that sent it.
     pub by: String,
     /// The time that an erasure may take, in microseconds.
     pub period_us: i64,
@@ -43,7 +43,7 @@ impl RootState {
             .map(move |record| view.status(record))
     }
 
-    /// Whether [`ErasureUpdate::Settle`] has anything to do.
+    /// Whether [`ErasureUpdate::Settle`] would change anything.
     pub fn has_unsettled_erasures(&self) -> bool {
         let log = &self.erasure_log;
         (self.cluster_version >= QUALITY_VERSION && !log.covers_lists && !self.erasures.is_empty())
@@ -128,7 +128,8 @@ impl RootState {
         purged.filter(|record| view.waits(record).next().is_none()).map(|record| record.request.id).collect()
     }
 
-    /// Concurrent first erasures of a scope would otherwise create a list each.
+    /// The salt of an existing list for the same scope, if `new` should use that instead. Without this check,
+    /// concurrent first erasures of a scope would each create a list.
     fn other_salt(&self, new: &ListId) -> Option<Salt> {
         let lists = self.erasures.lists().map(|list| list.id());
         let first = lists.chain(self.erasure_log.pending().map(|of| &of.list)).find(|of| of.scope == new.scope)?;
@@ -170,7 +171,7 @@ impl RootState {
         (request.id, request.erased_us) = (id, since_us);
         let entities = self.catalog.groups_in(&list.scope).map(|group| group.entity.name.clone());
         let unconfirmed = Vec::from_iter(BTreeSet::from_iter(entities));
-        // Whoever brought the keys decides which rows to delete: a restore leaves other feature groups alone.
+        // The sender of the keys decides which rows to delete: a restore leaves other feature groups alone.
         let progress = ErasureProgress { rows_deleted: true, unconfirmed, ..ErasureProgress::default() };
         match self.erasure_log.add(ErasureRecord { list: list.clone(), request, progress }) {
             Ok(()) => self.mark_listed(id, list.salt),

@@ -49,7 +49,7 @@ impl RootCommand {
         }
     }
 
-    /// Refuses extensions that come without their definition, and so would be ignored.
+    /// Rejects extensions whose definition is not in the command, because they would be ignored.
     pub(crate) fn check_envelope(&self) -> Result<(), ErrorBody> {
         let Self::Extended(extended) = self else { return Ok(()) };
         let defined: BTreeSet<_> = self.definitions().into_iter().filter_map(Definition::subject).collect();

@@ -14,7 +14,7 @@ use stoa_protocol::{ErrorBody, FeatureGroupId, MapVersion, Wire};
 use crate::member_checks::MemberCheck;
 use crate::{RootCommand, RootState};
 
-/// Stored every few seconds, without a new version.
+/// The progress of synchronization and mirrors. It is stored every few seconds and does not raise the metadata version.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FederationProgress {
     /// When this member last synchronized, in microseconds since 1970.
@@ -38,9 +38,9 @@ pub struct AgentReport {
     pub authorities: Vec<Vec<u8>>,
     /// The revision that this member has applied.
     pub revision: MapVersion,
-    /// The same if no step of it failed, and otherwise 0.
+    /// Equal to `revision` if all its steps succeeded, and 0 otherwise.
     pub complete: MapVersion,
-    /// When it was current, in microseconds since 1970.
+    /// When that revision was known to be current, in microseconds since 1970.
     pub synced_us: Option<i64>,
     /// Why the member differs from its home.
     pub problems: Vec<String>,

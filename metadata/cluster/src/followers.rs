@@ -1,5 +1,5 @@
-//! Who follows the changes of which group, and how much log is held for them. How far they have come is not here: that changes all
-//! the time, and every change of the root state travels to all nodes and clients.
+//! The registered change stream consumers of each feature group, and their log retention limits. Their positions are
+//! not stored here: those change constantly, and every metadata change is sent to all nodes and clients.
 
 use std::collections::BTreeMap;
 
@@ -17,20 +17,20 @@ use super::{RootState, refuse};
 /// The owner of the consumers that the cluster registers for history.
 const HISTORY_OWNER: &str = "the cluster";
 
-/// A request about a follower, and who makes it.
+/// A request to register, update or remove a consumer, with its sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Register {
-    /// What is asked.
+    /// The request.
     pub request: RegisterRequest,
-    /// By whom.
+    /// The principal that sent it.
     pub by: String,
-    /// Whether that one may change the followers of others.
+    /// Whether the sender owns the project, and may therefore change the consumers of others.
     pub owns_project: bool,
 }
 stoa_protocol::wire_struct!(Register { request, by, owns_project });
 
 impl RootState {
-    /// The followers of a group.
+    /// The consumers of a feature group.
     pub fn followers_of(&self, group: FeatureGroupId) -> impl Iterator<Item = &Follower> {
         self.followers.iter().filter(move |follower| follower.group == group)
     }
@@ -117,7 +117,7 @@ impl RootState {
         Ok(())
     }
 
-    /// Followers go with their groups.
+    /// Removes the consumers of feature groups that no longer exist.
     pub(crate) fn prune_followers(&mut self) {
         self.followers.retain(|follower| self.catalog.group(follower.group).is_some());
     }

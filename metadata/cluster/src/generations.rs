@@ -1,4 +1,4 @@
-//! Applies [generation](stoa_protocol::generation) commands, and hands consumers and checkpoints over at a switch.
+//! Applies [generation](stoa_protocol::generation) commands, and transfers consumers and checkpoints at a switch.
 
 use stoa_catalog::KnownSource;
 use stoa_protocol::backup::RestoreSource;
@@ -102,7 +102,8 @@ impl RootState {
         Ok(())
     }
 
-    /// Generations share their logs, so consumers keep retaining them from where they are.
+    /// Moves consumers and history to the generation `to`. Generations share their logs, so consumers keep their
+    /// positions.
     pub(crate) fn hand_over(&mut self, before: &Self, to: FeatureGroupId) {
         let from = before.catalog.generations(to).expect("it was hidden").current.id;
         self.followers.iter_mut().filter(|consumer| consumer.group == from).for_each(|consumer| consumer.group = to);

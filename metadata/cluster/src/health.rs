@@ -19,7 +19,7 @@ pub type Reports = BTreeMap<NodeId, Result<NodeReport, String>>;
 /// The hydration progress of the nodes that report it.
 pub type Hydrations = BTreeMap<NodeId, Hydration>;
 
-/// Reasons given for why a node cannot stop.
+/// The maximum number of reasons that are reported for why a node cannot stop.
 const BLOCKERS_MAX: usize = 8;
 
 /// A Raft group: a partition, or the metadata group.
@@ -75,7 +75,7 @@ impl<'a> Survey<'a> {
         Self { state, placement: state.placement(), reports, groups, retired }
     }
 
-    /// A node's report, if it answered from its registered data directory.
+    /// A node's report, if it responded and runs on its registered data directory.
     pub fn report(&self, node: NodeId) -> Option<&'a NodeReport> {
         let report = self.reports.get(&node)?.as_ref().ok()?;
         (self.state.map.node(node)?.incarnation == report.incarnation).then_some(report)

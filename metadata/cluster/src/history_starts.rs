@@ -42,7 +42,7 @@ stoa_protocol::wire_struct!(LogMarks { marks: list });
 #[derive(Debug)]
 struct Mark {
     set: PartitionSetId,
-    /// Its feature group is a placeholder.
+    /// The feature group in this position is a placeholder.
     position: ChangePosition,
     /// The feature groups that start here.
     groups: Vec<FeatureGroupId>,

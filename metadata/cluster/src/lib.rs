@@ -1,8 +1,8 @@
 //! Cluster metadata: nodes, zones, partition sets, replicas, the catalog and the cluster version, as a deterministic state
 //! machine. It has no I/O, clock or Raft; `stoa-raft` replicates it.
 //!
-//! Start at [`state`] and [`command`]. [`health`], [`planner`] and [`capacity`] are pure functions of this state and node
-//! reports.
+//! Start at [`state`] and [`command`]. Most other modules add the methods of [`RootState`] for one family of commands.
+//! [`health`], [`planner`] and [`capacity`] are pure functions of this state and node reports.
 
 pub mod backups;
 pub mod capacity;

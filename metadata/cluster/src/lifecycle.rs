@@ -142,7 +142,7 @@ impl RootState {
         Ok(VersionAnswer { version }.to_bytes())
     }
 
-    /// Refuses to take away the last node that could hold the replicas of its pool and zone.
+    /// Rejects draining or removing the last node that could hold the replicas of its pool and zone.
     fn check_not_last(&self, node: NodeId) -> Result<(), ErrorBody> {
         let (info, placement) = (self.known_node(node)?, self.placement());
         let zone = self.zone_nodes(info);

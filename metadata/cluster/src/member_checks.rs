@@ -1,4 +1,5 @@
-//! What a home cluster has yet to settle with its members. See `docs/internals/federation.md`.
+//! The checks that a home cluster must still make of its federation members, and the takeovers that it has refused. See
+//! `docs/internals/federation.md`.
 
 use stoa_protocol::MapVersion;
 use stoa_protocol::failover::Takeover;
@@ -39,7 +40,7 @@ impl RootState {
         self.member_checks().refused.into_iter().filter(|of| of.cluster == member).map(|of| of.project).collect()
     }
 
-    /// Call it before a timeline begins.
+    /// Marks every member as unchecked. Call it before a timeline begins.
     pub(crate) fn require_member_checks(&mut self) {
         let mut checks = self.member_checks();
         let members =

@@ -1,7 +1,7 @@
 //! Moves of the metadata group's own replicas. They use the same steps as [other moves](crate::moves).
 //!
 //! A metadata replica belongs to one data directory. An initial replica uses that directory's incarnation as its ID,
-//! because nothing can issue IDs yet. From cluster version 9, later replicas get issued IDs, so a node can give up its
+//! because nothing can issue IDs yet. From cluster version 9, later replicas get issued IDs, so a node can remove its
 //! replica and receive another without reusing an ID.
 
 use stoa_protocol::map::{NodeInfo, ReplicaInfo};
@@ -18,7 +18,7 @@ impl RootState {
         self.placement().metadata_disks.iter().find(|(id, _)| *id == replica).map_or(replica.0, |(_, disk)| *disk)
     }
 
-    /// Whether the data directory of a metadata replica has been given up.
+    /// Whether the data directory of a metadata replica has been discarded.
     pub(crate) fn has_lost_disk(&self, replica: &ReplicaInfo) -> bool {
         self.incarnation_of(replica.node) != self.metadata_disk(replica.id)
     }
@@ -93,7 +93,7 @@ impl RootState {
         moved
     }
 
-    /// Refuses to give up the data of a second metadata voter.
+    /// Rejects discarding the data of a metadata voter while another voter has lost its data.
     pub(crate) fn check_metadata_whole(&self, node: NodeId) -> Result<(), ErrorBody> {
         let switching = self.move_of(ROOT_PARTITION).filter(|moved| moved.stage == MoveStage::Switching);
         let incoming = switching.filter(|moved| moved.to.node != moved.from.node).map(|moved| &moved.to);

@@ -1,23 +1,23 @@
-//! Replicas that give their place to others: the plan of each move is part of the root state, so that it outlives whoever
-//! drives it. What the group of a partition does is decided by its members alone; here stands what they should do, and
-//! what they have said that they have done.
+//! Replica moves. Each move is recorded in the cluster metadata, so it survives the failure of whichever node drives
+//! it. Only a partition's Raft group can change its own membership: the metadata holds the intended change and the
+//! progress that the group's leader has reported.
 //!
-//! A move of one replica, in steps that each can be found half done and done again:
-//! 1. [`RootState::replace_replica`] issues the number of the new replica. The node of it starts it, empty; the leader of
-//!    the partition makes it a learner. Up to here the move can be given up: a learner that no move knows is removed.
-//! 2. It has caught up: the leader reports that, and the stage is [`MoveStage::Switching`]. There is no way back from
-//!    here, so that a leader that works from an older copy of this state cannot do what was called off.
-//! 3. The leader changes the voters: a joint configuration of the old three and the new three, then the new three. Both
-//!    have one voter in each of three zones, since the new replica lies in the old one's zone.
-//! 4. The leader has seen the new configuration committed and reports that: the map has the new replica in the old one's
-//!    place. The node of the old one stops it and erases its data.
+//! Every step of a move can be interrupted and repeated:
+//! 1. [`RootState::replace_replica`] issues the ID of the new replica. Its node starts it empty, and the partition's
+//!    leader adds it as a learner. The move can still be aborted: the leader removes a learner that belongs to no move.
+//! 2. The leader reports that the learner has caught up, and the stage becomes [`MoveStage::Switching`]. The move can
+//!    no longer be aborted, so a leader with outdated metadata never carries out an aborted membership change.
+//! 3. The leader changes the voters by joint consensus: first to the old and the new three, then to the new three. Both
+//!    sets have one voter in each of three zones, because the new replica is in the old one's zone.
+//! 4. The leader reports that the new configuration has committed, and the new replica replaces the old one in the map.
+//!    The old replica's node stops it and deletes its data.
 //!
-//! A replica is **retired** when its data is gone, or to be given up, before the move is done: it stays a voter of its group
-//! until step 3. One whose data is gone is never started again. A replica that is built anew on its own node is retired when
-//! the move begins, and goes on until its group can spare it.
+//! A replica is **retired** if its data is lost, or is to be discarded, before its move has finished. It remains a
+//! voter until step 3. A replica that has lost its data is never started again. A replica that is rebuilt on its own
+//! node is retired when the move begins, and keeps running until its group can do without it.
 //!
-//! Replica numbers are issued here and rise: a node that finds files of a lower number than it should have knows that
-//! they are of an earlier life, one that finds a higher one knows that its copy of this state is old.
+//! Issued replica IDs only increase. If a node finds files with a lower ID than it expects, they belong to an earlier
+//! replica. If it finds a higher ID, its copy of the metadata is outdated.
 
 use std::collections::BTreeSet;
 
@@ -33,10 +33,10 @@ use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_
 use super::refuse;
 use super::state::RootState;
 
-/// The incarnation of a node whose data was given up: the next data directory that joins with its number is taken.
+/// The incarnation of a node whose data was discarded. The next data directory that joins with its ID is accepted.
 pub const NO_INCARNATION: u64 = 0;
 
-/// Moves whose new replicas lie on one node that are driven at a time: each may bring a snapshot's worth of bytes.
+/// The maximum number of active moves to one node. Each may transfer a whole snapshot.
 pub const MOVES_AT_ONCE: usize = 4;
 
 impl RootState {
@@ -45,12 +45,12 @@ impl RootState {
         self.moves.iter().find(|moved| moved.partition == partition)
     }
 
-    /// The moves that are driven now: the first of each target node.
+    /// The moves to execute now: the oldest [`MOVES_PER_NODE_MAX`] of each target node.
     pub fn active_moves(&self) -> Vec<MoveInfo> {
         let mut busy: Vec<NodeId> = Vec::new();
         let mut active = Vec::new();
         for moved in &self.moves {
-            // One that has begun to change voters is never held up, and neither is the metadata.
+            // A move that has begun to change voters never waits, and neither does a move of a metadata replica.
             let full = busy.iter().filter(|node| **node == moved.to.node).count() >= MOVES_AT_ONCE;
             if moved.stage == MoveStage::Switching || moved.partition == ROOT_PARTITION || !full {
                 busy.push(moved.to.node);
@@ -73,7 +73,7 @@ impl RootState {
         here.find(|replica| !self.is_retired(partition.id, replica.id)).map(|replica| replica.id)
     }
 
-    /// Whether this state knows that a replica was issued; one that it does not know is of a newer state.
+    /// Whether this state has issued the replica ID. If not, the ID comes from a newer state.
     pub fn knows_replica(&self, replica: ReplicaId) -> bool {
         replica.0 < self.next_id
     }
@@ -129,8 +129,9 @@ impl RootState {
         Ok(self.answer(vec![moved], true))
     }
 
-    /// A replacement where a move is under way: the same one again changes nothing; one whose old data is lost anyway may
-    /// be built elsewhere.
+    /// Handles a replacement request for a partition that already has a move. Repeating the same request changes
+    /// nothing. If the old replica is retired and the voters have not begun to change, the move may be redirected to
+    /// another node.
     fn replace_again(&mut self, at: usize, from: ReplicaInfo, to: NodeId) -> Result<Vec<u8>, ErrorBody> {
         let moved = self.moves[at];
         if moved.from == from && moved.to.node == to {
@@ -183,7 +184,7 @@ impl RootState {
             }
             match moved.stage {
                 MoveStage::Adding => self.moves[at].to.id = ReplicaId(self.issue_id()),
-                // It may be a voter by now, without its data. The move is completed, and then it is replaced.
+                // The target may already be a voter, now without its data. Finish this move, then replace it.
                 MoveStage::Switching => self.retire(moved.partition, moved.to.id),
             }
         }
@@ -203,15 +204,15 @@ impl RootState {
         }
     }
 
-    /// Refuses to give up the data of a second node before what was lost with a first one is whole again: what was
-    /// acknowledged may lie on these two alone.
+    /// Rejects discarding a node's data while a partition in which it votes is still recovering from the loss of
+    /// another node. An acknowledged write may have been stored on only these two nodes.
     fn check_others_whole(&self, node: NodeId) -> Result<(), ErrorBody> {
         for (partition, lost) in &self.retired {
             let replicas = self.replicas_of(*partition).unwrap_or_default();
             let moved = self.move_of(*partition);
             let placed = replicas.iter().copied().chain(moved.map(|moved| moved.to));
             let home = placed.clone().find(|replica| replica.id == *lost).map(|replica| replica.node);
-            // Where the voters change already, the new one's data counts like that of the others.
+            // Once the voters are changing, the new replica's data counts like that of any other voter.
             let learns = |replica: &ReplicaInfo| {
                 moved.is_some_and(|moved| moved.to.id == replica.id && moved.stage == MoveStage::Adding)
             };
@@ -280,7 +281,7 @@ impl RootState {
         Ok(())
     }
 
-    /// Begins the next move of a partition if one of its replicas has no data and none is under way.
+    /// Starts to rebuild a retired replica of the partition, unless a move is in progress.
     fn settle(&mut self, partition: PartitionId) {
         if partition == ROOT_PARTITION {
             return self.settle_root();
@@ -301,7 +302,7 @@ impl RootState {
             _ => sets.filter(|info| info.id == partition).map(|info| &mut info.replicas).next(),
         };
         let place = replicas.and_then(|all| all.iter_mut().find(|replica| replica.id == from.id));
-        // In the old one's place: the first replica is where leadership should lie.
+        // Keep the position in the list, because the first replica is the preferred leader.
         *place.expect("the replica that goes is in the map until it has gone") = to;
         self.retired.retain(|gone| *gone != (partition, from.id));
         // A directory that handed its metadata replica to another node stays valid.
@@ -343,7 +344,7 @@ impl RootState {
         PlacementAnswer { version, moves }.to_bytes()
     }
 
-    /// The invariants of moves.
+    /// Asserts the invariants of moves.
     pub(crate) fn check_moves(&self) {
         let mut moving = BTreeSet::new();
         for moved in &self.moves {

@@ -21,7 +21,7 @@ pub(crate) struct Transitions {
 stoa_protocol::wire_struct!(Transitions { all: list });
 
 impl RootState {
-    /// Why a generation serves no reads, if that is so.
+    /// Why a generation serves no reads, or `None` if it does.
     pub fn unserved(&self, group: &FeatureGroup) -> Option<Unserved> {
         let has_rows = self.catalog.is_primary(&group.project)
             || self.catalog.federation().is_some_and(|federation| federation.mirror(group.id).is_some());

@@ -1,5 +1,6 @@
-//! Nodes that are kept for some projects. A node says its pool when it joins. A pool gets a partition set of its name when the first
-//! project names it: at most as many partitions as the shared one has, on the nodes that it has then. No replica leaves its pool.
+//! Pools: nodes that are dedicated to some projects. A node names its pool when it joins. When the first project uses a
+//! pool, the pool gets a partition set with its name, placed on its current nodes and with at most as many partitions
+//! as the shared set. Replicas never leave their pool.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +61,7 @@ impl RootState {
         Ok(())
     }
 
-    /// Gives partitions to the pools that definitions name, and that have none yet.
+    /// Creates a partition set for each pool that the definitions name and that has none yet.
     pub(crate) fn place_pools(&mut self, definitions: &[Definition]) -> Result<(), ErrorBody> {
         for pool in pools_named(definitions).into_values() {
             if pool != SHARED_POOL && !self.map.sets.iter().any(|set| set.name == pool) {
@@ -82,7 +83,7 @@ impl RootState {
             );
             return refuse(ErrorCode::NotFound, message);
         }
-        // Clients keep what they know of so many.
+        // Clients keep state for at most this many partitions.
         if self.partition_count() + partitions > SET_PARTITIONS_MAX {
             let message = format!(
                 "pool {pool} would get {partitions} partitions, but the limit for all pools combined is \
@@ -119,7 +120,7 @@ mod tests {
         RootCommand::Define(Definitions { definitions: vec![project, Definition::About(about)] })
     }
 
-    /// Nodes 1 to 3 are shared, 4 to 6 of a pool.
+    /// Nodes 1 to 3 are in the shared pool, and 4 to 6 in the pool `fast`.
     fn cluster() -> RootState {
         let mut state = RootState { cluster_version: CATALOG_VERSION, ..RootState::new(ClusterId(1)) };
         (1..=6).for_each(|id| _ = state.apply(&join(id, if id <= 3 { SHARED_POOL } else { "fast" })).unwrap());

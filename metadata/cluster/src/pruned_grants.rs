@@ -19,7 +19,7 @@ pub(crate) struct PrunedGrants {
 stoa_protocol::wire_struct!(PrunedGrants { all: list });
 
 impl RootState {
-    /// Call it after a command has changed the catalog from `before`.
+    /// Saves, restores and drops pruned grants. Call it after a command has changed the catalog from `before`.
     pub(crate) fn settle_pruned_grants(&mut self, command: &RootCommand, before: &Catalog) {
         if self.cluster_version < LOADS_VERSION {
             return;

@@ -19,7 +19,7 @@ pub enum PurgeCommand {
     Schedule(i64),
     /// Asks to purge them as soon as possible.
     Request,
-    /// Starts their purge at the first time, with the second as its latest deadline. It absorbs the running purge.
+    /// Starts their purge, which replaces the running one. Holds the current time and the latest allowed deadline.
     Start((i64, i64)),
     /// All nodes have purged the replicas that they had at this version.
     Finish((MapVersion, i64)),
@@ -52,7 +52,7 @@ impl RootState {
         stored.map_or(self.map.version, |version| version.min(self.map.version))
     }
 
-    /// While a purge runs, everything that decides which replicas a node has.
+    /// While a purge runs, returns all the metadata that determines which replicas a node has.
     pub(crate) fn replicas_to_purge(&self) -> Option<impl PartialEq + use<>> {
         let (round, mut map) = (self.purges().running?.id, self.map.clone());
         map.version = MapVersion::of_epoch(map.version.epoch());

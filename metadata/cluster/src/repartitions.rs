@@ -1,8 +1,8 @@
-//! Splits and merges, as far as the root group decides them: where the targets lie, and the moment at which they take the place of their
-//! sources. The leaders of the sources do the work, and report each [`Stage`].
+//! The metadata group's part in splits and merges: it places the target partitions, and decides when they replace their
+//! sources. The leaders of the sources copy the rows and report each [`Stage`].
 //!
-//! Targets before that moment, and sources after it, are the partitions of a set aside. So nodes host them, replicas of them move, and
-//! clients reach them, as any others.
+//! Targets before the switch, and sources after it, belong to an auxiliary partition set ([`PartitionSet::is_aside`]).
+//! So nodes host them, their replicas move and clients reach them like any other partition.
 
 use stoa_protocol::codec::Wire;
 use stoa_protocol::limits::SET_PARTITIONS_MAX;
@@ -14,44 +14,46 @@ use super::command::FIRST_REPLICA;
 use super::moves::NO_INCARNATION;
 use super::{RootState, refuse};
 
-/// Repartitions of a set that have not ended. Each holds its rows twice.
+/// The maximum number of unfinished splits and merges in a partition set. Each stores its rows twice.
 pub const UNENDED_MAX: usize = 8;
 
-/// Those that are remembered, for positions in the changes of a group: some 150 KiB.
+/// The number of splits and merges that are kept so that change stream positions can follow them. They take about 150
+/// KiB.
 const REMEMBERED_MAX: usize = 1_024;
 
-/// A request, and what its proposer has seen.
+/// A request to start or abort a split or merge, with the nodes that its proposer could reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repartitioning {
-    /// What is asked.
+    /// The request.
     pub asked: RepartitionRequest,
-    /// Nodes that may get replicas, beside those that have the source.
+    /// The nodes that may receive new replicas, in addition to those that host the source.
     pub answering: Vec<NodeId>,
 }
 stoa_protocol::wire_struct!(Repartitioning { asked, answering: list });
 
 impl RootState {
-    /// A repartition by its number.
+    /// Looks up a split or merge by its ID.
     pub fn repartition(&self, id: PartitionSetId) -> Option<&Repartition> {
         self.repartitions.binary_search_by_key(&id, |of| of.id).ok().map(|at| &self.repartitions[at])
     }
 
-    /// Those that have not ended.
+    /// The splits and merges that have not reached [`Stage::Ended`].
     pub fn unended(&self) -> impl Iterator<Item = &Repartition> {
         self.map.sets.iter().filter_map(|set| self.repartition(set.id))
     }
 
-    /// The one that a partition is a source of, unless it has ended.
+    /// The unfinished split or merge that has this partition as a source.
     pub fn repartition_from(&self, partition: PartitionId) -> Option<&Repartition> {
         self.unended().find(|of| of.source(partition).is_some())
     }
 
-    /// Whether a partition is a target that is not in its set yet.
+    /// Whether a partition is the target of a split or merge that has not switched yet.
     pub fn is_coming(&self, partition: PartitionId) -> bool {
         self.unended().any(|of| !of.has_switched() && of.has_target(partition))
     }
 
-    /// Whether a repartition was begun, and will never switch. Of one that is yet to come, to this copy of the state, nothing is known.
+    /// Whether a split or merge was started and will never switch. Returns `false` for an ID that is newer than this
+    /// state.
     pub fn was_given_up(&self, id: PartitionSetId) -> bool {
         id.0 < self.next_id && self.repartition(id).is_none()
     }
@@ -68,7 +70,7 @@ impl RootState {
         Ok(RepartitionsAnswer { version, repartitions }.to_bytes())
     }
 
-    /// Of so many sources, from this one on.
+    /// Starts a split or merge of `count` adjacent partitions, beginning with `first`.
     fn begin_repartition(
         &mut self,
         first: PartitionId,
@@ -126,7 +128,8 @@ impl RootState {
         Ok(repartition)
     }
 
-    /// One at a time in a set, so that a target has a higher number than all partitions in it.
+    /// Checks that a split or merge may start. Only one per set copies at a time, so that a target has a higher ID than
+    /// every partition in the set.
     fn check_repartition(&self, set: &PartitionSet, sources: &[PartitionInfo]) -> Result<(), ErrorBody> {
         let busy = |why: String| refuse(ErrorCode::MoveUnderWay, format!("{why}; try again later"));
         let unended: Vec<_> = self.unended().filter(|of| of.set == set.id).collect();
@@ -147,7 +150,8 @@ impl RootState {
         Ok(())
     }
 
-    /// In each zone of a partition the node of its pool that answers and has the fewest replicas; another zone than its first is to lead.
+    /// Chooses the nodes for the second half of a split. In each zone of `partition`, that is the responsive node of
+    /// its pool with the fewest replicas. The result is rotated, so that the preferred leader is in another zone.
     pub(crate) fn emptiest_beside(&self, partition: &PartitionInfo, answering: &[NodeId]) -> Vec<NodeId> {
         let placed = || self.map.partitions_in_use().flat_map(|of| &of.replicas);
         let placement = self.placement();
@@ -164,7 +168,7 @@ impl RootState {
         nodes
     }
 
-    /// Says whether it was under way.
+    /// Returns whether the split or merge was in progress.
     pub(crate) fn abort_repartition(&mut self, id: PartitionSetId) -> Result<bool, ErrorBody> {
         match self.repartition(id).map(Repartition::has_switched) {
             None if self.was_given_up(id) => Ok(false),
@@ -211,7 +215,7 @@ impl RootState {
         Ok(())
     }
 
-    /// Sources and targets change places.
+    /// Swaps the sources and the targets between the partition set and its auxiliary set.
     fn switch(&mut self, repartition: &Repartition) {
         let place = |id| self.map.sets.iter().position(|set| set.id == id).expect("it has not ended");
         let places = [place(repartition.set), place(repartition.id)];
@@ -223,7 +227,7 @@ impl RootState {
 
     pub(crate) fn end_repartition(&mut self, id: PartitionSetId) {
         self.remove_aside(id);
-        // From the front alone: positions are followed through all that come after theirs.
+        // Remove only the oldest: a stream position is translated through every later split and merge.
         while self.repartitions.len() > REMEMBERED_MAX && self.repartitions[0].stage() == Stage::Ended {
             self.repartitions.remove(0);
         }
@@ -238,12 +242,12 @@ impl RootState {
         self.retired.retain(|(partition, _)| stays(*partition));
     }
 
-    /// Of all sets.
+    /// The number of partitions in all sets, including auxiliary ones.
     pub(crate) fn partition_count(&self) -> usize {
         self.map.sets.iter().map(|set| set.partitions.len()).sum()
     }
 
-    /// The invariants of repartitions.
+    /// Asserts the invariants of splits and merges.
     pub(crate) fn check_repartitions(&self) {
         assert!(self.repartitions.is_sorted_by(|one, next| one.id < next.id));
         for aside in self.map.sets.iter().filter(|set| set.is_aside()) {
@@ -266,7 +270,7 @@ pub(crate) fn nodes_of(partition: &PartitionInfo) -> Vec<NodeId> {
     partition.replicas.iter().map(|replica| replica.node).collect()
 }
 
-/// Neighbours, the last of which ends at this hash.
+/// The hash ranges of adjacent partitions, the last of which ends at `last_hash`.
 fn parts(partitions: &[PartitionInfo], last_hash: u64) -> Vec<Part> {
     let ends = partitions.iter().skip(1).map(|next| next.first_hash - 1).chain([last_hash]);
     let part = |(of, last_hash): (&PartitionInfo, u64)| Part {

@@ -33,9 +33,9 @@ const MEMORY_SHARE: u64 = 16;
 /// Partitions grow at the same rate and are all due at once. Their retained sources may take this fraction of memory.
 const RETAINED_SHARE: u64 = 8;
 
-/// No narrower range splits by size: it holds a few large keys, which no split separates.
+/// A narrower hash range does not split by size: it holds a few large keys, which no split would separate.
 const HASHES_MIN: u64 = 1 << 48;
-/// No narrower range splits by load, so one hot key adds at most four partitions to the default twelve.
+/// A narrower hash range does not split by load, so one hot key adds at most four partitions to the default twelve.
 const BUSY_HASHES_MIN: u64 = u64::MAX / 128;
 /// The fraction of time spent applying writes above which a partition splits. The rest is needed to catch up.
 const BUSY: f64 = 0.5;

@@ -48,7 +48,7 @@ impl RootState {
         ReportAnswer { version: self.map.version, now_us: *now_us }.to_bytes()
     }
 
-    /// The same for a report with counters.
+    /// Like [`Self::record_progress`], for a report with counters.
     pub fn record_counts(&mut self, stamped: &StampedReport, counts: &CountsReports) -> Vec<u8> {
         let response = self.record_progress(stamped);
         counts.all.iter().for_each(|counts| self.progress.add_counts(&stamped.report.worker, counts, stamped.now_us));

@@ -1,4 +1,4 @@
-//! The root group's state, deterministic in its commands.
+//! [`RootState`], the state machine of the metadata group. It depends only on the commands applied to it.
 
 mod encoding;
 
@@ -29,38 +29,39 @@ use super::refuse;
 use crate::backups::BACKUPS;
 use crate::federation::FederationProgress;
 
-/// Zones that a cluster has at the most: three hold voters, the others may hold learners later.
+/// The maximum number of zones in a cluster. Three hold voters; the others are reserved for learners.
 pub const ZONES_MAX: usize = 16;
-/// Nodes that a refusal names.
+/// The maximum number of nodes that an error message lists.
 const NAMED_MAX: usize = 8;
 
-/// What the cluster knows of itself.
+/// The cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RootState {
-    /// Nodes, root replicas, partition sets.
+    /// The nodes, metadata replicas and partition sets. This part is also sent to clients.
     pub map: ClusterMap,
-    /// The version that every node speaks: commands of a later one are refused. It never falls.
+    /// A version that every node supports. Commands that need a later one are rejected. It never decreases.
     pub cluster_version: u32,
-    /// The lowest and the highest version that each node speaks, in the order of the map's nodes.
+    /// The lowest and highest cluster version that each node supports, in the order of the map's nodes.
     pub versions: Vec<(NodeId, (u32, u32))>,
-    /// What teams agree on.
+    /// The definitions of projects, entities, feature groups and views, with their permissions.
     pub catalog: Catalog,
-    /// The secret of each partition set. It is copied to nodes alone, never into the map that clients get: whoever knows
-    /// it can choose keys that collide in an index.
+    /// The secret hash seed of each partition set. It is sent only to nodes, never to clients: anyone who knows it can
+    /// choose keys that collide in an index.
     pub seeds: Vec<(PartitionSetId, u64)>,
-    /// The next number of anything; never used twice.
+    /// The counter from which all IDs are issued. No ID is used twice.
     pub next_id: u64,
-    /// Replicas that give their place to others, the oldest first.
+    /// The replica moves in progress, oldest first.
     pub moves: Vec<MoveInfo>,
-    /// Replicas that must never be started again, though they are voters still ([`super::moves`]).
+    /// Replicas that must never be started again, although they are still voters. See [`crate::moves`].
     pub retired: Vec<(PartitionId, ReplicaId)>,
-    /// Replicas that the root group had and has replaced: their data directories do not come back, or their numbers would.
+    /// The incarnations of data directories whose metadata replica was replaced. They may not rejoin, because that
+    /// could reuse a replica ID.
     pub root_gone: Vec<ReplicaId>,
-    /// The nodes that are not of the shared pool, with theirs.
+    /// The pool of each node that is not in the shared pool.
     pub pools: BTreeMap<NodeId, String>,
-    /// For whom logs are held, by their numbers.
+    /// The change stream consumers for which logs are retained, ordered by ID.
     pub followers: Vec<Follower>,
-    /// Splits and merges that are under way, and the last that are done; by their numbers.
+    /// The splits and merges in progress and the most recent finished ones, ordered by ID.
     pub repartitions: Vec<Repartition>,
     /// The checkpoints of sources. They change without a new version, and are empty in a node's
     /// [copy](Self::versioned).
@@ -85,7 +86,7 @@ pub fn nowhere(node: NodeId) -> std::net::SocketAddr {
 }
 
 impl RootState {
-    /// A cluster that has not been formed.
+    /// The state of a cluster that has not been formed.
     pub fn new(cluster: ClusterId) -> Self {
         Self {
             map: ClusterMap { cluster, version: MapVersion(0), nodes: vec![], root: vec![], sets: vec![] },
@@ -110,7 +111,8 @@ impl RootState {
         }
     }
 
-    /// Carries a command out; on an error the state may be half changed and must be thrown away.
+    /// Applies a command and returns the encoded response. After an error, the state may be partly changed and must be
+    /// discarded.
     pub fn apply(&mut self, command: &RootCommand) -> Result<Vec<u8>, ErrorBody> {
         self.check_version(command)?;
         command.check_envelope()?;
@@ -242,7 +244,8 @@ impl RootState {
         }
     }
 
-    /// Whether all but the catalog is as it is in another state.
+    /// Whether two states are equal apart from the catalog, the counters, recent responses, the record of backups and
+    /// unversioned data.
     pub fn has_same_cluster(&self, other: &Self) -> bool {
         let around = |state: &Self| {
             let mut around = Self { catalog: Catalog::default(), next_id: 0, ..state.versioned() };
@@ -262,19 +265,19 @@ impl RootState {
         (catalog, Around { cluster_version: *cluster_version, sets, next_id })
     }
 
-    /// Counts a change.
+    /// Increments the metadata version. The caller does this once after each command that changed the state.
     pub fn raise_version(&mut self) {
         self.map.version.0 += 1;
     }
 
-    /// Issues a number.
+    /// Issues a new ID.
     pub fn issue_id(&mut self) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
         id
     }
 
-    /// Whether a group was in the catalog and is no more. Of one that is yet to come, to this copy of the state, nothing is known.
+    /// Whether a feature group has been dropped. Returns `false` for an ID that is newer than this state.
     pub fn was_dropped(&self, group: FeatureGroupId) -> bool {
         self.catalog.was_dropped(group, self.next_id)
     }
@@ -289,7 +292,7 @@ impl RootState {
         }
         self.map.root = form.replicas.clone();
         for node in &form.nodes {
-            // What each really speaks it says when it joins.
+            // Each node reports the versions that it really supports when it joins.
             self.put_node(node, (FIRST_VERSION, FIRST_VERSION))?;
         }
         Ok(())
@@ -310,9 +313,9 @@ impl RootState {
         }
         let versions = (join.version_min, join.version_max);
         if self.may_speak_for(&join.node) && self.spoken_by(join.node.id) != Some(versions) {
-            // It is refused for its data as soon as it asks again. But the program that runs there is the one that speaks for
-            // the node from now on: if that did not count, nobody could raise the cluster to where such nodes are replaced.
-            // Whoever proposes it has made sure that no process runs on the data that the cluster knows.
+            // Record only the versions; the node's next request is rejected because of its data directory. The release
+            // that now runs there must count, or the cluster could never be upgraded to a version that can replace such
+            // a node. The proposer has checked that no process runs on the registered data directory.
             self.versions.iter_mut().filter(|(id, _)| *id == join.node.id).for_each(|(_, spoken)| *spoken = versions);
             return Ok(());
         }
@@ -328,8 +331,8 @@ impl RootState {
         Ok(())
     }
 
-    /// The other node whose replica of the root group has the number that this node's would have, or is to have it, if this node
-    /// has one: data directories draw their numbers at random, so one of the two is a copy.
+    /// If `node` has a metadata replica, returns another node whose current or incoming metadata replica has `node`'s
+    /// incarnation as its ID. Incarnations are random, so one of the two data directories is a copy.
     fn root_member_of(&self, node: &NodeInfo) -> Option<NodeId> {
         let coming = self.move_of(ROOT_PARTITION).map(|moved| moved.to);
         let mut others = self.map.root.iter().copied().chain(coming).filter(|replica| replica.node != node.id);
@@ -337,13 +340,14 @@ impl RootState {
         others.find(|replica| is_member && replica.id.0 == node.incarnation).map(|replica| replica.node)
     }
 
-    /// Whether it is refused for its data directory and nothing else, and could be had built anew.
+    /// Whether the only objection to `node` is its unregistered data directory, so that it could rejoin after a
+    /// rebuild.
     fn may_speak_for(&self, node: &NodeInfo) -> bool {
         let same_zone = self.map.node(node.id).is_some_and(|known| known.zone == node.zone);
         same_zone && self.has_other_data(node) && !self.root_gone.contains(&ReplicaId(node.incarnation))
     }
 
-    /// Whether the node is known with another data directory.
+    /// Whether the node is registered with a different data directory.
     pub fn has_other_data(&self, node: &NodeInfo) -> bool {
         let known = self.map.node(node.id).map(|known| known.incarnation);
         known.is_some_and(|known| ![node.incarnation, NO_INCARNATION].contains(&known))
@@ -434,8 +438,8 @@ impl RootState {
         Ok(())
     }
 
-    /// Replicas of the partition at place `at`: one in each of three zones, nodes of a zone in turn, and the zone that
-    /// should lead in turn.
+    /// Places the partition with index `at` in its set: one replica in each of three zones. Both the node within a zone
+    /// and the zone of the preferred leader are chosen round-robin.
     fn place(&self, at: usize, pool: &str, zones: &[String]) -> Vec<ReplicaInfo> {
         let mut replicas: Vec<ReplicaInfo> = Vec::with_capacity(3);
         for zone in 0..FIRST_REPLICAS as usize {
@@ -447,8 +451,9 @@ impl RootState {
         replicas
     }
 
-    /// Refuses a command that belongs to a later version than the cluster's. Asked before it is proposed as well: nodes that do
-    /// not speak that version could not read it in their logs. What is allowed once stays so.
+    /// Rejects a command that needs a later cluster version. Callers also check this before they propose, because nodes
+    /// that do not support that version could not decode the entry. The cluster version never decreases, so an accepted
+    /// command stays valid.
     pub fn check_version(&self, command: &RootCommand) -> Result<(), ErrorBody> {
         let needed = command.version();
         if needed <= self.cluster_version {
@@ -466,12 +471,12 @@ impl RootState {
         refuse(ErrorCode::WrongVersion, message)
     }
 
-    /// The lowest and the highest cluster version that a node has said it speaks.
+    /// The lowest and highest cluster version that a node has reported to support.
     pub fn spoken_by(&self, node: NodeId) -> Option<(u32, u32)> {
         self.versions.iter().find(|(id, _)| *id == node).map(|(_, spoken)| *spoken)
     }
 
-    /// The version that the cluster may be raised to: the highest that every node speaks, if that is above the present one.
+    /// The highest version that every node supports, if that is above the current cluster version.
     pub fn version_ahead(&self) -> Option<u32> {
         let common = self.versions.iter().map(|(_, (_, high))| *high).min()?;
         (common > self.cluster_version).then_some(common)
@@ -497,13 +502,14 @@ impl RootState {
         if is_raised { self.track_reported_tables() } else { Ok(()) }
     }
 
-    /// The seed of a partition's index: equal on all its replicas, and of another partition's it says nothing.
+    /// The hash seed of a partition's index. It is the same on all replicas and reveals nothing about the seeds of
+    /// other partitions.
     pub fn index_seed(&self, partition: PartitionId) -> Option<u64> {
         let set = self.map.sets.iter().find(|set| set.partitions.iter().any(|p| p.id == partition))?;
         self.index_seed_in(set.id, partition)
     }
 
-    /// The same for a partition that a set has or once had.
+    /// Like [`Self::index_seed`], for a current or former partition of `set`.
     pub fn index_seed_in(&self, set: PartitionSetId, partition: PartitionId) -> Option<u64> {
         let (_, seed) = self.seeds.iter().find(|(id, _)| *id == set)?;
         Some(xxhash_rust::xxh3::xxh3_64_with_seed(&partition.0.to_le_bytes(), *seed))
@@ -515,7 +521,7 @@ impl RootState {
         zones.into_iter().cloned().collect()
     }
 
-    /// All invariants of the state.
+    /// Asserts all invariants of the state.
     pub fn check(&self) {
         assert!(self.map.nodes.windows(2).all(|pair| pair[0].id < pair[1].id), "nodes are sorted, each once");
         assert_eq!(self.versions.len(), self.map.nodes.len());

@@ -41,10 +41,11 @@ impl RootState {
         self.fields.value(TIMELINES).ok().flatten().unwrap_or_default()
     }
 
-    /// The pending log ends that the reports of nodes settle. A committed entry is on two disks, so one may be missing.
+    /// The pending log ends that these node reports determine. A committed entry is on two disks, so one report may be
+    /// missing.
     pub fn settle_log_ends(&self, reports: &BTreeMap<(PartitionId, NodeId), LogIndex>) -> LogEnds {
         let end_of = |partition| {
-            // It was split or merged meanwhile, and streams report what they miss of it.
+            // The partition was split or merged meanwhile. Change streams report any entries that they miss from it.
             let Some(info) = self.map.partition(partition) else { return Some(LogIndex(u64::MAX)) };
             let moving = self.move_of(partition).into_iter().flat_map(|moved| [moved.from.node, moved.to.node]);
             let nodes = info.replicas.iter().map(|replica| replica.node).chain(moving);

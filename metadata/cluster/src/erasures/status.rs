@@ -13,7 +13,7 @@ use stoa_protocol::text::timestamp;
 
 use crate::RootState;
 
-/// History tables that one status names, so that a page of statuses fits a frame.
+/// The maximum number of history tables in one status, so that a page of statuses fits in a frame.
 const TABLE_WAITS_MAX: usize = 20;
 const REMEDY: &str = "run `stoa forget --purge` with access to it";
 const STALLED: &str = "its archiver has reported a problem; see `stoa history status`";
@@ -28,7 +28,7 @@ pub struct ErasureView<'a> {
     tables: BTreeMap<Salt, Vec<(&'a String, &'a KnownTable)>>,
     /// The tables that are in use, each with its archiver or an empty name.
     archivers: BTreeMap<String, String>,
-    /// Those of them whose archiver has a problem.
+    /// The tables in use whose archiver has reported a problem.
     stalled: BTreeSet<String>,
     /// The histories without a known table.
     unlocated: Vec<HistoryStatus>,
@@ -79,7 +79,8 @@ impl<'a> ErasureView<'a> {
             let mut under = log.tables.iter().filter(|of| destination_of(of.0) == Some(destination)).peekable();
             under.peek().is_none() || under.any(|(_, table)| is_allowed(table))
         };
-        // Even without erasures, since a destination that is deleted unsearched holds up those of every entity.
+        // Reported even without erasures: a destination that is deleted before it was searched would block the erasures
+        // of every entity.
         all.unsearched = self.unsearched().filter(is_theirs).cloned().collect();
         let records = Vec::from_iter(log.pending().filter(|of| !of.progress.history_erased && of.progress.ticket > 0));
         let Some(first_us) = records.iter().map(|record| record.request.erased_us).min() else { return all };
@@ -170,7 +171,7 @@ pub(super) fn is_purged(purges: &Purges, record: &ErasureRecord) -> bool {
     progress.revision.is_some_and(|at| at == 0 || (progress.rows_deleted && purges.has_purged(list.salt, at)))
 }
 
-/// For a table in the record's scope.
+/// Whether a table in the record's scope may still hold erased rows.
 fn may_hold(table: &KnownTable, record: &ErasureRecord) -> bool {
     let is_behind =
         record.progress.revision.is_none_or(|revision| revision > 0 && table.ticket < record.progress.ticket);

@@ -7,7 +7,8 @@ use crate::RootCommand;
 use crate::command::{CreateSet, FIRST_REPLICAS, Form, Join};
 use stoa_protocol::versions::MOVES_VERSION;
 
-/// Nodes 1, 4 in zone a, 2, 5 in b, 3, 6 in c; the root group on 1, 2, 3; two partitions, on all of them in turn.
+/// Nodes 1 and 4 are in zone a, 2 and 5 in b, 3 and 6 in c. The metadata group is on nodes 1 to 3, and there are two
+/// partitions.
 fn formed() -> RootState {
     let mut state = RootState::new(ClusterId(1));
     for id in 1..=6 {
@@ -29,7 +30,7 @@ fn speaking(id: u64, incarnation: u64, zone: &str, version_max: u32) -> RootComm
     RootCommand::Join(Join { node: NodeInfo { id: NodeId(id), zone, addr, incarnation }, version_min: 1, version_max })
 }
 
-/// As the machine applies: whole or not at all.
+/// Applies a command atomically, as the state machine does.
 fn apply(state: &mut RootState, command: RootCommand) -> Result<Vec<u8>, ErrorBody> {
     let mut next = state.clone();
     let answer = next.apply(&command)?;
@@ -127,7 +128,7 @@ fn a_replica_built_anew_in_its_place_is_never_started_again() {
     let moved = replace(&mut state, from, 1).unwrap();
     assert_eq!(state.replica_on(&first(&state), NodeId(1)), Some(moved.to.id));
     assert_eq!(code(abort(&mut state, &moved)), ErrorCode::Conflict, "its data is gone");
-    // It may be built elsewhere instead.
+    // The rebuild can be redirected to another node.
     let elsewhere = replace(&mut state, from, 4).unwrap();
     assert!(elsewhere.to.id > moved.to.id);
     assert_eq!(state.replica_on(&first(&state), NodeId(1)), None);
@@ -150,7 +151,7 @@ fn a_node_that_lost_its_data_comes_back_and_gets_new_replicas() {
     let root = *state.move_of(ROOT_PARTITION).unwrap();
     assert_eq!((root.from.id, root.to.id), (ReplicaId(1), ReplicaId(101)));
     assert_eq!(code(apply(&mut state, join(1, 1))), ErrorCode::WrongIdentity, "it has other data now");
-    // Lost again before it was built: the numbers of its first attempt are given up.
+    // The node loses its data again before the rebuild finishes, so the IDs of the first attempt are abandoned.
     lose(&mut state, 1, 101).unwrap();
     assert_eq!(state.move_of(ROOT_PARTITION), None);
     assert!(state.replica_on(&first(&state), NodeId(1)).unwrap() > new);
@@ -179,7 +180,7 @@ fn a_copy_of_another_members_data_is_not_taken_for_a_members_own() {
     assert_eq!(error.code, ErrorCode::WrongIdentity);
     assert!(error.message.contains("of node 1 is a copy of that of node 2"), "{error}");
     apply(&mut state, join(1, 101)).unwrap();
-    // Node 1's replica is on its way: its number is taken, too.
+    // The ID of node 1's incoming metadata replica counts as taken too.
     assert_eq!(state.move_of(ROOT_PARTITION).unwrap().to.id, ReplicaId(101));
     lose(&mut state, 5, 5).unwrap();
     for moved in state.moves.clone().iter().filter(|moved| moved.partition != ROOT_PARTITION) {
@@ -233,7 +234,7 @@ fn bytes_from_before_there_were_moves_are_read() {
     assert_eq!(RootState::from_bytes(&bytes).unwrap(), state);
 }
 
-/// A command of any kind with numbers that may or may not fit.
+/// An arbitrary command, whose IDs may not exist.
 fn any_command() -> impl Strategy<Value = RootCommand> {
     let (node, replica, partition) = (1..=6u64, 1..=30u64, 1..=5u64);
     let incarnation = prop_oneof![1..=6u64, 100..=110u64];
@@ -252,14 +253,14 @@ fn any_command() -> impl Strategy<Value = RootCommand> {
         6 => (partition, replica, step).prop_map(|(partition, replica, step)| {
             RootCommand::ReportMove(MoveReport { partition: PartitionId(partition), replica: ReplicaId(replica), step })
         }),
-        // The first data directories, and others, none of which two nodes draw.
+        // The initial data directories and later ones. No two nodes get the same incarnation.
         1 => (node, 0..5u64).prop_map(|(node, drawn)| join(node, node + 100 * drawn)),
     ]
 }
 
 proptest! {
-    /// Whatever comes in whatever order, the invariants hold (`apply` checks them), no number is placed twice, and what was
-    /// replaced or retired is never started again.
+    /// For any sequence of commands, the invariants hold (`apply` checks them), no ID is assigned twice, and a replaced
+    /// or retired replica never starts again.
     #[test]
     fn no_order_of_commands_breaks_the_plan(commands in prop::collection::vec(any_command(), 1..120)) {
         let mut state = formed();
@@ -273,7 +274,7 @@ proptest! {
         };
         let mut before = running(&state);
         for command in commands {
-            // Most replicas are named by numbers that exist, so that something happens.
+            // Most commands should name an existing replica, so that they have an effect.
             let command = aim(&state, command);
             let _refused = apply(&mut state, command);
             let after = running(&state);
@@ -284,7 +285,7 @@ proptest! {
     }
 }
 
-/// The command with a replica number that the partition has, if it names a low one.
+/// Replaces the random replica ID or incarnation in a command with an existing one, in most cases.
 fn aim(state: &RootState, command: RootCommand) -> RootCommand {
     let placed = |partition: PartitionId, replica: ReplicaId| {
         let replicas = state.replicas_of(partition).unwrap_or_default();

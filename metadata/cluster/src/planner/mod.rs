@@ -24,9 +24,9 @@ use crate::lifecycle::Action;
 use crate::moves::MOVES_AT_ONCE;
 use crate::refuse;
 
-/// Moves in progress above which no more start. Each move updates the metadata three times.
+/// No more moves start while this many are in progress. Each move updates the metadata three times.
 const MOVES_MAX: usize = 128;
-/// Entries in [`PlannerStatus::waiting`].
+/// The maximum number of entries in [`PlannerStatus::waiting`].
 const WAITING_MAX: usize = 32;
 /// How long a drain may go without finishing a move, in addition to the time for its transfers.
 const DRAIN_IDLE_MAX: Duration = Duration::from_secs(300);
@@ -40,7 +40,7 @@ pub struct Policy {
     pub settle: Duration,
     /// Whether to balance. Repair and drain always run.
     pub balance: bool,
-    /// Replicas that one node receives at a time, from 1 to [`MOVES_AT_ONCE`].
+    /// Replicas that one node receives at a time, from 1 to [`MOVES_PER_NODE_MAX`].
     pub moves_per_node: usize,
     /// The transfer rate limit of each node.
     pub transfer_bytes_per_s: u64,
@@ -98,10 +98,10 @@ pub fn plan(survey: &Survey<'_>, history: &History, policy: &Policy) -> Plan {
     Plan { actions: run.actions, status }
 }
 
-/// Refuses to drain a node whose replicas have nowhere to go.
+/// Checks that the replicas of a node can move elsewhere before it is drained.
 ///
 /// # Errors
-/// If no other node of its zone is usable, or those nodes lack the room.
+/// If no other node of its zone is usable, or those nodes lack the memory or disk space.
 pub fn check_drain(survey: &Survey<'_>, node: NodeId) -> Result<(), ErrorBody> {
     let zones = Zone::all(survey, &History::default());
     let zone = zones.iter().find(|zone| zone.members.contains_key(&node));
@@ -237,7 +237,7 @@ impl<'a> Run<'a> {
     }
 
     fn balance(&mut self, zone: &mut Zone<'a>) {
-        // A node that is down may be lost soon, and its replicas will then need the room.
+        // A node that is down may be declared lost soon, and its replicas will then need the free space.
         let is_down = |node: NodeId| self.survey.report(node).is_none();
         if zone.evacuating || zone.members.iter().any(|(id, member)| is_down(*id) && !member.replicas.is_empty()) {
             return;

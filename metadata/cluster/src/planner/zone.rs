@@ -40,7 +40,7 @@ fn raw_weight(group: &Group<'_>) -> Weight {
 
 #[derive(Default)]
 pub(super) struct Member<'a> {
-    /// As they will be once the moves that were in progress before this run have finished.
+    /// The node's replicas once the moves that were in progress before this run have finished.
     pub replicas: Vec<(&'a Group<'a>, ReplicaInfo)>,
     pub incoming: usize,
     /// Whether it is expected to carry a fair share.
@@ -123,7 +123,7 @@ impl<'a> Zone<'a> {
         self.members.values().filter(|member| member.accepts).map(|member| member.incoming.min(MOVES_AT_ONCE)).sum()
     }
 
-    /// The least loaded node that has room for a replica.
+    /// The least loaded node that has enough free space for a replica.
     pub fn best_target(&self, group: &Group<'_>, from: NodeId) -> Option<NodeId> {
         let weight = self.weight(group);
         let candidates = self.members.iter().filter(|(id, member)| **id != from && member.fits(group));

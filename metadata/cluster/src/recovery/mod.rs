@@ -32,9 +32,9 @@ const SKIPPED_IDS: u64 = 100_000_000;
 /// What the metadata remembers of recoveries, from cluster version 10.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Recoveries {
-    /// The nodes that the latest one gave up, sorted.
+    /// The nodes whose data the latest recovery discarded, sorted.
     pub lost: Vec<NodeId>,
-    /// The last [`NODES_MAX`] data directories that were given up.
+    /// The last [`NODES_MAX`] discarded data directories, which may not rejoin.
     pub fenced: Vec<(NodeId, u64)>,
     /// The latest seed of each recovered partition.
     pub seeds: Vec<Seed>,
@@ -60,7 +60,7 @@ stoa_protocol::wire_struct!(Seed { partition, replica, epoch });
 pub struct Recover {
     /// The version that it was planned for.
     pub base: MapVersion,
-    /// The nodes whose data is given up, sorted.
+    /// The nodes whose data is discarded, sorted.
     pub lost: Vec<NodeId>,
     /// Empty nodes that join, with their pools.
     pub replacements: Vec<(Join, String)>,
@@ -175,7 +175,8 @@ impl RootState {
         Ok(())
     }
 
-    /// Groups that still have a quorum replace their lost replica with an ordinary move.
+    /// Marks nodes as lost and adds their replacements. Groups that still have a quorum replace their lost replica with
+    /// an ordinary move.
     fn exchange_nodes(&mut self, command: &Recover, fenced: &mut Vec<(NodeId, u64)>) -> Result<(), ErrorBody> {
         let replacements = || command.replacements.iter().map(|(join, _)| &join.node);
         for &node in &command.lost {
@@ -196,7 +197,7 @@ impl RootState {
         command.replacements.iter().try_for_each(|(join, pool)| self.join_pool(join, pool))
     }
 
-    /// Returns the first voter.
+    /// Installs the new voters of a group in the map, and returns the first.
     fn regroup(&mut self, group: &Regroup) -> Result<ReplicaId, ErrorBody> {
         let (mut voters, mut zones) = (Vec::new(), BTreeSet::new());
         for &(node, kept) in &group.voters {

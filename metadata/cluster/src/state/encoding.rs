@@ -13,19 +13,19 @@ use crate::federation::FederationProgress;
 use crate::lifecycle::PLACEMENT;
 use crate::outcomes::OUTCOMES;
 
-/// The version of the state's bytes.
+/// The newest format number.
 const FORMAT: u16 = 7;
-/// Bytes of this version have no histories, training sets or exports.
+/// This format has no histories, training sets or exports.
 const FORMAT_WITHOUT_HISTORIES: u16 = 6;
-/// Bytes of this version have no sources.
+/// This format has no sources.
 const FORMAT_WITHOUT_SOURCES: u16 = 5;
-/// Bytes of this version have no splits and merges.
+/// This format has no splits and merges.
 const FORMAT_WITHOUT_REPARTITIONS: u16 = 4;
-/// Bytes of this version have no followers of changes.
+/// This format has no change stream consumers.
 const FORMAT_WITHOUT_FOLLOWERS: u16 = 3;
-/// Bytes of this version have nothing that is said of what the catalog holds.
+/// This format has no pools, and no catalog annotations (`About`).
 const FORMAT_WITHOUT_ABOUTS: u16 = 2;
-/// Bytes of this version have no moves.
+/// This format has no moves.
 pub(super) const FORMAT_WITHOUT_MOVES: u16 = 1;
 /// Set in the format number if the records of erasures directly precede the catalog.
 const HAS_ERASURE_LOG: u16 = 1 << 7;
@@ -45,7 +45,8 @@ const HAS_LOADS: u16 = 1 << 13;
 const HAS_SOURCE_COUNTS: u16 = 1 << 15;
 
 impl RootState {
-    /// The bytes of the state, a few at a time: those of a large catalog take longer than anybody should wait.
+    /// Encodes the state in small pieces, so that the caller can yield between them. Encoding a large catalog at once
+    /// would block the thread for too long.
     pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
         let (mut head, mut tail) = (Vec::new(), Vec::new());
         self.put_around(&mut head, &mut tail);
@@ -73,7 +74,8 @@ impl RootState {
         std::iter::once(head).chain(erasures).chain(log).chain(catalog).chain(std::iter::once(tail))
     }
 
-    /// A program of an earlier version reads the format that it knows for as long as the cluster has it.
+    /// The oldest format that can represent this state, so that older releases can read it for as long as they may be
+    /// in the cluster.
     fn format(&self) -> u16 {
         let moved = !(self.moves.is_empty() && self.retired.is_empty() && self.root_gone.is_empty());
         match self.cluster_version {
@@ -88,7 +90,7 @@ impl RootState {
         }
     }
 
-    /// What stands before the catalog, and what behind it.
+    /// Encodes the fields that precede the catalog into `out`, and those that follow it into `tail`.
     fn put_around(&self, out: &mut Vec<u8>, tail: &mut Vec<u8>) {
         let format = self.format();
         let federation = self.catalog.federation().map_or(0, |_| HAS_FEDERATION);

@@ -12,7 +12,7 @@ impl Scene {
         Self(Model::new(6, 6), Advisor::default(), CapacityPolicy { shrink_after: STEP * 6, ..Default::default() })
     }
 
-    /// The advice for zone a after this load on every node for so many steps.
+    /// The advice for zone a after `steps` steps with this load on every node.
     fn run(&mut self, steps: usize, load: Load) -> String {
         let Self(model, advisor, policy) = self;
         (1..=6).for_each(|node| model.node(node).load = Load { cpu_limit_millis: 4_000, ..load });
