@@ -29,8 +29,8 @@ use stoa_protocol::versions::{
 };
 use stoa_protocol::{FeatureGroupId, ReplicaId};
 
+use super::consumers::Register;
 use super::extended::BaseCommand;
-use super::followers::Register;
 use super::history_starts::AppliedIndexes;
 use super::lifecycle::Actions;
 use super::outcomes::Once;

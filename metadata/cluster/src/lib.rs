@@ -7,11 +7,11 @@
 pub mod backups;
 pub mod capacity;
 pub mod command;
-pub mod difference;
+pub mod consumers;
+pub mod diff;
 pub mod erasures;
 pub mod extended;
 pub mod federation;
-pub mod followers;
 mod generations;
 pub mod health;
 pub mod history_starts;
@@ -33,12 +33,15 @@ pub mod sizing;
 pub mod sources;
 pub mod state;
 pub mod timelines;
+mod transitional;
 pub mod ttl_grace;
 
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 pub use command::RootCommand;
 pub use state::RootState;
+#[doc(hidden)]
+pub use transitional::{difference, followers};
 
 pub(crate) fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, ErrorBody> {
     Err(ErrorBody::new(code, message))

@@ -98,8 +98,8 @@ mod tests {
     use super::*;
     use crate::RootCommand;
     use crate::command::Definitions;
-    use crate::difference::{Patch, pieces};
-    use crate::followers::Register;
+    use crate::consumers::Register;
+    use crate::diff::{Patch, pieces};
     use crate::sources::tests::with_source;
 
     fn name() -> FullName {

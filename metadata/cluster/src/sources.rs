@@ -201,8 +201,8 @@ pub(crate) mod tests {
         assert_eq!((restored.paused, restored.partitions[0].progress.checkpoint.next_offset), (true, 17));
         assert_eq!(RootState::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
         let before = cluster();
-        let difference: Vec<u8> = crate::difference::pieces(&before, &state).flatten().collect();
-        assert_eq!(crate::difference::Patch::new(&before, &difference).unwrap().step(), Ok(Some(state.versioned())));
+        let difference: Vec<u8> = crate::diff::pieces(&before, &state).flatten().collect();
+        assert_eq!(crate::diff::Patch::new(&before, &difference).unwrap().step(), Ok(Some(state.versioned())));
 
         let drop = ChangeRequest { definitions: vec![], gone: vec![source().id()], seen: vec![] };
         state.apply(&RootCommand::Change(drop)).unwrap();

@@ -577,8 +577,8 @@ pub(crate) mod tests {
         after.fields.set(stoa_protocol::tagged::Tag::new(900), Some(&7_u8));
         assert_eq!(after.to_bytes(), [before.to_bytes(), vec![0x84, 3, 1, 0, 0, 0, 7]].concat());
         assert_eq!(RootState::from_bytes(&after.to_bytes()).unwrap(), after);
-        let diff: Vec<u8> = crate::difference::pieces(&before, &after).flatten().collect();
-        assert_eq!(crate::difference::Patch::new(&before, &diff).unwrap().step(), Ok(Some(after)));
+        let diff: Vec<u8> = crate::diff::pieces(&before, &after).flatten().collect();
+        assert_eq!(crate::diff::Patch::new(&before, &diff).unwrap().step(), Ok(Some(after)));
     }
 
     #[test]

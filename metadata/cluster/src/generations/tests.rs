@@ -12,7 +12,7 @@ use stoa_protocol::{ErrorCode, Feature, FeatureType, OnExpired, Ttl, Wire};
 
 use super::*;
 use crate::sources::tests::{status, with_source};
-use crate::{RootCommand, difference};
+use crate::{RootCommand, diff};
 
 /// A cluster, and a backup of its feature group's definition.
 fn cluster() -> (RootState, CatalogEntry) {
@@ -31,8 +31,8 @@ fn apply(state: &mut RootState, command: &RootCommand) -> Result<(), ErrorCode> 
     let mut next = state.clone();
     next.apply(&RootCommand::from_bytes(&command.to_bytes()).unwrap()).map_err(|error| error.code)?;
     assert_eq!(RootState::from_bytes(&next.to_bytes()).unwrap(), next);
-    let diff: Vec<u8> = difference::pieces(state, &next).flatten().collect();
-    assert_eq!(difference::Patch::new(state, &diff).unwrap().step(), Ok(Some(next.versioned())));
+    let diff: Vec<u8> = diff::pieces(state, &next).flatten().collect();
+    assert_eq!(diff::Patch::new(state, &diff).unwrap().step(), Ok(Some(next.versioned())));
     *state = next;
     Ok(())
 }
