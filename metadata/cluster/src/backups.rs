@@ -9,7 +9,7 @@ use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::{RootState, refuse};
+use crate::{RootState, reject};
 
 pub(crate) const BACKUPS: Tag<Backups> = Tag::new(3);
 pub(crate) const DESTINATIONS: Tag<BackupDestinations> = Tag::new(28);
@@ -49,7 +49,7 @@ impl RootState {
 
     pub(crate) fn add_backup_destination(&mut self, location: &str) -> Result<(), ErrorBody> {
         if location.len() > DESTINATION_BYTES_MAX {
-            return refuse(ErrorCode::TooLarge, format!("a destination can have up to {DESTINATION_BYTES_MAX} bytes"));
+            return reject(ErrorCode::TooLarge, format!("a destination can have up to {DESTINATION_BYTES_MAX} bytes"));
         }
         let mut known = self.backup_destinations();
         known.locations.retain(|other| other != location);
@@ -90,7 +90,7 @@ impl RootState {
         for entry in &restore.entries {
             let id = entry.definition.id();
             if !restore.overwrite && self.catalog.definition(&id).is_some() {
-                return refuse(ErrorCode::Conflict, format!("{id} was created during the restore"));
+                return reject(ErrorCode::Conflict, format!("{id} was created during the restore"));
             }
             if let Some(old) = entry.group.filter(|old| old.0 < ID_MAX) {
                 // The backup's random ID also separates clusters that were restored from different backups.
@@ -104,8 +104,8 @@ impl RootState {
                 self.records.drop_sets_of(|view| view == name);
             }
             self.place_pools(&Vec::from_iter(entry.about.clone().map(Definition::About)))?;
-            let (catalog, mut around) = self.catalog_and_around();
-            catalog.restore(entry, &mut around)?;
+            let (catalog, mut context) = self.catalog_and_context();
+            catalog.restore(entry, &mut context)?;
             catalog.extend_restored(&entry.definition, extensions)?;
             catalog.check_stream(&entry.definition)?;
             if let Definition::Group(group) = &entry.definition {
@@ -113,7 +113,7 @@ impl RootState {
                 backups.restoring.push((created.id, restore.backup));
             }
         }
-        self.prune_followers();
+        self.prune_consumers();
         Ok(())
     }
 }

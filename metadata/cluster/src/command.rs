@@ -37,6 +37,7 @@ use super::outcomes::Once;
 use super::records::{Record, RecordChange};
 use super::repartitions::Repartitioning;
 use super::sources::StampedReport;
+pub use crate::transitional::{FIRST_REPLICA, FIRST_REPLICAS};
 
 /// A command in the metadata group's Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -315,8 +316,8 @@ impl Wire for Definitions {
 
 /// The lowest of the [`INITIAL_REPLICAS`] consecutive replica IDs with which a partition starts. The initial replicas
 /// of the metadata group use the incarnations of their nodes instead.
-pub const FIRST_REPLICA: ReplicaId = ReplicaId(1);
+pub const INITIAL_REPLICA_ID: ReplicaId = ReplicaId(1);
 
 /// The number of replicas with which a partition starts. Later replicas get IDs that the metadata group issues. Those
 /// are always higher, because the partition and its set have already taken IDs from the same counter.
-pub const FIRST_REPLICAS: u64 = 3;
+pub const INITIAL_REPLICAS: u64 = 3;

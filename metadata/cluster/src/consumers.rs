@@ -12,7 +12,7 @@ use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::versions::HISTORY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion};
 
-use super::{RootState, refuse};
+use super::{RootState, reject};
 
 /// The owner of the consumers that the cluster registers for history.
 const HISTORY_OWNER: &str = "the cluster";
@@ -31,15 +31,15 @@ stoa_protocol::wire_struct!(Register { request, by, owns_project });
 
 impl RootState {
     /// The consumers of a feature group.
-    pub fn followers_of(&self, group: FeatureGroupId) -> impl Iterator<Item = &Follower> {
-        self.followers.iter().filter(move |follower| follower.group == group)
+    pub fn consumers_of(&self, group: FeatureGroupId) -> impl Iterator<Item = &Follower> {
+        self.followers.iter().filter(move |consumer| consumer.group == group)
     }
 
-    pub(crate) fn register(&mut self, asked: &Register) -> Result<Vec<u8>, ErrorBody> {
-        let RegisterRequest { group, name, hold_bytes } = &asked.request;
+    pub(crate) fn register(&mut self, request: &Register) -> Result<Vec<u8>, ErrorBody> {
+        let RegisterRequest { group, name, hold_bytes } = &request.request;
         check_name("the consumer name", name)?;
         if let Some(bytes) = hold_bytes.filter(|bytes| !(1..=HOLD_BYTES_MAX).contains(bytes)) {
-            return refuse(
+            return reject(
                 ErrorCode::BadRequest,
                 format!("a consumer's retention limit must be between 1 and {HOLD_BYTES_MAX} bytes, not {bytes}"),
             );
@@ -51,20 +51,20 @@ impl RootState {
         if is_reserved && known.map_or(hold_bytes.is_some(), is_for_history) {
             let message =
                 format!("the consumer name {name} is reserved; the feature group's `history` field controls it");
-            return refuse(ErrorCode::BadRequest, message);
+            return reject(ErrorCode::BadRequest, message);
         }
-        if let Some(known) = known.filter(|known| known.owner != asked.by && !asked.owns_project) {
-            return refuse(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", known.owner));
+        if let Some(known) = known.filter(|known| known.owner != request.by && !request.owns_project) {
+            return reject(ErrorCode::Forbidden, format!("consumer {name} belongs to {}", known.owner));
         }
         let changes = known.map(|known| known.hold_bytes) != *hold_bytes;
         match (place, *hold_bytes) {
             (Some(at), Some(bytes)) => self.followers[at].hold_bytes = bytes,
             (Some(at), None) => drop(self.followers.remove(at)),
-            (None, Some(bytes)) => self.add_follower(*group, name, &asked.by, bytes)?,
+            (None, Some(bytes)) => self.add_consumer(*group, name, &request.by, bytes)?,
             (None, None) => {}
         }
         let version = MapVersion(self.map.version.0 + u64::from(changes));
-        Ok(FollowersAnswer { version, followers: self.followers_of(*group).cloned().collect() }.to_bytes())
+        Ok(FollowersAnswer { version, followers: self.consumers_of(*group).cloned().collect() }.to_bytes())
     }
 
     /// Gives each feature group with history its consumer, and removes those of the others.
@@ -72,26 +72,26 @@ impl RootState {
         let catalog = self.catalog.clone();
         let is_local = |history: &&KnownHistory| catalog.is_primary(&history.definition.group.project);
         self.followers
-            .retain(|follower| !is_for_history(follower) || catalog.history(follower.group).filter(is_local).is_some());
-        let named = self.followers.iter().filter(|follower| follower.name == HISTORY_CONSUMER);
-        let owners: BTreeMap<_, _> = named.map(|follower| (follower.group, follower.owner.clone())).collect();
+            .retain(|consumer| !is_for_history(consumer) || catalog.history(consumer.group).filter(is_local).is_some());
+        let named = self.followers.iter().filter(|consumer| consumer.name == HISTORY_CONSUMER);
+        let owners: BTreeMap<_, _> = named.map(|consumer| (consumer.group, consumer.owner.clone())).collect();
         for history in catalog.histories().filter(is_local) {
             let added = match owners.get(&history.group) {
-                None => self.add_follower(history.group, HISTORY_CONSUMER, HISTORY_OWNER, HOLD_BYTES_MAX),
+                None => self.add_consumer(history.group, HISTORY_CONSUMER, HISTORY_OWNER, HOLD_BYTES_MAX),
                 Some(owner) if owner == HISTORY_OWNER => Ok(()),
                 Some(owner) => {
-                    refuse(ErrorCode::Conflict, format!("{owner} has a consumer with that name; remove it first"))
+                    reject(ErrorCode::Conflict, format!("{owner} has a consumer with that name; remove it first"))
                 }
             };
             added.or_else(|error| {
                 let (group, why) = (&history.definition.group, error.message);
-                refuse(error.code, format!("the history of {group} needs the consumer {HISTORY_CONSUMER}: {why}"))
+                reject(error.code, format!("the history of {group} needs the consumer {HISTORY_CONSUMER}: {why}"))
             })?;
         }
         Ok(())
     }
 
-    fn add_follower(
+    fn add_consumer(
         &mut self,
         group: FeatureGroupId,
         name: &str,
@@ -99,18 +99,18 @@ impl RootState {
         hold_bytes: u64,
     ) -> Result<(), ErrorBody> {
         if self.catalog.group(group).is_none() {
-            return refuse(ErrorCode::NotFound, format!("feature group {group} does not exist"));
+            return reject(ErrorCode::NotFound, format!("feature group {group} does not exist"));
         }
         // In a federation, another cluster has already accepted the definition or handed over the project.
         let is_exempt = owner == HISTORY_OWNER && self.catalog.federation().is_some();
         if !is_exempt
-            && (self.followers.len() >= FOLLOWERS_MAX || self.followers_of(group).count() >= GROUP_FOLLOWERS_MAX)
+            && (self.followers.len() >= FOLLOWERS_MAX || self.consumers_of(group).count() >= GROUP_FOLLOWERS_MAX)
         {
             let message = format!(
                 "too many consumers: the limit is {GROUP_FOLLOWERS_MAX} per feature group and {FOLLOWERS_MAX} per \
                  cluster"
             );
-            return refuse(ErrorCode::TooLarge, message);
+            return reject(ErrorCode::TooLarge, message);
         }
         let id = self.issue_id();
         self.followers.push(Follower { id, group, name: name.to_owned(), owner: owner.to_owned(), hold_bytes });
@@ -118,11 +118,11 @@ impl RootState {
     }
 
     /// Removes the consumers of feature groups that no longer exist.
-    pub(crate) fn prune_followers(&mut self) {
-        self.followers.retain(|follower| self.catalog.group(follower.group).is_some());
+    pub(crate) fn prune_consumers(&mut self) {
+        self.followers.retain(|consumer| self.catalog.group(consumer.group).is_some());
     }
 }
 
-fn is_for_history(follower: &Follower) -> bool {
-    follower.name == HISTORY_CONSUMER && follower.owner == HISTORY_OWNER
+fn is_for_history(consumer: &Follower) -> bool {
+    consumer.name == HISTORY_CONSUMER && consumer.owner == HISTORY_OWNER
 }

@@ -13,19 +13,20 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire, put_bytes};
 use stoa_protocol::{ClusterId, MapVersion};
 
 use super::state::RootState;
+pub use crate::transitional::REMEMBERED_MAX;
 
 /// The approximate number of bytes to encode or apply before the caller can yield.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The number of versions that [`History`] keeps as bases for diffs. They share their unchanged parts in memory.
-pub const REMEMBERED_MAX: usize = 64;
+pub const HISTORY_MAX: usize = 64;
 
 /// The bytes that turn `before` into `after`, in pieces, so that the caller can yield between them.
 pub fn pieces<'a>(before: &'a RootState, after: &'a RootState) -> impl Iterator<Item = Vec<u8>> + 'a {
     let erasures = after.erasures.since(&before.erasures);
-    let around = RootState { catalog: Catalog::default(), erasures, ..after.versioned() };
+    let rest = RootState { catalog: Catalog::default(), erasures, ..after.versioned() };
     let mut out = Vec::new();
-    put_bytes(&around.to_bytes(), &mut out);
+    put_bytes(&rest.to_bytes(), &mut out);
     let mut changes = after.catalog.changes_since(&before.catalog).fuse();
     std::iter::from_fn(move || {
         let start = out.len();
@@ -49,10 +50,10 @@ impl<'a> Patch<'a> {
     /// Applies everything except the catalog changes.
     pub fn new(before: &RootState, bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
-        let around: Vec<u8> = Wire::get(&mut input)?;
-        let around = RootState::from_bytes(&around)?;
-        let erasures = before.erasures.clone().with(around.erasures.clone());
-        Ok(Self { input, state: RootState { catalog: before.catalog.clone(), erasures, ..around } })
+        let rest: Vec<u8> = Wire::get(&mut input)?;
+        let rest = RootState::from_bytes(&rest)?;
+        let erasures = before.erasures.clone().with(rest.erasures.clone());
+        Ok(Self { input, state: RootState { catalog: before.catalog.clone(), erasures, ..rest } })
     }
 
     /// Applies the next piece, and returns the new state after the last one.
@@ -79,8 +80,8 @@ impl History {
     }
 
     /// Adds a state, which must be newer than all earlier ones. Evicts the oldest if the history is full.
-    pub fn note(&mut self, state: &Arc<RootState>) {
-        if self.states.len() == REMEMBERED_MAX {
+    pub fn push(&mut self, state: &Arc<RootState>) {
+        if self.states.len() == HISTORY_MAX {
             self.states.pop_front();
         }
         self.states.push_back(state.clone());

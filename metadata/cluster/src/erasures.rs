@@ -17,7 +17,7 @@ use stoa_protocol::versions::QUALITY_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
 
 pub use self::status::ErasureView;
-use crate::{RootState, refuse};
+use crate::{RootState, reject};
 
 const ABANDONED: &str = "the request stopped before all its keys were recorded; repeat it with the same keys";
 
@@ -146,7 +146,7 @@ impl RootState {
         if let Some(known) = self.erasure_log.get(request.id) {
             return match is_adopted || (known.list == *list && known.request.erased_us == request.erased_us) {
                 true => Ok(()),
-                false => refuse(ErrorCode::Conflict, format!("erasure {} has already started", request.id)),
+                false => reject(ErrorCode::Conflict, format!("erasure {} has already started", request.id)),
             };
         }
         let home = self.catalog.federation().filter(|federation| federation.is_home());
@@ -247,7 +247,7 @@ impl RootState {
                 let mut statuses = primaries.map(|history| self.records.status(history, 0));
                 if let Some(status) = statuses.find(|status| is_named(&status.report.location)) {
                     let message = format!("{} still has its history at {}", status.group, status.report.location);
-                    return refuse(ErrorCode::Conflict, message);
+                    return reject(ErrorCode::Conflict, message);
                 }
                 for table in Vec::from_iter(log.tables.keys().filter(|table| is_named(table)).cloned()) {
                     log.tables.remove(&table);

@@ -7,7 +7,7 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::{ErrorBody, ErrorCode};
 
-use crate::{RootCommand, refuse};
+use crate::{RootCommand, reject};
 
 /// The tags of [`RootCommand::Change`], [`RootCommand::Backup`] and [`RootCommand::Federate`].
 const EXTENSIBLE: [u8; 3] = [11, 20, 44];
@@ -54,7 +54,7 @@ impl RootCommand {
         let Self::Extended(extended) = self else { return Ok(()) };
         let defined: BTreeSet<_> = self.definitions().into_iter().filter_map(Definition::subject).collect();
         extended.extensions.keys().find(|subject| !defined.contains(subject)).map_or(Ok(()), |subject| {
-            refuse(ErrorCode::BadRequest, format!("the request has options for {subject}, but not its definition"))
+            reject(ErrorCode::BadRequest, format!("the request has options for {subject}, but not its definition"))
         })
     }
 }

@@ -84,8 +84,8 @@ impl RootState {
         if let FederationCommand::AddCluster(cluster) = command {
             self.record_member_check(&MemberCheck::Passed(cluster.name.clone()));
         }
-        let (catalog, mut around) = self.catalog_and_around();
-        Ok(catalog.federate(command, extensions, &mut around)?.to_bytes())
+        let (catalog, mut context) = self.catalog_and_context();
+        Ok(catalog.federate(command, extensions, &mut context)?.to_bytes())
     }
 
     pub(crate) fn failover(&mut self, command: &FailoverCommand) -> Result<(), ErrorBody> {
@@ -94,8 +94,8 @@ impl RootState {
                 (checkpoint.position, checkpoint.scan_from) = (checkpoint.position.without_timeline(), Some(0));
             }
         }
-        let (catalog, mut around) = self.catalog_and_around();
-        catalog.failover(command, &mut around)
+        let (catalog, mut context) = self.catalog_and_context();
+        catalog.failover(command, &mut context)
     }
 
     /// Applies the federation's rules after a command has changed the catalog from `before`.
@@ -108,20 +108,20 @@ impl RootState {
             self.mirroring.synced_us = None;
         }
         let revision = MapVersion(self.map.version.0 + 1);
-        let (catalog, mut around) = self.catalog_and_around();
+        let (catalog, mut context) = self.catalog_and_context();
         if matches!(
             command,
             RootCommand::Define(_) | RootCommand::Change(_) | RootCommand::Drop(_) | RootCommand::Keys(_)
         ) {
             catalog.check_edit(before, revision)?;
-            if around.cluster_version < GENERATIONS_VERSION && catalog != before {
+            if context.cluster_version < GENERATIONS_VERSION && catalog != before {
                 catalog.check_aggregates_unmirrored()?;
             }
         }
         if matches!(command, RootCommand::Generation(_)) {
             catalog.record_replacements(before, revision);
         }
-        catalog.settle(before, &mut around)?;
+        catalog.settle(before, &mut context)?;
 
         let catalog = &self.catalog;
         self.followers.retain(|consumer| {

@@ -16,12 +16,12 @@ impl RootState {
     pub(crate) fn change_generation(&mut self, command: &GenerationCommand, now_us: i64) -> Result<(), ErrorBody> {
         let before = self.clone();
         let sources = |group| before.catalog.sources_of(group).map(|of| before.saved_source(of, now_us)).collect();
-        let (catalog, mut around) = self.catalog_and_around();
+        let (catalog, mut context) = self.catalog_and_context();
         match command {
             GenerationCommand::Stage((entry, fill)) => {
                 let mut fill = *fill;
                 fill.started_us = now_us;
-                catalog.stage(entry, fill, &mut around)?;
+                catalog.stage(entry, fill, &mut context)?;
             }
             GenerationCommand::StageLoad((id, fill)) => {
                 before.check_not_restoring(*id)?;
@@ -30,7 +30,7 @@ impl RootState {
                 if fill.cause == Cause::Replace {
                     fill.data_as_of_us = now_us;
                 }
-                catalog.stage_load(*id, fill, &mut around)?;
+                catalog.stage_load(*id, fill, &mut context)?;
                 if fill.cause == Cause::History && catalog.group(*id).is_some_and(|of| of.group.has_aggregates()) {
                     catalog.save_checkpoints(*id, sources(*id));
                 }
@@ -40,10 +40,10 @@ impl RootState {
             GenerationCommand::Seal(id) => catalog.seal(*id)?,
             GenerationCommand::Discard(id) => catalog.discard(*id),
             GenerationCommand::Switch(activation) => {
-                catalog.switch(activation, (now_us, &sources), &mut around)?;
+                catalog.switch(activation, (now_us, &sources), &mut context)?;
                 let mut backups = self.backups();
                 for (id, start) in &activation.generations {
-                    self.hand_over(&before, *id);
+                    self.transfer_consumers(&before, *id);
                     let fill = self.catalog.generations(*id).and_then(|of| of.current.fill);
                     if fill.is_some_and(|fill| fill.cause.is_load()) {
                         self.continue_sources(&before, *id, now_us)?;
@@ -61,9 +61,9 @@ impl RootState {
                 if !self.catalog.rollback_keeps_definitions(self.cluster_version) {
                     self.exchange_sources(*id)?;
                 }
-                let (catalog, mut around) = self.catalog_and_around();
-                catalog.roll_back(*id, (now_us, &sources), &mut around)?;
-                self.hand_over(&before, *id);
+                let (catalog, mut context) = self.catalog_and_context();
+                catalog.roll_back(*id, (now_us, &sources), &mut context)?;
+                self.transfer_consumers(&before, *id);
                 let saved = before.catalog.hidden(*id).map_or(&[][..], |hidden| &hidden.sources);
                 for source in self.catalog.clone().sources_of(*id) {
                     self.restore_source(&position_after_rollback(source, saved, now_us))?;
@@ -104,7 +104,7 @@ impl RootState {
 
     /// Moves consumers and history to the generation `to`. Generations share their logs, so consumers keep their
     /// positions.
-    pub(crate) fn hand_over(&mut self, before: &Self, to: FeatureGroupId) {
+    pub(crate) fn transfer_consumers(&mut self, before: &Self, to: FeatureGroupId) {
         let from = before.catalog.generations(to).expect("it was hidden").current.id;
         self.followers.iter_mut().filter(|consumer| consumer.group == from).for_each(|consumer| consumer.group = to);
         self.records.move_history(from, to);

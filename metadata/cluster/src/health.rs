@@ -100,7 +100,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Whether a replica can be counted on for a quorum.
-    pub(crate) fn is_sound(&self, group: &Group<'_>, replica: &ReplicaInfo) -> bool {
+    pub(crate) fn is_healthy(&self, group: &Group<'_>, replica: &ReplicaInfo) -> bool {
         let running = self.writable(replica.node).and_then(|report| report.replica(group.id));
         running.is_some_and(|running| running.id == replica.id && running.in_sync) && !self.is_retired(group, replica)
     }
@@ -108,10 +108,13 @@ impl<'a> Survey<'a> {
     /// A node that keeps these voters from forming a quorum without the replica on `without`.
     pub(crate) fn blocker(&self, group: &Group<'_>, voters: &[ReplicaInfo], without: NodeId) -> Option<NodeId> {
         let others = || voters.iter().filter(|voter| voter.node != without);
-        let is_cut = |voter: &&ReplicaInfo| {
+        let is_disconnected = |voter: &&ReplicaInfo| {
             self.report(voter.node).is_some_and(|report| others().any(|other| report.unreachable.contains(&other.node)))
         };
-        others().find(|voter| !self.is_sound(group, voter)).or_else(|| others().find(is_cut)).map(|voter| voter.node)
+        others()
+            .find(|voter| !self.is_healthy(group, voter))
+            .or_else(|| others().find(is_disconnected))
+            .map(|voter| voter.node)
     }
 
     fn faults(&self, node: NodeId) -> Vec<Fault> {
@@ -160,9 +163,9 @@ impl<'a> Survey<'a> {
         for group in self.groups.iter().filter(|group| group.in_use) {
             let is_hydrating =
                 |node: &NodeId| hydrations.get(node).is_some_and(|of| of.partitions.binary_search(&group.id).is_ok());
-            let sound = || group.replicas.iter().filter(|of| self.is_sound(group, of)).map(|of| of.node);
-            for hydrating in sound().filter(is_hydrating).filter(will_finish) {
-                for node in sound().filter(|node| *node != hydrating) {
+            let healthy = || group.replicas.iter().filter(|of| self.is_healthy(group, of)).map(|of| of.node);
+            for hydrating in healthy().filter(is_hydrating).filter(will_finish) {
+                for node in healthy().filter(|node| *node != hydrating) {
                     awaited.entry(node).or_default().insert(hydrating);
                 }
             }

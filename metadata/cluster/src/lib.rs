@@ -43,6 +43,6 @@ pub use state::RootState;
 #[doc(hidden)]
 pub use transitional::{difference, followers};
 
-pub(crate) fn refuse<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, ErrorBody> {
+pub(crate) fn reject<T>(code: ErrorCode, message: impl Into<String>) -> Result<T, ErrorBody> {
     Err(ErrorBody::new(code, message))
 }

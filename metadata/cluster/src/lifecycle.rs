@@ -9,7 +9,7 @@ use stoa_protocol::placement::{LifecycleRequest, MoveReason};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, ReplicaId};
 
-use crate::{RootState, refuse};
+use crate::{RootState, reject};
 
 pub(crate) const PLACEMENT: Tag<Placement> = Tag::new(1);
 
@@ -159,7 +159,7 @@ impl RootState {
             info.zone,
             self.pool_of(node)
         );
-        refuse(ErrorCode::Conflict, message)
+        reject(ErrorCode::Conflict, message)
     }
 
     fn remove_node(&mut self, node: NodeId) -> Result<(), ErrorBody> {
@@ -172,11 +172,11 @@ impl RootState {
             (0, _) => {}
             (count, true) => {
                 let message = format!("node {node} has {count} replicas; run `stoa node drain {node}` first");
-                return refuse(ErrorCode::Conflict, message);
+                return reject(ErrorCode::Conflict, message);
             }
             (count, false) => {
                 let message = format!("node {node} still has {count} replicas; wait until they have moved");
-                return refuse(ErrorCode::MoveUnderWay, message);
+                return reject(ErrorCode::MoveUnderWay, message);
             }
         }
         let incarnation = self.known_node(node)?.incarnation;

@@ -10,7 +10,7 @@ use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ROOT_PARTITION, ReplicaId};
 
 use crate::moves::NO_INCARNATION;
-use crate::{RootState, refuse};
+use crate::{RootState, reject};
 
 impl RootState {
     /// The data directory that a metadata replica belongs to.
@@ -45,7 +45,7 @@ impl RootState {
     }
 
     /// Starts to rebuild a metadata replica whose node has returned with a new data directory.
-    pub(crate) fn settle_root(&mut self) {
+    pub(crate) fn rebuild_lost_metadata_replica(&mut self) {
         let returned =
             |replica: &&ReplicaInfo| self.has_lost_disk(replica) && self.incarnation_of(replica.node) != NO_INCARNATION;
         if self.move_of(ROOT_PARTITION).is_none()
@@ -62,18 +62,18 @@ impl RootState {
         to: NodeId,
     ) -> Result<(MoveInfo, bool), ErrorBody> {
         if self.incarnation_of(to) == NO_INCARNATION {
-            return refuse(ErrorCode::Conflict, format!("node {to} has not rejoined since its data was given up"));
+            return reject(ErrorCode::Conflict, format!("node {to} has not rejoined since its data was given up"));
         }
         match self.move_of(ROOT_PARTITION) {
             Some(moved) if moved.from == from && moved.to.node == to => return Ok((*moved, false)),
             Some(moved) if moved.from != from || moved.stage != MoveStage::Adding || !self.has_lost_disk(&from) => {
                 let message = format!("the metadata replica on node {} is already being replaced", moved.from.node);
-                return refuse(ErrorCode::MoveUnderWay, message);
+                return reject(ErrorCode::MoveUnderWay, message);
             }
             _ if to == from.node && !self.has_lost_disk(&from) => {
                 let message = "a metadata replica cannot be rebuilt in its own data directory; move it to another \
                                node, or restart the node with an empty data directory";
-                return refuse(ErrorCode::BadRequest, message);
+                return reject(ErrorCode::BadRequest, message);
             }
             _ => self.moves.retain(|moved| moved.partition != ROOT_PARTITION),
         }
@@ -94,7 +94,7 @@ impl RootState {
     }
 
     /// Rejects discarding the data of a metadata voter while another voter has lost its data.
-    pub(crate) fn check_metadata_whole(&self, node: NodeId) -> Result<(), ErrorBody> {
+    pub(crate) fn check_no_second_metadata_loss(&self, node: NodeId) -> Result<(), ErrorBody> {
         let switching = self.move_of(ROOT_PARTITION).filter(|moved| moved.stage == MoveStage::Switching);
         let incoming = switching.filter(|moved| moved.to.node != moved.from.node).map(|moved| &moved.to);
         let voters = || self.map.root.iter().chain(incoming);
@@ -106,7 +106,7 @@ impl RootState {
                  as well could lose cluster metadata",
                 other.node
             );
-            return refuse(ErrorCode::MoveUnderWay, message);
+            return reject(ErrorCode::MoveUnderWay, message);
         }
         Ok(())
     }

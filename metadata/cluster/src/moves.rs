@@ -30,14 +30,15 @@ use stoa_protocol::message::{
 use stoa_protocol::versions::PLACEMENT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_PARTITION, ReplicaId};
 
-use super::refuse;
+use super::reject;
 use super::state::RootState;
+pub use crate::transitional::MOVES_AT_ONCE;
 
 /// The incarnation of a node whose data was discarded. The next data directory that joins with its ID is accepted.
 pub const NO_INCARNATION: u64 = 0;
 
 /// The maximum number of active moves to one node. Each may transfer a whole snapshot.
-pub const MOVES_AT_ONCE: usize = 4;
+pub const MOVES_PER_NODE_MAX: usize = 4;
 
 impl RootState {
     /// The move of a partition, if one is under way.
@@ -51,7 +52,7 @@ impl RootState {
         let mut active = Vec::new();
         for moved in &self.moves {
             // A move that has begun to change voters never waits, and neither does a move of a metadata replica.
-            let full = busy.iter().filter(|node| **node == moved.to.node).count() >= MOVES_AT_ONCE;
+            let full = busy.iter().filter(|node| **node == moved.to.node).count() >= MOVES_PER_NODE_MAX;
             if moved.stage == MoveStage::Switching || moved.partition == ROOT_PARTITION || !full {
                 busy.push(moved.to.node);
                 active.push(*moved);
@@ -67,8 +68,8 @@ impl RootState {
 
     /// The replica of a partition that a node should run, if it should run one.
     pub fn replica_on(&self, partition: &PartitionInfo, node: NodeId) -> Option<ReplicaId> {
-        let coming = self.move_of(partition.id).map(|moved| moved.to);
-        let placed = coming.into_iter().chain(partition.replicas.iter().copied());
+        let incoming = self.move_of(partition.id).map(|moved| moved.to);
+        let placed = incoming.into_iter().chain(partition.replicas.iter().copied());
         let mut here = placed.filter(|replica| replica.node == node);
         here.find(|replica| !self.is_retired(partition.id, replica.id)).map(|replica| replica.id)
     }
@@ -78,102 +79,102 @@ impl RootState {
         replica.0 < self.next_id
     }
 
-    pub(crate) fn replace_replica(&mut self, asked: &ReplaceReplica) -> Result<Vec<u8>, ErrorBody> {
-        let ReplaceReplica { partition, replica, to } = *asked;
+    pub(crate) fn replace_replica(&mut self, request: &ReplaceReplica) -> Result<Vec<u8>, ErrorBody> {
+        let ReplaceReplica { partition, replica, to } = *request;
         if partition == ROOT_PARTITION && self.cluster_version < PLACEMENT_VERSION {
             let message = format!(
                 "metadata replicas can only move from cluster version {PLACEMENT_VERSION}; to rebuild one that has \
                  lost its data, replace the node"
             );
-            return refuse(ErrorCode::BadRequest, message);
+            return reject(ErrorCode::BadRequest, message);
         }
         let Some(replicas) = self.replicas_of(partition) else {
-            return refuse(ErrorCode::NotFound, format!("there is no partition {partition}"));
+            return reject(ErrorCode::NotFound, format!("there is no partition {partition}"));
         };
         let Some(from) = replicas.iter().find(|other| other.id == replica).copied() else {
             let message = format!("partition {partition} has no replica {replica}: it may have been replaced already");
-            return refuse(ErrorCode::NotFound, message);
+            return reject(ErrorCode::NotFound, message);
         };
         let zone = |node: NodeId| self.map.node(node).map(|node| node.zone.clone());
         let (Some(here), Some(there)) = (zone(from.node), zone(to)) else {
-            return refuse(ErrorCode::NotFound, format!("there is no node {to}"));
+            return reject(ErrorCode::NotFound, format!("there is no node {to}"));
         };
         if here != there {
             let message = format!(
                 "replica {replica} of partition {partition} is in zone {here}, but node {to} is in zone {there}: a \
                  partition must have one voter in each of three zones"
             );
-            return refuse(ErrorCode::WrongZone, message);
+            return reject(ErrorCode::WrongZone, message);
         }
         let (here, there) = (self.pool_of(from.node), self.pool_of(to));
         if here != there {
-            return refuse(
+            return reject(
                 ErrorCode::Conflict,
                 format!("partition {partition} is in pool {here}, but node {to} is in pool {there}"),
             );
         }
         if to != from.node && !self.placement().is_active(to) {
-            return refuse(ErrorCode::Conflict, format!("node {to} is draining or lost, and cannot receive replicas"));
+            return reject(ErrorCode::Conflict, format!("node {to} is draining or lost, and cannot receive replicas"));
         }
         if partition == ROOT_PARTITION {
             let (moved, changed) = self.move_metadata_replica(from, to)?;
-            return Ok(self.answer(vec![moved], changed));
+            return Ok(self.placement_response(vec![moved], changed));
         }
         if let Some(at) = self.moves.iter().position(|moved| moved.partition == partition) {
-            return self.replace_again(at, from, to);
+            return self.redirect_move(at, from, to);
         }
         if to == from.node {
             self.retire(partition, from.id);
         }
-        let moved = self.begin(partition, from, to);
-        Ok(self.answer(vec![moved], true))
+        let moved = self.begin_move(partition, from, to);
+        Ok(self.placement_response(vec![moved], true))
     }
 
     /// Handles a replacement request for a partition that already has a move. Repeating the same request changes
     /// nothing. If the old replica is retired and the voters have not begun to change, the move may be redirected to
     /// another node.
-    fn replace_again(&mut self, at: usize, from: ReplicaInfo, to: NodeId) -> Result<Vec<u8>, ErrorBody> {
+    fn redirect_move(&mut self, at: usize, from: ReplicaInfo, to: NodeId) -> Result<Vec<u8>, ErrorBody> {
         let moved = self.moves[at];
         if moved.from == from && moved.to.node == to {
-            return Ok(self.answer(vec![moved], false));
+            return Ok(self.placement_response(vec![moved], false));
         }
-        let waits = moved.stage == MoveStage::Adding && self.is_retired(moved.partition, from.id);
-        if moved.from != from || !waits {
+        let can_redirect = moved.stage == MoveStage::Adding && self.is_retired(moved.partition, from.id);
+        if moved.from != from || !can_redirect {
             let message = format!(
                 "replica {} of partition {} on node {} is being replaced by one on node {}; a partition's replicas \
                  can only be replaced one at a time",
                 moved.from.id, moved.partition, moved.from.node, moved.to.node
             );
-            return refuse(ErrorCode::MoveUnderWay, message);
+            return reject(ErrorCode::MoveUnderWay, message);
         }
         let id = ReplicaId(self.issue_id());
         self.moves[at].to = ReplicaInfo { id, node: to };
         let moved = self.moves[at];
-        Ok(self.answer(vec![moved], true))
+        Ok(self.placement_response(vec![moved], true))
     }
 
-    pub(crate) fn replace_node(&mut self, asked: &ReplaceNode) -> Result<Vec<u8>, ErrorBody> {
-        let node = asked.node;
+    pub(crate) fn replace_node(&mut self, request: &ReplaceNode) -> Result<Vec<u8>, ErrorBody> {
+        let node = request.node;
         let Some(known) = self.map.node(node) else {
-            return refuse(ErrorCode::NotFound, format!("there is no node {node}"));
+            return reject(ErrorCode::NotFound, format!("there is no node {node}"));
         };
         if known.incarnation == NO_INCARNATION {
-            return Ok(self.answer(self.moves_to(node), false));
+            return Ok(self.placement_response(self.moves_to(node), false));
         }
-        if known.incarnation != asked.incarnation {
+        if known.incarnation != request.incarnation {
             let message = format!(
                 "node {node} now has data directory {:016x}, not {:016x}",
-                known.incarnation, asked.incarnation
+                known.incarnation, request.incarnation
             );
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
-        self.check_others_whole(node)?;
-        self.give_up_data(node);
-        Ok(self.answer(self.moves_to(node), true))
+        self.check_no_second_loss(node)?;
+        self.discard_node_data(node);
+        Ok(self.placement_response(self.moves_to(node), true))
     }
 
     /// Retires all replicas of a known node, and starts to rebuild them in place.
-    pub(crate) fn give_up_data(&mut self, node: NodeId) {
+    pub(crate) fn discard_node_data(&mut self, node: NodeId) {
         let at = self.map.nodes.binary_search_by_key(&node, |n| n.id).expect("the node is known");
         self.map.nodes[at].incarnation = NO_INCARNATION;
         self.moves.retain(|m| m.partition != ROOT_PARTITION || m.to.node != node || m.stage == MoveStage::Switching);
@@ -196,45 +197,45 @@ impl RootState {
         for (partition, replica) in lost {
             self.retire(partition, replica.id);
             if self.move_of(partition).is_none() {
-                self.begin(partition, replica, node);
+                self.begin_move(partition, replica, node);
             }
         }
         if self.cluster_version >= PLACEMENT_VERSION {
-            self.settle_root();
+            self.rebuild_lost_metadata_replica();
         }
     }
 
     /// Rejects discarding a node's data while a partition in which it votes is still recovering from the loss of
     /// another node. An acknowledged write may have been stored on only these two nodes.
-    fn check_others_whole(&self, node: NodeId) -> Result<(), ErrorBody> {
+    fn check_no_second_loss(&self, node: NodeId) -> Result<(), ErrorBody> {
         for (partition, lost) in &self.retired {
             let replicas = self.replicas_of(*partition).unwrap_or_default();
             let moved = self.move_of(*partition);
             let placed = replicas.iter().copied().chain(moved.map(|moved| moved.to));
-            let home = placed.clone().find(|replica| replica.id == *lost).map(|replica| replica.node);
+            let lost_node = placed.clone().find(|replica| replica.id == *lost).map(|replica| replica.node);
             // Once the voters are changing, the new replica's data counts like that of any other voter.
-            let learns = |replica: &ReplicaInfo| {
+            let is_learner = |replica: &ReplicaInfo| {
                 moved.is_some_and(|moved| moved.to.id == replica.id && moved.stage == MoveStage::Adding)
             };
-            let mut votes = placed.filter(|replica| !learns(replica));
-            if let Some(home) = home.filter(|home| *home != node)
+            let mut votes = placed.filter(|replica| !is_learner(replica));
+            if let Some(lost_node) = lost_node.filter(|lost_node| *lost_node != node)
                 && votes.any(|replica| replica.node == node)
             {
                 let message = format!(
-                    "partition {partition} has lost its replica on node {home} and has not recovered yet: replacing \
+                    "partition {partition} has lost its replica on node {lost_node} and has not recovered yet: replacing \
                      node {node} as well could lose acknowledged writes"
                 );
-                return refuse(ErrorCode::MoveUnderWay, message);
+                return reject(ErrorCode::MoveUnderWay, message);
             }
         }
-        self.check_metadata_whole(node)
+        self.check_no_second_metadata_loss(node)
     }
 
-    pub(crate) fn abort_move(&mut self, asked: &AbortMove) -> Result<Vec<u8>, ErrorBody> {
-        let AbortMove { partition, replica } = *asked;
+    pub(crate) fn abort_move(&mut self, request: &AbortMove) -> Result<Vec<u8>, ErrorBody> {
+        let AbortMove { partition, replica } = *request;
         let Some(at) = self.moves.iter().position(|m| m.partition == partition && m.to.id == replica) else {
             let message = format!("no move to replica {replica} of partition {partition} is in progress");
-            return refuse(ErrorCode::NotFound, message);
+            return reject(ErrorCode::NotFound, message);
         };
         let moved = self.moves[at];
         if moved.stage != MoveStage::Adding || partition == ROOT_PARTITION && moved.from.node == moved.to.node {
@@ -242,7 +243,7 @@ impl RootState {
                 "cannot abort: the membership change of partition {partition} has already started; the move will \
                  complete automatically"
             );
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         if self.is_retired(partition, moved.from.id) {
             let message = format!(
@@ -250,11 +251,11 @@ impl RootState {
                  node in the same zone instead",
                 moved.from.id, moved.from.node
             );
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         self.moves.remove(at);
-        self.settle(partition);
-        Ok(self.answer(vec![moved], true))
+        self.rebuild_retired_replica(partition);
+        Ok(self.placement_response(vec![moved], true))
     }
 
     pub(crate) fn report_move(&mut self, report: &MoveReport) -> Result<(), ErrorBody> {
@@ -264,37 +265,37 @@ impl RootState {
                 return Ok(());
             }
             let message = format!("no move to replica {replica} of partition {partition} is in progress");
-            return refuse(ErrorCode::NotFound, message);
+            return reject(ErrorCode::NotFound, message);
         };
         match (self.moves[at].stage, step) {
             (MoveStage::Adding, MoveStep::CaughtUp) => self.moves[at].stage = MoveStage::Switching,
             (MoveStage::Switching, MoveStep::CaughtUp) => {}
-            (MoveStage::Switching, MoveStep::Switched) => self.finish(at),
+            (MoveStage::Switching, MoveStep::Switched) => self.finish_move(at),
             (MoveStage::Adding, MoveStep::Switched) => {
                 let message = format!(
                     "the voters of partition {partition} must not change until the new replica is recorded as \
                          caught up"
                 );
-                return refuse(ErrorCode::Conflict, message);
+                return reject(ErrorCode::Conflict, message);
             }
         }
         Ok(())
     }
 
     /// Starts to rebuild a retired replica of the partition, unless a move is in progress.
-    fn settle(&mut self, partition: PartitionId) {
+    fn rebuild_retired_replica(&mut self, partition: PartitionId) {
         if partition == ROOT_PARTITION {
-            return self.settle_root();
+            return self.rebuild_lost_metadata_replica();
         }
         let lost = self.replicas_of(partition).and_then(|all| all.iter().find(|r| self.is_retired(partition, r.id)));
         if let Some(lost) = lost.copied()
             && self.move_of(partition).is_none()
         {
-            self.begin(partition, lost, lost.node);
+            self.begin_move(partition, lost, lost.node);
         }
     }
 
-    fn finish(&mut self, at: usize) {
+    fn finish_move(&mut self, at: usize) {
         let MoveInfo { partition, from, to, .. } = self.moves.remove(at);
         let sets = self.map.sets.iter_mut().flat_map(|set| &mut set.partitions);
         let replicas = match partition {
@@ -309,10 +310,10 @@ impl RootState {
         if partition == ROOT_PARTITION && (self.cluster_version < PLACEMENT_VERSION || self.has_lost_disk(&from)) {
             self.root_gone.push(ReplicaId(self.metadata_disk(from.id)));
         }
-        self.settle(partition);
+        self.rebuild_retired_replica(partition);
     }
 
-    fn begin(&mut self, partition: PartitionId, from: ReplicaInfo, node: NodeId) -> MoveInfo {
+    fn begin_move(&mut self, partition: PartitionId, from: ReplicaInfo, node: NodeId) -> MoveInfo {
         let new = self.issue_id();
         let placed = |id: &u64| self.replicas_of(partition).is_some_and(|all| all.iter().any(|r| r.id.0 == *id));
         let id = if planted!(ReuseReplicaId) { (1..new).find(|id| !placed(id)).unwrap_or(new) } else { new };
@@ -339,7 +340,7 @@ impl RootState {
         self.moves.iter().filter(|moved| moved.to.node == node).copied().collect()
     }
 
-    fn answer(&self, moves: Vec<MoveInfo>, changed: bool) -> Vec<u8> {
+    fn placement_response(&self, moves: Vec<MoveInfo>, changed: bool) -> Vec<u8> {
         let version = MapVersion(self.map.version.0 + u64::from(changed));
         PlacementAnswer { version, moves }.to_bytes()
     }
@@ -361,8 +362,8 @@ impl RootState {
         for (at, (partition, replica)) in self.retired.iter().enumerate() {
             assert!(!self.retired[..at].contains(&(*partition, *replica)), "retired twice");
             let placed = self.replicas_of(*partition).is_some_and(|all| all.iter().any(|r| r.id == *replica));
-            let coming = self.move_of(*partition).is_some_and(|moved| moved.to.id == *replica);
-            assert!(placed || coming, "replica {replica} of partition {partition} is nowhere");
+            let incoming = self.move_of(*partition).is_some_and(|moved| moved.to.id == *replica);
+            assert!(placed || incoming, "replica {replica} of partition {partition} is nowhere");
             assert!(moving.contains(partition), "replica {replica} of partition {partition} is lost for good");
         }
     }

@@ -9,7 +9,7 @@ use stoa_protocol::offline::{EMPTY_INPUT, Unserved};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
-use crate::{RootCommand, RootState, refuse};
+use crate::{RootCommand, RootState, reject};
 
 pub(crate) const TRANSITIONS: Tag<Transitions> = Tag::new(52);
 
@@ -36,7 +36,7 @@ impl RootState {
     /// `Conflict`, with the remedy.
     pub fn check_served(&self, id: FeatureGroupId) -> Result<(), ErrorBody> {
         let Some(group) = self.catalog.stored_group(id).map(|known| &known.group) else { return Ok(()) };
-        self.unserved(group).map_or(Ok(()), |why| refuse(ErrorCode::Conflict, why.explain(&group.full_name())))
+        self.unserved(group).map_or(Ok(()), |why| reject(ErrorCode::Conflict, why.explain(&group.full_name())))
     }
 
     /// The offline-only feature groups whose rows this cluster has yet to delete.
@@ -79,7 +79,7 @@ impl RootState {
     /// Switches to an empty generation. To an archiver, this looks like a restore that undoes no write.
     pub(crate) fn empty_group(&mut self, id: FeatureGroupId, now_us: i64) -> Result<(), ErrorBody> {
         let Some(known) = self.catalog.group(id).filter(|_| self.emptying().contains(&id)).cloned() else {
-            return refuse(ErrorCode::Conflict, "the feature group is online again, or has no rows");
+            return reject(ErrorCode::Conflict, "the feature group is online again, or has no rows");
         };
         let entry = self.catalog.export(Definition::Group(known.definition)).expect("it is defined");
         let mut fill = Fill::new(Cause::Restore, EMPTY_INPUT, now_us);
@@ -107,7 +107,7 @@ impl RootState {
         for (id, _) in self.transitions() {
             let has_aggregates = self.catalog.group(id).is_some_and(|known| known.group.has_aggregates());
             if has_aggregates && has_source(&self.catalog, id) && !has_source(before, id) {
-                let hint = |error: ErrorBody| refuse(error.code, error.message + " before you define its source");
+                let hint = |error: ErrorBody| reject(error.code, error.message + " before you define its source");
                 self.check_served(id).or_else(hint)?;
             }
         }

@@ -11,8 +11,8 @@ use stoa_protocol::limits::SET_PARTITIONS_MAX;
 use stoa_protocol::map::{NodeInfo, SHARED_POOL};
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
-use super::command::{CreateSet, FIRST_REPLICAS, Join};
-use super::refuse;
+use super::command::{CreateSet, INITIAL_REPLICAS, Join};
+use super::reject;
 use super::state::RootState;
 
 impl RootState {
@@ -39,7 +39,7 @@ impl RootState {
         check_name("the name of a pool", pool)?;
         self.join(join)?;
         let node = join.node.id;
-        if self.pool_of(node) == pool || self.has_other_data(&join.node) {
+        if self.pool_of(node) == pool || self.has_different_disk(&join.node) {
             return Ok(());
         }
         let placed = self.map.sets.iter().flat_map(|set| &set.partitions).flat_map(|partition| &partition.replicas);
@@ -52,7 +52,7 @@ impl RootState {
             let message = format!(
                 "node {node} has replicas in pool {known} but is configured for pool {pool}; set `pool: {known}`"
             );
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         match pool {
             SHARED_POOL => self.pools.remove(&node),
@@ -73,15 +73,15 @@ impl RootState {
 
     fn place_pool(&mut self, pool: &str) -> Result<(), ErrorBody> {
         let (Some(shared), Some((_, secret))) = (self.map.sets.first(), self.seeds.first()) else {
-            return refuse(ErrorCode::NotFormed, "the cluster has no partitions yet");
+            return reject(ErrorCode::NotFormed, "the cluster has no partitions yet");
         };
         let enough = if self.has_large_partitions() { self.default_partitions_of(pool) } else { usize::MAX };
         let (zones, partitions) = (self.zones_of(pool).len(), shared.partitions.len().min(enough));
-        if zones < FIRST_REPLICAS as usize {
+        if zones < INITIAL_REPLICAS as usize {
             let message = format!(
-                "pool {pool} has nodes in {zones} of {FIRST_REPLICAS} zones; start its nodes first, with `pool: {pool}`"
+                "pool {pool} has nodes in {zones} of {INITIAL_REPLICAS} zones; start its nodes first, with `pool: {pool}`"
             );
-            return refuse(ErrorCode::NotFound, message);
+            return reject(ErrorCode::NotFound, message);
         }
         // Clients keep state for at most this many partitions.
         if self.partition_count() + partitions > SET_PARTITIONS_MAX {
@@ -89,7 +89,7 @@ impl RootState {
                 "pool {pool} would get {partitions} partitions, but the limit for all pools combined is \
                  {SET_PARTITIONS_MAX}"
             );
-            return refuse(ErrorCode::TooLarge, message);
+            return reject(ErrorCode::TooLarge, message);
         }
         let seed = xxhash_rust::xxh3::xxh3_64_with_seed(pool.as_bytes(), *secret);
         self.create_set_in(pool, &CreateSet { name: pool.to_owned(), partitions: partitions as u32, seed })

@@ -7,7 +7,7 @@ use stoa_protocol::rebuild::{Handover, PAUSE_MARGIN_US, PAUSE_US_MAX, RebuildCom
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
-use crate::{RootState, refuse};
+use crate::{RootState, reject};
 
 pub(crate) const REBUILDS: Tag<Rebuilds> = Tag::new(80);
 
@@ -40,12 +40,12 @@ impl RootState {
         }
         let found = self.rebuild(*id).zip(self.catalog.generations(*id)).filter(|_| !self.catalog.is_retired(*id));
         let Some((rebuild, generations)) = found else {
-            return refuse(ErrorCode::NotFound, "the generation of this rebuild was discarded; run it again");
+            return reject(ErrorCode::NotFound, "the generation of this rebuild was discarded; run it again");
         };
         let (name, current) = (generations.name.clone(), generations.current.id);
         self.check_served(current)?;
         let changed = || {
-            refuse(
+            reject(
                 ErrorCode::Conflict,
                 format!("{name} or one of its sources changed during the rebuild; run it again"),
             )
@@ -60,7 +60,7 @@ impl RootState {
             }
             RebuildCommand::Switch(Handover { start, sources, .. }) => {
                 if now_us + PAUSE_MARGIN_US > rebuild.paused_until_us {
-                    return refuse(
+                    return reject(
                         ErrorCode::Conflict,
                         format!("the rebuild of {name} switched too late; run it again"),
                     );
@@ -100,15 +100,15 @@ impl RootState {
 
     fn stage_rebuild(&mut self, id: FeatureGroupId, mut fill: Fill, change: &Redefinition) -> Result<(), ErrorBody> {
         let Some(current) = self.catalog.group(id) else {
-            return refuse(ErrorCode::NotFound, "the feature group was replaced or dropped; run the rebuild again");
+            return reject(ErrorCode::NotFound, "the feature group was replaced or dropped; run the rebuild again");
         };
         self.check_not_restoring(id)?;
         self.check_served(id)?;
         let (entry, mut sources) = (self.catalog.rebuild_entry(current, change)?, change.clone());
         sources.definitions.retain(|one| matches!(one, stoa_protocol::catalog::Definition::Source(_)));
         fill.started_us = fill.data_as_of_us;
-        let (catalog, mut around) = self.catalog_and_around();
-        catalog.stage(&entry, fill, &mut around)?;
+        let (catalog, mut context) = self.catalog_and_context();
+        catalog.stage(&entry, fill, &mut context)?;
         let (staged, basis) = (catalog.successor(id).expect("it was staged").id, catalog.rebuild_basis(id));
         self.put_rebuild(Rebuild { id: staged, sources, basis, paused_until_us: 0 });
         // A view or source that does not fit is reported before the fill.
@@ -125,11 +125,11 @@ impl RootState {
         let sources = |group| before.catalog.sources_of(group).map(|of| before.saved_source(of, now_us)).collect();
         activation.generations.push((id, start));
         self.exchange_sources(id)?;
-        let (catalog, mut around) = self.catalog_and_around();
+        let (catalog, mut context) = self.catalog_and_context();
         let reworded =
-            |error: ErrorBody| refuse(error.code, error.message.replace("restored schema", "new definition"));
-        catalog.switch(&activation, (now_us, &sources), &mut around).or_else(reworded)?;
-        self.hand_over(&before, id);
+            |error: ErrorBody| reject(error.code, error.message.replace("restored schema", "new definition"));
+        catalog.switch(&activation, (now_us, &sources), &mut context).or_else(reworded)?;
+        self.transfer_consumers(&before, id);
         Ok(())
     }
 
@@ -173,8 +173,8 @@ mod tests {
         change.definitions.push(Definition::Source(source));
         // Staged directly, because the command accepts only feature groups with aggregates.
         let entry = state.catalog.export(Definition::Group(known.definition.clone())).unwrap();
-        let (catalog, mut around) = state.catalog_and_around();
-        catalog.stage(&entry, Fill::new(Cause::Rebuild, 1, 0), &mut around).unwrap();
+        let (catalog, mut context) = state.catalog_and_context();
+        catalog.stage(&entry, Fill::new(Cause::Rebuild, 1, 0), &mut context).unwrap();
         let id = catalog.successor(old).unwrap().id;
         catalog.seal(id).unwrap();
         state.put_rebuild(Rebuild { id, sources: change, basis: 0, paused_until_us: 0 });

@@ -6,7 +6,7 @@ use stoa_protocol::training::TrainingChange;
 use stoa_protocol::versions::GENERATIONS_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, Wire};
 
-use crate::{RootState, refuse};
+use crate::{RootState, reject};
 
 /// A change of the records, with what the leader adds to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl RootState {
                 // Before a move, the mirror is told where the table is. No archiver runs there yet.
                 let is_handover = self.cluster_version >= GENERATIONS_VERSION && report.archiver.is_empty();
                 if !is_handover || self.catalog.history(*group).is_none() {
-                    self.need_history(*group)?;
+                    self.require_history(*group)?;
                 }
                 self.track_table(*group, &report.location)?;
                 self.records.report(*group, report, *now_us);
@@ -59,7 +59,7 @@ impl RootState {
                 }
             }
             RecordChange::Flush(group) => {
-                self.need_history(*group)?;
+                self.require_history(*group)?;
                 return Ok(self.records.request_flush(*group, *now_us).to_bytes());
             }
             RecordChange::Erasure(command) => return Ok(self.update_erasures(command, *now_us)?.to_bytes()),
@@ -71,12 +71,12 @@ impl RootState {
         Ok(Vec::new())
     }
 
-    fn need_history(&self, group: FeatureGroupId) -> Result<(), ErrorBody> {
+    fn require_history(&self, group: FeatureGroupId) -> Result<(), ErrorBody> {
         if let Some(history) = self.catalog.history(group) {
             return self.catalog.check_primary(&history.definition.group.project);
         }
         let name = self.catalog.group(group).map_or_else(|| group.to_string(), |known| known.group.full_name());
-        refuse(
+        reject(
             ErrorCode::NotFound,
             format!("feature group {name} has no history; set `history: true` in its definition"),
         )

@@ -10,16 +10,17 @@ use stoa_protocol::map::{PartitionInfo, PartitionSet, ReplicaInfo};
 use stoa_protocol::repartition::{Part, Repartition, RepartitionReport, RepartitionRequest, RepartitionsAnswer, Stage};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId, PartitionSetId, ReplicaId};
 
-use super::command::FIRST_REPLICA;
+use super::command::INITIAL_REPLICA_ID;
 use super::moves::NO_INCARNATION;
-use super::{RootState, refuse};
+use super::{RootState, reject};
+pub use crate::transitional::UNENDED_MAX;
 
 /// The maximum number of unfinished splits and merges in a partition set. Each stores its rows twice.
-pub const UNENDED_MAX: usize = 8;
+pub const UNFINISHED_MAX: usize = 8;
 
 /// The number of splits and merges that are kept so that change stream positions can follow them. They take about 150
 /// KiB.
-const REMEMBERED_MAX: usize = 1_024;
+const RETAINED_MAX: usize = 1_024;
 
 /// A request to start or abort a split or merge, with the nodes that its proposer could reach.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,27 +39,27 @@ impl RootState {
     }
 
     /// The splits and merges that have not reached [`Stage::Ended`].
-    pub fn unended(&self) -> impl Iterator<Item = &Repartition> {
+    pub fn unfinished_repartitions(&self) -> impl Iterator<Item = &Repartition> {
         self.map.sets.iter().filter_map(|set| self.repartition(set.id))
     }
 
     /// The unfinished split or merge that has this partition as a source.
     pub fn repartition_from(&self, partition: PartitionId) -> Option<&Repartition> {
-        self.unended().find(|of| of.source(partition).is_some())
+        self.unfinished_repartitions().find(|of| of.source(partition).is_some())
     }
 
     /// Whether a partition is the target of a split or merge that has not switched yet.
-    pub fn is_coming(&self, partition: PartitionId) -> bool {
-        self.unended().any(|of| !of.has_switched() && of.has_target(partition))
+    pub fn is_pending_target(&self, partition: PartitionId) -> bool {
+        self.unfinished_repartitions().any(|of| !of.has_switched() && of.has_target(partition))
     }
 
     /// Whether a split or merge was started and will never switch. Returns `false` for an ID that is newer than this
     /// state.
-    pub fn was_given_up(&self, id: PartitionSetId) -> bool {
+    pub fn was_aborted(&self, id: PartitionSetId) -> bool {
         id.0 < self.next_id && self.repartition(id).is_none()
     }
 
-    pub(crate) fn take_repartition(&mut self, command: &Repartitioning) -> Result<Vec<u8>, ErrorBody> {
+    pub(crate) fn apply_repartition(&mut self, command: &Repartitioning) -> Result<Vec<u8>, ErrorBody> {
         let Repartitioning { asked, ref answering } = *command;
         let issued = self.next_id;
         let (repartitions, changed) = match asked {
@@ -84,18 +85,18 @@ impl RootState {
         let place = |set: &PartitionSet| set.partitions.iter().position(|of| of.id == first);
         let found = self.map.sets.iter().filter(|set| !set.is_aside()).find_map(|set| Some((set.clone(), place(set)?)));
         let Some((set, at)) = found else {
-            return refuse(ErrorCode::NotFound, format!("there is no partition {first} in use"));
+            return reject(ErrorCode::NotFound, format!("there is no partition {first} in use"));
         };
         let Some(sources) = set.partitions.get(at..at + count) else {
             let message = format!(
                 "partition {first} is the last in its partition set; specify the first of two adjacent partitions"
             );
-            return refuse(ErrorCode::BadRequest, message);
+            return reject(ErrorCode::BadRequest, message);
         };
         let (first_hash, last_hash) = (sources[0].first_hash, set.last_hash(at + count - 1));
         let hashes = match count {
             1 if first_hash == last_hash => {
-                return refuse(
+                return reject(
                     ErrorCode::BadRequest,
                     format!("partition {first} covers only one hash and cannot be split"),
                 );
@@ -110,9 +111,10 @@ impl RootState {
             let nodes = if aside.partitions.is_empty() {
                 nodes_of(&sources[0])
             } else {
-                self.emptiest_beside(&sources[0], answering)
+                self.least_loaded_nodes(&sources[0], answering)
             };
-            let replicas = (FIRST_REPLICA.0..).zip(nodes).map(|(id, node)| ReplicaInfo { id: ReplicaId(id), node });
+            let replicas =
+                (INITIAL_REPLICA_ID.0..).zip(nodes).map(|(id, node)| ReplicaInfo { id: ReplicaId(id), node });
             aside.partitions.push(PartitionInfo {
                 id: PartitionId(self.issue_id()),
                 first_hash,
@@ -131,37 +133,38 @@ impl RootState {
     /// Checks that a split or merge may start. Only one per set copies at a time, so that a target has a higher ID than
     /// every partition in the set.
     fn check_repartition(&self, set: &PartitionSet, sources: &[PartitionInfo]) -> Result<(), ErrorBody> {
-        let busy = |why: String| refuse(ErrorCode::MoveUnderWay, format!("{why}; try again later"));
-        let unended: Vec<_> = self.unended().filter(|of| of.set == set.id).collect();
-        if let Some(other) = unended.iter().find(|of| !of.has_switched()) {
+        let busy = |why: String| reject(ErrorCode::MoveUnderWay, format!("{why}; try again later"));
+        let unfinished: Vec<_> = self.unfinished_repartitions().filter(|of| of.set == set.id).collect();
+        if let Some(other) = unfinished.iter().find(|of| !of.has_switched()) {
             return busy(format!("partition {} is being split or merged", other.sources[0].0.partition));
         }
-        if unended.len() >= UNENDED_MAX {
+        if unfinished.len() >= UNFINISHED_MAX {
             return busy(format!(
-                "the source partitions of the last {UNENDED_MAX} splits and merges are still retained"
+                "the source partitions of the last {UNFINISHED_MAX} splits and merges are still retained"
             ));
         }
         if let Some(moved) = sources.iter().find_map(|of| self.move_of(of.id)) {
             return busy(format!("a replica of partition {} is being replaced", moved.partition));
         }
         if self.partition_count() + 2 > SET_PARTITIONS_MAX {
-            return refuse(ErrorCode::TooLarge, format!("a cluster can have at most {SET_PARTITIONS_MAX} partitions"));
+            return reject(ErrorCode::TooLarge, format!("a cluster can have at most {SET_PARTITIONS_MAX} partitions"));
         }
         Ok(())
     }
 
     /// Chooses the nodes for the second half of a split. In each zone of `partition`, that is the responsive node of
     /// its pool with the fewest replicas. The result is rotated, so that the preferred leader is in another zone.
-    pub(crate) fn emptiest_beside(&self, partition: &PartitionInfo, answering: &[NodeId]) -> Vec<NodeId> {
+    pub(crate) fn least_loaded_nodes(&self, partition: &PartitionInfo, answering: &[NodeId]) -> Vec<NodeId> {
         let placed = || self.map.partitions_in_use().flat_map(|of| &of.replicas);
         let placement = self.placement();
-        let emptiest = |beside: NodeId| {
-            let zone = &self.map.node(beside).expect("a replica lies on a known node").zone;
-            let nodes =
-                self.nodes_of(self.pool_of(beside)).filter(|of| of.zone == *zone && of.incarnation != NO_INCARNATION);
-            let nodes = nodes.map(|of| of.id).filter(|node| *node == beside || answering.contains(node));
+        let emptiest = |source_node: NodeId| {
+            let zone = &self.map.node(source_node).expect("a replica lies on a known node").zone;
+            let nodes = self
+                .nodes_of(self.pool_of(source_node))
+                .filter(|of| of.zone == *zone && of.incarnation != NO_INCARNATION);
+            let nodes = nodes.map(|of| of.id).filter(|node| *node == source_node || answering.contains(node));
             let nodes = nodes.filter(|node| placement.is_active(*node));
-            nodes.min_by_key(|node| placed().filter(|of| of.node == *node).count()).unwrap_or(beside)
+            nodes.min_by_key(|node| placed().filter(|of| of.node == *node).count()).unwrap_or(source_node)
         };
         let mut nodes: Vec<NodeId> = nodes_of(partition).into_iter().map(emptiest).collect();
         nodes.rotate_left(1);
@@ -171,11 +174,11 @@ impl RootState {
     /// Returns whether the split or merge was in progress.
     pub(crate) fn abort_repartition(&mut self, id: PartitionSetId) -> Result<bool, ErrorBody> {
         match self.repartition(id).map(Repartition::has_switched) {
-            None if self.was_given_up(id) => Ok(false),
-            None => refuse(ErrorCode::NotFound, format!("there is no split or merge {id}")),
-            Some(true) => refuse(ErrorCode::Conflict, format!("split or merge {id} has already completed")),
+            None if self.was_aborted(id) => Ok(false),
+            None => reject(ErrorCode::NotFound, format!("there is no split or merge {id}")),
+            Some(true) => reject(ErrorCode::Conflict, format!("split or merge {id} has already completed")),
             Some(false) => {
-                self.remove_aside(id);
+                self.remove_auxiliary_set(id);
                 self.repartitions.retain(|of| of.id != id);
                 Ok(true)
             }
@@ -188,14 +191,14 @@ impl RootState {
             Some((repartition.sources.iter().position(|(part, _)| part.partition == source)?, repartition))
         });
         let Some((at, repartition)) = found else {
-            return refuse(ErrorCode::NotFound, format!("partition {source} is not a source of split or merge {id}"));
+            return reject(ErrorCode::NotFound, format!("partition {source} is not a source of split or merge {id}"));
         };
         if stage <= repartition.sources[at].1 {
             return Ok(());
         }
         let wanted = if stage == Stage::Switched { 1 + repartition.targets.len() } else { 0 };
         if stage as u8 != repartition.stage() as u8 + 1 || indices.len() != wanted {
-            return refuse(ErrorCode::Conflict, format!("split or merge {id} is not ready for {stage:?}"));
+            return reject(ErrorCode::Conflict, format!("split or merge {id} is not ready for {stage:?}"));
         }
         repartition.sources[at].1 = stage;
         if let Some((sealed, opened)) = indices.split_first() {
@@ -226,14 +229,14 @@ impl RootState {
     }
 
     pub(crate) fn end_repartition(&mut self, id: PartitionSetId) {
-        self.remove_aside(id);
+        self.remove_auxiliary_set(id);
         // Remove only the oldest: a stream position is translated through every later split and merge.
-        while self.repartitions.len() > REMEMBERED_MAX && self.repartitions[0].stage() == Stage::Ended {
+        while self.repartitions.len() > RETAINED_MAX && self.repartitions[0].stage() == Stage::Ended {
             self.repartitions.remove(0);
         }
     }
 
-    fn remove_aside(&mut self, id: PartitionSetId) {
+    fn remove_auxiliary_set(&mut self, id: PartitionSetId) {
         let at = self.map.sets.iter().position(|set| set.id == id).expect("it has not ended");
         let aside = self.map.sets.remove(at);
         let stays = |partition: PartitionId| aside.partitions.iter().all(|of| of.id != partition);
@@ -307,7 +310,7 @@ mod tests {
         state
     }
 
-    fn take(state: &mut RootState, command: &RootCommand) -> Result<Vec<u8>, ErrorCode> {
+    fn apply(state: &mut RootState, command: &RootCommand) -> Result<Vec<u8>, ErrorCode> {
         let mut next = state.clone();
         let answer = next.apply(command).map_err(|error| error.code)?;
         next.check();
@@ -317,7 +320,7 @@ mod tests {
     }
 
     fn ask(state: &mut RootState, asked: RepartitionRequest) -> Result<Option<Repartition>, ErrorCode> {
-        take(state, &RootCommand::Repartition(Repartitioning { asked, answering: vec![NodeId(4), NodeId(5)] }))
+        apply(state, &RootCommand::Repartition(Repartitioning { asked, answering: vec![NodeId(4), NodeId(5)] }))
             .map(|bytes| RepartitionsAnswer::from_bytes(&bytes).unwrap().repartitions.pop())
     }
 
@@ -325,7 +328,7 @@ mod tests {
         let indices =
             vec![LogIndex(9 - source as u64); if stage == Stage::Switched { 1 + of.targets.len() } else { 0 }];
         let report = RepartitionReport { id: of.id, source: of.sources[source].0.partition, stage, indices };
-        take(state, &RootCommand::ReportRepartition(report)).map(drop)
+        apply(state, &RootCommand::ReportRepartition(report)).map(drop)
     }
 
     fn in_use(state: &RootState) -> Vec<PartitionInfo> {
@@ -335,26 +338,30 @@ mod tests {
     #[test]
     fn the_halves_of_a_split_lie_on_other_nodes_and_keep_their_seeds_at_the_switch() {
         let mut state = cluster(1);
-        let whole = in_use(&state).remove(0);
-        let split = ask(&mut state, RepartitionRequest::Split(whole.id)).unwrap().unwrap();
+        let source_partition = in_use(&state).remove(0);
+        let split = ask(&mut state, RepartitionRequest::Split(source_partition.id)).unwrap().unwrap();
         let seed = state.index_seed(split.targets[1].partition);
-        assert_eq!(ask(&mut state, RepartitionRequest::Split(whole.id)), Ok(Some(split.clone())), "asked twice");
+        assert_eq!(
+            ask(&mut state, RepartitionRequest::Split(source_partition.id)),
+            Ok(Some(split.clone())),
+            "asked twice"
+        );
         assert_eq!(report(&mut state, &split, 0, Stage::Switched), Err(ErrorCode::Conflict));
         for stage in [Stage::Sealing, Stage::Switched, Stage::Sealing] {
             report(&mut state, &split, 0, stage).unwrap();
         }
         let [low, high] = &in_use(&state)[..] else { panic!("{state:?}") };
         assert_eq!((low.first_hash, high.first_hash, state.index_seed(high.id)), (0, 1 << 63, seed));
-        assert_eq!(nodes_of(low), nodes_of(&whole));
+        assert_eq!(nodes_of(low), nodes_of(&source_partition));
         assert_eq!(nodes_of(high), [5, 3, 4].map(NodeId), "node 6 does not answer");
         assert_eq!(ask(&mut state, RepartitionRequest::Abort(split.id)), Err(ErrorCode::Conflict));
-        assert_eq!(state.map.partition(whole.id), Some(&whole));
+        assert_eq!(state.map.partition(source_partition.id), Some(&source_partition));
         report(&mut state, &split, 0, Stage::Ended).unwrap();
-        assert_eq!((state.map.sets.len(), state.was_given_up(split.id)), (1, false));
+        assert_eq!((state.map.sets.len(), state.was_aborted(split.id)), (1, false));
     }
 
     #[test]
-    fn a_merge_switches_when_both_sources_are_sealed_and_one_that_is_given_up_leaves_nothing() {
+    fn a_merge_switches_when_both_sources_are_sealed_and_an_aborted_one_leaves_nothing() {
         let mut state = cluster(3);
         let before = in_use(&state);
         assert_eq!(ask(&mut state, RepartitionRequest::Merge(before[2].id)), Err(ErrorCode::BadRequest));
@@ -366,13 +373,14 @@ mod tests {
         report(&mut state, &merge, 0, Stage::Switched).unwrap();
         assert_eq!(in_use(&state), before);
 
-        let mut given_up = state.clone();
+        let mut aborted = state.clone();
         let target = state.map.partition(merge.targets[0].partition).unwrap();
-        let anew = ReplaceReplica { partition: target.id, replica: target.replicas[0].id, to: target.replicas[0].node };
-        take(&mut given_up, &RootCommand::ReplaceReplica(anew)).unwrap();
-        (0..2).for_each(|_| assert_eq!(ask(&mut given_up, RepartitionRequest::Abort(merge.id)), Ok(None)));
-        assert_eq!(report(&mut given_up, &merge, 1, Stage::Switched), Err(ErrorCode::NotFound));
-        assert_eq!(given_up, RootState { next_id: given_up.next_id, ..cluster(3) });
+        let rebuild =
+            ReplaceReplica { partition: target.id, replica: target.replicas[0].id, to: target.replicas[0].node };
+        apply(&mut aborted, &RootCommand::ReplaceReplica(rebuild)).unwrap();
+        (0..2).for_each(|_| assert_eq!(ask(&mut aborted, RepartitionRequest::Abort(merge.id)), Ok(None)));
+        assert_eq!(report(&mut aborted, &merge, 1, Stage::Switched), Err(ErrorCode::NotFound));
+        assert_eq!(aborted, RootState { next_id: aborted.next_id, ..cluster(3) });
 
         report(&mut state, &merge, 1, Stage::Switched).unwrap();
         assert_eq!(
@@ -383,10 +391,10 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_sources_are_kept() {
+    fn the_number_of_retained_sources_is_limited() {
         let mut state = cluster(16);
         let before = in_use(&state);
-        for source in &before[..UNENDED_MAX] {
+        for source in &before[..UNFINISHED_MAX] {
             let split = ask(&mut state, RepartitionRequest::Split(source.id)).unwrap().unwrap();
             [Stage::Sealing, Stage::Switched]
                 .into_iter()

@@ -181,10 +181,10 @@ impl<'a> Sizing<'a> {
         let merges = ours().filter_map(|(at, of, first)| {
             let second = candidate(partitions.get(at + 1)?.id)?;
             let hashes = self.set.last_hash(at + 1) - of.first_hash;
-            let is_quiet = !self.by_load || first.apply_load? + second.apply_load? < BUSY / 4.0;
+            let is_idle = !self.by_load || first.apply_load? + second.apply_load? < BUSY / 4.0;
             let is_small = first.bytes + second.bytes < self.merge_bytes && hashes <= self.hashes_max;
             // Equal ranges can differ by one hash. Choosing by that would leave partitions without a partner.
-            (is_quiet && is_small).then_some(((hashes >> 8).div_ceil(2), of.id))
+            (is_idle && is_small).then_some(((hashes >> 8).div_ceil(2), of.id))
         });
         merges.min().map(|(_, id)| (id, RepartitionRequest::Merge(id), "size"))
     }
@@ -213,8 +213,8 @@ impl Survey<'_> {
         let source = self.state.map.partition(partition)?;
         let half = self.groups.iter().find(|group| group.id == partition)?.bytes / 2;
         let nodes = self.state.map.nodes.iter().map(|node| node.id);
-        let answering: Vec<_> = nodes.filter(|node| self.report(*node).is_some()).collect();
-        let targets = [nodes_of(source), self.state.emptiest_beside(source, &answering)].concat();
+        let responsive: Vec<_> = nodes.filter(|node| self.report(*node).is_some()).collect();
+        let targets = [nodes_of(source), self.state.least_loaded_nodes(source, &responsive)].concat();
         targets.iter().copied().find(|node| {
             let needed = half * targets.iter().filter(|other| *other == node).count() as u64;
             self.report(*node).is_some_and(|report| {

@@ -57,16 +57,16 @@ impl RootState {
 
     pub(crate) fn control_source(&mut self, control: &SourceControl) -> Result<Vec<u8>, ErrorBody> {
         let before = self.catalog.clone();
-        let (catalog, mut around) = self.catalog_and_around();
-        catalog.control_source(&control.name, control.action, &mut around)?;
+        let (catalog, mut context) = self.catalog_and_context();
+        catalog.control_source(&control.name, control.action, &mut context)?;
         Ok(VersionAnswer { version: MapVersion(self.map.version.0 + u64::from(self.catalog != before)) }.to_bytes())
     }
 
     pub(crate) fn restore_source(&mut self, backup: &RestoreSource) -> Result<(), ErrorBody> {
-        let (catalog, mut around) = self.catalog_and_around();
+        let (catalog, mut context) = self.catalog_and_context();
         let action = if backup.paused { SourceAction::Pause } else { SourceAction::Resume };
-        catalog.control_source(&backup.name, action, &mut around)?;
-        let epoch = catalog.control_source(&backup.name, SourceAction::Rewind(backup.start), &mut around)?;
+        catalog.control_source(&backup.name, action, &mut context)?;
+        let epoch = catalog.control_source(&backup.name, SourceAction::Rewind(backup.start), &mut context)?;
         // The previous epoch must not count toward the limit.
         self.progress.prune(&self.catalog);
         self.progress.restore(epoch, backup)
@@ -80,11 +80,11 @@ impl RootState {
                 Some(self.repartition(of.id).map_or(of.id, |repartition| repartition.set)) == set
                     && of.partitions.iter().any(|partition| affected.contains(&partition.id))
             });
-            let (catalog, mut around) = self.catalog_and_around();
+            let (catalog, mut context) = self.catalog_and_context();
             if affected.contains(&ROOT_PARTITION) {
                 // The new metadata group starts without checkpoints. A new epoch makes running workers start over.
                 let name = source.definition.full_name();
-                let epoch = catalog.control_source(&name, SourceAction::Rewind(source.start), &mut around)?;
+                let epoch = catalog.control_source(&name, SourceAction::Rewind(source.start), &mut context)?;
                 catalog.stop_source(epoch, CHECKPOINTS_LOST);
             } else if may_lack_rows {
                 catalog.stop_source(source.epoch, ROWS_LOST);

@@ -22,17 +22,18 @@ use stoa_protocol::{
     ROOT_PARTITION, ReplicaId,
 };
 
-use super::command::{CreateSet, FIRST_REPLICA, FIRST_REPLICAS, Form, Join, RootCommand};
+use super::command::{CreateSet, Form, INITIAL_REPLICA_ID, INITIAL_REPLICAS, Join, RootCommand};
 use super::moves::NO_INCARNATION;
 use super::outcomes::OUTCOMES;
-use super::refuse;
+use super::reject;
 use crate::backups::BACKUPS;
 use crate::federation::FederationProgress;
+pub use crate::transitional::nowhere;
 
 /// The maximum number of zones in a cluster. Three hold voters; the others are reserved for learners.
 pub const ZONES_MAX: usize = 16;
 /// The maximum number of nodes that an error message lists.
-const NAMED_MAX: usize = 8;
+const LISTED_NODES_MAX: usize = 8;
 
 /// The cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +82,7 @@ pub struct RootState {
 }
 
 /// A placeholder address, in the IPv6 discard prefix, for a node whose address another node has taken.
-pub fn nowhere(node: NodeId) -> std::net::SocketAddr {
+pub fn placeholder_addr(node: NodeId) -> std::net::SocketAddr {
     (std::net::Ipv6Addr::from_bits((0x100_u128 << 112) | u128::from(node.0)), 9).into()
 }
 
@@ -208,38 +209,39 @@ impl RootState {
             RootCommand::CreateSet(create) => self.create_set(create).map(|()| Vec::new()),
             RootCommand::Define(definitions) => {
                 self.place_pools(&definitions.definitions)?;
-                let (catalog, mut around) = self.catalog_and_around();
+                let (catalog, mut context) = self.catalog_and_context();
                 let before = catalog.clone();
-                let (created, unchanged) = catalog.define(&definitions.definitions, &mut around)?;
+                let (created, unchanged) = catalog.define(&definitions.definitions, &mut context)?;
                 for definition in &definitions.definitions {
                     catalog.extend(definition, extensions)?;
                 }
-                catalog.assign_streams(&before, &definitions.definitions, &mut around)?;
+                catalog.assign_streams(&before, &definitions.definitions, &mut context)?;
                 let raised = MapVersion(self.map.version.0 + u64::from(created > 0));
                 Ok(ApplyAnswer { version: raised, created, unchanged }.to_bytes())
             }
-            RootCommand::Change(asked) => {
-                self.place_pools(&asked.definitions)?;
-                let (catalog, mut around) = self.catalog_and_around();
-                let Changed { changed, unchanged, gone } = catalog.change_extended(asked, extensions, &mut around)?;
-                self.prune_followers();
+            RootCommand::Change(request) => {
+                self.place_pools(&request.definitions)?;
+                let (catalog, mut context) = self.catalog_and_context();
+                let Changed { changed, unchanged, gone } =
+                    catalog.change_extended(request, extensions, &mut context)?;
+                self.prune_consumers();
                 let version = MapVersion(self.map.version.0 + u64::from(changed + gone > 0));
                 Ok(ChangeAnswer { version, changed, unchanged, gone }.to_bytes())
             }
-            RootCommand::Keys(asked) => Ok(self.catalog.change_keys(asked)?.to_bytes()),
-            RootCommand::Register(asked) => self.register(asked),
-            RootCommand::Repartition(asked) => self.take_repartition(asked),
+            RootCommand::Keys(request) => Ok(self.catalog.change_keys(request)?.to_bytes()),
+            RootCommand::Register(request) => self.register(request),
+            RootCommand::Repartition(request) => self.apply_repartition(request),
             RootCommand::ReportRepartition(report) => self.report_repartition(report).map(|()| Vec::new()),
-            RootCommand::Drop(asked) => {
-                let dropped = self.catalog.drop_one(asked, self.next_id)?;
-                self.prune_followers();
+            RootCommand::Drop(request) => {
+                let dropped = self.catalog.drop_one(request, self.next_id)?;
+                self.prune_consumers();
                 let version = MapVersion(self.map.version.0 + u64::from(dropped > 0));
                 Ok(DropAnswer { version, dropped }.to_bytes())
             }
             RootCommand::RaiseVersion(version) => self.raise_cluster_version(*version).map(|()| Vec::new()),
-            RootCommand::ReplaceReplica(asked) => self.replace_replica(asked),
-            RootCommand::ReplaceNode(asked) => self.replace_node(asked),
-            RootCommand::AbortMove(asked) => self.abort_move(asked),
+            RootCommand::ReplaceReplica(request) => self.replace_replica(request),
+            RootCommand::ReplaceNode(request) => self.replace_node(request),
+            RootCommand::AbortMove(request) => self.abort_move(request),
             RootCommand::ReportMove(report) => self.report_move(report).map(|()| Vec::new()),
         }
     }
@@ -247,17 +249,17 @@ impl RootState {
     /// Whether two states are equal apart from the catalog, the counters, recent responses, the record of backups and
     /// unversioned data.
     pub fn has_same_cluster(&self, other: &Self) -> bool {
-        let around = |state: &Self| {
-            let mut around = Self { catalog: Catalog::default(), next_id: 0, ..state.versioned() };
-            around.map.version = MapVersion(0);
-            around.fields.set(OUTCOMES, None);
-            around.fields.set(BACKUPS, None);
-            around
+        let comparable = |state: &Self| {
+            let mut rest = Self { catalog: Catalog::default(), next_id: 0, ..state.versioned() };
+            rest.map.version = MapVersion(0);
+            rest.fields.set(OUTCOMES, None);
+            rest.fields.set(BACKUPS, None);
+            rest
         };
-        around(self) == around(other)
+        comparable(self) == comparable(other)
     }
 
-    pub(crate) fn catalog_and_around(&mut self) -> (&mut Catalog, Around<'_>) {
+    pub(crate) fn catalog_and_context(&mut self) -> (&mut Catalog, Around<'_>) {
         let Self { catalog, cluster_version, next_id, map, .. } = self;
         let shared = map.sets.first().map(|set| (SHARED_POOL, set.id));
         let pools = map.sets.iter().skip(1).filter(|set| !set.is_aside());
@@ -287,7 +289,7 @@ impl RootState {
             return if self.map.root == form.replicas {
                 Ok(())
             } else {
-                refuse(ErrorCode::Conflict, "the cluster has been formed with other members")
+                reject(ErrorCode::Conflict, "the cluster has been formed with other members")
             };
         }
         self.map.root = form.replicas.clone();
@@ -301,92 +303,95 @@ impl RootState {
     pub(crate) fn join(&mut self, join: &Join) -> Result<(), ErrorBody> {
         if self.placement().was_removed(&join.node) {
             let message = format!("node {} was removed; to add it again, empty its data directory", join.node.id);
-            return refuse(ErrorCode::WrongIdentity, message);
+            return reject(ErrorCode::WrongIdentity, message);
         }
-        let speaks = join.version_min..=join.version_max;
-        if !speaks.contains(&self.cluster_version) {
+        let supported = join.version_min..=join.version_max;
+        if !supported.contains(&self.cluster_version) {
             let message = format!(
                 "node {} supports cluster versions {} to {}, but the cluster is at {}",
                 join.node.id, join.version_min, join.version_max, self.cluster_version
             );
-            return refuse(ErrorCode::WrongVersion, message);
+            return reject(ErrorCode::WrongVersion, message);
         }
         let versions = (join.version_min, join.version_max);
-        if self.may_speak_for(&join.node) && self.spoken_by(join.node.id) != Some(versions) {
+        if self.may_report_versions(&join.node) && self.supported_versions(join.node.id) != Some(versions) {
             // Record only the versions; the node's next request is rejected because of its data directory. The release
             // that now runs there must count, or the cluster could never be upgraded to a version that can replace such
             // a node. The proposer has checked that no process runs on the registered data directory.
-            self.versions.iter_mut().filter(|(id, _)| *id == join.node.id).for_each(|(_, spoken)| *spoken = versions);
+            self.versions
+                .iter_mut()
+                .filter(|(id, _)| *id == join.node.id)
+                .for_each(|(_, supported)| *supported = versions);
             return Ok(());
         }
-        if let Some(other) = self.root_member_of(&join.node) {
+        if let Some(other) = self.copied_from(&join.node) {
             let message = format!(
                 "the data directory {:016x} of node {} is a copy of that of node {other}: empty it first",
                 join.node.incarnation, join.node.id
             );
-            return refuse(ErrorCode::WrongIdentity, message);
+            return reject(ErrorCode::WrongIdentity, message);
         }
         self.put_node(&join.node, versions)?;
-        self.settle_root();
+        self.rebuild_lost_metadata_replica();
         Ok(())
     }
 
     /// If `node` has a metadata replica, returns another node whose current or incoming metadata replica has `node`'s
     /// incarnation as its ID. Incarnations are random, so one of the two data directories is a copy.
-    fn root_member_of(&self, node: &NodeInfo) -> Option<NodeId> {
-        let coming = self.move_of(ROOT_PARTITION).map(|moved| moved.to);
-        let mut others = self.map.root.iter().copied().chain(coming).filter(|replica| replica.node != node.id);
+    fn copied_from(&self, node: &NodeInfo) -> Option<NodeId> {
+        let incoming = self.move_of(ROOT_PARTITION).map(|moved| moved.to);
+        let mut others = self.map.root.iter().copied().chain(incoming).filter(|replica| replica.node != node.id);
         let is_member = self.map.root.iter().any(|replica| replica.node == node.id);
         others.find(|replica| is_member && replica.id.0 == node.incarnation).map(|replica| replica.node)
     }
 
     /// Whether the only objection to `node` is its unregistered data directory, so that it could rejoin after a
     /// rebuild.
-    fn may_speak_for(&self, node: &NodeInfo) -> bool {
+    fn may_report_versions(&self, node: &NodeInfo) -> bool {
         let same_zone = self.map.node(node.id).is_some_and(|known| known.zone == node.zone);
-        same_zone && self.has_other_data(node) && !self.root_gone.contains(&ReplicaId(node.incarnation))
+        same_zone && self.has_different_disk(node) && !self.root_gone.contains(&ReplicaId(node.incarnation))
     }
 
     /// Whether the node is registered with a different data directory.
-    pub fn has_other_data(&self, node: &NodeInfo) -> bool {
+    pub fn has_different_disk(&self, node: &NodeInfo) -> bool {
         let known = self.map.node(node.id).map(|known| known.incarnation);
         known.is_some_and(|known| ![node.incarnation, NO_INCARNATION].contains(&known))
     }
 
     fn put_node(&mut self, node: &NodeInfo, versions: (u32, u32)) -> Result<(), ErrorBody> {
         if let Err(error) = check_name("the name of a zone", &node.zone) {
-            return refuse(ErrorCode::BadRequest, error.to_string());
+            return reject(ErrorCode::BadRequest, error.to_string());
         }
         if let Some(other) = self.map.nodes.iter().find(|other| other.addr == node.addr && other.id != node.id) {
             let message = format!("{} is the address of node {}", node.addr, other.id);
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
-        let has_other_data = self.has_other_data(node);
+        let has_different_disk = self.has_different_disk(node);
         match self.map.nodes.binary_search_by_key(&node.id, |n| n.id) {
             Ok(at) => {
                 let known = &mut self.map.nodes[at];
-                if has_other_data {
+                if has_different_disk {
                     let message = format!(
                         "node {} is registered with data directory {:016x}, but this one is {:016x}: a node cannot \
                          rejoin without its data; restore the data directory, or rebuild the node \
                          (stoa replica replace --node {})",
                         node.id, known.incarnation, node.incarnation, node.id
                     );
-                    return refuse(ErrorCode::WrongIdentity, message);
+                    return reject(ErrorCode::WrongIdentity, message);
                 }
                 if self.root_gone.contains(&ReplicaId(node.incarnation)) {
                     let message = format!(
                         "the data directory {:016x} of node {} was replaced by another one: empty it first",
                         node.incarnation, node.id
                     );
-                    return refuse(ErrorCode::WrongIdentity, message);
+                    return reject(ErrorCode::WrongIdentity, message);
                 }
                 if known.zone != node.zone {
                     let message = format!(
                         "node {} is registered in zone {}, but is configured for {}: a node cannot change zones",
                         node.id, known.zone, node.zone
                     );
-                    return refuse(ErrorCode::Conflict, message);
+                    return reject(ErrorCode::Conflict, message);
                 }
                 known.addr = node.addr;
                 known.incarnation = node.incarnation;
@@ -394,14 +399,14 @@ impl RootState {
             }
             Err(at) => {
                 if self.map.nodes.len() >= NODES_MAX {
-                    return refuse(ErrorCode::TooLarge, format!("a cluster can have at most {NODES_MAX} nodes"));
+                    return reject(ErrorCode::TooLarge, format!("a cluster can have at most {NODES_MAX} nodes"));
                 }
                 self.map.nodes.insert(at, node.clone());
                 self.versions.insert(at, (node.id, versions));
             }
         }
         if self.zones().len() > ZONES_MAX {
-            return refuse(ErrorCode::TooLarge, format!("a cluster can have at most {ZONES_MAX} zones"));
+            return reject(ErrorCode::TooLarge, format!("a cluster can have at most {ZONES_MAX} zones"));
         }
         Ok(())
     }
@@ -412,7 +417,7 @@ impl RootState {
 
     pub(crate) fn create_set_in(&mut self, pool: &str, create: &CreateSet) -> Result<(), ErrorBody> {
         if let Err(error) = check_name("the name of a partition set", &create.name) {
-            return refuse(ErrorCode::BadRequest, error.to_string());
+            return reject(ErrorCode::BadRequest, error.to_string());
         }
         if self.map.sets.iter().any(|set| set.name == create.name) {
             return Ok(());
@@ -420,12 +425,12 @@ impl RootState {
         let count = create.partitions as usize;
         if count == 0 || count > SET_PARTITIONS_MAX {
             let message = format!("{count} partitions; a partition set must have 1 to {SET_PARTITIONS_MAX}");
-            return refuse(ErrorCode::BadRequest, message);
+            return reject(ErrorCode::BadRequest, message);
         }
         let zones = self.zones_of(pool);
         if zones.len() < 3 {
             let message = format!("nodes have joined in {} zones, but a partition needs 3", zones.len());
-            return refuse(ErrorCode::NotFormed, message);
+            return reject(ErrorCode::NotFormed, message);
         }
         let id = PartitionSetId(self.issue_id());
         let mut partitions = Vec::with_capacity(count);
@@ -442,11 +447,11 @@ impl RootState {
     /// and the zone of the preferred leader are chosen round-robin.
     fn place(&self, at: usize, pool: &str, zones: &[String]) -> Vec<ReplicaInfo> {
         let mut replicas: Vec<ReplicaInfo> = Vec::with_capacity(3);
-        for zone in 0..FIRST_REPLICAS as usize {
+        for zone in 0..INITIAL_REPLICAS as usize {
             let zone = &zones[(at + zone) % 3];
             let nodes: Vec<NodeId> = self.active_nodes_of(pool).filter(|n| n.zone == *zone).map(|n| n.id).collect();
             let node = nodes[(at / 3) % nodes.len()];
-            replicas.push(ReplicaInfo { id: ReplicaId(FIRST_REPLICA.0 + replicas.len() as u64), node });
+            replicas.push(ReplicaInfo { id: ReplicaId(INITIAL_REPLICA_ID.0 + replicas.len() as u64), node });
         }
         replicas
     }
@@ -461,23 +466,23 @@ impl RootState {
         }
         let behind = self.versions.iter().filter(|(_, (_, high))| *high < needed);
         let behind: Vec<String> =
-            behind.take(NAMED_MAX).map(|(node, (_, high))| format!("{node} (up to {high})")).collect();
+            behind.take(LISTED_NODES_MAX).map(|(node, (_, high))| format!("{node} (up to {high})")).collect();
         let until = match behind.is_empty() {
             true => "every node supports it, and the cluster will be upgraded shortly".to_owned(),
             false => format!("upgrade these nodes first: {}", behind.join(", ")),
         };
         let message =
             format!("this needs cluster version {needed}, but the cluster is at {}; {until}", self.cluster_version);
-        refuse(ErrorCode::WrongVersion, message)
+        reject(ErrorCode::WrongVersion, message)
     }
 
     /// The lowest and highest cluster version that a node has reported to support.
-    pub fn spoken_by(&self, node: NodeId) -> Option<(u32, u32)> {
-        self.versions.iter().find(|(id, _)| *id == node).map(|(_, spoken)| *spoken)
+    pub fn supported_versions(&self, node: NodeId) -> Option<(u32, u32)> {
+        self.versions.iter().find(|(id, _)| *id == node).map(|(_, supported)| *supported)
     }
 
     /// The highest version that every node supports, if that is above the current cluster version.
-    pub fn version_ahead(&self) -> Option<u32> {
+    pub fn upgradable_version(&self) -> Option<u32> {
         let common = self.versions.iter().map(|(_, (_, high))| *high).min()?;
         (common > self.cluster_version).then_some(common)
     }
@@ -487,11 +492,11 @@ impl RootState {
             self.versions.iter().find(|(_, (low, high))| !(*low..=*high).contains(&version))
         {
             let message = format!("node {node} supports cluster versions {low} to {high}, not {version}");
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         if version < self.cluster_version {
             let message = format!("the cluster is at version {}, above {version}", self.cluster_version);
-            return refuse(ErrorCode::Conflict, message);
+            return reject(ErrorCode::Conflict, message);
         }
         // A new cluster skips all the versions in between.
         if self.cluster_version == FIRST_VERSION && version >= PLACEMENT_VERSION {
@@ -643,16 +648,16 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_command_is_taken_once_every_node_speaks_its_version_and_the_version_never_falls() {
+    fn a_command_is_accepted_once_every_node_supports_its_version_and_the_version_never_decreases() {
         let mut state = joined(&[(1, "a"), (2, "b"), (3, "c")]);
         let replace = RootCommand::AbortMove(AbortMove { partition: ROOT_PARTITION, replica: ReplicaId(9) });
-        let speaks = |state: &mut RootState, id, zone, high| {
+        let upgrade = |state: &mut RootState, id, zone, high| {
             state.join(&Join { node: node(id, zone), version_min: 1, version_max: high }).unwrap();
         };
         for (id, zone) in [(1, "a"), (3, "c")] {
-            speaks(&mut state, id, zone, 2);
+            upgrade(&mut state, id, zone, 2);
         }
-        assert_eq!((state.version_ahead(), state.spoken_by(NodeId(3))), (None, Some((1, 2))));
+        assert_eq!((state.upgradable_version(), state.supported_versions(NodeId(3))), (None, Some((1, 2))));
         let error = state.apply(&replace).unwrap_err();
         assert_eq!(error.code, ErrorCode::WrongVersion);
         assert!(error.message.contains("upgrade these nodes first: 2 (up to 1)"), "{}", error.message);
@@ -661,10 +666,10 @@ pub(crate) mod tests {
         assert_eq!(bytes[..2], FORMAT_WITHOUT_MOVES.to_le_bytes(), "node 2 reads this format alone");
         assert_eq!(RootState::from_bytes(&bytes).unwrap(), state);
 
-        speaks(&mut state, 2, "b", 3);
-        assert_eq!(state.version_ahead(), Some(2));
+        upgrade(&mut state, 2, "b", 3);
+        assert_eq!(state.upgradable_version(), Some(2));
         state.apply(&RootCommand::RaiseVersion(2)).unwrap();
-        assert_eq!((state.version_ahead(), state.cluster_version), (None, 2));
+        assert_eq!((state.upgradable_version(), state.cluster_version), (None, 2));
         assert_eq!(state.apply(&replace).unwrap_err().code, ErrorCode::NotFound, "taken, and there is no such move");
         assert_eq!(state.apply(&RootCommand::RaiseVersion(1)).unwrap_err().code, ErrorCode::Conflict);
         let old = Join { node: node(2, "b"), version_min: 1, version_max: 1 };

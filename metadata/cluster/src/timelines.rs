@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use stoa_protocol::timeline::{SKIPPED_IDS_MIN, SKIPPED_VERSIONS_MIN, TIMELINES, TimelineId, Timelines};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, MapVersion, NodeId, PartitionId};
 
-use crate::{RootState, refuse};
+use crate::{RootState, reject};
 
 /// A timeline skips up to one in this many of the remaining IDs and map versions, so they never run out.
 const SKIPPED_SHARE: u64 = 1_024;
@@ -61,7 +61,7 @@ impl RootState {
     pub(crate) fn begin_timeline(&mut self, begin: &BeginTimeline) -> Result<(), ErrorBody> {
         let mut timelines = self.timelines();
         if begin.after != timelines.current() || begin.id == TimelineId::NONE || timelines.contains(begin.id) {
-            return refuse(ErrorCode::NotReady, "the cluster is starting another timeline");
+            return reject(ErrorCode::NotReady, "the cluster is starting another timeline");
         }
         self.require_member_checks();
         let share_of = |left: u64| begin.random % (left / SKIPPED_SHARE).max(1);
@@ -79,7 +79,7 @@ impl RootState {
     pub(crate) fn record_log_ends(&mut self, reported: &LogEnds) -> Result<(), ErrorBody> {
         let mut timelines = self.timelines();
         if reported.before != timelines.current() {
-            return refuse(ErrorCode::NotReady, "the cluster has started another timeline");
+            return reject(ErrorCode::NotReady, "the cluster has started another timeline");
         }
         let ends: BTreeMap<_, _> = reported.ends.iter().copied().collect();
         timelines.record(|partition| ends.get(&partition).copied());

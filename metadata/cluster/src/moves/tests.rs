@@ -4,7 +4,7 @@ use stoa_protocol::map::NodeInfo;
 
 use super::*;
 use crate::RootCommand;
-use crate::command::{CreateSet, FIRST_REPLICAS, Form, Join};
+use crate::command::{CreateSet, Form, INITIAL_REPLICAS, Join};
 use stoa_protocol::versions::MOVES_VERSION;
 
 /// Nodes 1 and 4 are in zone a, 2 and 5 in b, 3 and 6 in c. The metadata group is on nodes 1 to 3, and there are two
@@ -22,10 +22,10 @@ fn formed() -> RootState {
 }
 
 fn join(id: u64, incarnation: u64) -> RootCommand {
-    speaking(id, incarnation, ["a", "b", "c"][(id as usize - 1) % 3], MOVES_VERSION)
+    join_with_version(id, incarnation, ["a", "b", "c"][(id as usize - 1) % 3], MOVES_VERSION)
 }
 
-fn speaking(id: u64, incarnation: u64, zone: &str, version_max: u32) -> RootCommand {
+fn join_with_version(id: u64, incarnation: u64, zone: &str, version_max: u32) -> RootCommand {
     let (zone, addr) = (zone.to_owned(), ([127, 0, 0, 1], 7_000 + id as u16).into());
     RootCommand::Join(Join { node: NodeInfo { id: NodeId(id), zone, addr, incarnation }, version_min: 1, version_max })
 }
@@ -48,8 +48,8 @@ fn on(state: &RootState, node: u64) -> ReplicaInfo {
 }
 
 fn replace(state: &mut RootState, replica: ReplicaInfo, to: u64) -> Result<MoveInfo, ErrorBody> {
-    let asked = ReplaceReplica { partition: first(state).id, replica: replica.id, to: NodeId(to) };
-    let answer = apply(state, RootCommand::ReplaceReplica(asked))?;
+    let request = ReplaceReplica { partition: first(state).id, replica: replica.id, to: NodeId(to) };
+    let answer = apply(state, RootCommand::ReplaceReplica(request))?;
     Ok(PlacementAnswer::from_bytes(&answer).unwrap().moves[0])
 }
 
@@ -76,7 +76,7 @@ fn a_replica_moves_to_another_node_of_its_zone_and_keeps_its_place() {
     let before = first(&state);
     let from = on(&state, 1);
     let moved = replace(&mut state, from, 4).unwrap();
-    assert!(moved.to.id.0 > FIRST_REPLICAS && moved.to.node == NodeId(4));
+    assert!(moved.to.id.0 > INITIAL_REPLICAS && moved.to.node == NodeId(4));
     assert_eq!(replace(&mut state, from, 4).unwrap(), moved, "the same request again");
     assert_eq!(first(&state), before, "the map is as it was");
     assert_eq!(state.replica_on(&before, NodeId(1)), Some(from.id), "the old one goes on");
@@ -97,7 +97,7 @@ fn a_replica_moves_to_another_node_of_its_zone_and_keeps_its_place() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_its_reason() {
+fn invalid_requests_are_rejected_with_the_matching_code() {
     let mut state = formed();
     let from = on(&state, 1);
     assert_eq!(code(replace(&mut state, from, 2)), ErrorCode::WrongZone);
@@ -122,7 +122,7 @@ fn what_cannot_be_is_refused_with_its_reason() {
 }
 
 #[test]
-fn a_replica_built_anew_in_its_place_is_never_started_again() {
+fn a_replica_rebuilt_in_place_is_never_started_again() {
     let mut state = formed();
     let from = on(&state, 1);
     let moved = replace(&mut state, from, 1).unwrap();
@@ -144,7 +144,7 @@ fn a_node_that_lost_its_data_comes_back_and_gets_new_replicas() {
     lose(&mut state, 1, 1).unwrap();
     let info = first(&state);
     let new = state.replica_on(&info, NodeId(1)).unwrap();
-    assert!(new.0 > FIRST_REPLICAS);
+    assert!(new.0 > INITIAL_REPLICAS);
     assert_eq!(state.move_of(ROOT_PARTITION), None, "the root group's new replica has no number yet");
     assert_eq!(code(lose(&mut state, 2, 2)), ErrorCode::MoveUnderWay, "one after the other");
     apply(&mut state, join(1, 101)).unwrap();
@@ -194,7 +194,7 @@ fn a_copy_of_another_members_data_is_not_taken_for_a_members_own() {
 }
 
 #[test]
-fn data_that_is_lost_while_the_voters_change_is_built_anew_afterwards() {
+fn data_that_is_lost_while_the_voters_change_is_rebuilt_afterwards() {
     let mut state = formed();
     let moved = {
         let from = on(&state, 1);
@@ -217,12 +217,12 @@ fn few_moves_to_a_node_are_driven_at_a_time() {
     apply(&mut state, RootCommand::RaiseVersion(MOVES_VERSION)).unwrap();
     apply(&mut state, RootCommand::CreateSet(CreateSet { name: "shared".into(), partitions: 16, seed: 7 })).unwrap();
     lose(&mut state, 1, 1).unwrap();
-    assert_eq!((state.moves.len(), state.active_moves().len()), (16, MOVES_AT_ONCE));
+    assert_eq!((state.moves.len(), state.active_moves().len()), (16, MOVES_PER_NODE_MAX));
     let begun = state.active_moves();
     for moved in &begun {
         report(&mut state, moved, MoveStep::CaughtUp).unwrap();
     }
-    assert_eq!(state.active_moves().len(), MOVES_AT_ONCE, "those that change voters go on, and count");
+    assert_eq!(state.active_moves().len(), MOVES_PER_NODE_MAX, "those that change voters go on, and count");
 }
 
 #[test]
@@ -275,7 +275,7 @@ proptest! {
         let mut before = running(&state);
         for command in commands {
             // Most commands should name an existing replica, so that they have an effect.
-            let command = aim(&state, command);
+            let command = with_existing_ids(&state, command);
             let _refused = apply(&mut state, command);
             let after = running(&state);
             gone.extend(before.difference(&after).copied());
@@ -286,50 +286,59 @@ proptest! {
 }
 
 /// Replaces the random replica ID or incarnation in a command with an existing one, in most cases.
-fn aim(state: &RootState, command: RootCommand) -> RootCommand {
+fn with_existing_ids(state: &RootState, command: RootCommand) -> RootCommand {
     let placed = |partition: PartitionId, replica: ReplicaId| {
         let replicas = state.replicas_of(partition).unwrap_or_default();
         let at = (replica.0 as usize) % 4;
         replicas.get(at).map_or(replica, |replica| replica.id)
     };
-    let coming = |partition: PartitionId, replica: ReplicaId| match replica.0 % 4 {
+    let incoming = |partition: PartitionId, replica: ReplicaId| match replica.0 % 4 {
         0 => replica,
         _ => state.move_of(partition).map_or(replica, |moved| moved.to.id),
     };
     match command {
-        RootCommand::ReplaceReplica(asked) => {
-            RootCommand::ReplaceReplica(ReplaceReplica { replica: placed(asked.partition, asked.replica), ..asked })
-        }
+        RootCommand::ReplaceReplica(request) => RootCommand::ReplaceReplica(ReplaceReplica {
+            replica: placed(request.partition, request.replica),
+            ..request
+        }),
         RootCommand::ReportMove(report) => {
-            RootCommand::ReportMove(MoveReport { replica: coming(report.partition, report.replica), ..report })
+            RootCommand::ReportMove(MoveReport { replica: incoming(report.partition, report.replica), ..report })
         }
-        RootCommand::AbortMove(asked) => {
-            RootCommand::AbortMove(AbortMove { replica: coming(asked.partition, asked.replica), ..asked })
+        RootCommand::AbortMove(request) => {
+            RootCommand::AbortMove(AbortMove { replica: incoming(request.partition, request.replica), ..request })
         }
-        RootCommand::ReplaceNode(asked) => {
-            let incarnation = state.map.node(asked.node).map_or(0, |node| node.incarnation);
-            RootCommand::ReplaceNode(ReplaceNode { incarnation, ..asked })
+        RootCommand::ReplaceNode(request) => {
+            let incarnation = state.map.node(request.node).map_or(0, |node| node.incarnation);
+            RootCommand::ReplaceNode(ReplaceNode { incarnation, ..request })
         }
         other => other,
     }
 }
 
 #[test]
-fn a_node_without_its_data_is_heard_once_for_what_it_speaks_and_for_nothing_else() {
+fn a_node_without_its_data_can_only_update_its_supported_versions() {
     let mut state = RootState::new(ClusterId(1));
     for (id, zone) in [(1, "a"), (2, "b"), (3, "c")] {
-        apply(&mut state, speaking(id, id, zone, if id == 2 { 1 } else { MOVES_VERSION })).unwrap();
+        apply(&mut state, join_with_version(id, id, zone, if id == 2 { 1 } else { MOVES_VERSION })).unwrap();
     }
     let map = state.map.clone();
     let code = |state: &mut RootState, command| apply(state, command).unwrap_err().code;
-    assert_eq!(code(&mut state, speaking(2, 77, "b", 1)), ErrorCode::WrongIdentity, "it speaks what is known");
-    assert_eq!(code(&mut state, speaking(2, 77, "a", MOVES_VERSION)), ErrorCode::WrongIdentity, "in another zone");
-    assert_eq!(state.version_ahead(), None);
-    apply(&mut state, speaking(2, 77, "b", MOVES_VERSION)).unwrap();
-    assert_eq!((state.version_ahead(), &state.map), (Some(MOVES_VERSION), &map), "nothing else has changed");
-    assert_eq!(code(&mut state, speaking(2, 77, "b", MOVES_VERSION)), ErrorCode::WrongIdentity);
-    apply(&mut state, speaking(2, 2, "b", 1)).unwrap();
-    assert_eq!(state.version_ahead(), None, "whose data it is says what it speaks");
+    assert_eq!(code(&mut state, join_with_version(2, 77, "b", 1)), ErrorCode::WrongIdentity, "it speaks what is known");
+    assert_eq!(
+        code(&mut state, join_with_version(2, 77, "a", MOVES_VERSION)),
+        ErrorCode::WrongIdentity,
+        "in another zone"
+    );
+    assert_eq!(state.upgradable_version(), None);
+    apply(&mut state, join_with_version(2, 77, "b", MOVES_VERSION)).unwrap();
+    assert_eq!((state.upgradable_version(), &state.map), (Some(MOVES_VERSION), &map), "nothing else has changed");
+    assert_eq!(code(&mut state, join_with_version(2, 77, "b", MOVES_VERSION)), ErrorCode::WrongIdentity);
+    apply(&mut state, join_with_version(2, 2, "b", 1)).unwrap();
+    assert_eq!(state.upgradable_version(), None, "whose data it is says what it speaks");
     state.root_gone.push(ReplicaId(77));
-    assert_eq!(code(&mut state, speaking(2, 77, "b", MOVES_VERSION)), ErrorCode::WrongIdentity, "it was replaced");
+    assert_eq!(
+        code(&mut state, join_with_version(2, 77, "b", MOVES_VERSION)),
+        ErrorCode::WrongIdentity,
+        "it was replaced"
+    );
 }

@@ -21,8 +21,8 @@ use zone::Zone;
 
 use crate::health::{Group, Survey};
 use crate::lifecycle::Action;
-use crate::moves::MOVES_AT_ONCE;
-use crate::refuse;
+use crate::moves::MOVES_PER_NODE_MAX;
+use crate::reject;
 
 /// No more moves start while this many are in progress. Each move updates the metadata three times.
 const MOVES_MAX: usize = 128;
@@ -52,7 +52,7 @@ impl Default for Policy {
             lost_after: Duration::from_secs(600),
             settle: Duration::from_secs(10),
             balance: true,
-            moves_per_node: MOVES_AT_ONCE,
+            moves_per_node: MOVES_PER_NODE_MAX,
             transfer_bytes_per_s: 100 << 20,
         }
     }
@@ -106,7 +106,7 @@ pub fn check_drain(survey: &Survey<'_>, node: NodeId) -> Result<(), ErrorBody> {
     let zones = Zone::all(survey, &History::default());
     let zone = zones.iter().find(|zone| zone.members.contains_key(&node));
     match zone.filter(|_| !survey.placement.draining.contains(&node)).and_then(|zone| zone.shortage(survey, node)) {
-        Some(why) => refuse(ErrorCode::Conflict, format!("cannot drain node {node}: {why}; add a node there first")),
+        Some(why) => reject(ErrorCode::Conflict, format!("cannot drain node {node}: {why}; add a node there first")),
         None => Ok(()),
     }
 }
@@ -191,7 +191,7 @@ impl<'a> Run<'a> {
 
     /// Whether a split or merge is copying from or to this partition.
     fn is_repartitioning(&self, group: &Group<'_>) -> bool {
-        let mut copying = self.survey.state.unended().filter(|of| !of.has_switched());
+        let mut copying = self.survey.state.unfinished_repartitions().filter(|of| !of.has_switched());
         copying.any(|of| of.source(group.id).is_some() || of.has_target(group.id))
     }
 

@@ -11,7 +11,7 @@ use stoa_protocol::{NodeId, ROOT_PARTITION};
 
 use super::{History, Policy};
 use crate::health::{Group, Survey};
-use crate::moves::MOVES_AT_ONCE;
+use crate::moves::MOVES_PER_NODE_MAX;
 
 /// Added to each partition, so that small or idle partitions are balanced by count and their noise is ignored.
 const BASE_BYTES: u64 = 1 << 20;
@@ -120,7 +120,11 @@ impl<'a> Zone<'a> {
     }
 
     pub fn active_moves(&self) -> usize {
-        self.members.values().filter(|member| member.accepts).map(|member| member.incoming.min(MOVES_AT_ONCE)).sum()
+        self.members
+            .values()
+            .filter(|member| member.accepts)
+            .map(|member| member.incoming.min(MOVES_PER_NODE_MAX))
+            .sum()
     }
 
     /// The least loaded node that has enough free space for a replica.

@@ -22,7 +22,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, PartitionId, ROOT_
 use crate::command::Join;
 use crate::lifecycle::set_member;
 use crate::moves::NO_INCARNATION;
-use crate::{RootState, refuse};
+use crate::{RootState, reject};
 
 pub(crate) const RECOVERIES: Tag<Recoveries> = Tag::new(4);
 
@@ -65,7 +65,7 @@ pub struct Recover {
     /// Empty nodes that join, with their pools.
     pub replacements: Vec<(Join, String)>,
     /// The Raft groups that have lost their quorum.
-    pub groups: Vec<Regroup>,
+    pub groups: Vec<NewVoters>,
     /// Other partitions, whose moves have changed the voters although the metadata does not say so.
     pub switching: Vec<PartitionId>,
     /// Schemas that partitions have and the catalog has lost.
@@ -82,7 +82,7 @@ stoa_protocol::wire_struct!(Recover {
 
 /// The new voters of a Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Regroup {
+pub struct NewVoters {
     /// The group.
     pub partition: PartitionId,
     /// The survivor. Without one, the first voter starts an empty log.
@@ -90,7 +90,7 @@ pub struct Regroup {
     /// The node of each voter, and its replica if that is kept. Empty if the partition is discarded.
     pub voters: Vec<(NodeId, Option<ReplicaId>)>,
 }
-stoa_protocol::wire_struct!(Regroup { partition, seed, voters: list });
+stoa_protocol::wire_struct!(NewVoters { partition, seed, voters: list });
 
 impl RootState {
     /// The record of recoveries. Each call decodes it.
@@ -114,7 +114,7 @@ impl RootState {
 
     pub(crate) fn recover(&mut self, command: &Recover) -> Result<(), ErrorBody> {
         if command.base != self.map.version {
-            return refuse(ErrorCode::NotReady, "the metadata changed while the recovery was being planned");
+            return reject(ErrorCode::NotReady, "the metadata changed while the recovery was being planned");
         }
         let epoch = self.map.version.epoch() + 1;
         self.map.version = MapVersion::of_epoch(epoch);
@@ -132,13 +132,13 @@ impl RootState {
         self.recover_sources(&affected)?;
         self.raise_incarnations(&affected);
         self.stop_repartitions(&affected)?;
-        self.exchange_nodes(command, &mut record.fenced)?;
+        self.replace_lost_nodes(command, &mut record.fenced)?;
 
         self.moves.retain(|moved| !affected.contains(&moved.partition));
         self.retired.retain(|(partition, _)| !affected.contains(partition));
         record.seeds.retain(|seed| !affected.contains(&seed.partition) && self.map.partition(seed.partition).is_some());
         for group in command.groups.iter().filter(|group| !group.voters.is_empty()) {
-            let first = self.regroup(group)?;
+            let first = self.set_voters(group)?;
             let seed = Seed { partition: group.partition, replica: group.seed.unwrap_or(first), epoch };
             record.seeds.extend((group.partition != ROOT_PARTITION).then_some(seed));
         }
@@ -161,7 +161,7 @@ impl RootState {
     /// The progress of a copy refers to log entries that may be lost, so it cannot resume.
     fn stop_repartitions(&mut self, affected: &BTreeSet<PartitionId>) -> Result<(), ErrorBody> {
         let involved = self
-            .unended()
+            .unfinished_repartitions()
             .filter(|of| of.source_parts().chain(&of.targets).any(|part| affected.contains(&part.partition)));
         for (id, has_switched) in involved.map(|of| (of.id, of.has_switched())).collect::<Vec<_>>() {
             if has_switched {
@@ -177,13 +177,13 @@ impl RootState {
 
     /// Marks nodes as lost and adds their replacements. Groups that still have a quorum replace their lost replica with
     /// an ordinary move.
-    fn exchange_nodes(&mut self, command: &Recover, fenced: &mut Vec<(NodeId, u64)>) -> Result<(), ErrorBody> {
+    fn replace_lost_nodes(&mut self, command: &Recover, fenced: &mut Vec<(NodeId, u64)>) -> Result<(), ErrorBody> {
         let replacements = || command.replacements.iter().map(|(join, _)| &join.node);
         for &node in &command.lost {
             let incarnation = self.known_node(node)?.incarnation;
             if incarnation != NO_INCARNATION {
                 fenced.push((node, incarnation));
-                self.give_up_data(node);
+                self.discard_node_data(node);
             }
             let stays_lost = replacements().all(|new| new.id != node);
             self.update_placement(|placement| set_member(&mut placement.lost, node, stays_lost));
@@ -191,14 +191,14 @@ impl RootState {
         fenced.drain(..fenced.len().saturating_sub(NODES_MAX));
         for old in self.map.nodes.iter_mut().filter(|old| old.incarnation == NO_INCARNATION) {
             if replacements().any(|new| new.addr == old.addr) {
-                old.addr = crate::state::nowhere(old.id);
+                old.addr = crate::state::placeholder_addr(old.id);
             }
         }
         command.replacements.iter().try_for_each(|(join, pool)| self.join_pool(join, pool))
     }
 
     /// Installs the new voters of a group in the map, and returns the first.
-    fn regroup(&mut self, group: &Regroup) -> Result<ReplicaId, ErrorBody> {
+    fn set_voters(&mut self, group: &NewVoters) -> Result<ReplicaId, ErrorBody> {
         let (mut voters, mut zones) = (Vec::new(), BTreeSet::new());
         for &(node, kept) in &group.voters {
             let NodeInfo { zone, incarnation, .. } = self.known_node(node)?.clone();
@@ -216,7 +216,7 @@ impl RootState {
         };
         let Some(replicas) = replicas.filter(|_| (voters.len(), zones.len()) == (3, 3)) else {
             let message = format!("partition {} must exist and get one voter in each of three zones", group.partition);
-            return refuse(ErrorCode::BadRequest, message);
+            return reject(ErrorCode::BadRequest, message);
         };
         *replicas = voters;
         Ok(replicas[0].id)

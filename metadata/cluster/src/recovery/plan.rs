@@ -10,9 +10,9 @@ use stoa_protocol::message::MoveStage;
 use stoa_protocol::recovery::{Inventory, LostQuorum, NAMED_GROUPS_MAX, RecoveryPlan, Remedy, Survivor};
 use stoa_protocol::{FeatureGroupId, NodeId, PartitionId, ROOT_PARTITION};
 
-use super::{Recover, Regroup};
+use super::{NewVoters, Recover};
 use crate::RootState;
-use crate::command::{FIRST_REPLICAS, Join};
+use crate::command::{INITIAL_REPLICAS, Join};
 
 /// The input of a plan.
 #[derive(Debug, Clone, Copy)]
@@ -63,10 +63,10 @@ impl<'a> Situation<'a> {
                 match self.kept(partition, *old, seed) {
                     // The metadata group starts from a snapshot, with three new replicas.
                     Some(kept) => (kept.node, (partition != ROOT_PARTITION).then_some(kept.id)),
-                    None => (targets.instead_of(old.node), None),
+                    None => (targets.replacement_for(old.node), None),
                 }
             });
-            command.groups.push(Regroup { partition, seed: seed.map(|seed| seed.id), voters: voters.collect() });
+            command.groups.push(NewVoters { partition, seed: seed.map(|seed| seed.id), voters: voters.collect() });
             plan.groups.push(LostQuorum { partition, survivor: survivor.cloned(), remedy });
         }
         plan.blockers = targets.missing.into_iter().collect();
@@ -96,7 +96,7 @@ impl<'a> Situation<'a> {
         // No move could ever replace a voter that the surviving metadata does not know.
         let is_unknown = |voter: &ReplicaInfo| !replicas.contains(voter) && moved.is_none_or(|of| of.to != *voter);
         // Only the initial replicas can form a group without a log.
-        let cannot_form = logged.is_none() && replicas.iter().any(|replica| replica.id.0 > FIRST_REPLICAS);
+        let cannot_form = logged.is_none() && replicas.iter().any(|replica| replica.id.0 > INITIAL_REPLICAS);
         configurations.into_iter().any(lacks_majority) || voters.iter().any(is_unknown) || cannot_form
     }
 
@@ -198,7 +198,7 @@ impl<'a> Targets<'a> {
     }
 
     /// The same node if it runs, otherwise the emptiest one of its pool and zone.
-    fn instead_of(&mut self, old: NodeId) -> NodeId {
+    fn replacement_for(&mut self, old: NodeId) -> NodeId {
         let (pool, zone) = (self.state.pool_of(old), self.state.map.node(old).map_or("", |node| &node.zone));
         let eligible = self.nodes.iter_mut().filter(|(of, _)| of.pool == pool && of.node.zone == zone);
         let best = eligible.min_by_key(|(of, count)| (of.node.id != old, self.draining.contains(&of.node.id), *count));

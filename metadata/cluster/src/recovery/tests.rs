@@ -167,7 +167,7 @@ fn a_split_is_aborted_before_its_cutover_and_ended_after_it() {
     for (stage, indices) in [(Stage::Sealing, vec![]), (Stage::Switched, vec![LogIndex(9); 3])] {
         let (after, remedies) = recover(&state, &[1, 2], |_| {});
         assert_eq!(remedies, [Remedy::Continue, Remedy::Discard, Remedy::Discard]);
-        assert!(after.was_given_up(id));
+        assert!(after.was_aborted(id));
         apply(&mut state, &RootCommand::ReportRepartition(RepartitionReport { id, source: PARTITION, stage, indices }));
     }
     let (after, remedies) = recover(&state, &[1, 2], |_| {});

@@ -49,7 +49,7 @@ impl RootState {
     /// would block the thread for too long.
     pub fn pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
         let (mut head, mut tail) = (Vec::new(), Vec::new());
-        self.put_around(&mut head, &mut tail);
+        self.put_head_and_tail(&mut head, &mut tail);
         let format = self.format();
         let with_abouts = format > FORMAT_WITHOUT_ABOUTS;
         let counts = self.progress.count_pieces();
@@ -91,7 +91,7 @@ impl RootState {
     }
 
     /// Encodes the fields that precede the catalog into `out`, and those that follow it into `tail`.
-    fn put_around(&self, out: &mut Vec<u8>, tail: &mut Vec<u8>) {
+    fn put_head_and_tail(&self, out: &mut Vec<u8>, tail: &mut Vec<u8>) {
         let format = self.format();
         let federation = self.catalog.federation().map_or(0, |_| HAS_FEDERATION);
         let extensions = if self.catalog.has_extensions() { HAS_EXTENSIONS } else { 0 };

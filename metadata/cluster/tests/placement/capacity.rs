@@ -5,9 +5,9 @@ use stoa_protocol::health::Load;
 use crate::model::{MIB, Model, STEP};
 
 /// Two nodes per zone, each with 300 MiB of rows and four cores.
-struct Scene(Model, Advisor, CapacityPolicy);
+struct Scenario(Model, Advisor, CapacityPolicy);
 
-impl Scene {
+impl Scenario {
     fn new() -> Self {
         Self(Model::new(6, 6), Advisor::default(), CapacityPolicy { shrink_after: STEP * 6, ..Default::default() })
     }
@@ -26,12 +26,12 @@ impl Scene {
 
 #[test]
 fn two_zones_must_carry_the_peak() {
-    let mut scene = Scene::new();
-    assert_eq!(scene.run(1, Load { cpu_millis: 2_400, ..Load::default() }), "3 cpu");
-    scene.0.down.extend([3, 6]);
-    assert_eq!(scene.run(1, Load { cpu_millis: 3_600, ..Load::default() }), "3 cpu", "the outage was planned for");
-    assert_eq!(Scene::new().run(1, Load { keys_per_s: 3_000_000, ..Load::default() }), "5 request_rate");
-    assert_eq!(Scene::new().run(1, Load { memory_limit_bytes: 400 * MIB, ..Load::default() }), "3 memory");
+    let mut scenario = Scenario::new();
+    assert_eq!(scenario.run(1, Load { cpu_millis: 2_400, ..Load::default() }), "3 cpu");
+    scenario.0.down.extend([3, 6]);
+    assert_eq!(scenario.run(1, Load { cpu_millis: 3_600, ..Load::default() }), "3 cpu", "the outage was planned for");
+    assert_eq!(Scenario::new().run(1, Load { keys_per_s: 3_000_000, ..Load::default() }), "5 request_rate");
+    assert_eq!(Scenario::new().run(1, Load { memory_limit_bytes: 400 * MIB, ..Load::default() }), "3 memory");
 }
 
 #[test]
@@ -52,21 +52,21 @@ fn the_read_target_follows_the_cores_of_the_smallest_node_unless_it_is_set_per_n
 
 #[test]
 fn it_shrinks_late_and_not_while_a_node_is_down() {
-    let mut scene = Scene::new();
-    assert_eq!(scene.run(1, Load::default()), "2 recent_peak", "a new leader has no history");
-    assert_eq!(scene.run(1, Load { cpu_millis: 4_000, ..Load::default() }), "5 cpu");
-    assert_eq!(scene.run(5, Load::default()), "5 recent_peak");
-    assert_eq!(scene.run(1, Load::default()), "1 minimum");
-    scene.0.down.insert(2);
-    assert_eq!(scene.run(9, Load::default()), "2 health");
+    let mut scenario = Scenario::new();
+    assert_eq!(scenario.run(1, Load::default()), "2 recent_peak", "a new leader has no history");
+    assert_eq!(scenario.run(1, Load { cpu_millis: 4_000, ..Load::default() }), "5 cpu");
+    assert_eq!(scenario.run(5, Load::default()), "5 recent_peak");
+    assert_eq!(scenario.run(1, Load::default()), "1 minimum");
+    scenario.0.down.insert(2);
+    assert_eq!(scenario.run(9, Load::default()), "2 health");
 }
 
 #[test]
 fn latency_adds_nodes_only_when_it_lasts_and_the_cpu_is_busy() {
-    let (mut scene, slow) = (Scene::new(), Load { reads_per_s: 1_000, read_p99_us: 9_000, ..Load::default() });
-    assert_eq!(scene.run(9, slow), "2 latency");
-    assert_eq!(scene.run(2, Load { cpu_millis: 1_500, ..slow }), "2 cpu");
-    assert_eq!(scene.run(1, Load { cpu_millis: 1_500, ..slow }), "3 latency");
+    let (mut scenario, slow) = (Scenario::new(), Load { reads_per_s: 1_000, read_p99_us: 9_000, ..Load::default() });
+    assert_eq!(scenario.run(9, slow), "2 latency");
+    assert_eq!(scenario.run(2, Load { cpu_millis: 1_500, ..slow }), "2 cpu");
+    assert_eq!(scenario.run(1, Load { cpu_millis: 1_500, ..slow }), "3 latency");
 }
 
 #[test]
@@ -77,9 +77,9 @@ fn schedules_apply_to_their_period_and_pool_within_the_maximum() {
         period_us,
         min_nodes,
     };
-    let mut scene = Scene::new();
-    scene.2.schedule = vec![entry("shared", 0..100, 9), entry("ads", 100..200, 8), entry("shared", 100..200, 7)];
-    assert_eq!(scene.run(1, Load::default()), "7 schedule");
-    scene.2.max_nodes = 4;
-    assert_eq!(scene.run(1, Load::default()), "4 maximum");
+    let mut scenario = Scenario::new();
+    scenario.2.schedule = vec![entry("shared", 0..100, 9), entry("ads", 100..200, 8), entry("shared", 100..200, 7)];
+    assert_eq!(scenario.run(1, Load::default()), "7 schedule");
+    scenario.2.max_nodes = 4;
+    assert_eq!(scenario.run(1, Load::default()), "4 maximum");
 }

@@ -16,7 +16,7 @@ use crate::model::{MIB, Model, STEP};
 const DEFAULTS: SizeSettings =
     SizeSettings { split_bytes: 512 * MIB, default_split_size: true, partitions_min: 3, default_minimum: true };
 
-struct Scene {
+struct Scenario {
     model: Model,
     settings: SizeSettings,
     node: Load,
@@ -24,7 +24,7 @@ struct Scene {
     first_load: Option<f64>,
 }
 
-impl Scene {
+impl Scenario {
     fn new(version: u32, partitions: u32, mib: u64) -> Self {
         let mut model = Model::created_at(version, 3, partitions);
         model.apply(RootCommand::RaiseVersion(PACKING_VERSION)).unwrap();
@@ -76,68 +76,68 @@ impl Scene {
 fn the_split_size_follows_memory_unless_it_is_configured() {
     for (memory_mib, split_mib) in [(0, 4_096), (400_000, 4_096), (16_384, 1_024), (1_024, 128)] {
         for (mib, expected) in [(split_mib, 12), (split_mib + 1, 24)] {
-            let mut scene = Scene::new(PACKING_VERSION, 12, mib);
-            scene.node.memory_limit_bytes = memory_mib * MIB;
-            assert_eq!(scene.settle(), expected, "{mib} of {memory_mib} MiB");
+            let mut scenario = Scenario::new(PACKING_VERSION, 12, mib);
+            scenario.node.memory_limit_bytes = memory_mib * MIB;
+            assert_eq!(scenario.settle(), expected, "{mib} of {memory_mib} MiB");
         }
     }
-    let mut scene = Scene::new(PACKING_VERSION, 12, 513);
-    scene.settings.default_split_size = false;
-    assert_eq!(scene.settle(), 24);
+    let mut scenario = Scenario::new(PACKING_VERSION, 12, 513);
+    scenario.settings.default_split_size = false;
+    assert_eq!(scenario.settle(), 24);
 }
 
 #[test]
 fn an_upgraded_cluster_keeps_its_thresholds() {
     for (mib, expected) in [(0, 3), (64, 64), (512, 64), (513, 128)] {
-        let mut scene = Scene::new(PACKING_VERSION - 1, 64, mib);
-        scene.model.add(4..=60);
-        scene.first_load = Some(1.0);
-        assert_eq!(scene.settle(), expected, "{mib} MiB");
+        let mut scenario = Scenario::new(PACKING_VERSION - 1, 64, mib);
+        scenario.model.add(4..=60);
+        scenario.first_load = Some(1.0);
+        assert_eq!(scenario.settle(), expected, "{mib} MiB");
     }
 }
 
 #[test]
 fn a_small_node_does_not_split_what_a_large_one_has_merged() {
-    let mut scene = Scene::new(PACKING_VERSION, 48, 60);
-    assert_eq!(scene.settle(), 24);
-    scene.node.memory_limit_bytes = 1 << 30;
-    assert_eq!(scene.settle(), 24);
+    let mut scenario = Scenario::new(PACKING_VERSION, 48, 60);
+    assert_eq!(scenario.settle(), 24);
+    scenario.node.memory_limit_bytes = 1 << 30;
+    assert_eq!(scenario.settle(), 24);
 }
 
 #[test]
 fn a_growing_pool_splits_until_it_can_be_balanced() {
-    let (mut scene, mut nodes) = (Scene::new(PACKING_VERSION, 12, 20), 3);
+    let (mut scenario, mut nodes) = (Scenario::new(PACKING_VERSION, 12, 20), 3);
     for (per_zone, expected) in [(3, 12), (5, 24), (10, 48), (20, 96)] {
-        scene.model.add(std::mem::replace(&mut nodes, 3 * per_zone) + 1..=3 * per_zone);
-        assert_eq!(scene.settle(), expected);
-        scene.model.settle();
-        assert!(scene.model.deviation()[0] < 0.25, "{per_zone} nodes: {:?}", scene.model.deviation());
+        scenario.model.add(std::mem::replace(&mut nodes, 3 * per_zone) + 1..=3 * per_zone);
+        assert_eq!(scenario.settle(), expected);
+        scenario.model.settle();
+        assert!(scenario.model.deviation()[0] < 0.25, "{per_zone} nodes: {:?}", scenario.model.deviation());
     }
 }
 
 #[test]
 fn four_nodes_per_zone_share_the_default_partitions() {
-    let mut scene = Scene::new(PACKING_VERSION, 12, 20);
-    scene.model.add(4..=12);
-    assert_eq!(scene.settle(), 12);
+    let mut scenario = Scenario::new(PACKING_VERSION, 12, 20);
+    scenario.model.add(4..=12);
+    assert_eq!(scenario.settle(), 12);
 }
 
 #[test]
 fn a_hot_key_causes_few_splits_and_only_with_an_idle_core() {
-    let mut scene = Scene::new(PACKING_VERSION, 12, 1_024);
-    (scene.first_load, scene.node.cpu_millis) = (Some(0.6), 63_500);
-    assert_eq!(scene.settle(), 12);
-    scene.node.cpu_millis = 1_000;
-    assert_eq!(scene.settle(), 16);
+    let mut scenario = Scenario::new(PACKING_VERSION, 12, 1_024);
+    (scenario.first_load, scenario.node.cpu_millis) = (Some(0.6), 63_500);
+    assert_eq!(scenario.settle(), 12);
+    scenario.node.cpu_millis = 1_000;
+    assert_eq!(scenario.settle(), 16);
 }
 
 #[test]
 fn partitions_merge_only_when_they_are_known_to_be_quiet() {
-    let mut scene = Scene::new(PACKING_VERSION, 2, 0);
-    (scene.settings.partitions_min, scene.settings.default_minimum) = (1, false);
+    let mut scenario = Scenario::new(PACKING_VERSION, 2, 0);
+    (scenario.settings.partitions_min, scenario.settings.default_minimum) = (1, false);
     for (load, expected) in [(None, 2), (Some(0.2), 2), (Some(0.1), 1)] {
-        scene.first_load = load;
-        assert_eq!(scene.settle(), expected);
+        scenario.first_load = load;
+        assert_eq!(scenario.settle(), expected);
     }
 }
 
@@ -157,14 +157,14 @@ fn a_burst_is_not_sustained_load() {
 #[test]
 fn the_largest_splits_first_unless_it_is_narrow_and_the_narrowest_merge_first() {
     let due = |partitions_min, layout: [(u64, Option<u64>); 3]| {
-        let mut scene = Scene::new(PACKING_VERSION - 1, 3, 0);
-        scene.settings = SizeSettings { split_bytes: 100, partitions_min, ..DEFAULTS };
-        scene.model.sizes.clear();
-        for ((id, (hash, bytes)), of) in (0..).zip(layout).zip(&mut scene.model.state.map.sets[0].partitions) {
+        let mut scenario = Scenario::new(PACKING_VERSION - 1, 3, 0);
+        scenario.settings = SizeSettings { split_bytes: 100, partitions_min, ..DEFAULTS };
+        scenario.model.sizes.clear();
+        for ((id, (hash, bytes)), of) in (0..).zip(layout).zip(&mut scenario.model.state.map.sets[0].partitions) {
             (of.id, of.first_hash) = (PartitionId(id), hash);
-            scene.model.sizes.extend(bytes.map(|bytes| (of.id, (bytes, 0))));
+            scenario.model.sizes.extend(bytes.map(|bytes| (of.id, (bytes, 0))));
         }
-        scene.due()
+        scenario.due()
     };
     let (split, merge) = (RepartitionRequest::Split(PartitionId(1)), RepartitionRequest::Merge(PartitionId(1)));
     assert_eq!(due(1, [(0, Some(101)), (1 << 62, Some(300)), (1 << 63, Some(0))]), Some(split));
@@ -176,18 +176,18 @@ fn the_largest_splits_first_unless_it_is_narrow_and_the_narrowest_merge_first() 
 
 #[test]
 fn a_split_waits_for_room_on_every_node_and_asks_for_no_new_ones() {
-    let mut scene = Scene::new(PACKING_VERSION, 12, 100);
-    let blocker = |scene: &mut Scene, limit_mib| {
-        scene.model.node(3).load.memory_limit_bytes = limit_mib * MIB;
-        Survey::new(&scene.model.state, &scene.model.reports()).split_blocker(scene.id(11))
+    let mut scenario = Scenario::new(PACKING_VERSION, 12, 100);
+    let blocker = |scenario: &mut Scenario, limit_mib| {
+        scenario.model.node(3).load.memory_limit_bytes = limit_mib * MIB;
+        Survey::new(&scenario.model.state, &scenario.model.reports()).split_blocker(scenario.id(11))
     };
-    assert_eq!([1_400, 1_500].map(|limit| blocker(&mut scene, limit)), [Some(NodeId(3)), None]);
+    assert_eq!([1_400, 1_500].map(|limit| blocker(&mut scenario, limit)), [Some(NodeId(3)), None]);
     for at in [2, 1, 0] {
-        assert_eq!(blocker(&mut scene, 2_000), None);
-        scene.execute(RepartitionRequest::Split(scene.id(at)), Stage::Switched);
+        assert_eq!(blocker(&mut scenario, 2_000), None);
+        scenario.execute(RepartitionRequest::Split(scenario.id(at)), Stage::Switched);
     }
-    assert_eq!(blocker(&mut scene, 2_000), Some(NodeId(3)), "three sources are still retained");
-    let reports = scene.model.reports();
-    let survey = Survey::new(&scene.model.state, &reports);
+    assert_eq!(blocker(&mut scenario, 2_000), Some(NodeId(3)), "three sources are still retained");
+    let reports = scenario.model.reports();
+    let survey = Survey::new(&scenario.model.state, &reports);
     assert_eq!(Advisor::default().advise(&survey, &CapacityPolicy::default(), STEP, 0)[0].wanted, 1);
 }
