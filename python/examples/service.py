@@ -1,6 +1,7 @@
 """Ranks products for a household, with the view and the model of ranking.ipynb.
 
-Where the notebook runs, or `stoa dev` after it: `uvicorn service:app`. STOA_SEEDS and STOA_CERTS name another cluster.
+Run `uvicorn service:app` in the notebook's directory, while the notebook or `stoa dev` is running there. To use another
+cluster, set STOA_SEEDS and STOA_CERTS.
 """
 
 import asyncio
@@ -14,7 +15,7 @@ import stoa
 
 app = FastAPI(title="Ranking")
 model = joblib.load("ranker.joblib")
-# Opened once. Workers that gunicorn forks from here connect by themselves.
+# The view is opened once. Workers that gunicorn forks from this process reconnect automatically.
 view = stoa.connect().view("grocer/rank_products@1")
 
 

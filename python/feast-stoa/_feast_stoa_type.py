@@ -1,6 +1,7 @@
-"""Teaches Feast `type: stoa`. Feast has no registry for plugins, so the name goes into its table when that is imported.
+"""Registers `type: stoa` with Feast.
 
-Python runs this at each start (feast_stoa.pth), so it imports next to nothing.
+Feast has no plugin registry, so the name is added to its table of online stores when that module is imported. Python
+runs this file at every start (feast_stoa.pth), so it imports as little as possible.
 """
 
 import sys

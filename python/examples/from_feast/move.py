@@ -1,4 +1,4 @@
-"""Moves a repository of Feast from SQLite to Stoa, in a temporary directory: `python move.py`."""
+"""Moves a Feast repository from SQLite to Stoa, in a temporary directory: `python move.py`."""
 
 import json
 import shutil
@@ -18,7 +18,7 @@ KEYS = {"product_id": [2, 1, 99]}
 
 
 def serve(repo: Path, online_store: dict[str, Any]) -> dict[str, list[Any]]:
-    """What the team does, before and after: apply, materialize, read."""
+    """The team's workflow, which is the same before and after the move: apply, materialize, read."""
     config = f"project: outlet\nprovider: local\nregistry: registry.db\nonline_store: {json.dumps(online_store)}\n"
     (repo / "feature_store.yaml").write_text(config)
     subprocess.run([Path(sys.executable).with_name("feast"), "apply"], cwd=repo, check=True)
@@ -33,13 +33,13 @@ def main(repo: Path) -> None:
     sales.to_parquet(repo / "sales.parquet")
     before = serve(repo, {"type": "sqlite", "path": "online.db"})
 
-    # The move: another online store in feature_store.yaml.
+    # The move itself only changes the online store in feature_store.yaml.
     client = stoa.local(repo / "stoa-data")
     after = serve(repo, {"type": "stoa", "seeds": client.seeds, "certs": client.certs})
     assert after == before
     print("Feast answers as before:", after)
 
-    # Where time counts, a model reads the same rows without Feast.
+    # Where latency matters, a model can read the same rows without Feast.
     group = client.group("outlet/sales@1")
     features = [stoa.ViewFeature(group.name, name) for name in ("units", "price")]
     client.apply(stoa.FeatureView("rank", project="outlet", entities=[group.entity], features=features))

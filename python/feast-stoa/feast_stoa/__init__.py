@@ -7,5 +7,5 @@ from ._store import StoaOnlineStore, StoaOnlineStoreConfig
 
 __all__ = ["StoaComputeEngine", "StoaComputeEngineConfig", "StoaOnlineStore", "StoaOnlineStoreConfig"]
 
-# For a Python that was running before this package was installed, or reads no .pth files.
+# This covers an interpreter that started before this package was installed, or that does not read .pth files.
 ONLINE_STORE_CLASS_FOR_TYPE.setdefault("stoa", "feast_stoa.StoaOnlineStore")

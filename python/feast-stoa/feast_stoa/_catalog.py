@@ -210,7 +210,7 @@ def _managers_in(config: RepoConfig, group: str, description: str, sources: Sequ
 
 
 def _sources(client: stoa.Client, group: str) -> list[str]:
-    """Empty where the cluster does not tell: a caller with only a grant, or older nodes."""
+    """The sources of a feature group. It is empty if the caller has only a grant, or if the nodes are too old."""
     try:
         return client._link.connection().group_sources(group)
     except stoa.Unavailable:
@@ -235,7 +235,7 @@ def _group_names(config: RepoConfig, table: FeatureView) -> list[str]:
 
 
 def _version(config: RepoConfig, table: FeatureView) -> int:
-    """Feast counts from 0."""
+    """The Stoa version for a feature view. Feast counts versions from 0, and Stoa from 1."""
     if not is_versioned(config):
         return 1
     asked = table.projection.version_tag

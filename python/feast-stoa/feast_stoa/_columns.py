@@ -56,7 +56,7 @@ _KEYS: dict[str, KeyType] = {
     "UNIX_TIMESTAMP": "Timestamp",
 }
 _KEY_COLUMNS_MAX = 8
-# For all other keys, and for none.
+# A single serialized key column. It is used for all other join keys, and for a view without any.
 _PACKED: dict[str, KeyType] = {"feast_entity_key": "Binary"}
 
 KeyColumns = Mapping[str, Sequence[Value]]
@@ -159,17 +159,17 @@ def is_packed(keys: Mapping[str, str]) -> bool:
 
 
 def join_keys(keys: Mapping[str, str], names: Iterable[str]) -> list[str]:
-    """The one of the join keys `names` for each key column."""
+    """For each key column, the join key in `names` that it stores."""
     names = list(names)
     found = {next((column for column in spellings(name) if column in keys), None): name for name in names}
     if len(names) != len(keys) or found.keys() != keys.keys():
-        # As Feast does for its other stores.
+        # Feast raises the same exception for its other stores.
         raise KeyError(f"Missing join key values: the feature group has the keys {list(keys)}, not {names}")
     return [found[column] for column in keys]
 
 
 def key_columns(keys: Sequence[EntityKey]) -> KeyColumns:
-    # For a view without entities Feast pushes an empty key, and asks for this one.
+    # For a view without entities, Feast writes an empty key but reads this dummy key.
     dummy = {DUMMY_ENTITY_ID: Value(string_val=DUMMY_ENTITY_VAL)}
     rows = [dict(zip(key.join_keys, key.entity_values, strict=True)) or dummy for key in keys]
     return {name: [row[name] for row in rows] for name in rows[0]}

@@ -17,7 +17,7 @@ from stoa.types import FeatureType
 from ._columns import Column, hashed_column, keys_of
 from ._names import hashed, name_for, spellings
 
-# Stoa's longest; Feast's users write such times for "never".
+# Stoa's maximum TTL. Feast users write longer ones to mean "never".
 _TTL_S_MAX = 3650 * 86_400
 _DESCRIPTION_BYTES_MAX = 1024
 _TAG_BYTES_MAX = 64

@@ -1,4 +1,4 @@
-"""One multi-get over several feature views, and its answer in Feast's terms."""
+"""One multi-get over several feature views, and the conversion of its result to Feast's types."""
 
 import inspect
 import time
@@ -21,7 +21,7 @@ _FEAST_MARKS_OLD_ROWS = "outside_max_age_count" in inspect.signature(metrics.tra
 
 
 class Part(NamedTuple):
-    """What is asked of one feature view. All parts of a read have as many keys."""
+    """The request for one feature view. All parts of a read have the same number of keys."""
 
     table: FeatureView
     features: list[str]
@@ -58,7 +58,7 @@ class Joined:
 
 
 class Read:
-    """The keys of one request. Its methods convert the answer to them."""
+    """The keys of one request. Its methods convert the result for those keys."""
 
     def __init__(self, joined: Joined, parts: Sequence[Part], *, enforce_ttl: bool) -> None:
         self._joined, self._parts, self._enforce_ttl = joined, parts, enforce_ttl
@@ -110,7 +110,7 @@ class Read:
 
 
 def _old_before(table: FeatureView) -> int | None:
-    """In microseconds. Feast compares whole seconds."""
+    """The event time, in microseconds, before which a row has expired. Feast compares whole seconds."""
     ttl = getattr(table, "ttl", None)
     seconds = int(ttl.total_seconds()) if ttl else 0
     return max(-(2**63), (int(time.time()) - seconds) * 1_000_000) if seconds > 0 else None

@@ -1,4 +1,4 @@
-"""The online store, as Feast calls it."""
+"""Feast's `OnlineStore` interface, implemented with Stoa."""
 
 import asyncio
 import functools
@@ -23,7 +23,7 @@ from ._read import Joined, Part, Read, Row
 from ._response import Response
 from ._write import ROWS_AT_ONCE, Event, Rows, Writer
 
-# Callers choose their features freely, so the kinds of requests that are remembered need an end.
+# Callers can request any combination of features, so the cache of joined views needs a limit.
 _JOINS_MAX = 1024
 
 Result = TypeVar("Result")
@@ -172,7 +172,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
             with self._forgetting_what_is_gone():
                 read = Read(joined, parts, enforce_ttl=config.online_store.enforce_ttl)
                 return read, await joined.view.get_async(read.keys, timeout=config.online_store.timeout)
-        # To ask for definitions would hold up the loop.
+        # Fetching definitions would block the event loop.
         return await asyncio.to_thread(self._anew_if_gone, self._get, config, parts)
 
     def _write(
@@ -213,11 +213,11 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
 
     @contextmanager
     def _forgetting_what_is_gone(self) -> Iterator[None]:
-        """`feast apply` in another process may have changed the groups that this one knows."""
+        """Clears the cache and suppresses the error if `feast apply` in another process may have changed a group."""
         try:
             yield
         except (stoa.NotFound, KeyError, stoa.Unavailable) as error:
-            # Where a project is closed, nodes take a dropped group for one that they have yet to hear of.
+            # In a project with access rules, nodes report a dropped feature group as one that has not reached them yet.
             if isinstance(error, stoa.Unavailable) and error.code != "SchemaNotReady":
                 raise
             self._forget()

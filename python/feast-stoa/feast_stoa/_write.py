@@ -1,4 +1,4 @@
-"""Writing rows to a feature group. What Stoa cannot store is reported and does not stop the other rows."""
+"""Writes rows to a feature group. Values that Stoa cannot store are reported, and do not stop the other rows."""
 
 import logging
 import time
@@ -17,7 +17,7 @@ from ._columns import Column, KeyColumns, key_columns, key_lists
 
 Event = tuple[EntityKey, dict[str, Value], datetime, datetime | None]
 
-# Fills a batch for each of a few partitions, and lets progress be seen.
+# Enough rows to fill a batch for each of a few partitions, but few enough to report progress.
 ROWS_AT_ONCE = 8192
 
 _VALUE_BYTES_MAX = 64 << 10
@@ -25,7 +25,7 @@ _VALUE_BYTES_MAX = 64 << 10
 _ROW_BYTES_MAX = 1792 << 10
 _ITEM_BYTES = {"Bool": 1, "Int8": 1, "Int16": 2, "Int32": 4, "Float32": 4, "Date": 4}
 
-# Not `warnings`, which shows a message only once in the life of a server.
+# This uses `logging`, because `warnings` would show each message only once in the life of a server.
 _log = logging.getLogger("feast_stoa")
 
 
@@ -108,7 +108,7 @@ def _screen(invalid_keys: list[int], columns: list[Column], rows: Rows) -> tuple
             cause = f"does not have {length} items"
             invalid = [row for row, value in enumerate(values) if value is not None and len(value) != length]
         for row in set(invalid) - skipped.keys():
-            # To skip the row would leave its outdated values in service.
+            # Skipping the row would keep its outdated values in service.
             values[row] = None
             problems[f"were written with a null for {column.name} because the value {cause}"] += 1
         sizes.append(_sizes(column.kind, values) if invalid else of_column)

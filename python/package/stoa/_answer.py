@@ -1,4 +1,4 @@
-"""What a read gives, in the forms that people want it in."""
+"""The result of a read, and its conversions to Arrow, pandas, polars, NumPy and dicts."""
 
 from __future__ import annotations
 
@@ -185,7 +185,7 @@ def polars_of(table: pa.Table) -> pl.DataFrame:
 
 
 def pandas_of(table: pa.Table) -> pd.DataFrame:
-    """With nullable integers and booleans, so that a column's type does not depend on its values."""
+    """Converts with nullable integers and booleans, so that a column's type does not depend on its values."""
     with importing:
         import pandas as pd
 

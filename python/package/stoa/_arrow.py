@@ -1,4 +1,7 @@
-"""Tables of pyarrow around native buffers. Imported on first use: a service that wants numpy does without."""
+"""Wraps the extension's buffers in pyarrow tables.
+
+It is imported on first use, so that a service that only needs NumPy does not load pyarrow.
+"""
 
 from collections.abc import Iterator
 from functools import cache
@@ -81,7 +84,7 @@ def _numbers(name: str, column: pa.Array) -> Any:
     if pa.types.is_fixed_size_list(kind):
         column, width = column.values, kind.list_size
     elif pa.types.is_decimal(kind):
-        # The direct cast misses the nearest float.
+        # Casting a decimal directly does not always give the nearest float, but parsing its string does.
         column = column.cast(pa.string())
     elif not (pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind)):
         raise InvalidInput(f"{name} has non-numeric type {kind}; select numeric columns with to_numpy([...])")

@@ -19,7 +19,7 @@ _unclosed: set["Buffer"] = set()
 
 
 class Buffer:
-    """A native writer serves one definition. When that changes, the writer is drained and replaced."""
+    """Holds the native writer. That works with one definition, so it is drained and replaced when that changes."""
 
     def __init__(self, group: Handle[_native.Group], options: tuple[float, int, float]) -> None:
         self.group, self.process = group, os.getpid()
@@ -54,7 +54,7 @@ class Buffer:
         return True
 
     def close(self) -> None:
-        """If it is interrupted, the buffer is closed again at exit."""
+        """Flushes and closes the buffer. If the call is interrupted, the buffer is closed again at exit."""
         with self._lock:
             self._is_closed = True
         try:
@@ -87,7 +87,7 @@ class Buffer:
 
 
 def close_buffers(link: Link) -> None:
-    """Closes all those of a client, even if one raises."""
+    """Closes all buffers of a client, even if closing one of them raises."""
     with ExitStack() as stack:
         for buffer in _unclosed.copy():
             if buffer.group._link is link and buffer.process == os.getpid():
@@ -103,6 +103,6 @@ def close_all_buffers() -> None:
 
 @cache
 def _close_at_worker_exit(_process: int) -> None:
-    """Forked workers of multiprocessing skip atexit."""
+    """Registers an exit hook once per process, because forked `multiprocessing` workers do not run `atexit` hooks."""
     if (util := sys.modules.get("multiprocessing.util")) and util.process.parent_process():
         util.Finalize(None, close_all_buffers, exitpriority=0)

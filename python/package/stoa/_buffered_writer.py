@@ -131,7 +131,7 @@ class BufferedWriter:
         self._buffer().add(lambda group: [batch for part in parts for batch in _encode_failed(part, group)])
 
     async def write_row_async(self, row: Mapping[str, Any]) -> None:
-        """The asyncio version of `write_row`. Like the others, it may still add its row after it is cancelled."""
+        """The asyncio version of `write_row`. Like the other async methods, it may add its row even if cancelled."""
         native = self._latest.native
         try:
             if native.try_write(row):

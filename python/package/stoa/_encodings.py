@@ -1,4 +1,4 @@
-"""Arrow arrays in the encodings that the loader reads. Those that already have them are not copied."""
+"""Converts Arrow arrays to the encodings that the loader reads. Arrays that already fit are not copied."""
 
 import numpy as np
 import pyarrow as pa
@@ -27,7 +27,7 @@ def _one_chunk(column: pa.Array | pa.ChunkedArray) -> pa.Array:
 
 
 def _list_of(views: pa.Array) -> pa.Array:
-    """pyarrow's cast ignores the sizes of list views."""
+    """Converts list views to lists. A cast would not work, because pyarrow ignores the sizes of the views."""
     ends = views.value_lengths().fill_null(0).to_numpy().cumsum(dtype="int64")
     return pa.LargeListArray.from_arrays(np.append(0, ends), views.flatten(), mask=views.is_null())
 

@@ -34,7 +34,7 @@ def forget(
     dry_run: bool,
     purge_timeout: float | None,
 ) -> Receipt:
-    """`lists` has the repeatable options by name. Without a timeout, it does not purge."""
+    """Runs an erasure. `lists` has the repeatable options by name. It purges only if `purge_timeout` is set."""
     options = None if purge_timeout is None else _purge_options(link, lists, purge_timeout)
     with _keyword_hints():
         erasure = _prepare(link, entity, keys, lists)
@@ -132,7 +132,7 @@ def _purge_options(link: Link, lists: Mapping[str, Paths], timeout: float) -> tu
 
     def sweep() -> None:
         job = {"command": "sweep", **{name: _strings(values) for name, values in lists.items()}}
-        # An archiver may still do the work.
+        # A failure is only a warning, because an archiver may still do the work.
         if messages := _run_offline(link, job, "").stderr.decode(errors="replace").strip():
             warnings.warn(messages.removeprefix("warning: "), stacklevel=4)
 

@@ -34,7 +34,7 @@ def check_options(function: str, options: Mapping[str, Any]) -> None:
 
 
 def native_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """The options that are set, with their values as the command line has them."""
+    """Returns the options that are set, with their values in command-line form."""
     return {
         name: [f"{column}={meaning}" for column, meaning in value.items()] if isinstance(value, Mapping) else value
         for name, value in options.items()

@@ -1,4 +1,4 @@
-"""Frames as Arrow record batches. Values stay what they are: whether they fit their features is for the load to say."""
+"""Converts frames to Arrow record batches. It keeps the values; the loader checks that they fit their features."""
 
 import math
 import uuid
@@ -17,14 +17,14 @@ from ._keys import check_aligned, is_a, is_integer
 from ._native import normalized_name, pack_numbers
 from .errors import InvalidInput
 
-# Unlike a String feature, it takes integers.
+# The type of a String key column. Unlike a String feature, it also accepts integers.
 _STRING_KEY = "String key"
 
 
 def to_record_batch(
     frame: Any, types: Mapping[str, str], renamed: Mapping[str, str], keys: Collection[str] = ()
 ) -> pa.RecordBatch:
-    """`types` has all names that the group knows, and `keys` those of its key columns."""
+    """`types` has every column name that the feature group accepts, and `keys` the names of its key columns."""
     types = {**types, **{name: _STRING_KEY for name in keys if types[name] == "String"}}
     kind_of = column_lookup(types, renamed)
     columns = {}
@@ -80,7 +80,7 @@ def _column(name: str, values: Any, kind: str | None) -> Any:
     if isinstance(values, (str, bytes, Mapping, set)) or not hasattr(values, "__len__"):
         raise InvalidInput(f"column {name} is a {type(values).__name__}; expected a list with one value per row")
     if kind is None:
-        # The load refuses it or passes it over by its name, whatever it holds.
+        # The loader rejects or ignores an unknown column by its name, so its values need no conversion.
         return pa.nulls(len(values))
     try:
         return plain_array(_array(values, kind))
@@ -123,12 +123,12 @@ def _array(values: Any, kind: str) -> Any:
 
 
 def _untyped_if_null(column: Any) -> Any:
-    """pandas makes floats of a column without any value, whatever it was meant for."""
+    """Gives an all-null column the null type. pandas stores such a column as floats, whatever its intended type."""
     return pa.nulls(len(column)) if column.null_count == len(column) else column
 
 
 def _document(value: Any, row: int) -> str | None:
-    """A string, or its UTF-8, is JSON text already."""
+    """Returns the JSON text of a value. Strings and UTF-8 bytes are taken to be JSON already."""
     try:
         if isinstance(value, str):
             return value
@@ -154,7 +154,7 @@ def _object(value: Any, kind: str) -> Any:
         return None
     if kind == "String" and isinstance(value, date | Decimal):
         raise ValueError(f"{value!r} is not a string; convert the column to strings in the format that you want")
-    # pyarrow goes by the first value: behind a date it would cut the hours off a time.
+    # pyarrow infers the type from the first value, so after a date it would drop the time of day from a datetime.
     if isinstance(value, datetime):
         return value.astimezone(timezone.utc) if value.tzinfo else value.replace(tzinfo=timezone.utc)
     if isinstance(value, date):
@@ -165,7 +165,10 @@ def _object(value: Any, kind: str) -> Any:
 
 
 def _of_objects(values: list[Any]) -> pa.Array:
-    """Of one family, since pyarrow would take a number among times for a time, and a text among lists for a list."""
+    """Builds an array from Python objects, which must all be of one kind.
+
+    Otherwise pyarrow would read a number among datetimes as a time, and a string among lists as a list.
+    """
     families = [(int, float, Decimal, np.number), (list, tuple, np.ndarray), datetime, str]
     first: dict[object, int] = {}
     kinds = {type(value): row for row, value in enumerate(values) if value is not None}

@@ -1,4 +1,4 @@
-"""Writing to a feature group, and reading all of it."""
+"""An open feature group: writes, deletes, scans and change streams."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ class Group(Handle[_native.Group]):
 
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         if not self.keys:
-            # What keys without column names mean, for the life of this handle.
+            # Keys that are passed without column names refer to these columns for as long as this handle exists.
             self._key_names = list(keys)
         super()._adopt(keys, features)
 
@@ -185,7 +185,7 @@ class Group(Handle[_native.Group]):
         return older
 
     def _route(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
-        # Asking first would take as long as a small write.
+        # Checking first whether the feature group is online would take as long as a small write.
         if is_direct(frame, options):
             try:
                 return self._write_input(frame, meter, options)
@@ -268,7 +268,7 @@ class Group(Handle[_native.Group]):
             return report
 
     def _has_writes_of(self, old: _native.Group, current: _native.Group) -> bool:
-        """Whether the two are the same, or generations of one feature group."""
+        """Whether the two definitions belong to the same feature group, or to generations of it."""
         old_id = old.definition()["id"]
         if old_id == current.definition()["id"]:
             return True

@@ -107,7 +107,7 @@ def _of_frame(frame: Any, given: Mapping[str, Any], types: Mapping[str, str], op
         try:
             arrays[name] = _array(name, values, _frames._STRING_KEY if kind == "String" and is_key(name) else kind)
         except InvalidInput:
-            # Objects of several types, or integers beyond 64 bits.
+            # The column has objects of several types, or integers beyond 64 bits.
             if not kind:
                 with suppress(InvalidInput):
                     arrays[name] = _frames._column(name, values, _frames._STRING_KEY if is_key(name) else "Json")
@@ -121,14 +121,14 @@ def _of_frame(frame: Any, given: Mapping[str, Any], types: Mapping[str, str], op
 
 
 def _array(name: str, values: Any, kind: str | None) -> pa.Array:
-    """As a write converts it, except that dates and columns without values keep their types."""
+    """Converts a column as a write does, except that dates and all-null columns keep their types."""
     array = _frames._column(name, values, kind or "any")
     if kind or not isinstance(values, pd.Series | pd.Index | list | tuple):
         return array
     if pa.types.is_null(array.type):
         return plain_array(pa.array(values, from_pandas=True))
     if pa.types.is_timestamp(array.type) and pd.api.types.infer_dtype(values) == "date":
-        # pandas also says that of a mix of dates and times.
+        # pandas also reports "date" for a mix of dates and datetimes.
         days = array.cast(pa.date32())
         return days if days.cast(array.type).equals(array) else array
     return array

@@ -35,7 +35,7 @@ def request_inputs(given: Any, wanted: Mapping[str, str], keys: Any) -> list[lis
 
 
 def input_values(name: str, kind: str, values: Iterable[Any]) -> list[Any]:
-    """The values as the extension takes them: None if missing, and times as days or microseconds."""
+    """Converts values for the extension: missing ones to None, and times to days or microseconds."""
     plain = [None if _is_missing(value) else value for value in map(to_python, values)]
     if kind.startswith("Array"):
         return [_items(name, kind[6:-1], value) if type(value) is list else value for value in plain]
@@ -49,7 +49,7 @@ def input_values(name: str, kind: str, values: Iterable[Any]) -> list[Any]:
 
 
 def to_python(value: Any) -> Any:
-    """A column of any library as a list, or a scalar as a Python object."""
+    """Converts a column of any library to a list, and a scalar to a Python object."""
     if value is None or type(value) in (float, int, str, list, datetime):
         return value
     if _keys.is_a(value, "numpy", "ndarray") or _keys.is_a(value, "numpy", "datetime64"):
@@ -62,7 +62,10 @@ def to_python(value: Any) -> Any:
 
 
 def _is_one_array(kind: str, column: Any, values: list[Any]) -> bool:
-    """NaNs alone are an array if they have its length, except in pandas, where they mark missing rows."""
+    """Whether the values are the items of one fixed-size array.
+
+    Values that are all NaN count as an array if they have its length, except in pandas, where NaN marks a missing row.
+    """
     is_whole = kind.endswith(f" {len(values)}>") and all(isinstance(value, float) for value in map(to_python, values))
     if is_whole and not _keys.is_a(column, "pandas", "Series"):
         return True
@@ -70,7 +73,7 @@ def _is_one_array(kind: str, column: Any, values: list[Any]) -> bool:
 
 
 def _is_flat(values: list[Any]) -> bool:
-    """Whether these are the items of one array. Nulls alone are one null per row."""
+    """Whether the values are the items of one array. If all are null, they count as one null per row."""
     present = (value for value in map(to_python, values) if value is not None and not _is_missing(value))
     return not values or type(next(present, [])) is not list
 

@@ -1,4 +1,4 @@
-"""Python objects as the text of a Json feature. connectors/files/src/convert/json.rs writes the same for Arrow."""
+"""Encodes Python objects for Json features. connectors/files/src/convert/json.rs encodes Arrow values the same way."""
 
 import base64
 import json

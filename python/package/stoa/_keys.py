@@ -1,4 +1,4 @@
-"""Keys in the forms that people have them in, as one list for each key column."""
+"""Converts keys from any supported container to one list per key column."""
 
 import sys
 import uuid
@@ -50,14 +50,14 @@ def has_names(keys: Any) -> bool:
 
 
 def repeatable(keys: Any) -> Any:
-    """The keys without iterators, which a second attempt would find empty."""
+    """Replaces iterators among the keys with lists, because a second attempt would find them empty."""
     if isinstance(keys, Mapping):
         return {name: repeatable(column) for name, column in keys.items()}
     return list(keys) if isinstance(keys, Iterator) else keys
 
 
 def simple_keys(values: list[Any], kind: str) -> list[Any]:
-    """Called by the extension for a column that has values of other types than its own. It parses strings itself."""
+    """Converts a key column whose values do not have the column's type. The extension calls it, and parses strings."""
     return [_simple(value, kind) for value in values]
 
 
@@ -74,14 +74,14 @@ def is_null(value: Any) -> bool:
 
 
 def check_aligned(columns: Iterable[Any]) -> None:
-    """Columns are paired by position, where pandas would pair them by index."""
+    """Rejects Series with different indexes. Stoa pairs columns by position, whereas pandas pairs them by index."""
     indexes = [index for index in map(index_of, columns) if index is not None]
     if not all(index.equals(indexes[0]) for index in indexes[1:]):
         raise InvalidInput("the columns are Series with different indexes; pass a DataFrame or lists")
 
 
 def is_a(value: object, module: str, name: str) -> bool:
-    """Without importing a library that the caller does not use."""
+    """Like `isinstance`, but does not import a library that the caller does not use."""
     return isinstance(value, getattr(sys.modules.get(module), name, ()))
 
 
@@ -99,7 +99,7 @@ def is_arrow_stream(value: object) -> bool:
 
 
 def is_integer(value: object) -> bool:
-    """Whether it is a String key by its digits. A float is not: 1.0 could be "1" or "1.0"."""
+    """Whether the value's digits can serve as a String key. A float's cannot: 1.0 could mean "1" or "1.0"."""
     if isinstance(value, Decimal):
         return value.is_finite() and 0 <= int(value.as_tuple().exponent) < 76
     return isinstance(value, int) and not isinstance(value, bool)
@@ -112,12 +112,12 @@ def index_of(keys: Any) -> Any:
 
 
 def microseconds(time: datetime) -> int:
-    """Since 1970. A time without a zone is UTC, as in loads."""
+    """Returns the microseconds since 1970. A time without a zone is UTC, as in loads."""
     return ((time if time.tzinfo else time.replace(tzinfo=timezone.utc)) - _EPOCH) // timedelta(microseconds=1)
 
 
 def _find(name: str, columns: Iterable[Any], wanted: Collection[str]) -> Any:
-    """The column that a write would take for `name`, if none has exactly that name."""
+    """Finds the column that a write would match with `name`. Call it if no column has exactly that name."""
     alike = [column for column in columns if column not in wanted and normalized_name(column) == normalized_name(name)]
     if len(alike) != 1:
         raise InvalidInput(f"the keys have no column {name}; got {list(columns)}, expected {list(wanted)}")
@@ -174,7 +174,7 @@ def _of_rows(rows: list[Any], names: list[str]) -> Mapping[str, Any]:
 
 
 def _plain(values: Any) -> Any:
-    """A list, or one value that stands for all rows."""
+    """Returns a list, or a single value that applies to all rows."""
     if type(values) is list or isinstance(values, _SCALARS):
         return values
     if (is_a(values, "numpy", "ndarray") or is_a(values, "numpy", "datetime64")) and values.dtype.kind == "M":
@@ -189,7 +189,7 @@ def _plain(values: Any) -> Any:
 
 
 def _exact(plain: Any, given: Any) -> Any:
-    """A large number that was held in 32 bits of a float may be its neighbour by now."""
+    """Rejects float32 keys that are so large that rounding may have changed them."""
     numbers = plain if type(plain) is list else [plain]
     # A null in the first row says nothing about the type of the column.
     if numbers and type(numbers[0]) not in (int, str):
@@ -202,7 +202,7 @@ def _exact(plain: Any, given: Any) -> Any:
 
 
 def _simple(value: Any, kind: str) -> Any:
-    """The value as a write converts it. One that cannot be a key is returned as it is."""
+    """Converts a key as a write does. A value that cannot be a key is returned unchanged."""
     if isinstance(value, uuid.UUID):
         return value.bytes if kind == "Binary" else str(value) if kind == "String" else value
     if is_a(value, "numpy", "number") or is_a(value, "numpy", "bool_") or hasattr(value, "as_py"):
@@ -221,10 +221,11 @@ def _simple(value: Any, kind: str) -> Any:
 
 
 def _time(given: Any, kind: str, name: str, row: int) -> int | str | float:
-    """Days or microseconds since 1970; or a string or float, whose format and unit the extension infers."""
+    """Returns days or microseconds since 1970, or else a string or float whose format and unit the extension infers."""
     value = _plain(given)
     if isinstance(value, str):
-        # What Python rejects, the extension may accept. Python would take some Unix times for dates.
+        # The extension may accept a string that Python rejects. Numeric strings go straight to the extension, because
+        # Python would parse some Unix times as dates.
         with suppress(ValueError):
             if not value.replace(".", "").isdigit():
                 return _time(datetime.fromisoformat(value.replace("Z", "+00:00")), kind, name, row)

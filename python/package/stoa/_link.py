@@ -1,4 +1,4 @@
-"""The connection behind a client: one for each process that uses it, made when it first does."""
+"""The connection behind a client. Each process opens its own on first use."""
 
 import math
 import os
@@ -15,7 +15,8 @@ from . import _native
 from ._settings import Settings
 from .errors import InvalidInput, NotFound, StoaError
 
-# For so long after a write, reads ask for it. Replicas in good health are milliseconds behind.
+# For this long after a write, reads lower their staleness bound to include it. Healthy replicas lag by only
+# milliseconds.
 _OWN_WRITES_S = 10.0
 
 Native = TypeVar("Native", _native.View, _native.Group)
@@ -26,7 +27,8 @@ class _OfProcess:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.connection: _native.Connection | None = None
-        # Kept here, so that closing a client frees its sockets whoever still has a view.
+        # The native objects are kept here and not in their handles, so that closing a client frees its sockets even if
+        # the application still has a view.
         self.opened: WeakKeyDictionary[object, Any] = WeakKeyDictionary()
 
 

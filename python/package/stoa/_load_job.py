@@ -137,10 +137,10 @@ class LoadJob:
             self._preview = self._job.accept([part.survey for part in parts if part.survey])
 
     def finish(self, parts: Iterable[Part]) -> WriteReport:
-        """Takes one result for each part: of its check in a dry run, and none if the load is `skipped`."""
+        """Completes the load. `parts` has each part's write, or its check in a dry run. It is empty if `skipped`."""
         self._total = total = _sum(parts)
         if not self._is_resumed:
-            # An earlier attempt of the same run wrote these.
+            # These rows were written by an earlier attempt in this same run, so they count as written.
             retried, total.rows_before = min(total.rows_before, total.rows_unchanged), 0
             total.rows_written, total.rows_unchanged = total.rows_written + retried, total.rows_unchanged - retried
         if checked := self._checked:

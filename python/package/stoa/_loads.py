@@ -50,7 +50,7 @@ class Load:
 
 @dataclass
 class Record:
-    """What `recording` stores at the end. `counts` overrides those of `report`."""
+    """The outcome that `recording` stores when the load ends. `counts` overrides the counts of `report`."""
 
     report: WriteReport | None = None
     counts: dict[str, int] = field(default_factory=dict)

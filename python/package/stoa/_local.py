@@ -1,4 +1,4 @@
-"""A cluster on this machine, by `stoa dev`."""
+"""`stoa.local`: starts and stops a `stoa dev` cluster on this machine."""
 
 import atexit
 import fcntl
@@ -28,11 +28,11 @@ _LOG = "dev.log"
 _READY = "dev-ready.json"
 _ARCHIVER_LOG = "archive.log"
 _ARCHIVER_LOCK = "archive.lock"
-# Longer than `stoa dev` itself waits for its nodes, so that its own words are heard.
+# This is longer than `stoa dev` waits for its nodes, so that its own error message reaches the user.
 _WAIT_S_MAX = 90.0
 _LOOK_EVERY_S = 0.02
 
-# The clusters that end with a process, by that process and their directory.
+# The clusters that exit together with the process that started them, by that process's ID and their directory.
 _tied: dict[tuple[int, Path], subprocess.Popen[bytes]] = {}
 
 
@@ -120,10 +120,14 @@ def _start(place: Path, *, keep: bool, fresh: bool) -> None:
 
 
 def _parent(command: list[str], log: Path, started: Future[subprocess.Popen[bytes]]) -> None:
-    """A thread that lives as long as the cluster, which is tied to it: the caller's may end any time."""
+    """Starts the cluster and waits for it to exit.
+
+    Linux kills the cluster when the thread that started it exits (`_tied.py`). The caller's thread could exit at any
+    time, so this runs in a thread of its own.
+    """
     try:
         with log.open("wb") as out:
-            # In a session of its own, where Ctrl-C for a cell does not reach it.
+            # It gets its own session, so that interrupting a notebook cell does not send it SIGINT.
             process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
             )
@@ -135,7 +139,7 @@ def _parent(command: list[str], log: Path, started: Future[subprocess.Popen[byte
 
 
 def _start_archiver(place: Path) -> None:
-    """Starts one unless it runs already. It inherits its lock, and exits when the cluster does."""
+    """Starts an archiver unless one is running. It inherits the lock, and exits when the cluster does."""
     if not (find_spec("deltalake") and find_spec("duckdb")):
         return
     with (place / _ARCHIVER_LOCK).open("ab") as lock:
@@ -195,7 +199,7 @@ def _locked(path: Path, how: int) -> Iterator[None]:
         fcntl.flock(file, how)
         yield
     finally:
-        # Closing is not enough if a thread has forked meanwhile.
+        # Closing would not release the lock if another thread has forked meanwhile, because the child shares the file.
         fcntl.flock(file, fcntl.LOCK_UN)
         os.close(file)
 

@@ -12,7 +12,7 @@ _U32 = struct.Struct("<I")
 
 
 def without_timeline(position: bytes) -> bytes:
-    """The position as clients from before cluster version 15 accept it. No client can tell if it was rolled back."""
+    """Converts a position for clients from before cluster version 15. No client can then detect a rollback of it."""
     body = bytearray(position[: -_U32.size])
     if body[:1] != _VERSION or len(body) < _INCARNATION_AT + _U32.size or _with_checksum(body) != position:
         raise InvalidInput("this is not a change stream position")

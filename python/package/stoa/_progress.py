@@ -1,4 +1,4 @@
-"""How far a load has come."""
+"""Progress reports for loads and other long operations."""
 
 import json
 import os
@@ -52,5 +52,5 @@ class Meter:
 
 
 def _is_watched() -> bool:
-    """Not asked in advance, because the system call releases the GIL."""
+    """Whether the output goes to a notebook or a terminal. It is checked late, because `isatty` releases the GIL."""
     return "ipykernel" in sys.modules or (sys.stderr is not None and sys.stderr.isatty())

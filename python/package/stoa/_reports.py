@@ -1,4 +1,4 @@
-"""What plans, changes and writes come to."""
+"""The results of plans, catalog changes, writes and erasures."""
 
 import difflib
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Where a cluster is, and who asks it."""
+"""A client's connection settings: the cluster's addresses, and the caller's identity."""
 
 import os
 import re
@@ -20,14 +20,17 @@ class Settings:
     token: str | None = field(default=None, repr=False)
 
     def environment(self) -> dict[str, str]:
-        """For the program: other users can read its arguments, but not this."""
+        """The environment for the `stoa` binary.
+
+        Other users can read a process's arguments, but not its environment.
+        """
         own = {f"STOA_{name.upper()}": value for name, value in asdict(self).items()}
         own |= {"STOA_SEEDS": ",".join(self.seeds), "STOA_PYTHON": sys.executable}
         return {name: value for name, value in (os.environ | own).items() if value is not None}
 
 
 def of_dev(directory: Path) -> Settings | None:
-    """Those of the cluster that `stoa dev` has made there."""
+    """The settings for the cluster that `stoa dev` has created in a directory, or None if there is none."""
     if not (directory / "made-by-stoa-dev").is_file():
         return None
     nodes = "\n".join(file.read_text() for file in sorted(directory.glob("node-*.yaml")))

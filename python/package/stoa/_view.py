@@ -1,4 +1,4 @@
-"""Reading a view."""
+"""An open feature view: online reads, training sets, and the comparison of the two."""
 
 import asyncio
 import os
@@ -169,7 +169,7 @@ class View(Handle[_native.View]):
 
 
 class _Reads:
-    """The reads of one event loop, which keeps this alive until it is closed."""
+    """The pending reads of one event loop. The loop keeps this object alive until it is closed."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.mailbox = _native.Mailbox()

@@ -1,4 +1,4 @@
-"""The two ways to the loader: frames go to the one in this process, and files to `stoa load`."""
+"""Passes writes to the loader. Frames go to the loader in this process, and files to `stoa load`."""
 
 import json
 import os
@@ -19,9 +19,9 @@ from ._settings import Settings
 from .definitions import Unit
 from .errors import BadRows, Conflict, InvalidInput, NotFound, StoaError, _from_load
 
-# The exit status of a load whose rows no read shows; its report says why.
+# The exit status of a load that succeeded, but whose rows no read can return. Its report says why.
 _NOTHING_READABLE = 4
-# A file can be far larger than memory, and each of these takes about 200 bytes.
+# A file can be far larger than memory, and each invalid row in a report takes about 200 bytes.
 _FILE_BAD_ROWS_MAX = 100_000
 
 
@@ -51,7 +51,7 @@ class WriteOptions(TypedDict, total=False):
 
 
 def arguments_of(options: WriteOptions) -> dict[str, Any]:
-    """The options that are set, with their values as the command line has them."""
+    """Returns the options that are set, with their values in command-line form."""
     arguments: dict[str, Any] = {}
     for name, value in options.items():
         if name not in WriteOptions.__annotations__:
@@ -113,7 +113,8 @@ def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: 
     except StoaError as error:
         counts_again = group.has_aggregates() and not group.has_event_id()
         if " of the batch fails check " in str(error) and not options.get("replace"):
-            # The check is newer than the handle. A repeat under it would claim to have written nothing.
+            # The check was added after the handle was opened. A retry with the new definition would wrongly report that
+            # nothing was written.
             written = outcome[0]["rows_written"]
             if written and (counts_again or options.get("on_bad") != "skip"):
                 why = str(error).partition(" of the batch ")[2].rpartition(" (BadValue")[0]
@@ -173,7 +174,7 @@ def _is_refused(report: WriteReport, options: WriteOptions) -> bool:
 
 @cache
 def _converter() -> Callable[..., Any]:
-    """Imported on first use, because a service that only reads does without pandas and pyarrow."""
+    """Imports the converter on first use, so that a service that only reads loads neither pandas nor pyarrow."""
     with importing:
         from ._frames import to_record_batch
 

@@ -78,7 +78,7 @@ _OPTIONS = {
 
 
 def _in_python_terms(message: str, names: Mapping[str, str]) -> str:
-    """The message with keyword arguments in place of flags, and with `names` in place of files."""
+    """Rewrites a message for Python callers: flags become keyword arguments, and `names` replace file names."""
     for name, shown in names.items():
         message = message.replace(name, shown)
     for option, argument in _OPTIONS.items():
@@ -102,6 +102,6 @@ def _from_message(message: str, otherwise: type[StoaError]) -> StoaError:
 
 
 def _from_load(message: str, is_input: bool) -> StoaError:
-    """The failure of the loader in this process."""
+    """Builds the exception for a failure of the loader in this process."""
     message = _in_python_terms(message, {"the file": "the frame"})
     return InvalidInput(message) if is_input else _from_message(message, Unavailable)

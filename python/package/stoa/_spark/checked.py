@@ -32,7 +32,7 @@ Result = TypeVar("Result")
 
 # A smaller part is not worth a connection and a writer session.
 PART_ROWS_MIN = 250_000
-# The driver receives these from every task.
+# The driver receives this many invalid rows from each task at most.
 _TASK_BAD_ROWS_MAX = 100
 _CHANGED = (
     "Spark had to evaluate the DataFrame again and got different rows, so the load stopped. Unless it is a replacement "
@@ -42,7 +42,7 @@ _CHANGED = (
 
 @dataclass
 class _Summary:
-    """Of one chunk."""
+    """The result of checking one chunk."""
 
     check: Part
     checksums: Checksums
@@ -69,7 +69,7 @@ def checked_frame(group: Group, frame: Any, options: WriteOptions, meter: Meter)
         if samples := [one.unit_sample for one in summaries if one.unit_sample]:
             token.check([pa.concat_tables(samples)])
         checks = [one.check for one in summaries]
-        # Each chunk would repeat them with another example.
+        # Only the first notes are kept, because each chunk would repeat them with another example.
         for check in [check for check in checks if check.notes][1:]:
             check.notes.clear()
         if any(len(check.bad) < check.rows_bad for check in checks):

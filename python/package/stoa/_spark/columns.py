@@ -17,8 +17,8 @@ _EXACT_JSON = (
     "'timestampNTZFormat', 'yyyy-MM-dd HH:mm:ss.SSSSSS')"
 )
 _TEXT = ("string", "varchar", "char")
-# Strings that the loader interprets by the rest of their column, which no task has: the option that settles it, the
-# types of features, a pattern of the strings, and the values of the option.
+# The loader resolves ambiguous strings by looking at the whole column, which no single task has. Each entry has the
+# option that settles the ambiguity, the affected feature types, a pattern for the strings, and the option's values.
 _AMBIGUOUS = (
     (
         "dates",
@@ -99,7 +99,7 @@ def _value(column: _Column) -> str:
 
 def _hashable(column: _Column) -> str:
     if column.spark_type.startswith(_TEXT):
-        # Whatever its collation.
+        # The bytes are hashed, so that the column's collation has no effect.
         return f"CAST({column.sql} AS BINARY)"
     if column.spark_type.startswith("array<") and column.target_type != "Json":
         return f"array_size({column.sql}), {column.sql}"

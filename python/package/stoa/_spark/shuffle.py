@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 from numpy.typing import NDArray
 
-# The most parts of a load. Each takes one of the 1,024 writer sessions that a partition remembers.
+# The maximum number of parts in a load. Each part takes one of the 1,024 writer sessions that a partition remembers.
 BUCKETS = 64
 HASH_BITS = 64 - (BUCKETS - 1).bit_length()
 SCHEMA = "bucket INT, position BIGINT, data BINARY"

@@ -15,13 +15,13 @@ _KINDS = get_args(Definition)
 
 
 def main(file: str) -> None:
-    # Whatever the file prints must not get among the documents.
+    # The file's own output goes to standard error, so that it cannot mix with the YAML documents.
     out = os.fdopen(os.dup(1), "w", encoding="utf-8")
     os.dup2(2, 1)
     sys.path.insert(0, str(Path(file).resolve().parent))
     before = set(sys.modules)
     found = _held(_run(file).values())
-    # What it imports is defined by another file, which may be another team's.
+    # Imported definitions belong to another file, which may be another team's.
     modules = [module for name, module in list(sys.modules.items()) if name not in before]
     imported = _held(value for module in modules if type(module) is ModuleType for value in vars(module).values())
     own = [definition for identity, definition in found.items() if identity not in imported]

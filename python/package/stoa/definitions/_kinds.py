@@ -1,4 +1,4 @@
-"""What can be defined. A field that is None is not said; other definitions are given as objects or by name."""
+"""The kinds of definitions. Fields that are None are omitted. Other definitions are given as objects or by name."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace

@@ -1,4 +1,4 @@
-"""Definitions as YAML, in the part of it that is JSON: there no text is taken for a number or a boolean."""
+"""Writes definitions as YAML. Values use its JSON subset, so that no string is read as a number or a boolean."""
 
 import json
 import re
@@ -63,7 +63,7 @@ def _lines(name: str, value: object) -> str:
 
 
 def _json(value: object) -> str:
-    # YAML knows no pairs of surrogates, so only what it does not take as it is gets an escape.
+    # YAML has no surrogate pairs, so only the characters that it does not accept literally are escaped.
     text = json.dumps(value, default=_plain, ensure_ascii=False)
     return re.sub("[\x7f-\x9f\u2028\u2029\ufeff]", lambda found: f"\\u{ord(found[0]):04x}", text)
 

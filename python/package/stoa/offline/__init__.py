@@ -24,7 +24,7 @@ from ._compat import register_former_modules
 if _missing := [name for name in ("deltalake", "duckdb") if find_spec(name) is None]:
     _install = 'pip install "stoa[offline]==0.1.0+featurestore"'
     _message = f"history and training sets need {' and '.join(_missing)}; run: {_install}"
-    # A command of the program gets here before it can catch anything.
+    # A `stoa` command imports this package before its error handler is in place, so it exits with a plain message.
     raise SystemExit(f"stoa: {_message}") if "STOA_OFFLINE_JOB" in os.environ else StoaError(_message)
 
 register_former_modules()

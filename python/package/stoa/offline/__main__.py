@@ -48,5 +48,5 @@ if __name__ == "__main__":
     exit_status = main()
     sys.stdout.flush()
     sys.stderr.flush()
-    # Threads may still be waiting for storage.
+    # A normal exit would wait for threads that may still be blocked on storage.
     os._exit(exit_status)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class History:
-    """From `Group.history`."""
+    """The archived rows of a feature group, from `Group.history`."""
 
     def __init__(self, group: Group) -> None:
         self._group = group
@@ -92,7 +92,7 @@ class History:
 
         if table.state.open_gaps:
             table.update(accept)
-            # So that the archiver reports it.
+            # The flush makes the archiver report the change to the cluster.
             request_flush(self._group._link, self._status())
 
     def backfill(

@@ -139,7 +139,7 @@ def _features(spec: GroupSpec, columns: Sequence[str] | None) -> list[FeatureSpe
 
 
 def _time_column(spec: GroupSpec) -> str:
-    """The name that a scan gives it."""
+    """The name of the event time column, which is the same as in a scan."""
     name, taken = spec.definition["event_time"], [*spec.keys, *(one.name for one in spec.features if not one.dropped)]
     return str(name) if name and name not in taken else "_event_time"
 
@@ -160,7 +160,7 @@ def _fields(spec: GroupSpec, features: Sequence[FeatureSpec], rename: Mapping[st
 
 
 def _authorize(group: Group, native: _native.Group, features: list[str]) -> None:
-    """Has the cluster check for a role in the project, since no grant reveals keys, and for access to the features."""
+    """Has the cluster check access to the features, and a role in the project. A grant is not enough to list keys."""
     connection = group._link.for_project(group.name)
     try:
         _native.list_loads(connection, group.name)

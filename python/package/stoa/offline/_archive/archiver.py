@@ -51,7 +51,10 @@ class Archiver:
         self.stopping = threading.Event()
 
     def run(self) -> list[str]:
-        """Runs until `stopping` is set or, with `once`, until all is archived. Returns what is not, and why."""
+        """Runs until `stopping` is set or, with `once`, until everything is archived.
+
+        Returns each feature group that was not archived completely, with the reason.
+        """
         threading.Thread(target=self._watch_backlog, name="backlog", daemon=True).start()
         sweeper = Sweeper(self._link, self._options.name, self._options.interval)
         if not self._options.once:

@@ -1,4 +1,7 @@
-"""Appends the stored rows to a table. It runs beside the archiver, which would otherwise fall behind again."""
+"""Appends a baseline, which is a scan of the online rows, to a table.
+
+It runs in its own thread, because the archiver would otherwise fall behind again.
+"""
 
 import threading
 from abc import ABC, abstractmethod
@@ -19,7 +22,7 @@ Commit = tuple[list[DataFile], Callable[[State], State]]
 
 
 class Baseline(threading.Thread, ABC):
-    """Its rows are numbered below those that the stream delivers meanwhile, so that these win ties."""
+    """A scan in progress. Its rows get a lower `_order` than those streamed meanwhile, so streamed rows win ties."""
 
     def __init__(self, link: Link, storage: Storage, first_order: int) -> None:
         super().__init__(name="baseline", daemon=True)
@@ -60,7 +63,7 @@ class Baseline(threading.Thread, ABC):
             self._discard(files)
             raise
         try:
-            # One commit, so that a crash repeats nothing.
+            # All files go into one commit, so that no rows are repeated after a crash.
             table.update(change, files)
         except CommitConflict:
             self._discard(files)

@@ -1,4 +1,5 @@
-"""Archives a load's staged generation while it is filled, so that the nodes need not retain it until the switch."""
+"""Archives a load's staged generation while it is being filled, so that nodes need not retain its log until the switch.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
@@ -13,7 +14,7 @@ from .._tables.table import CommitConflict
 
 _READ_S = 0.15
 _READ_BYTES = 4 << 20
-# Between the table's rows and the fill's, for the writes and baselines until the switch.
+# The gap in `_order` between the table's rows and the fill's. It leaves room for writes and baselines until the switch.
 _ROOM = 4 * BLOCK_ROWS
 
 

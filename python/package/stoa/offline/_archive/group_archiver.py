@@ -22,7 +22,7 @@ from .placement import table_for
 from .run import Run
 
 _COMMIT_BYTES = 32 << 20
-# The share of the nodes' log retention at which a commit is due, whichever feature groups filled it.
+# A commit is due once this share of the nodes' log retention is used, whichever feature groups have used it.
 _COMMIT_BACKLOG = 1 / 8
 _RETRY_S_MAX = 5.0
 _ONCE_PATIENCE_S = 30.0
@@ -79,7 +79,7 @@ class GroupArchiver(threading.Thread):
                 if self._options.once and (failing_s > _ONCE_PATIENCE_S or not isinstance(error, Unavailable)):
                     break
                 if failing_s > SILENT_S_MAX and self._summary:
-                    # Lets an archiver that stands by take over.
+                    # This lets a standby archiver take over.
                     self._summary, self._location = None, ""
                     self._report()
                 self.stopping.wait(min(0.1 + failing_s / 2, _RETRY_S_MAX))
@@ -161,7 +161,7 @@ class GroupArchiver(threading.Thread):
             self._commit(run)
 
     def _observe(self, run: Run, *, is_flushing: bool) -> None:
-        # A new status shows that the metadata is available, so that asking will not hold up the rows.
+        # A new status shows that the cluster metadata is available, so this request will not delay the rows.
         is_due = self.status is not self._observed_status and time.monotonic() - self._observed >= _OBSERVE_EVERY_S
         if (is_due or is_flushing) and not run.is_retired:
             self._observed, self._observed_status = time.monotonic(), self.status
@@ -248,7 +248,7 @@ class GroupArchiver(threading.Thread):
             self._baseline.is_cancelled, self._baseline = True, None
 
     def _fail(self, error: Exception) -> float:
-        """Reports a problem, which lasts until the next complete commit. Returns for how long there has been one."""
+        """Reports a problem, which lasts until the next complete commit. Returns the seconds since failures began."""
         if (problem := str(error) or repr(error)) != self.problem:
             log.warning("%s: %s", self.group, problem, exc_info=None if isinstance(error, StoaError) else error)
         self.problem, self._failing_since = problem, self._failing_since or time.monotonic()
@@ -265,7 +265,10 @@ class GroupArchiver(threading.Thread):
         self._summary = {"location": table.storage.uri, "rows": rows, "open_gaps": len(table.state.open_gaps)}
 
     def _report(self, name: str | None = None, required: bool = False) -> None:
-        """Without a table it has no name, so that an archiver with the right destination need not stand by."""
+        """Reports to the cluster.
+
+        Without a table it omits its name, so that an archiver with the right destination can take over.
+        """
         self._reported = time.monotonic()
         summary = self._summary or {"location": "", "rows": 0, "open_gaps": 0}
         name = self._options.name if name is None and self._summary else ""
@@ -276,5 +279,5 @@ class GroupArchiver(threading.Thread):
             if required:
                 raise
             log.debug("%s: cannot report: %s", self.group, error)
-            # Again soon: someone may be waiting for the flush.
+            # Retry soon, because a caller may be waiting for the flush.
             self._reported -= REPORT_EVERY_S * 0.8

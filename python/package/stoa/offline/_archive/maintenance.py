@@ -1,4 +1,7 @@
-"""Compaction, retention and the deletion of unused files. They run beside the archiver, on a handle of their own."""
+"""Compaction, retention and the deletion of unused files.
+
+They run beside the archiver, with their own `Table` object.
+"""
 
 import math
 import threading
@@ -15,15 +18,15 @@ from .archiver import log
 _FAN_IN = 8
 _SMALLEST_BYTES = 1 << 20
 _CLEAN_EVERY_S = 3600.0
-# Or ten times per retention period, if that is more often.
+# The interval is shortened if that is needed to run ten times per retention period.
 _RETAIN_EVERY_S_MAX = 86_400.0
 # Queries in progress may still read replaced files and states.
 _REPLACED_HOURS = 24
 _STATE_S = 3600.0
-# Until then, an uncommitted file may belong to a running backfill.
+# Until it is this old, an uncommitted file may belong to a running backfill.
 _UNCOMMITTED_HOURS = 7 * 24
 
-# One table at a time, which bounds memory.
+# Only one table is maintained at a time, which bounds memory.
 _running = threading.Lock()
 
 

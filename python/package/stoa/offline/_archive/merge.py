@@ -1,4 +1,4 @@
-"""A late `--adopt`: appends the table that a feature group has been given to the one that it should have continued."""
+"""Handles a late `--adopt`: appends a feature group's new table to the earlier table that it should have continued."""
 
 from dataclasses import replace
 

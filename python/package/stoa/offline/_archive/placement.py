@@ -1,4 +1,4 @@
-"""Which table under a destination belongs to a feature group."""
+"""Decides which table under a destination belongs to a feature group."""
 
 import re
 import shlex
@@ -20,7 +20,7 @@ from .archiver import Options, log
 
 
 def table_for(link: Link, options: Options, status: Mapping[str, Any]) -> Table:
-    """Opens, creates or takes over the table. Those of other feature groups with this name are left alone."""
+    """Opens, creates or takes over the table. Tables of other feature groups with the same name are left alone."""
     return _Placement(link, options, status).table()
 
 
@@ -75,7 +75,7 @@ class _Placement:
         return state if self._leads_here(state) else None
 
     def _tables(self) -> tuple[list[Table], Storage]:
-        """Those with this name that were not merged into another, oldest first, and the place for a new one."""
+        """The tables with this name that were not merged into another, oldest first, and the location for a new one."""
         tables: list[Table] = []
         stem = self._name.replace("@", "_v")
         reported = re.search(rf"/{re.escape(stem)}\.(\d+)$", self._status["location"])
@@ -177,7 +177,8 @@ class _Placement:
         at_us = reported_us if cause == "moved" else self._connection.now_us()
         new = after_loss(old, cause, at_us, self._spec, generations)
         if (missed := generations.pending(old)) and missed[-1]["cause"] == "replace":
-            # Too many switches to follow. The earlier rows were replaced, not lost, so no refill may bring them back.
+            # There are too many switches to follow. The earlier rows were replaced, not lost, so no refill may bring
+            # them back.
             gaps = with_gap(old.gaps, HistoryGap("overflow", old.complete_us, at_us))
             new = after_load(replace(old, gaps=gaps, fill=None), missed[-1], self._spec)
         elif old.cluster != generations.cluster:

@@ -112,7 +112,7 @@ def _superseded(engine: DuckDB, table: Table, files: list[DataFile], cutoff: int
         ORDER BY _order"""
     superseded = engine.store(query)
     if table.spec.event_id:
-        # The copies of an event go together, because a duplicate would count once the first copy is gone.
+        # The copies of an event are removed together, because a duplicate would count once the first copy is gone.
         kept = f"SELECT _event FROM {copies} ANTI JOIN {superseded} USING (_order)"
         engine.fetch(f"DELETE FROM {superseded} WHERE _order IN (SELECT _order FROM {copies} WHERE _event IN ({kept}))")
     return superseded

@@ -29,7 +29,7 @@ _COMBINE_BYTES = 8 << 20
 
 
 class Run:
-    """After an exception from `read`, `commit` or `refresh`, discard it."""
+    """One pass over the stream. It must be discarded after an exception from `read`, `commit` or `refresh`."""
 
     _rows: list[pa.Table]
     _gap: HistoryGap | None
@@ -78,7 +78,10 @@ class Run:
 
     @property
     def is_redefined(self) -> bool:
-        """A project's move starts with a new schema version, and leaves little time to commit."""
+        """Whether the schema version has changed.
+
+        A project's move starts that way, and leaves little time to commit.
+        """
         return self._spec.schema_version > self.table.spec.schema_version
 
     @property
@@ -186,7 +189,7 @@ class Run:
 
         self.table.update(change, files + staged, abandoned)
         self._base = self.table.state
-        # Someone else's commit can follow ours at once.
+        # Another writer's commit can follow ours immediately.
         if (self._base.position, self._base.order) != (position, order):
             raise CommitConflict("another archiver committed")
         self._clear()

@@ -1,4 +1,4 @@
-"""Decides when an archiver erases its tables, and those that have no archiver, for pending erasures."""
+"""Schedules an archiver's sweeps for pending erasures. They cover its own tables and those without an archiver."""
 
 import logging
 import math

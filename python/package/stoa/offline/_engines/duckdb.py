@@ -1,4 +1,4 @@
-"""The embedded engine."""
+"""The `Engine` that runs on an embedded DuckDB."""
 
 import itertools
 import os
@@ -27,7 +27,7 @@ _MEMORY_BYTES_DEFAULT = 4 << 30
 # DuckDB needs buffers for each thread, whatever the size of the data.
 _MEMORY_BYTES_MIN = 128 << 20
 _THREAD_BYTES = 128 << 20
-# What an as-of join and the windows before it need for a row, with room for uneven buckets.
+# The memory per row for an as-of join and the windows before it, with a margin for uneven buckets.
 _ROW_BYTES = 256
 _BUCKETS_MAX = 1024
 _POLL_S = 0.1
@@ -35,7 +35,7 @@ _UNITS = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9, "t": 10**12, "ki": 2**10, "
 
 
 class DuckDB:
-    """An `Engine` with its own database and temporary directory. Both go with `close`, or with the last reference."""
+    """An `Engine` with its own database and temporary directory. `close` or garbage collection deletes both."""
 
     in_row_order = "ORDER BY _row"
 
@@ -172,7 +172,7 @@ class DuckDB:
         return [parquet_relation(paths) if paths else f"(SELECT * FROM {relation} r LIMIT 0)" for paths in parts]
 
     def _run(self, statement: str, share: float = 0.0) -> list[tuple[Any, ...]]:
-        """Runs it in another thread, so that this one can show progress and take Ctrl-C."""
+        """Runs a query in another thread, so that this one can show progress and handle Ctrl-C."""
         with self._errors(), ThreadPoolExecutor(1) as pool:
             result = pool.submit(lambda: self.connection.execute(statement).fetchall())
             try:
@@ -209,12 +209,12 @@ def background_memory() -> int:
 
 
 def _memory_up_to(wanted_bytes: int) -> int:
-    """A memory limit that leaves half of what the machine or container has to the rest of the process."""
+    """A memory limit that leaves half of the machine's or container's memory to the rest of the process."""
     return max(min(wanted_bytes, available_bytes() // 2), _MEMORY_BYTES_MIN)
 
 
 def parquet_relation(paths: Iterable[str | Path]) -> str:
-    # DuckDB takes every path for a pattern.
+    # DuckDB treats every path as a glob pattern.
     listed = ", ".join(_text(re.sub(r"[*?[]", r"[\g<0>]", str(path))) for path in paths)
     return f"read_parquet([{listed}], union_by_name = true, hive_partitioning = false)"
 

@@ -1,4 +1,4 @@
-"""What the join needs from a query engine. A relation is SQL that can follow FROM and take an alias."""
+"""The interface that queries need from a SQL engine. A relation is SQL that can follow FROM and take an alias."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
@@ -17,7 +17,10 @@ class Engine(Protocol):
     """The clause that sorts the result, if the engine keeps a stored relation in order."""
 
     def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:
-        """A relation with at least those of the columns that are in some file, and without `Table.hidden`."""
+        """A relation with the files' rows, except `Table.hidden`.
+
+        It has at least the `columns` that exist in some file.
+        """
 
     def constant(self, rows: pa.Table) -> str:
         """A relation with these few rows."""

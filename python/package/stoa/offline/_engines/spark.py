@@ -21,7 +21,8 @@ from .engine import without_orders
 
 _TYPES = {"bool": "BOOLEAN", "int8": "TINYINT", "int16": "SMALLINT", "int32": "INT", "int64": "BIGINT"}
 _TYPES |= {"date32[day]": "DATE", "timestamp[us, tz=UTC]": "TIMESTAMP"}
-# Whatever the session says: a missing or damaged file is an error, and dates are in the proleptic Gregorian calendar.
+# These override the session's settings: a missing or damaged file is an error, and dates are in the proleptic Gregorian
+# calendar.
 _READ_OPTIONS = {"ignoreMissingFiles": "false", "ignoreCorruptFiles": "false", "datetimeRebaseMode": "CORRECTED"}
 IS_SPARK_3 = pyspark.__version__.startswith("3.")
 
@@ -52,7 +53,7 @@ class Spark:
 
     def read(self, storage: Storage, paths: Iterable[str], schema: str | None = None) -> Any:
         reader = self.session.read.options(**_READ_OPTIONS)
-        # Spark takes every path for a pattern.
+        # Spark treats every path as a glob pattern.
         patterns = [re.sub(r"[][*?{}]", r"\\\g<0>", hadoop_uri(storage, path)) for path in paths]
         return (reader.schema(schema) if schema else reader).parquet(*patterns)
 
@@ -64,7 +65,7 @@ class Spark:
     def constant(self, rows: pa.Table) -> str:
         schema = self._schema(rows.schema)
         if IS_SPARK_3:
-            # It takes no Arrow tables, and would need Python workers for a list of rows.
+            # Spark accepts no Arrow tables here, and would need Python workers for a list of rows.
             text = functions.lit(json.dumps(rows.to_pylist(), default=_json_value))
             parsed = functions.from_json(text, f"ARRAY<STRUCT<{schema}>>", {"mode": "FAILFAST"})
             frame = self.session.range(1, numPartitions=1).select(functions.inline(parsed))

@@ -59,7 +59,10 @@ class Erasure:
         return self._types.items() <= types.items()
 
     def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
-        """For each row, whether it is erased. Only events that are newer and arrived after the erasure are not."""
+        """For each row, whether it is erased.
+
+        An event survives only if it is newer than the erasure and arrived after it.
+        """
         erased = np.zeros(len(rows), bool)
         rows = rows.select(self.columns).append_column("_row", pa.array(np.arange(len(rows))))
         for at, (name, kind) in enumerate(self._types.items()):
@@ -186,7 +189,7 @@ def untrack_hint(error: Exception, destination: str) -> str:
 
 
 def _labels_have(training_set: Storage, columns: Sequence[str]) -> bool:
-    """Labels can identify people although their view does not. Unreadable ones are assumed to."""
+    """Whether a set's labels have the key columns, which their view may lack. Unreadable labels are assumed to."""
     with suppress(StoaError, OSError, pa.ArrowException):
         for entry in training_set.list("labels"):
             if entry.path.endswith(".parquet"):

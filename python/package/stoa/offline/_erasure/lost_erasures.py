@@ -1,4 +1,7 @@
-"""The erasure lists at a destination. They keep an archiver from copying rows whose erasure the cluster has lost."""
+"""The erasure lists that are stored at a destination.
+
+If the cluster has lost an erasure, they keep an archiver from copying the erased rows.
+"""
 
 import logging
 import re
@@ -21,7 +24,7 @@ log = logging.getLogger("stoa.archive")
 
 
 def reapply_lost_erasures(link: Link, destination: Storage, group: str) -> None:
-    """Gives the cluster the erasures that are recorded at the destination, or raises an error with a remedy."""
+    """Reapplies the erasures that are recorded at the destination to the cluster, or raises an error with a remedy."""
     connection = link.connection()
     directory = f"_erasures/{connection.cluster_id()}"
     try:

@@ -82,7 +82,7 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
 
 
 def search_destinations(sweep: Sweep, destinations: Sequence[str]) -> Iterator[str]:
-    """Tells the cluster of tables from before an upgrade or a restore. Yields the problems."""
+    """Reports tables from before an upgrade or a restore to the cluster. Yields the problems."""
     for destination in destinations:
         try:
             others = sweep.clusters()[1:]

@@ -20,7 +20,10 @@ _FUTURE_US = 300_000_000
 
 
 def without_reloaded(engine: Engine, spec: GroupSpec, rows: str) -> str:
-    """Successive replacements repeat events. Of a key's events with one time, only those of the first era count."""
+    """Removes the events that successive replacements repeat.
+
+    Of a key's events with one time, the first era's count.
+    """
     same = ", ".join([*map(engine.quote, spec.keys), "_period", "_event_time"])
     marked = f"SELECT *, min(_era) OVER (PARTITION BY {same}) AS _first_era FROM {rows} h WHERE {IS_EVENT}"
     return f"(SELECT * FROM ({marked}) h WHERE _era = _first_era)"
@@ -234,7 +237,7 @@ class _Window:
             AND t._slot < s._slot AND t._tile >= s._slot - {self._window_us})"""
 
     def _union(self, earlier: str, events: str, columns: Iterable[str]) -> str:
-        """The events of each slot, and at its start what it takes from earlier ones."""
+        """The events of each slot, preceded by the summary that it takes from earlier slots."""
         names = ", ".join([self._slot, *columns])
         return f"(SELECT {names}, _slot AS _clock FROM {earlier} e UNION ALL SELECT {names}, _clock FROM {events} e)"
 

@@ -1,4 +1,4 @@
-"""Duplicate events in a join. Those with an event ID are left out, and others get a warning."""
+"""Handles duplicate events in a join. Those with an event ID are left out, and others cause a warning."""
 
 import warnings
 from collections.abc import Sequence

@@ -14,7 +14,7 @@ from .._tables.segments import Segments, Span, condition
 from .._tables.table import Table
 
 IS_EVENT = "NOT _deleted AND _source <> 'baseline'"
-"""A baseline only repeats the newest event of each key."""
+"""SQL for whether a row is an event. Baseline rows are not, because they only repeat the newest event of each key."""
 
 STREAM = "substr(_origin, 1, 16)"
 
@@ -81,7 +81,10 @@ def over_copies(keys: Sequence[str], ids: Sequence[str], write_order: str) -> st
 
 
 def has_id(ids: Sequence[str]) -> str:
-    """Events from before the ID was defined can lack one. Each of those counts."""
+    """SQL for whether an event has an ID.
+
+    Events from before the ID was defined can lack one, and all of those count.
+    """
     return " AND ".join(f"{name} IS NOT NULL" for name in ids)
 
 

@@ -16,7 +16,7 @@ from .._tables.state import BLOCK_ROWS
 @dataclass(frozen=True)
 class Selection:
     periods: list[Period]
-    """Consecutive ones."""
+    """The periods are consecutive."""
     backdated: list[tuple[Span, int]] = field(default_factory=list)
     """See `Segments.backdated`."""
 

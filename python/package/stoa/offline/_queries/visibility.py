@@ -36,7 +36,7 @@ class Visibility:
         delay: Any = None,
         current_values: Any = False,
     ) -> "Visibility":
-        """From the options of `View.training_set`. Different spellings of the same options give equal results."""
+        """Parses the options of `View.training_set`. Different ways to write the same options give equal results."""
         current = _current_groups(view, current_values)
         return Visibility(bool(as_served), bool(strictly_before), _delays_us(view, delay, current), current)
 

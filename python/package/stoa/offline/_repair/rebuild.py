@@ -27,9 +27,9 @@ from .rebuild_events import Events
 from .rebuild_kafka import KafkaReader, KafkaSummary
 from .rollback import SKEW_US_MAX, flushed_table
 
-# Sources wait for the last round, so the rounds before it continue until one is short.
+# Kafka sources are paused during the last catch-up round, so the earlier rounds continue until one is this short.
 _ROUNDS_MAX, _SHORT_ROUND_S = 8, 2.0
-# The last round is repeated with a longer pause if it leaves less than half for the switch.
+# The last round is repeated with a longer pause if it leaves less than half of the pause for the switch.
 _PAUSES_S = (20, 80, 320)
 
 
@@ -54,7 +54,7 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
 
 
 class _Rebuild:
-    """Creating it reads the events. Only `run` changes anything."""
+    """One rebuild. The constructor reads the events, and only `run` changes anything."""
 
     def __init__(self, group: Group, job: Mapping[str, Any], stack: ExitStack) -> None:
         self._group, self._job, self._native = group, job, group._reopen()
@@ -153,7 +153,7 @@ class _Rebuild:
         return self._events.decoded(self._reader.read()) if self._reader else self._events.none
 
     def _missing_in(self, table: Table) -> list[str]:
-        """What the windows would lack. Older events that lack something become a gap for training sets."""
+        """Describes what the windows would lack. Incomplete events that are older become a gap for training sets."""
         events, state, job, oldest_us = self._events, table.state, self._job, self._oldest_us
         missing, deleted = [], self._kafka.deleted
         stale, stale_us = events.count(events.not_reread(self._archived, self._kafka.streams, of_sources=True))
@@ -208,7 +208,7 @@ class _Rebuild:
         return self._kafka.deleted + self._other_streams() + missing
 
     def _other_streams(self) -> list[str]:
-        """What the offset marks say against --kafka-only."""
+        """Describes the other streams that the offset marks reveal, which --kafka-only would lose."""
         if (newest_us := self._kafka.other_stream_us) is None or newest_us < self._oldest_us:
             return []
         return [f"events up to {format_time(newest_us)} are from a refill, or an earlier source, topic or stream"]
@@ -277,7 +277,7 @@ class _Rebuild:
 
 
 def _row_rules(spec: GroupSpec) -> object:
-    """What decides how a file is read: the fields, the ID, and the strings whose length is limited."""
+    """The parts of a definition that decide how a file is read: the fields, the ID, and length-limited strings."""
     listed = {
         spec.features[one.of or 0] for one in spec.aggregates.values() if one.function in ("last", "most_frequent")
     }

@@ -93,7 +93,7 @@ class Events:
             WHERE coalesce({_OFFSET} < _first, {_IS_RECORD if of_sources else "TRUE"}))"""
 
     def in_archived_order(self, decoded: str, archived: str) -> str:
-        """Keeps the winners among duplicates as they were."""
+        """Ranks the events as they were archived, so that the same copy of each duplicate wins."""
         if not self._ids:
             return decoded
         first = f"(SELECT _origin, min(_rank) AS _first FROM {archived} GROUP BY _origin)"
@@ -123,7 +123,7 @@ class Events:
         return fill.last
 
     def count(self, events: str, where: str = "TRUE") -> tuple[int, int]:
-        """Their number, and the newest event time or 0."""
+        """The number of events, and the newest event time or 0."""
         [(count, newest_us)] = self._engine.fetch(
             f"SELECT count(*), max(epoch_us(_event_time)) FROM {events} WHERE {where}"
         )
@@ -133,7 +133,7 @@ class Events:
         return int(self._engine.fetch(f"SELECT approx_count_distinct(hash({self._keys})) FROM {_union(parts)}")[0][0])
 
     def send(self, parts: Sequence[str], group: _native.Group, meter: Meter) -> int:
-        """Writes the events that are no duplicates, each stream in order, and returns their number."""
+        """Writes the events that are not duplicates, each stream in order, and returns their number."""
         engine, rows, same = self._engine, _union(parts), f"{self._keys}, _origin"
         if self._ids:
             rows += f" e ANTI JOIN {self._sent} USING ({self._identity})"

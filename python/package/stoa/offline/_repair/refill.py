@@ -41,7 +41,7 @@ _SEQUENCE_MAX = np.uint64(2**64 - 2)
 _KAFKA_SEQUENCE_MIN = 1 << 16
 
 REFILL_INPUT = "a refill from "
-"""Starts the input of the load record of a refill whose writes look like Kafka records."""
+"""The prefix of `Load.input` for a refill whose writes look like Kafka records."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -129,7 +129,10 @@ def _recording(group: Group, table: Table) -> AbstractContextManager[Record]:
 
 
 def _record_served(group: Group) -> None:
-    """For `Segments.as_served`. It precedes the first read, so that repeating a failed refill makes up for it."""
+    """Records the refill for `Segments.as_served`.
+
+    This precedes the first read, so that repeating a failed refill makes up for the failure.
+    """
     try:
         location = statuses_of(group._link, [group.name])[group.name]["location"]
     except InvalidInput:

@@ -34,9 +34,9 @@ from .._tables.table import Table
 from .refill import REFILL_INPUT, Refill
 from .refill_events import replay
 
-# A time that is this long before the first write is taken for a mistake.
+# A target time that is this long before the first write is treated as a mistake.
 _EARLY_US_MAX = 86_400 * 10**6
-# Writes this long after a load are a change of their own.
+# Writes this long after a load count as a separate change.
 _LATER_US = 3_600 * 10**6
 # As in server/cli/src/rollback/target.rs.
 _RETRY_WITHIN_US = 12 * 3_600 * 10**6
@@ -49,7 +49,7 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
         with closing(Meter(not job["json"])) as meter:
             _run(client.group(job["group"]), job, meter)
     except StoaError as error:
-        # For `Group.rollback`, which raises it again.
+        # `Group.rollback` reads this, and raises the error again.
         if path := os.environ.get("STOA_ERROR_FILE"):
             failure = {"message": str(error), "code": error.code or type(error).__name__}
             Path(path).write_text(json.dumps(failure | {"unavailable": isinstance(error, Unavailable)}))
@@ -100,7 +100,7 @@ def flushed_table(group: Group, meter: Meter, *, wait: bool = True) -> Table:
 
 
 def _before_last_change(group: Group, state: State, job: Mapping[str, Any]) -> int:
-    """For an offline-only feature group, which has no generations."""
+    """Finds the time before the last change of an offline-only feature group, which has no generations."""
     if job["previous"] and state.switches:
         return state.switches[-1].at_us - 1
     switches, state = state.switches, _without_undone_rollbacks(state)

@@ -16,7 +16,7 @@ from .._queries.arrival_order import fresh_starts
 from .._tables.schema import GroupSpec
 from .._tables.segments import Segments
 
-# Events that are ranked at a time.
+# The number of events that are ranked at a time.
 _BUCKET_ROWS = 2_000_000
 _STORED_ORDER = 2**63 - 1
 
@@ -115,7 +115,10 @@ class Winners:
             yield Missing(rows["position"], sorted(features), not run["values"], rows["is_tied"])
 
     def _drop_forgotten(self, horizon_us: int) -> None:
-        """A key that was written after its tombstone expired started afresh, and may have older events now."""
+        """Drops the events that were deleted by a tombstone that has since expired.
+
+        A key that was written again after that started afresh, and may now have older events.
+        """
         engine, keys = self._engine, ", ".join(self._keys.values())
         arrived = "events JOIN kinds USING (kind) WHERE NOT is_stored AND arrival IS NOT NULL"
         events = engine.store(f"""

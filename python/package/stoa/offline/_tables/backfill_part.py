@@ -19,7 +19,7 @@ from .state import BLOCK_ROWS, first_order_of
 from .storage import Storage
 from .table import CommitConflict, Table
 
-# For all parts together, as for a file. Each part can list at least as many as an error message shows.
+# This limit is for all parts together, as for a file. Each part can list at least as many as an error message shows.
 BAD_ROWS_MAX = 100_000
 _PART_BAD_ROWS_MIN = 20
 

@@ -74,7 +74,7 @@ def open_table(storage: Storage, version: int | None = None) -> DeltaTable:
 
 @contextmanager
 def table_errors(storage: Storage) -> Iterator[None]:
-    """Tells tables that deltalake cannot read from failures of the storage."""
+    """Distinguishes tables that deltalake cannot read from storage failures."""
     with storage.errors():
         try:
             yield

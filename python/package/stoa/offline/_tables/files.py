@@ -154,7 +154,7 @@ class FileWriter:
             file.parquet.close()
             size = file.temporary.tell()
             file.temporary.seek(0)
-            # First, since a write that fails may still have stored the file.
+            # The file is registered first, because a write that fails may still have stored it.
             self._written.append(DataFile(path, size, month, file.rows, file.bounds, self._erasures))
             self._storage.write(path, file.temporary)
 
@@ -174,7 +174,7 @@ class _OpenFile:
         self.bounds: dict[str, tuple[Any, Any]] = {}
 
     def __del__(self) -> None:
-        # If it was abandoned. The writer would otherwise fail on the closed file.
+        # This handles an abandoned file. Its writer would otherwise fail on the closed file.
         self.parquet.close()
         self.temporary.close()
 

@@ -46,7 +46,11 @@ class Generations:
         return found if found and found["cause"] in LOAD_CAUSES else None
 
     def was_staged(self, generation: int) -> bool:
-        """If so, its change stream has a fill and copies of its predecessor's writes to skip. A load's are archived."""
+        """Whether a generation was staged.
+
+        If so, its change stream has a fill and copies of its predecessor's writes, which are skipped. Those of a load
+        are archived.
+        """
         others = ("rollback", *LOAD_CAUSES)
         return any(one["from"] != one["to"] == generation and one["cause"] not in others for one in self.switches)
 

@@ -1,4 +1,4 @@
-"""Finding the history tables of feature groups."""
+"""Finds and opens the history tables of feature groups."""
 
 import time
 from collections.abc import Iterable, Mapping
@@ -14,9 +14,9 @@ from .table import Table
 
 SILENT_S_MAX = 15.0
 """An archiver that has not reported for this long is taken to have stopped."""
-# After the last healthy report. It covers a takeover by another archiver.
+# How long to wait after the archiver's last healthy report. It covers a takeover by another archiver.
 _PATIENCE_S = 30.0
-# For an archiver that is just starting.
+# How long to wait for an archiver that is just starting.
 _START_S = 20.0
 _POLL_S = 0.02
 _POLL_S_MAX = 0.25

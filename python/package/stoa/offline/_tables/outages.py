@@ -1,7 +1,7 @@
-"""When `online: false` stopped a feature group's reads, for as-served training sets.
+"""Records when `online: false` stopped a feature group's reads, for as-served training sets.
 
-The cluster records only the later deletion of the rows, so the archiver notes the two observations that the change lies
-between. They are the name of a file beside the state, which earlier releases ignore.
+The cluster records only the later deletion of the rows, so the archiver notes its last observation before the change
+and its first one after it. The two times form the name of a file beside the state, which earlier releases ignore.
 """
 
 import re
@@ -36,7 +36,7 @@ class Outage(NamedTuple):
 
 
 def outages_of(table: Table) -> list[Outage]:
-    """Those that have ended."""
+    """The outages that have ended."""
     return [one for one in _saved(table.storage) if one.end_us(table.state) < END_US]
 
 

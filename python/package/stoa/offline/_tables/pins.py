@@ -1,4 +1,4 @@
-"""The part of a history table that a join reads."""
+"""Pins the rows that a table has at one time, and selects the files that a query must read."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -21,7 +21,7 @@ class Pin:
     table: Table
     order: int
     blocks: tuple[int, ...]
-    """Those of completed backfills."""
+    """The blocks of completed backfills."""
 
     @staticmethod
     def of(table: Table) -> "Pin":
@@ -94,7 +94,9 @@ def constants_of(files: Iterable[DataFile], column: str) -> set[object] | None:
 
 
 def feature_sets(positions: Mapping[int, int], patterns: Sequence[str]) -> list[FeatureSet]:
-    """The first set is that of every row, and may be empty. Features that no row supplies are in none.
+    """Groups the features that are always written together.
+
+    The first set has those that every row supplies, and may be empty. Features that no row supplies are in no set.
 
     `positions` maps each feature's position in its definition to that in `_supplied`.
     """

@@ -192,7 +192,7 @@ def _match_keys(source: GroupSpec, target: GroupSpec, renamed: Mapping[str, str]
 
 
 def _for_loader(values: pa.Array, feature: FeatureSpec) -> pa.Array:
-    """Codes often become strings, which the loader does not make of integers."""
+    """Casts integers for a String feature. Codes often change to that type, and the loader does not convert them."""
     return values.cast(pa.string()) if feature.type == "String" and pa.types.is_integer(values.type) else values
 
 

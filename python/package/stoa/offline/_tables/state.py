@@ -1,4 +1,4 @@
-"""What Stoa records with each commit to a history table."""
+"""The state that Stoa records with each commit to a history table."""
 
 import json
 from dataclasses import dataclass, field, replace
@@ -118,7 +118,7 @@ class Switch:
     """The feature group's rows were replaced at `at_us`. It starts a segment; see `segments.py`."""
 
     cause: str
-    """That of the cluster's switch, such as `restore` or `rollback`, a `handover` without loss, or a `LossyCause`."""
+    """The cause of the cluster's switch, such as `restore` or `rollback`, a lossless `handover`, or a `LossyCause`."""
     at_us: int
     order: int
     """The highest `_order` before it. The next block is for its baseline."""
@@ -220,7 +220,7 @@ class State:
         return bool(file.bounds.get("_order", (0,))[0] > self.order)
 
     def with_definition(self, definition: dict[str, Any]) -> "State":
-        """Another writer may have committed a newer one already."""
+        """Adopts a definition, unless another writer has already committed a newer one."""
         if definition["schema_version"] < self.group["schema_version"]:
             return self
         columns = self.columns and self.spec.with_definition(definition).stored_columns
@@ -269,7 +269,10 @@ def with_gap(gaps: tuple[HistoryGap, ...], gap: HistoryGap) -> tuple[HistoryGap,
 
 
 def first_order_of(block: int) -> int:
-    """Negative, so that a streamed row wins a tie with a backfilled one. A later backfill wins over an earlier one."""
+    """The first `_order` of a backfill's block.
+
+    It is negative, so that a streamed row wins a tie with a backfilled one. A later backfill wins over an earlier one.
+    """
     return _FIRST_BLOCK_ORDER + block * BLOCK_ROWS
 
 

@@ -19,7 +19,7 @@ def encode_position(fields: dict[str, Any]) -> dict[str, Any]:
 def decode_position(fields: dict[str, Any]) -> dict[str, Any]:
     group = dict(fields["group"])
     whole = group.pop("position", None)
-    # An older archiver may have moved on, and kept the definition.
+    # An older archiver may have advanced the position, and left the definition unchanged.
     is_current = whole and _portable(whole) == fields["position"]
     return fields | {"group": group} | ({"position": whole} if is_current else {})
 

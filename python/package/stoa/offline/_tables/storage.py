@@ -25,7 +25,7 @@ from .s3_options import s3_options
 
 # deltalake panics on these, or reads them as URL syntax.
 _FORBIDDEN_ON_S3 = re.compile(r"[][%#?\\^|]")
-# It decodes a file URL twice.
+# deltalake decodes a file URL twice.
 _FORBIDDEN_LOCALLY = re.compile(r"\\|%[0-9A-Fa-f]{2}")
 _COPY_BYTES = 8 << 20
 # Credentials are renewed by this machine's clock, which may be behind the server's.
@@ -92,7 +92,7 @@ class Storage:
         except (FileNotFoundError, InterruptedError, StoaError):
             raise
         except (OSError, DeltaError) as error:
-            # deltalake draws the causes as a coloured tree.
+            # deltalake formats the causes as a colored tree.
             causes = re.sub(r"\s*\n\s*(\x1b\[\d+m)?↳(\x1b\[\d+m)?", ":", str(error).strip())
             raise Unavailable(f"cannot access {self.uri}: {causes}") from error
 
@@ -203,7 +203,7 @@ class Storage:
         # The public method wraps this in a pyarrow file, which passes it buffers that it rejects.
         upload = self._s3._handler.open_output_stream(path, None)
         shutil.copyfileobj(source, upload, _COPY_BYTES)
-        # Not after an error, since closing publishes the object.
+        # The object is not closed after an error, because closing publishes it.
         upload.close()
 
     @cached_property

@@ -80,7 +80,7 @@ def last_change_us(state: State) -> int:
 
 
 def _after_restore(table: Table, state: State, spec: GroupSpec, generations: Generations) -> State:
-    """Also for a rollback to the previous generation."""
+    """The state after a restore, or after a rollback to the previous generation."""
     found, *later = generations.pending(state)
     switch, start = _new_switch(state, found["cause"], found["at_us"]), generations.starts.get(spec.id)
     if is_rollback := found["cause"] == "rollback":
@@ -121,7 +121,7 @@ def after_loss(state: State, cause: LossyCause, at_us: int, spec: GroupSpec, gen
         switch = _with_backup(_new_switch(state, cause, min(at_us, fill["at_us"])), state, fill)
     state = replace(state, gaps=with_gap(state.gaps, HistoryGap(cause, state.complete_us, at_us)))
     if spec.aggregates and switch.parent is None:
-        # The baseline determines up to when.
+        # The baseline determines when the loss ends.
         switch = replace(switch, parent=len(state.switches) if known is None else known)
     switch = replace(switch, inherits=bool(spec.aggregates) or _is_exact(state, switch), pending="all")
     if generations.lacks_rows():

@@ -45,7 +45,7 @@ class Matcher(Protocol):
 
 
 class Table:
-    """A snapshot of a table, which moves on only with its own commits and `refresh`. Use it from one thread."""
+    """A snapshot of a table. It advances only with its own commits and with `refresh`. Use it from one thread."""
 
     def __init__(self, storage: Storage) -> None:
         """Raises `NotFound` if there is no table."""
@@ -53,7 +53,7 @@ class Table:
         self.hidden: Matcher | None = None
         """The rows that reads and scans leave out. See `hide_erased`."""
         self.has_hidden_rows = False
-        """Whether one of them has left out a row."""
+        """Whether a read or a scan has left out a hidden row."""
         self._hidden_orders: dict[str, list[pa.Table]] = {}
         self._files: list[DataFile] | None = None
         self._files = None
@@ -248,7 +248,7 @@ class Table:
                 self._sync_log(self.delta.version())
 
     def _sync_log(self, version: int) -> None:
-        # The previous commit too: its writer may have been killed before it synced.
+        # The previous commit is synced too, because its writer may have been killed before it synced.
         for path in (_log_path(version - 1), _log_path(version), _log_path(version, "checkpoint.parquet")):
             self.storage.sync(path)
 

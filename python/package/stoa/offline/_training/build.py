@@ -77,7 +77,7 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
             _check_same_request(saved, recipe, definition, time, visibility, job)
             return _rejoin(link, saved.name, replace(recipe, source=source or recipe.source), definition, job, own_rows)
         tables = current_tables(link, _groups_of(definition), wait=options.wait, meter=meter)
-        # Fetched after the tables, so that its types are wide enough for all their rows.
+        # The definition is fetched after the tables, so that its types are wide enough for all their rows.
         definition = view._open().definition()
         if visibility.current:
             visibility = replace(visibility, now_us=link.connection().for_project_or_mirror(view.name).now_us())
@@ -93,7 +93,7 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         joined = job.join(definition, pins, visibility)
         # The join may have moved to a newer version of a table.
         _check_retention(tables, job, visibility)
-        # Before saving, so that a warning that is turned into an error leaves the name free.
+        # Warnings come before saving, so that one that is turned into an error leaves the name free.
         _warn(job, pins, visibility, name, own_rows, stacklevel=4)
         if name:
             own = [table for group, table in tables.items() if group.partition("/")[0] == name.partition("/")[0]]

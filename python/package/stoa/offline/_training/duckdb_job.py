@@ -42,7 +42,7 @@ def join_labels(
 
 
 class DuckDBJob:
-    """A `Job`."""
+    """The `Job` that runs on DuckDB."""
 
     def __init__(
         self, view: Mapping[str, Any], labels: Any, time: str, memory_limit: int | str | None, meter: Meter | None

@@ -44,7 +44,7 @@ def write_parquet(
                 writer.write_table(part)
                 if written := written + len(part):
                     meter.show(("writing", written, rows))
-        # Before the file appears, so that no copy goes unrecorded.
+        # This is recorded before the file appears, so that no copy goes unrecorded.
         if on_export:
             on_export(target)
 

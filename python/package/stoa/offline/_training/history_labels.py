@@ -1,4 +1,4 @@
-"""What a training set checks and records when its labels come from `History.read`."""
+"""The checks and records of a training set whose labels come from `History.read`."""
 
 from collections.abc import Mapping
 from contextlib import suppress

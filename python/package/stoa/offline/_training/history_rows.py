@@ -60,7 +60,7 @@ class HistoryRows:
         self, schema: pa.Schema, parts: Iterable[pa.Table], report: HistoryReport, on_export: Callable[[str], None]
     ) -> None:
         self.schema, self.report, self._on_export = schema, report, on_export
-        # Without a name, it leaves no copy of the values behind if the process is killed.
+        # The file has no name, so no copy of the values is left behind if the process is killed.
         with tempfile.TemporaryFile(prefix="stoa-") as file:
             with pa.ipc.new_file(file, schema, options=pa.ipc.IpcWriteOptions(compression="lz4")) as writer:
                 for part in parts:

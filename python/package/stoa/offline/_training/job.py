@@ -10,7 +10,7 @@ from .join import Joined, LabelTable, TrainingReport
 
 
 class Job(Protocol):
-    """It is created from labels, and has checked their keys and times."""
+    """One training set in progress. It is created from labels, and has checked their keys and times."""
 
     table: LabelTable
 
@@ -31,7 +31,7 @@ class Job(Protocol):
         """Whether files that `save_labels` wrote hold the same labels."""
 
     def result(self, name: str | None, on_export: Callable[[str], None] | None) -> Any:
-        """What the user gets."""
+        """The training set, in the form that the caller receives."""
 
     def close(self) -> None:
-        """Frees what it holds, if there will be no result."""
+        """Frees the job's resources. Call it only if `result` will not be called."""

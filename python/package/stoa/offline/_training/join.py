@@ -35,7 +35,7 @@ from .roles import Column, Role, hidden_of, roles_of
 # Longer than the range of label times, and small enough to subtract from one.
 _DURATION_US_MAX = 1 << 61
 _INT64_MIN = f"CAST({-(1 << 63)} AS BIGINT)"
-# What event times are commonly rounded down to: days, hours, minutes, seconds and milliseconds.
+# The units that event times are commonly rounded down to: days, hours, minutes, seconds and milliseconds.
 _TIME_UNITS_US = (86_400 * 10**6, 3600 * 10**6, 60 * 10**6, 10**6, 10**3)
 # With fewer labels, the times could be round by chance.
 _ROUNDED_LABELS_MIN = 30
@@ -142,7 +142,7 @@ class Joined:
     columns: list[str]
     report: TrainingReport
     checksum: int
-    """Of which rows were chosen. It is the same on every engine."""
+    """A checksum of which rows were chosen. It is the same on every engine."""
     nulls: dict[str, int]
     """By stored feature."""
 
@@ -230,7 +230,7 @@ def features_of(view: Mapping[str, Any]) -> dict[str, FeatureSpec]:
 
 
 class _Chosen(NamedTuple):
-    """What the labels take from one role."""
+    """The rows and aggregates that the labels take from one role."""
 
     source: "_Source"
     rows: list[tuple[FeatureSet, str]]
@@ -445,7 +445,7 @@ class _Source:
         if self._write_order != "_order":
             columns.append(f"{self._write_order} AS _write_order")
         if self._has_sequences:
-            # Moved so that signed comparison gives the unsigned order.
+            # The value is shifted, so that a signed comparison gives the unsigned order.
             moved = f"CASE WHEN _sequence < 0 THEN _sequence - {_INT64_MIN} ELSE _sequence + {_INT64_MIN} END"
             columns.append(f"{moved} AS _sequence")
         elif self._as_served:

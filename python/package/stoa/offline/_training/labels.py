@@ -32,7 +32,7 @@ from .label_tables import check_outside_tables, copy_delta_table, is_delta_table
 from .label_values import LabelColumns, convert, convert_time, find_columns
 from .on_demand import BATCH_ROWS, inputs_of
 
-# The format of times in text, or their unit, is inferred from this many at once.
+# The format of time strings, or the unit of numeric times, is inferred from this many rows at once.
 _KEY_ROWS = 1 << 20
 _PART_ROWS = 1 << 16
 # The stack level of the call of `View.training_set`, from `_open_file`.

@@ -29,7 +29,7 @@ FORMAT = 2
 
 @dataclass(frozen=True)
 class SavedTrainingSet:
-    """What the cluster records of a named training set."""
+    """The cluster's record of a named training set."""
 
     name: str
     view: str
@@ -100,7 +100,7 @@ class Recipe:
         return Recipe(**fields | {"tables": {name: PinnedTable(**one) for name, one in fields["tables"].items()}})
 
     def encode(self) -> bytes:
-        """In format 1, unless the releases that know only that one would join other rows or not record exports."""
+        """Uses format 1, unless releases that know only that format would join other rows or not record exports."""
         fields = {"format": FORMAT, **asdict(self)}
         fields["as_served"] = fields["visibility"].pop("as_served")
         is_plain = not hidden_of(self.view) and not any(role.links for role in roles_of(self.view))
@@ -146,7 +146,7 @@ class Recipe:
             if checksum != self.checksum and cutoffs:
                 effect += f". Retention of {', '.join(cutoffs)} may also have removed values that it used"
             message = f"keys were erased from {', '.join(erased)} after {name} was saved; {effect}"
-            # At the caller of `View.training_set` or `Client.training_set`.
+            # The stack level points at the caller of `View.training_set` or `Client.training_set`.
             warnings.warn(message, stacklevel=5)
 
 
@@ -161,7 +161,7 @@ def full_name(name: str, view: str) -> str:
 
 
 def list_saved(link: Link, view: str | None = None, near: str | None = None) -> list[SavedTrainingSet]:
-    """Those of a view, those in the cluster of the name `near`, or else those of all clusters."""
+    """The saved sets of a view, or those in the cluster that has the name `near`, or else those of all clusters."""
     if name := view or near:
         records = link.for_project(name).training_sets(view)
     else:
@@ -216,7 +216,7 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
                 link.for_project(name).drop_training_set(name)
             _delete(storage, [entry.path for entry in storage.list() if entry.path.startswith(stem)])
         raise
-    # Those of an attempt that was killed, or of a set that was dropped without its files.
+    # Removes the labels of an attempt that was killed, or of a set that was dropped without its files.
     _delete(storage, [entry.path for entry in storage.list("labels") if not entry.path.startswith(stem)])
 
 
@@ -236,7 +236,7 @@ def drop(link: Link, name: str) -> None:
     # Whoever saved the record chose its location, so that alone must not decide what is deleted.
     is_ours = saved.location.endswith(f"/{DIRECTORY}/{saved.name}")
     paths = [entry.path for entry in saved.storage.list()] if is_ours else []
-    # A request that was retried finds it gone.
+    # A retried request finds that the record is already gone.
     with suppress(NotFound):
         link.for_project(saved.name).drop_training_set(saved.name)
     if paths:

@@ -69,7 +69,7 @@ def direct_definition(group: Mapping[str, Any], features: Mapping[str, int]) -> 
 
 
 def direct_view(view: View, columns: Sequence[Column]) -> View:
-    """The same online: the columns of one role, hidden or not, with the permissions of `view`."""
+    """The online counterpart of `direct_definition`: one role's columns, hidden or not, with `view`'s permissions."""
 
     def open_part(connection: _native.Connection) -> _native.View:
         return connection.for_project_or_mirror(view.name).view_part(view._open(), [one["name"] for one in columns])

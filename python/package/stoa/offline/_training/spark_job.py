@@ -23,7 +23,7 @@ from .spark_labels import ROW, keys_and_times
 
 
 class SparkJob:
-    """A `Job`. `labels` is a DataFrame of `session`, or `SavedLabels`."""
+    """The `Job` that runs on Spark. `labels` is a DataFrame of `session`, or `SavedLabels`."""
 
     def __init__(self, session: Any, view: Mapping[str, Any], labels: Any, time: str) -> None:
         self._engine = engine = Spark(session)

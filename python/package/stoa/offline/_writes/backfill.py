@@ -45,7 +45,7 @@ from .conversion import EndedWithFlags, convert_file
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-# As for writes.
+# How far in the future an event time may be. The limit is the same as for online writes.
 _FUTURE_US_MAX = 300 * 10**6
 # An erasure forces a backfill to start over.
 _ATTEMPTS_MAX = 3
@@ -92,7 +92,7 @@ class BackfillReport:
 
 
 class Target(Group):
-    """A feature group that publishes rows in another way than as a backfill. See `offline_write.py`."""
+    """A feature group whose rows are published in some other way than as a backfill. See `offline_write.py`."""
 
     mode: Mode
 
@@ -283,7 +283,7 @@ def _converter(group: Group, native: _native.Group, source: Any, options: WriteO
 
 
 def combined(parts: Iterable[BackfillPart], options: WriteOptions) -> BackfillPart:
-    """The parts as one. Raises what a backfill of the whole input in one process would."""
+    """Combines the parts into one. It raises the errors that a backfill of the whole input in one process would."""
     whole = BackfillPart()
     for _, part in sorted({part.index: part for part in parts}.items()):
         if part.error:
@@ -340,7 +340,7 @@ class Attempt:
         except CompletedBefore:
             return BackfillReport(backfilled_before=True, dry_run=self._dry_run)
         except BadRows as error:
-            # Its message would suggest skipping the invalid rows.
+            # A failed check takes precedence, because this error's message would suggest skipping the invalid rows.
             self._refuse_failed_checks(error.report)
             raise
         finally:

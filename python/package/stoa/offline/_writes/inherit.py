@@ -104,7 +104,7 @@ def _is_name(source: str) -> bool:
 
 
 def _open_source(group: Group, source: str, meter: Meter) -> tuple[Table, _native.Group | None]:
-    """The table and its feature group. Once that is gone, only the storage protects its history."""
+    """The source table and its feature group. If that was dropped, only storage permissions protect its history."""
     link, table = group._link, None if _is_name(source) else Table(Storage(source))
     name = table.spec.name if table else source
     try:

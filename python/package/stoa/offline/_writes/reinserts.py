@@ -1,4 +1,4 @@
-"""The check of connectors/load/src/reinserts.rs for offline-only feature groups, from their history."""
+"""Applies the check of connectors/load/src/reinserts.rs to offline-only feature groups, using their history."""
 
 from contextlib import closing
 from datetime import datetime, timedelta, timezone
