@@ -18,7 +18,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 import stoa
-from stoa._program import PROGRAM, Ended
+from stoa._program import PROGRAM, ProcessResult
 from stoa.errors import BadRows, InvalidInput
 from stoa.offline._tables.storage import Storage
 from stoa.offline._training.labels import open_labels
@@ -445,7 +445,7 @@ def test_changes_wait_for_a_running_load_of_changes(client, define, online):
     group, view = define(X, history=True, online=online)
     table = put(id=[1, 2], x=[1, 2])
     with ThreadPoolExecutor() as pool:
-        with holding(group, Ended):
+        with holding(group, ProcessResult):
             runs = [pool.submit(run, client, "load", group.name, "t", "--changes", "--json") for _ in range(2)]
             # It prints this note after several seconds, in which the others have started.
             other = [PROGRAM, "load", group.name, "t", "--changes", "--hold"]

@@ -79,9 +79,9 @@ class Column:
         if not kind or (feast_type not in _PLAIN and serialized.name in features):
             return serialized
         member = _MEMBERS.get(feast_type) or f"{feast_type.lower()}_val"
-        roomier = "Array<Float32>" if kind.startswith("FixedArray") else _WIDER.get(kind, kind)
-        for name in _candidates(field.name, [kind, _NARROWER.get(kind, roomier)], features):
-            if features.get(name) in (kind, roomier):
+        wider = "Array<Float32>" if kind.startswith("FixedArray") else _WIDER.get(kind, kind)
+        for name in _candidates(field.name, [kind, _NARROWER.get(kind, wider)], features):
+            if features.get(name) in (kind, wider):
                 return Column(name, features[name], member)
         name = name_for(field.name)
         is_taken = name in features or name in keys or hashed(field.name) in features

@@ -73,7 +73,7 @@ def updated(
     features = {feature.name: feature for feature in group.features}
     live = live_features(group)
     taken = {*keys, *(name.lower() for one in group.features for name in (one.name, *(one.aliases or ())))}
-    wishes = Counter(name_for(field.name) for field in table.features)
+    name_counts = Counter(name_for(field.name) for field in table.features)
     columns: dict[str, str] = {}
     is_hashed = (group.description or "").startswith(KEPT_PREFIX)
     for field in table.features:
@@ -89,7 +89,7 @@ def updated(
             if is_hashed:
                 name, kind = hashed_column(field, taken)
             else:
-                name = hashed(field.name) if wishes[name] > 1 else name
+                name = hashed(field.name) if name_counts[name] > 1 else name
                 name = hashed(field.name, kind) if name in taken else name
             features[name] = stoa.Feature(name, cast(FeatureType, kind), **_metadata(field))
         if name in columns:

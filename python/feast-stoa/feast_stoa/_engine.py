@@ -19,7 +19,7 @@ from feast.protos.feast.types.EntityKey_pb2 import EntityKey
 
 from ._columns import Column, key_columns
 from ._store import StoaOnlineStore
-from ._write import ROWS_AT_ONCE, Rows, Writer
+from ._write import BATCH_ROWS, Rows, Writer
 
 # For each member of Feast's Value: the Arrow types that are converted without Feast, and the type that they are cast
 # to. Feast has rules of its own for all other combinations.
@@ -69,7 +69,7 @@ class _Output(LocalOutputNode):  # type: ignore[misc]
         utils._validate_vector_field_lengths(rows, view)
         features = [field.name for field in view.features]
         with Writer(view.name) as writer:
-            for batch in rows.to_batches(ROWS_AT_ONCE):
+            for batch in rows.to_batches(BATCH_ROWS):
                 if batch.num_rows:
                     store._write(config, view, features, writer, functools.partial(_rows, view, batch))
         if view.offline:

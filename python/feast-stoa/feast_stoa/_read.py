@@ -48,11 +48,11 @@ class Joined:
             ", ".join(group.name for group in self.groups),
             lambda connection: connection.join([(group._open(), features) for group, features in names]),
         )
-        places = {name: place for place, name in enumerate(self.view.features)}
+        positions = {name: position for position, name in enumerate(self.view.features)}
         members = {field.name: field.number for field in Value.DESCRIPTOR.fields}
         self.columns = [columns for _, columns in parts]
         self.encodings = [
-            [(places[f"{part}.{column.name}"], members[column.member] if column.is_plain else None) for column in of]
+            [(positions[f"{part}.{column.name}"], members[column.member] if column.is_plain else None) for column in of]
             for part, of in enumerate(self.columns)
         ]
 
@@ -64,19 +64,19 @@ class Read:
         self._joined, self._parts, self._enforce_ttl = joined, parts, enforce_ttl
         self._absent: list[set[int]] = []
         self.keys: dict[str, list[Any]] = {}
-        for place, (group, part) in enumerate(zip(joined.groups, parts, strict=True)):
+        for position, (group, part) in enumerate(zip(joined.groups, parts, strict=True)):
             lists = key_lists(group, part.keys)
             self._absent.append(set(group._open().invalid_keys(lists)))
             for name, values in zip(group.keys, lists, strict=True):
-                for row in self._absent[place]:
+                for row in self._absent[position]:
                     values[row] = None
-                self.keys[f"{place}.{name}"] = values
+                self.keys[f"{position}.{name}"] = values
 
-    def append(self, answer: stoa.Answer, place: int, response: GetOnlineFeaturesResponse) -> None:
+    def append(self, answer: stoa.Answer, position: int, response: GetOnlineFeaturesResponse) -> None:
         """Appends a FeatureVector for each feature of a part, and counts the statuses in Feast's metrics."""
-        table, features, _ = self._parts[place]
+        table, features, _ = self._parts[position]
         marks_old_rows = _FEAST_MARKS_OLD_ROWS or self._enforce_ttl
-        statuses = self._append(answer, place, _old_before(table) if marks_old_rows else None, response)
+        statuses = self._append(answer, position, _old_before(table) if marks_old_rows else None, response)
         present, expired = statuses.count(FieldStatus.PRESENT), statuses.count(FieldStatus.OUTSIDE_MAX_AGE)
         absent = len(answer) - present - expired
         rows = (present, absent, expired) if _FEAST_MARKS_OLD_ROWS else (present, absent + expired)
@@ -96,16 +96,16 @@ class Read:
             for status, at, *values in rows
         ]
 
-    def _append(self, answer: stoa.Answer, place: int, old_before: int | None, response: Any) -> bytes:
+    def _append(self, answer: stoa.Answer, position: int, old_before: int | None, response: Any) -> bytes:
         """Returns the status of each row."""
-        encodings, first = self._joined.encodings[place], len(response.results)
-        selection = _Selection(encodings, self._absent[place], old_before, self._enforce_ttl)
+        encodings, first = self._joined.encodings[position], len(response.results)
+        selection = _Selection(encodings, self._absent[position], old_before, self._enforce_ttl)
         encoded, statuses, served = answer._found.feast_vectors(selection)
         response.MergeFromString(encoded)
         for at, (column, member) in enumerate(encodings):
             if member is None:
                 values = response.results[first + at].values
-                self._joined.columns[place][at].decode(answer.to_arrow().column(column), served, values)
+                self._joined.columns[position][at].decode(answer.to_arrow().column(column), served, values)
         return statuses
 
 

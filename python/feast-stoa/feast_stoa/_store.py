@@ -21,7 +21,7 @@ from . import _catalog
 from ._columns import Column, key_columns, key_lists
 from ._read import Joined, Part, Read, Row
 from ._response import Response
-from ._write import ROWS_AT_ONCE, Event, Rows, Writer
+from ._write import BATCH_ROWS, Event, Rows, Writer
 
 # Callers can request any combination of features, so the cache of joined views needs a limit.
 _JOINS_MAX = 1024
@@ -74,11 +74,11 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
                     "key; remove its online_config, or set online=False"
                 )
         _catalog.update(self._client(config), config, tables_to_delete, tables_to_keep)
-        self._forget()
+        self._clear_cache()
 
     def teardown(self, config: RepoConfig, tables: Sequence[FeatureView], entities: Sequence[Entity]) -> None:
         _catalog.teardown(self._client(config), config)
-        self._forget()
+        self._clear_cache()
 
     def online_write_batch(
         self, config: RepoConfig, table: FeatureView, data: list[Event], progress: Callable[[int], Any] | None
@@ -88,7 +88,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
         with Writer(table.name) as writer:
             for names, alike in itertools.groupby(data, lambda event: event[1].keys()):
                 features = [name for name in names if name not in keys]
-                while events := list(itertools.islice(alike, ROWS_AT_ONCE)):
+                while events := list(itertools.islice(alike, BATCH_ROWS)):
                     self._write(config, table, features, writer, functools.partial(Rows.of_events, events, features))
                     if progress:
                         progress(len(events))
@@ -114,7 +114,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
         if not entity_keys:
             return []
         part = _part(table, entity_keys, requested_features)
-        read, answer = self._anew_if_gone(self._get, config, [part])
+        read, answer = self._retry_if_outdated(self._get, config, [part])
         return read.rows(answer)
 
     async def online_read_async(
@@ -141,7 +141,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
 
     async def close(self) -> None:
         client, self._connected = self._connected, None
-        self._forget()
+        self._clear_cache()
         if client:
             client.close()
 
@@ -150,7 +150,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
 
     def _read_features_per_fv(self, config: RepoConfig, refs: Any, keys: Any, join_keys: Any, *response: Any) -> None:
         if parts := _parts(refs, keys, join_keys):
-            _respond(parts, *self._anew_if_gone(self._get, config, parts), *response)
+            _respond(parts, *self._retry_if_outdated(self._get, config, parts), *response)
 
     async def _read_features_per_fv_async(
         self, config: RepoConfig, refs: Any, keys: Any, join_keys: Any, *response: Any
@@ -169,11 +169,11 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
 
     async def _get_async(self, config: RepoConfig, parts: list[Part]) -> tuple[Read, stoa.Answer]:
         if joined := self._joins.get(_kind(config, parts)):
-            with self._forgetting_what_is_gone():
+            with self._clearing_cache_if_outdated():
                 read = Read(joined, parts, enforce_ttl=config.online_store.enforce_ttl)
                 return read, await joined.view.get_async(read.keys, timeout=config.online_store.timeout)
         # Fetching definitions would block the event loop.
-        return await asyncio.to_thread(self._anew_if_gone, self._get, config, parts)
+        return await asyncio.to_thread(self._retry_if_outdated, self._get, config, parts)
 
     def _write(
         self,
@@ -187,7 +187,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
             group, columns = self._columns(config, table, features)
             writer.write(group, columns, rows(columns))
 
-        self._anew_if_gone(write)
+        self._retry_if_outdated(write)
 
     def _columns(self, config: RepoConfig, table: FeatureView, features: list[str]) -> tuple[stoa.Group, list[Column]]:
         name, fields = _catalog.group_name(config, table), {field.name: field for field in table.features}
@@ -206,13 +206,13 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
                 )
         return group, columns
 
-    def _anew_if_gone(self, call: Callable[..., Result], *arguments: Any) -> Result:
-        with self._forgetting_what_is_gone():
+    def _retry_if_outdated(self, call: Callable[..., Result], *arguments: Any) -> Result:
+        with self._clearing_cache_if_outdated():
             return call(*arguments)
         return call(*arguments)
 
     @contextmanager
-    def _forgetting_what_is_gone(self) -> Iterator[None]:
+    def _clearing_cache_if_outdated(self) -> Iterator[None]:
         """Clears the cache and suppresses the error if `feast apply` in another process may have changed a group."""
         try:
             yield
@@ -220,13 +220,13 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
             # In a project with access rules, nodes report a dropped feature group as one that has not reached them yet.
             if isinstance(error, stoa.Unavailable) and error.code != "SchemaNotReady":
                 raise
-            self._forget()
+            self._clear_cache()
         except stoa.InvalidInput as error:
             if error.code != "WrongCluster":
                 raise
-            self._forget()
+            self._clear_cache()
 
-    def _forget(self) -> None:
+    def _clear_cache(self) -> None:
         self._groups.clear()
         self._joins.clear()
 
@@ -278,8 +278,8 @@ def _parts(refs: Any, keys: Any, join_keys: Any) -> list[Part]:
 
 
 def _respond(parts: list[Part], read: Read, answer: stoa.Answer, response: Any, full: bool, versions: bool) -> None:
-    for place, (table, features, _) in enumerate(parts):
+    for position, (table, features, _) in enumerate(parts):
         # Without rows, Feast adds the names and metadata, and empty vectors that are replaced here.
         utils._populate_response_from_feature_data(features, [], [], response, full, table, 0, versions)
         del response.results[-len(features) :]
-        read.append(answer, place, response)
+        read.append(answer, position, response)

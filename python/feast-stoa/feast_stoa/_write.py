@@ -18,7 +18,7 @@ from ._columns import Column, KeyColumns, key_columns, key_lists
 Event = tuple[EntityKey, dict[str, Value], datetime, datetime | None]
 
 # Enough rows to fill a batch for each of a few partitions, but few enough to report progress.
-ROWS_AT_ONCE = 8192
+BATCH_ROWS = 8192
 
 _VALUE_BYTES_MAX = 64 << 10
 # A row must fit a batch of 2 MiB, with its key, its fixed-width values and the headers of its columns.

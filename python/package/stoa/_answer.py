@@ -102,16 +102,18 @@ class Answer:
 
         `dtype` defaults to float32, the fastest, if it represents all the feature types exactly, otherwise to float64.
         """
-        places = None if columns is None else self._places([columns] if isinstance(columns, str) else columns)
-        is_narrow = self._found.is_narrow(places) if dtype is None else np.dtype(dtype) == np.float32
-        if is_narrow and (matrix := self._found.matrix(places, missing)) is not None:
+        positions = None if columns is None else self._positions([columns] if isinstance(columns, str) else columns)
+        is_narrow = self._found.is_narrow(positions) if dtype is None else np.dtype(dtype) == np.float32
+        if is_narrow and (matrix := self._found.matrix(positions, missing)) is not None:
             return matrix
         with importing:
             from . import _arrow
 
         if dtype is None:
             dtype = np.float32 if is_narrow else np.float64
-        return _arrow.matrix(self.to_arrow() if places is None else self.to_arrow().select(places), dtype, missing)
+        return _arrow.matrix(
+            self.to_arrow() if positions is None else self.to_arrow().select(positions), dtype, missing
+        )
 
     def status(self, column: str) -> list[Status]:
         """Returns the status of each value of a feature."""
@@ -166,14 +168,14 @@ class Answer:
         return pd.DataFrame({name: list(map(cell, values, self.status(name))) for name, values in first.items()})
 
     def _group(self, column: str) -> int:
-        return self._found.columns()[self._places([column])[0]][1]
+        return self._found.columns()[self._positions([column])[0]][1]
 
-    def _places(self, names: Sequence[str]) -> list[int]:
-        places = {name: place for place, name in enumerate(self.columns)}
+    def _positions(self, names: Sequence[str]) -> list[int]:
+        positions = {name: position for position, name in enumerate(self.columns)}
         try:
-            return [places[name] for name in names]
+            return [positions[name] for name in names]
         except KeyError as name:
-            raise InvalidInput(f"{self._name} has no feature {name}; available: {', '.join(places)}") from None
+            raise InvalidInput(f"{self._name} has no feature {name}; available: {', '.join(positions)}") from None
 
 
 def polars_of(table: pa.Table) -> pl.DataFrame:

@@ -31,19 +31,19 @@ class Buffer:
     def add(self, encode: Encode) -> None:
         while True:
             native = self.native
-            if native.take_catalog_change() and self.follow(native):
+            if native.take_catalog_change() and self.refresh_definition(native):
                 continue
             try:
                 if native.write_batches(encode(native.group)):
                     return
             except InvalidInput:
                 # The rows may be right for a newer definition.
-                if not self.follow(native):
+                if not self.refresh_definition(native):
                     raise
             else:
                 self._replace(native, self.group._open())
 
-    def follow(self, used: _native.RowWriter) -> bool:
+    def refresh_definition(self, used: _native.RowWriter) -> bool:
         """Switches to the current definition. Returns False if it is the same, or cannot be looked up."""
         current = used.group
         with suppress(StoaError):

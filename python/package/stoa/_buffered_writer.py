@@ -72,8 +72,8 @@ class BufferedWriter:
             if native.try_write(row):
                 return
         except InvalidInput as error:
-            self._reconsider(native, error)
-        self.write(_only(row))
+            self._raise_unless_redefined(native, error)
+        self.write(_single_row(row))
 
     def write(self, frame: Any) -> None:
         """Adds a pandas, polars or Arrow frame, a dict of columns or a list of dicts. The rows are copied."""
@@ -137,8 +137,8 @@ class BufferedWriter:
             if native.try_write(row):
                 return
         except InvalidInput as error:
-            await asyncio.to_thread(self._reconsider, native, error)
-        await self.write_async(_only(row))
+            await asyncio.to_thread(self._raise_unless_redefined, native, error)
+        await self.write_async(_single_row(row))
 
     async def write_async(self, frame: Any) -> None:
         """The asyncio version of `write`."""
@@ -181,13 +181,13 @@ class BufferedWriter:
             self._latest = self._buffers.setdefault(process, buffer)
         return self._buffers[process]
 
-    def _reconsider(self, used: _native.RowWriter, error: InvalidInput) -> None:
+    def _raise_unless_redefined(self, used: _native.RowWriter, error: InvalidInput) -> None:
         """Raises the error unless the definition has changed."""
-        if not self._latest.follow(used):
+        if not self._latest.refresh_definition(used):
             raise error
 
 
-def _only(row: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+def _single_row(row: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     if not isinstance(row, Mapping):
         raise InvalidInput(f"expected a dict with one value for each column, got {type(row).__name__}")
     return [dict(row)]

@@ -17,7 +17,7 @@ from ._imports import importing
 from ._link import Link
 from ._progress import Progress
 from ._reports import Applied, ErasureStatus, Plan, Receipt
-from ._settings import DEV_DIRECTORY, Settings, of_dev
+from ._settings import DEV_DIRECTORY, Settings, dev_cluster_settings
 from ._view import View
 from .definitions import FeatureGroup, FeatureView
 from .errors import InvalidInput
@@ -47,8 +47,8 @@ def connect(
     the current directory.
     """
     certs = certs or os.getenv("STOA_CERTS")
-    usual = (None if certs else of_dev(Path(DEV_DIRECTORY))) or Settings([], "certs")
-    seeds = seeds or os.getenv("STOA_SEEDS") or usual.seeds
+    defaults = (None if certs else dev_cluster_settings(Path(DEV_DIRECTORY))) or Settings([], "certs")
+    seeds = seeds or os.getenv("STOA_SEEDS") or defaults.seeds
     if not seeds:
         raise InvalidInput("no cluster specified: pass seeds, set STOA_SEEDS, or start one with stoa.local()")
     if api_key is None and token is None:
@@ -57,10 +57,10 @@ def connect(
         raise InvalidInput("both api_key and token are set; use only one")
     settings = Settings(
         seeds=[seed.strip() for seed in (seeds.split(",") if isinstance(seeds, str) else seeds)],
-        certs=str(Path(certs or usual.certs).expanduser().absolute()),
-        principal=principal or os.getenv("STOA_PRINCIPAL") or usual.principal,
-        zone=zone or os.getenv("STOA_ZONE") or usual.zone,
-        project=project or os.getenv("STOA_PROJECT") or usual.project,
+        certs=str(Path(certs or defaults.certs).expanduser().absolute()),
+        principal=principal or os.getenv("STOA_PRINCIPAL") or defaults.principal,
+        zone=zone or os.getenv("STOA_ZONE") or defaults.zone,
+        project=project or os.getenv("STOA_PROJECT") or defaults.project,
         api_key=api_key,
         token=token,
     )
@@ -236,11 +236,11 @@ class Client:
         return ()
 
     def _run(self, arguments: list[str], names: Mapping[str, str]) -> str:
-        self._link.here()
-        ended = _program.run(self._link.settings, arguments)
-        if ended.status:
-            raise ended.error(names)
-        return ended.output
+        self._link.process_state()
+        result = _program.run(self._link.settings, arguments)
+        if result.status:
+            raise result.error(names)
+        return result.output
 
 
 def _open_group(name: str, connection: _native.Connection) -> _native.Group:

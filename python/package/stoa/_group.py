@@ -104,7 +104,7 @@ class Group(Handle[_native.Group]):
             offline_write.delete(self, lambda current: _native.delete_batches(current, lists, time))
             return 0
 
-        newer = self._following(delete)
+        newer = self._retry_if_outdated(delete)
         self._link.note_write()
         if newer:
             warnings.warn(f"{self.name}: {newer} rows have newer events and were kept; use a later `at`", stacklevel=2)
@@ -180,7 +180,7 @@ class Group(Handle[_native.Group]):
                 raise self._other_keys()
             return native.put(features, keys, events)
 
-        older = self._following(put)
+        older = self._retry_if_outdated(put)
         self._link.note_write()
         return older
 
@@ -214,7 +214,7 @@ class Group(Handle[_native.Group]):
 
     def _write_input(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         if isinstance(frame, str | os.PathLike):
-            self._link.here()
+            self._link.process_state()
             return load_file(self._link.settings, self.name, os.path.expanduser(frame), options, meter)
         if is_spark_frame(frame):
             with importing:

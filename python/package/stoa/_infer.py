@@ -71,7 +71,7 @@ def _of_file(path: Any, given: Mapping[str, Any], types: Mapping[str, str], opti
         for name, values in native_options({**given, "type": types, **options}).items()
         for value in (values if isinstance(values, list) else [values])
     ]
-    ended = subprocess.run(
+    result = subprocess.run(
         [PROGRAM, "infer", "--json", *flags, "--", os.path.expanduser(path)],
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -79,9 +79,11 @@ def _of_file(path: Any, given: Mapping[str, Any], types: Mapping[str, str], opti
         env=os.environ | {"STOA_PYTHON": sys.executable},
         check=False,
     )
-    if not ended.stdout:
-        raise InvalidInput(ended.stderr.strip().removeprefix("stoa: ") or f"stoa exited with status {ended.returncode}")
-    return ended.stdout
+    if not result.stdout:
+        raise InvalidInput(
+            result.stderr.strip().removeprefix("stoa: ") or f"stoa exited with status {result.returncode}"
+        )
+    return result.stdout
 
 
 def _of_frame(frame: Any, given: Mapping[str, Any], types: Mapping[str, str], options: Mapping[str, Any]) -> str:

@@ -34,12 +34,12 @@ def key_lists(keys: Any, wanted: Mapping[str, str]) -> list[list[Any]]:
                 raise InvalidInput(f"key column {name} has {len(values)} values, but the preceding columns have {rows}")
             rows = len(values)
         lists.append(values)
-    for place, (name, kind) in enumerate(wanted.items()):
-        if type(lists[place]) is not list:
-            lists[place] = [lists[place]] * (1 if rows is None else rows)
+    for position, (name, kind) in enumerate(wanted.items()):
+        if type(lists[position]) is not list:
+            lists[position] = [lists[position]] * (1 if rows is None else rows)
         if kind in ("Date", "Timestamp"):
-            lists[place] = [
-                None if is_null(value) else _time(value, kind, name, row) for row, value in enumerate(lists[place])
+            lists[position] = [
+                None if is_null(value) else _time(value, kind, name, row) for row, value in enumerate(lists[position])
             ]
     return lists
 
@@ -92,8 +92,8 @@ def is_spark_frame(value: object) -> bool:
 
 def is_arrow_stream(value: object) -> bool:
     """Whether it yields Arrow batches that need not all be in memory."""
-    held = ("pandas", "DataFrame"), ("pandas", "Series"), ("polars", "DataFrame"), ("pyarrow", "Table")
-    if not hasattr(value, "__arrow_c_stream__") or any(is_a(value, *kind) for kind in held):
+    in_memory = ("pandas", "DataFrame"), ("pandas", "Series"), ("polars", "DataFrame"), ("pyarrow", "Table")
+    if not hasattr(value, "__arrow_c_stream__") or any(is_a(value, *kind) for kind in in_memory):
         return False
     return not hasattr(type(value), "__arrow_c_array__")
 
@@ -161,16 +161,16 @@ def _of_rows(rows: list[Any], names: list[str]) -> Mapping[str, Any]:
     if len(names) == 1 and not (rows and isinstance(rows[0], Mapping | tuple | list)):
         return {names[0]: rows}
     found = []
-    for place, given in enumerate(rows):
+    for position, given in enumerate(rows):
         row = given._asdict() if hasattr(given, "_asdict") else given
         values = row
         if isinstance(row, Mapping):
             with suppress(InvalidInput):
                 values = [row[name if name in row else _find(name, row, names)] for name in names]
         if not isinstance(values, tuple | list) or len(values) != len(names):
-            raise InvalidInput(f"row {place} is {given!r}; expected one value for each of {names}")
+            raise InvalidInput(f"row {position} is {given!r}; expected one value for each of {names}")
         found.append(values)
-    return {name: [values[place] for values in found] for place, name in enumerate(names)}
+    return {name: [values[position] for values in found] for position, name in enumerate(names)}
 
 
 def _plain(values: Any) -> Any:

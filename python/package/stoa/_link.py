@@ -23,7 +23,7 @@ Native = TypeVar("Native", _native.View, _native.Group)
 Result = TypeVar("Result")
 
 
-class _OfProcess:
+class _ProcessState:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.connection: _native.Connection | None = None
@@ -37,22 +37,22 @@ class Link:
         self.settings = settings
         self.is_closed = False
         self._written = -math.inf
-        self._processes: dict[int, _OfProcess] = {}
+        self._processes: dict[int, _ProcessState] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Link, (self.settings,)
 
-    def here(self) -> _OfProcess:
+    def process_state(self) -> _ProcessState:
         if self.is_closed:
             raise StoaError("the client is closed")
         process = os.getpid()
-        return self._processes.get(process) or self._processes.setdefault(process, _OfProcess())
+        return self._processes.get(process) or self._processes.setdefault(process, _ProcessState())
 
     def connection(self) -> _native.Connection:
-        here = self.here()
-        with here.lock:
-            here.connection = here.connection or _native.Connection(self.settings)
-            return here.connection
+        process_state = self.process_state()
+        with process_state.lock:
+            process_state.connection = process_state.connection or _native.Connection(self.settings)
+            return process_state.connection
 
     def for_project(self, name: str) -> _native.Connection:
         """The connection to the cluster that has a project, or the project of `project/name`."""
@@ -98,20 +98,20 @@ class Handle(Generic[Native]):
         return f"<table><caption>{escape(self.name)}</caption>{rows}</table>"
 
     def _open(self) -> Native:
-        native: Native = self._link.here().opened.get(self) or self._reopen()
+        native: Native = self._link.process_state().opened.get(self) or self._reopen()
         return native
 
     def _reopen(self) -> Native:
         """Opens the definition that has this name now. If that fails, the handle stays as it was."""
         native = self._opener(self._link.connection())
         self._adopt(dict(native.keys()), dict(native.features()))
-        self._link.here().opened[self] = native
+        self._link.process_state().opened[self] = native
         return native
 
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         self.keys, self.features = keys, features
 
-    def _following(self, call: Callable[[Native], Result]) -> Result:
+    def _retry_if_outdated(self, call: Callable[[Native], Result]) -> Result:
         """Runs `call`, and once more on the current definition if it failed because the open one is outdated."""
         native = self._open()
         try:

@@ -19,7 +19,7 @@ from pathlib import Path
 from ._buffer import close_all_buffers
 from ._client import Client
 from ._program import PROGRAM
-from ._settings import DEV_DIRECTORY, of_dev
+from ._settings import DEV_DIRECTORY, dev_cluster_settings
 from .errors import InvalidInput, StoaError, Unavailable
 
 HISTORY_DIRECTORY = "stoa-history"
@@ -30,7 +30,7 @@ _ARCHIVER_LOG = "archive.log"
 _ARCHIVER_LOCK = "archive.lock"
 # This is longer than `stoa dev` waits for its nodes, so that its own error message reaches the user.
 _WAIT_S_MAX = 90.0
-_LOOK_EVERY_S = 0.02
+_POLL_S = 0.02
 
 # The clusters that exit together with the process that started them, by that process's ID and their directory.
 _tied: dict[tuple[int, Path], subprocess.Popen[bytes]] = {}
@@ -44,21 +44,23 @@ def local(
     A cluster started by this call stops when this process exits for any reason, unless `keep` is set. `fresh` deletes
     its existing data. With the `offline` extra, history is archived to a subdirectory while the cluster runs.
     """
-    place = Path(directory).expanduser().resolve()
-    place.mkdir(parents=True, exist_ok=True)
-    with _locked(place, fcntl.LOCK_EX):
-        if (keep or fresh) and (own := _tied.pop((os.getpid(), place), None)):
-            _end(own)
-        if not _runs(place):
-            _wait_for_archiver(place)
-            if fresh and (place / HISTORY_DIRECTORY).exists():
-                shutil.rmtree(place / HISTORY_DIRECTORY)
-            _start(place, keep=keep, fresh=fresh)
+    cluster_dir = Path(directory).expanduser().resolve()
+    cluster_dir.mkdir(parents=True, exist_ok=True)
+    with _locked(cluster_dir, fcntl.LOCK_EX):
+        if (keep or fresh) and (own := _tied.pop((os.getpid(), cluster_dir), None)):
+            _terminate(own)
+        if not _is_running(cluster_dir):
+            _wait_for_archiver(cluster_dir)
+            if fresh and (cluster_dir / HISTORY_DIRECTORY).exists():
+                shutil.rmtree(cluster_dir / HISTORY_DIRECTORY)
+            _start(cluster_dir, keep=keep, fresh=fresh)
         elif fresh:
-            raise InvalidInput(f"the cluster in {place} is running and may be in use; stop() it to use fresh=True")
-        _wait((place / "certs" / "client-admin.pem").exists, f"the cluster in {place} has no certificates")
-        client = LocalClient(place)
-        _start_archiver(place)
+            raise InvalidInput(
+                f"the cluster in {cluster_dir} is running and may be in use; stop() it to use fresh=True"
+            )
+        _wait((cluster_dir / "certs" / "client-admin.pem").exists, f"the cluster in {cluster_dir} has no certificates")
+        client = LocalClient(cluster_dir)
+        _start_archiver(cluster_dir)
         return client
 
 
@@ -66,7 +68,7 @@ class LocalClient(Client):
     """A client of the cluster in `directory`. `console` is the console URL, if it is known."""
 
     def __init__(self, directory: Path) -> None:
-        settings = of_dev(directory)
+        settings = dev_cluster_settings(directory)
         if settings is None:
             raise InvalidInput(f"the cluster in {directory} was not created by `stoa dev`; use stoa.connect()")
         super().__init__(settings)
@@ -84,10 +86,10 @@ class LocalClient(Client):
 
     def _stop_cluster(self) -> None:
         with _locked(self.directory, fcntl.LOCK_EX):
-            if _runs(self.directory):
+            if _is_running(self.directory):
                 with suppress(ProcessLookupError):
                     os.kill(int((self.directory / "lock").read_text()), signal.SIGTERM)
-                _wait(lambda: not _runs(self.directory), f"the cluster in {self.directory} has not stopped")
+                _wait(lambda: not _is_running(self.directory), f"the cluster in {self.directory} has not stopped")
             _wait_for_archiver(self.directory)
 
     def _idle_history(self) -> list[Path]:
@@ -100,26 +102,26 @@ class LocalClient(Client):
         return f"<stoa.LocalClient of {self.directory}{state}>"
 
 
-def _start(place: Path, *, keep: bool, fresh: bool) -> None:
+def _start(cluster_dir: Path, *, keep: bool, fresh: bool) -> None:
     tie = [] if keep else [sys.executable, "-IS", str(Path(__file__).with_name("_tied.py")), str(os.getpid())]
-    command = [*tie, str(PROGRAM), "dev", f"--dir={place}", *["--fresh"] * fresh]
-    log, ready = place / _LOG, place / _READY
+    command = [*tie, str(PROGRAM), "dev", f"--dir={cluster_dir}", *["--fresh"] * fresh]
+    log, ready = cluster_dir / _LOG, cluster_dir / _READY
     ready.unlink(missing_ok=True)
     started: Future[subprocess.Popen[bytes]] = Future()
-    threading.Thread(target=_parent, args=(command, log, started), name="stoa dev", daemon=True).start()
+    threading.Thread(target=_run_cluster, args=(command, log, started), name="stoa dev", daemon=True).start()
     process = started.result()
     try:
         _wait(lambda: process.poll() is not None or ready.exists(), f"cluster not ready (see {log})")
         if process.returncode is not None:
-            raise StoaError(f"the cluster in {place} did not start: {log.read_text(errors='replace').strip()}")
+            raise StoaError(f"the cluster in {cluster_dir} did not start: {log.read_text(errors='replace').strip()}")
     except BaseException:
-        _end(process)
+        _terminate(process)
         raise
     if not keep:
-        _tied[os.getpid(), place] = process
+        _tied[os.getpid(), cluster_dir] = process
 
 
-def _parent(command: list[str], log: Path, started: Future[subprocess.Popen[bytes]]) -> None:
+def _run_cluster(command: list[str], log: Path, started: Future[subprocess.Popen[bytes]]) -> None:
     """Starts the cluster and waits for it to exit.
 
     Linux kills the cluster when the thread that started it exits (`_tied.py`). The caller's thread could exit at any
@@ -138,18 +140,24 @@ def _parent(command: list[str], log: Path, started: Future[subprocess.Popen[byte
         process.wait()
 
 
-def _start_archiver(place: Path) -> None:
+def _start_archiver(cluster_dir: Path) -> None:
     """Starts an archiver unless one is running. It inherits the lock, and exits when the cluster does."""
     if not (find_spec("deltalake") and find_spec("duckdb")):
         return
-    with (place / _ARCHIVER_LOCK).open("ab") as lock:
+    with (cluster_dir / _ARCHIVER_LOCK).open("ab") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return
-        with (place / _ARCHIVER_LOG).open("wb") as log:
+        with (cluster_dir / _ARCHIVER_LOG).open("wb") as log:
             process = subprocess.Popen(
-                [sys.executable, "-m", "stoa.offline._archive.local_archiver", place, (place / "lock").read_text()],
+                [
+                    sys.executable,
+                    "-m",
+                    "stoa.offline._archive.local_archiver",
+                    cluster_dir,
+                    (cluster_dir / "lock").read_text(),
+                ],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -162,11 +170,11 @@ def _start_archiver(place: Path) -> None:
     threading.Thread(target=process.wait, name="stoa archive", daemon=True).start()
 
 
-def _wait_for_archiver(place: Path) -> None:
-    _wait(lambda: not _runs(place, _ARCHIVER_LOCK), f"the archiver of {place} has not stopped")
+def _wait_for_archiver(cluster_dir: Path) -> None:
+    _wait(lambda: not _is_running(cluster_dir, _ARCHIVER_LOCK), f"the archiver of {cluster_dir} has not stopped")
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _terminate(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     with suppress(subprocess.TimeoutExpired):
         process.wait(10)
@@ -175,16 +183,16 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 
 
 @atexit.register
-def _end_all() -> None:
+def _terminate_all() -> None:
     close_all_buffers()
     for (owner, _), process in list(_tied.items()):
         if owner == os.getpid():
-            _end(process)
+            _terminate(process)
 
 
-def _runs(place: Path, lock: str = "lock") -> bool:
+def _is_running(cluster_dir: Path, lock: str = "lock") -> bool:
     try:
-        with _locked(place / lock, fcntl.LOCK_SH | fcntl.LOCK_NB):
+        with _locked(cluster_dir / lock, fcntl.LOCK_SH | fcntl.LOCK_NB):
             return False
     except FileNotFoundError:
         return False
@@ -209,4 +217,4 @@ def _wait(is_done: Callable[[], bool], otherwise: str) -> None:
     while not is_done():
         if time.monotonic() > end:
             raise Unavailable(f"{otherwise} after {_WAIT_S_MAX:.0f} s")
-        time.sleep(_LOOK_EVERY_S)
+        time.sleep(_POLL_S)

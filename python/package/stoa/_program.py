@@ -17,7 +17,7 @@ _POLL_S = 0.02
 
 
 @dataclass(frozen=True)
-class Ended:
+class ProcessResult:
     status: int
     output: str
     stderr: str
@@ -40,7 +40,7 @@ class Ended:
         return _from_code(self.message(names), failure["code"], Unavailable if failure["unavailable"] else InvalidInput)
 
 
-def run(settings: Settings, arguments: Sequence[str], poll: Callable[[], None] = lambda: None) -> Ended:
+def run(settings: Settings, arguments: Sequence[str], poll: Callable[[], None] = lambda: None) -> ProcessResult:
     """Calls `poll` periodically and after the program exits. Any exception, including one from `poll`, kills it."""
     with ExitStack() as stack:
         output, errors, failure = (
@@ -58,4 +58,4 @@ def run(settings: Settings, arguments: Sequence[str], poll: Callable[[], None] =
             poll()
         output.seek(0)
         errors.seek(0)
-        return Ended(process.returncode, output.read(), errors.read(), failure.read())
+        return ProcessResult(process.returncode, output.read(), errors.read(), failure.read())

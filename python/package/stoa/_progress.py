@@ -9,7 +9,7 @@ from typing import IO
 
 Progress = bool | Callable[[str, int, int], object]
 
-_QUIET_S = 1.0
+_FIRST_DRAW_S = 1.0
 _REDRAW_S = 0.2
 _WIDTH = 30
 
@@ -18,8 +18,8 @@ class Meter:
     """Draws a progress bar that also works in notebooks, or calls a function."""
 
     def __init__(self, progress: Progress) -> None:
-        self._tell = progress if callable(progress) else self._draw if progress else None
-        self._due = time.monotonic() + _QUIET_S
+        self._callback = progress if callable(progress) else self._draw if progress else None
+        self._due = time.monotonic() + _FIRST_DRAW_S
         self._last: tuple[str, int, int] | None = None
         self._drawn = 0
         self.is_cancelled = False
@@ -36,21 +36,21 @@ class Meter:
     def show(self, progress: tuple[str, int, int] | None) -> None:
         if self.is_cancelled:
             raise InterruptedError("the write was cancelled")
-        if self._tell and progress and progress != self._last:
+        if self._callback and progress and progress != self._last:
             self._last = progress
-            self._tell(*progress)
+            self._callback(*progress)
 
     def close(self) -> None:
         if self._drawn:
             print("\r" + " " * self._drawn, end="\r", file=sys.stderr, flush=True)
 
     def _draw(self, phase: str, rows: int, total: int) -> None:
-        if time.monotonic() >= self._due and _is_watched():
+        if time.monotonic() >= self._due and _is_interactive():
             line = f"{phase:8} {'█' * (_WIDTH * rows // total):░<{_WIDTH}} {rows:,}/{total:,} rows".ljust(self._drawn)
             print("\r" + line, end="", file=sys.stderr, flush=True)
             self._due, self._drawn = time.monotonic() + _REDRAW_S, len(line)
 
 
-def _is_watched() -> bool:
+def _is_interactive() -> bool:
     """Whether the output goes to a notebook or a terminal. It is checked late, because `isatty` releases the GIL."""
     return "ipykernel" in sys.modules or (sys.stderr is not None and sys.stderr.isatty())

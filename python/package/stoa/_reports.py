@@ -68,8 +68,8 @@ def _describe_memory(memory: dict[str, Any]) -> str:
     if memory["free_bytes"] is None:
         return line
     limit = "the project's quota" if memory["limited_by"] == "quota" else "the node's limit"
-    verdict = {True: "", False: "; they do not fit", None: "; they fit only if they overwrite existing rows"}
-    return f"{line}, and {memory['free_bytes'] / 2**20:.1f} MiB of {limit} are free{verdict[memory['fits']]}"
+    suffixes = {True: "", False: "; they do not fit", None: "; they fit only if they overwrite existing rows"}
+    return f"{line}, and {memory['free_bytes'] / 2**20:.1f} MiB of {limit} are free{suffixes[memory['fits']]}"
 
 
 class CheckResult(TypedDict):

@@ -31,14 +31,14 @@ def roll_back(link: Link, group: str, to: date | timedelta | str | None, *, dry_
         to = f"{round(to.total_seconds())}s ago"
     elif not isinstance(to, date | str | None):
         raise InvalidInput(f'to is {to!r}; expected a datetime, a timedelta, a time as text, or "previous"')
-    link.here()
+    link.process_state()
     options = ["--dry-run" if dry_run else "--yes", *[f"--to={to}"] * (to is not None)]
-    ended = run(link.settings, ["rollback", group, "--json", *options])
+    result = run(link.settings, ["rollback", group, "--json", *options])
     link.note_write()
-    if ended.status:
-        raise ended.error({})
-    for line in ended.stderr.splitlines():
+    if result.status:
+        raise result.error({})
+    for line in result.stderr.splitlines():
         if line.startswith("warning: "):
             warnings.warn(line.removeprefix("warning: "), stacklevel=3)
-    fields = json.loads(ended.output)
+    fields = json.loads(result.output)
     return RollbackReport(**{name: fields[name] for name in RollbackReport.__dataclass_fields__})

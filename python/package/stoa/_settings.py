@@ -29,7 +29,7 @@ class Settings:
         return {name: value for name, value in (os.environ | own).items() if value is not None}
 
 
-def of_dev(directory: Path) -> Settings | None:
+def dev_cluster_settings(directory: Path) -> Settings | None:
     """The settings for the cluster that `stoa dev` has created in a directory, or None if there is none."""
     if not (directory / "made-by-stoa-dev").is_file():
         return None

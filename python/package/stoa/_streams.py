@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 Native = TypeVar("Native", _native.Scan, _native.Changes)
 
 # Iteration reports an unavailable partition only after this long without changes. It covers the restart of a node.
-_PATIENCE_S = 30.0
+_UNAVAILABLE_AFTER_S = 30.0
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 
@@ -47,10 +47,10 @@ class Gap:
 class _Stream(Generic[Native]):
     def __init__(self, link: Link, native: Native) -> None:
         self._link = link
-        link.here().opened[self] = native
+        link.process_state().opened[self] = native
 
     def _open(self) -> Native:
-        native: Native | None = self._link.here().opened.get(self)
+        native: Native | None = self._link.process_state().opened.get(self)
         if native is None:
             raise StoaError("a scan or change stream works only in the process that opened it; resume it here instead")
         return native
@@ -103,7 +103,7 @@ class Changes(_Stream[_native.Changes], Iterator[ChangeBatch | Gap]):
     """An endless iterator, from `Group.changes`. It can continue after an exception. Use it from one thread."""
 
     def __next__(self) -> ChangeBatch | Gap:
-        while (change := self.poll(_PATIENCE_S)) is None:
+        while (change := self.poll(_UNAVAILABLE_AFTER_S)) is None:
             pass
         return change
 

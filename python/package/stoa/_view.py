@@ -64,7 +64,7 @@ class View(Handle[_native.View]):
         ready = native.ready_keys(keys)
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
         found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.freshness(max_age), request)
-        return Answer(self.name, found if partial else self._whole(found), None if ready else index_of(keys))
+        return Answer(self.name, found if partial else self._require_complete(found), None if ready else index_of(keys))
 
     async def get_async(
         self,
@@ -77,7 +77,7 @@ class View(Handle[_native.View]):
         partial: bool = False,
     ) -> Answer:
         """The asyncio version of `get`. Cancelling it aborts the read."""
-        native = self._link.here().opened.get(self) or await asyncio.to_thread(self._open)
+        native = self._link.process_state().opened.get(self) or await asyncio.to_thread(self._open)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
@@ -85,7 +85,7 @@ class View(Handle[_native.View]):
             key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.mailbox, request
         )
         found = await reads.wait(number)
-        return Answer(self.name, found if partial else self._whole(found), index_of(keys))
+        return Answer(self.name, found if partial else self._require_complete(found), index_of(keys))
 
     def training_set(
         self,
@@ -162,7 +162,7 @@ class View(Handle[_native.View]):
             raise _from_code(message, "NotFound", NotFound)
         super()._adopt(keys, features)
 
-    def _whole(self, found: _native.Answer) -> _native.Answer:
+    def _require_complete(self, found: _native.Answer) -> _native.Answer:
         if why := found.failure():
             raise _from_message(f"reading {self.name}: {why}; partial=True returns partial results", Unavailable)
         return found

@@ -128,9 +128,9 @@ def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: 
 
 def report_of(outcome: tuple[dict[str, Any], tuple[str, bool] | None], options: WriteOptions) -> WriteReport:
     """The report of a native call on a frame. Raises if the call failed."""
-    told, failure = outcome
-    told["bad"] = [BadRow(*bad) for bad in told["bad"]]
-    report = WriteReport(**told)
+    values, failure = outcome
+    values["bad"] = [BadRow(*bad) for bad in values["bad"]]
+    report = WriteReport(**values)
     if path := options.get("bad_rows"):
         with open(path, "w", encoding="utf-8") as listed:
             listed.writelines(json.dumps({"line": bad.row, "reason": bad.reason}) + "\n" for bad in report.bad)
@@ -146,7 +146,7 @@ def load_file(settings: Settings, group: str, file: str, options: WriteOptions, 
         return run_load(options, lambda command: _program.run(settings, [*command, "--rewrite", *rest], poll))
 
 
-def run_load(options: WriteOptions, run: Callable[[list[str]], _program.Ended]) -> WriteReport:
+def run_load(options: WriteOptions, run: Callable[[list[str]], _program.ProcessResult]) -> WriteReport:
     """`run` receives the arguments of `stoa load` up to the feature group and the file."""
     command = ["load", "--json"]
     for name, value in arguments_of(options).items():
@@ -155,16 +155,16 @@ def run_load(options: WriteOptions, run: Callable[[list[str]], _program.Ended]) 
     with tempfile.NamedTemporaryFile(prefix="stoa-") as temporary:
         if not options.get("bad_rows"):
             command += [f"--bad-rows={temporary.name}", f"--bad-rows-max={_FILE_BAD_ROWS_MAX}"]
-        ended = run(command)
-        if not ended.output:
-            raise ended.error({})
+        result = run(command)
+        if not result.output:
+            raise result.error({})
         with open(options.get("bad_rows") or temporary.name, encoding="utf-8") as listed:
             bad = [BadRow(row["line"], row["reason"]) for row in map(json.loads, islice(listed, _FILE_BAD_ROWS_MAX))]
-    told = json.loads(ended.output) | {"dry_run": bool(options.get("dry_run")), "bad": bad}
-    report = WriteReport(**{field.name: told[field.name] for field in fields(WriteReport) if field.name in told})
-    if ended.status not in (0, _NOTHING_READABLE):
+    values = json.loads(result.output) | {"dry_run": bool(options.get("dry_run")), "bad": bad}
+    report = WriteReport(**{field.name: values[field.name] for field in fields(WriteReport) if field.name in values})
+    if result.status not in (0, _NOTHING_READABLE):
         is_invalid = (bad and options.get("on_bad") != "skip") or _is_refused(report, options)
-        raise _bad_rows(ended.message({}), report) if is_invalid else ended.error({})
+        raise _bad_rows(result.message({}), report) if is_invalid else result.error({})
     return report
 
 

@@ -20,10 +20,12 @@ def main(file: str) -> None:
     os.dup2(2, 1)
     sys.path.insert(0, str(Path(file).resolve().parent))
     before = set(sys.modules)
-    found = _held(_run(file).values())
+    found = _definitions_in(_run(file).values())
     # Imported definitions belong to another file, which may be another team's.
     modules = [module for name, module in list(sys.modules.items()) if name not in before]
-    imported = _held(value for module in modules if type(module) is ModuleType for value in vars(module).values())
+    imported = _definitions_in(
+        value for module in modules if type(module) is ModuleType for value in vars(module).values()
+    )
     own = [definition for identity, definition in found.items() if identity not in imported]
     if not own:
         sys.exit(f"{file} defines nothing: assign a definition to a top-level variable (imported ones are ignored)")
@@ -41,10 +43,12 @@ def _run(file: str) -> dict[str, Any]:
         sys.exit("".join(traceback.format_exception(type(error), error, trace)))
 
 
-def _held(variables: Iterable[Any]) -> dict[int, Definition]:
+def _definitions_in(variables: Iterable[Any]) -> dict[int, Definition]:
     found: dict[int, Definition] = {}
-    for held in variables:
-        items = held.values() if type(held) is dict else held if type(held) in (list, tuple) else [held]
+    for variable in variables:
+        items = (
+            variable.values() if type(variable) is dict else variable if type(variable) in (list, tuple) else [variable]
+        )
         found |= {id(item): item for item in items if issubclass(type(item), _KINDS)}
     return found
 

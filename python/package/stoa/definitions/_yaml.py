@@ -28,18 +28,18 @@ def to_yaml(*definitions: Definition) -> str:
 
 
 def _document(definition: object, kind: str) -> dict[str, Any]:
-    said = {"kind": kind} | _said(definition)
+    mapping = {"kind": kind} | _set_fields(definition)
     if isinstance(definition, Entity) and isinstance(definition.keys, Mapping):
-        said["keys"] = [{"name": name, "type": of} for name, of in definition.keys.items()]
+        mapping["keys"] = [{"name": name, "type": of} for name, of in definition.keys.items()]
     elif isinstance(definition, Grant):
-        said["project"], _, said["group"] = name_of(definition.group).rpartition("/")
+        mapping["project"], _, mapping["group"] = name_of(definition.group).rpartition("/")
     elif isinstance(definition, FeatureView):
-        said["features"] = [feature for given in definition.features for feature in _features(given)]
+        mapping["features"] = [feature for given in definition.features for feature in _features(given)]
         if isinstance(definition.inputs, Mapping):
-            said["inputs"] = [{"name": name, "type": of} for name, of in definition.inputs.items()] or None
+            mapping["inputs"] = [{"name": name, "type": of} for name, of in definition.inputs.items()] or None
     elif isinstance(definition, Source):
-        said["project"] = definition.full_name.partition("/")[0]
-    return said
+        mapping["project"] = definition.full_name.partition("/")[0]
+    return mapping
 
 
 def _features(given: object) -> list[Any]:
@@ -49,11 +49,13 @@ def _features(given: object) -> list[Any]:
     return [given]
 
 
-def _said(part: Any) -> dict[str, Any]:
-    said = {field.name.rstrip("_"): value for field in fields(part) if (value := getattr(part, field.name)) is not None}
+def _set_fields(part: Any) -> dict[str, Any]:
+    mapping = {
+        field.name.rstrip("_"): value for field in fields(part) if (value := getattr(part, field.name)) is not None
+    }
     if isinstance(part, Feature) and part.type == "Json" and isinstance(part.default, dict | list):
-        said["default"] = json.dumps(part.default)
-    return said
+        mapping["default"] = json.dumps(part.default)
+    return mapping
 
 
 def _lines(name: str, value: object) -> str:
@@ -72,7 +74,7 @@ def _plain(value: Any) -> object:
     if isinstance(value, Definition):
         return value.full_name
     if is_dataclass(value):
-        return _said(value)
+        return _set_fields(value)
     if isinstance(value, timedelta):
         return f"{value.total_seconds():f}".removesuffix(".000000") + "s"
     if isinstance(value, date):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ..._link import Link
 from ..._local import HISTORY_DIRECTORY
-from ..._settings import of_dev
+from ..._settings import dev_cluster_settings
 from .archiver import Archiver, Options, start_logging
 
 _INTERVAL_S = 5.0
@@ -26,7 +26,7 @@ def main(directory: Path, cluster: int) -> None:
 
     threading.Thread(target=exit_with_cluster, daemon=True).start()
     start_logging()
-    if settings := of_dev(directory):
+    if settings := dev_cluster_settings(directory):
         Archiver(Link(settings), Options(str(directory / HISTORY_DIRECTORY), interval=_INTERVAL_S, name="local")).run()
 
 

@@ -15,7 +15,7 @@ from .table import Table
 SILENT_S_MAX = 15.0
 """An archiver that has not reported for this long is taken to have stopped."""
 # How long to wait after the archiver's last healthy report. It covers a takeover by another archiver.
-_PATIENCE_S = 30.0
+_TAKEOVER_S = 30.0
 # How long to wait for an archiver that is just starting.
 _START_S = 20.0
 _POLL_S = 0.02
@@ -129,7 +129,7 @@ def request_flush(link: Link, status: Mapping[str, Any]) -> int:
 
 def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None) -> dict[str, dict[str, Any]]:
     tickets = {name: request_flush(link, one) for name, one in statuses.items()}
-    last_healthy, pause = dict.fromkeys(tickets, time.monotonic() + _START_S - _PATIENCE_S), _POLL_S
+    last_healthy, pause = dict.fromkeys(tickets, time.monotonic() + _START_S - _TAKEOVER_S), _POLL_S
     while True:
         statuses = statuses_of(link, list(tickets))
         waiting = {name: status for name, status in statuses.items() if status["flush_done"] < tickets[name]}
@@ -143,7 +143,7 @@ def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None)
             is_running = age_us is not None and age_us < SILENT_S_MAX * 1e6
             if is_archiving(status):
                 last_healthy[name] = max(last_healthy[name], time.monotonic() - age_us / 1e6)
-            elif time.monotonic() - last_healthy[name] > _PATIENCE_S:
+            elif time.monotonic() - last_healthy[name] > _TAKEOVER_S:
                 cause = f"is failing: {status['problem']}" if is_running else "is not running"
                 raise Unavailable(
                     f"the archiver of {name} {cause}; run `stoa archive --to DEST`, or pass wait=False (--no-wait) to "

@@ -10,18 +10,18 @@ from ...errors import InvalidInput
 
 
 def encode_position(fields: dict[str, Any]) -> dict[str, Any]:
-    whole = fields["position"]
-    if not whole or (portable := _portable(whole)) == whole:
+    full = fields["position"]
+    if not full or (portable := _portable(full)) == full:
         return fields
-    return fields | {"position": portable, "group": fields["group"] | {"position": whole}}
+    return fields | {"position": portable, "group": fields["group"] | {"position": full}}
 
 
 def decode_position(fields: dict[str, Any]) -> dict[str, Any]:
     group = dict(fields["group"])
-    whole = group.pop("position", None)
+    full = group.pop("position", None)
     # An older archiver may have advanced the position, and left the definition unchanged.
-    is_current = whole and _portable(whole) == fields["position"]
-    return fields | {"group": group} | ({"position": whole} if is_current else {})
+    is_current = full and _portable(full) == fields["position"]
+    return fields | {"group": group} | ({"position": full} if is_current else {})
 
 
 def _portable(position: str) -> str:

@@ -293,15 +293,19 @@ def _check_retention(tables: Mapping[str, Table], job: Job, visibility: Visibili
                 f"{group} before {format_time(start)}; leave out the earlier labels"
             )
         span_us = max((one.span_us for one in table.spec.aggregates.values() if one.window_us), default=0)
-        if job.table.rows and start is not None and job.table.first_us < (whole := start + span_us):
+        if job.table.rows and start is not None and job.table.first_us < (earliest_us := start + span_us):
             raise InvalidInput(
                 f"retention has removed events of {group} that its aggregates need for labels before "
-                f"{format_time(whole)}; leave out the earlier labels"
+                f"{format_time(earliest_us)}; leave out the earlier labels"
             )
-        if job.table.rows and start is not None and job.table.first_us < (whole := start + visibility.lag_us(group)):
+        if (
+            job.table.rows
+            and start is not None
+            and job.table.first_us < (earliest_us := start + visibility.lag_us(group))
+        ):
             raise InvalidInput(
                 f"retention has removed values of {group} that delay or strictly_before needs for labels before "
-                f"{format_time(whole + 999_999)}; leave out the earlier labels"
+                f"{format_time(earliest_us + 999_999)}; leave out the earlier labels"
             )
 
 

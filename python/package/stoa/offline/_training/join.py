@@ -272,13 +272,13 @@ class _Source:
         self.serves_last = spec.serve_last
 
         segments = pin.segments
-        self._whole = whole = (
+        self._all_periods = all_periods = (
             Selection(without_outages(segments.as_served(), pin.table))
             if as_served
             else Selection(segments.by_event_time(), segments.backdated())
         )
         first_us, last_us = (visibility.cutoff_us(spec.name, at_us) for at_us in (labels.first_us, labels.last_us))
-        self._selection = selection = whole.for_labels(first_us, last_us)
+        self._selection = selection = all_periods.for_labels(first_us, last_us)
         # A period is joined like a part of the key.
         self._keys += ["_period"] * (len(selection.periods) > 1)
         self._repeated = segments.repeated()
@@ -333,7 +333,7 @@ class _Source:
         engine, table, first_us = self._engine, self._table, self._labels.first_us
         if not (features := [column.name for column in self._columns.values()]):
             return False
-        selection = self._whole.for_labels(min(first_us, self._visibility.now_us), self._visibility.now_us)
+        selection = self._all_periods.for_labels(min(first_us, self._visibility.now_us), self._visibility.now_us)
         columns = [*self._spec.keys, *features, *_ROW_COLUMNS, *table.spec.span_columns]
         rows = selection.rows(engine, engine.scan(table, selection.files(table.files), columns))
         keys, values = (", ".join(map(engine.quote, names)) for names in (self._spec.keys, features))

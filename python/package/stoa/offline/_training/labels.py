@@ -269,7 +269,7 @@ def _open_file(file: LabelFile, view: Mapping[str, Any], time: str, scratch: Pat
             return _open_parquet_file(file, local, view, time, scratch)
     table, notes = read
     for note in notes:
-        warnings.warn(_worded(f"{local}: {note}", file, local), stacklevel=_CALLER)
+        warnings.warn(_for_caller(f"{local}: {note}", file, local), stacklevel=_CALLER)
     return _TableLabels(table, find_columns(table.column_names, view, time))
 
 
@@ -323,14 +323,14 @@ def _file_errors(file: LabelFile, local: str) -> Iterator[None]:
     try:
         yield
     except InvalidInput as error:
-        raise InvalidInput(_worded(str(error), file, local)) from None
+        raise InvalidInput(_for_caller(str(error), file, local)) from None
     except FileNotFoundError:
         raise NotFound(f"there is no file of labels at {file.path}") from None
     except (pa.ArrowException, OSError) as error:
         raise InvalidInput(f"cannot read {file.path}: {error}") from None
 
 
-def _worded(message: str, file: LabelFile, local: str) -> str:
+def _for_caller(message: str, file: LabelFile, local: str) -> str:
     message = message.replace(local, file.path)
     return message if file.has_flags else _in_python_terms(message, {})
 

@@ -21,7 +21,7 @@ from ..._client import Client
 from ..._group import Group
 from ..._keys import is_arrow_stream, is_spark_frame
 from ..._loads import Mode, recording
-from ..._program import Ended
+from ..._program import ProcessResult
 from ..._progress import Meter, Progress
 from ..._reports import BadRow, CheckResult, WriteReport, check_warnings, describe_bad_rows, describe_checks
 from ..._spool import load_stream
@@ -40,7 +40,7 @@ from .._tables.row_hash import MODULUS
 from .._tables.segments import END_US, START_US, Span
 from .._tables.state import BLOCK_ROWS, Backfill, State, first_order_of
 from .._tables.table import CommitConflict, Table
-from .conversion import EndedWithFlags, convert_file
+from .conversion import CommandLineResult, convert_file
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -115,7 +115,7 @@ def backfill(
     """`source` and `options` are as for `Group.write`."""
     if arguments_of(options).keys() & {"replace", "max_shrink"}:
         raise InvalidInput("a backfill only adds rows, so it takes neither replace nor max_shrink; use write instead")
-    report = _backfill(group, source, options, Meter(progress), Ended, before)
+    report = _backfill(group, source, options, Meter(progress), ProcessResult, before)
     if warned := check_warnings(report.checks):
         warnings.warn(f"{group.name}: {warned}", stacklevel=3)
     return report
@@ -123,7 +123,9 @@ def backfill(
 
 def run_command(client: Client, job: dict[str, Any]) -> int:
     options = cast(WriteOptions, {name: value for name, value in job.items() if name in WriteOptions.__annotations__})
-    report = _backfill(client.group(job["group"]), job["file"], options, Meter(True), EndedWithFlags, job.get("before"))
+    report = _backfill(
+        client.group(job["group"]), job["file"], options, Meter(True), CommandLineResult, job.get("before")
+    )
     print(json.dumps(asdict(report)) if job.get("json") else report)
     return 0
 
@@ -153,9 +155,9 @@ def backfill_parts(
     known = f"{digest_of(fingerprint, meaning, native.features()):032x}" if is_known else None
 
     def fill(attempt: Attempt) -> BackfillPart:
-        whole = combined(write(attempt.start(known, rows, parts)), options)
-        attempt.name = attempt.name or f"{digest_of(whole.digest % MODULUS, meaning):032x}"
-        return whole
+        total = combined(write(attempt.start(known, rows, parts)), options)
+        attempt.name = attempt.name or f"{digest_of(total.digest % MODULUS, meaning):032x}"
+        return total
 
     return run_attempts(group, native, timed, meter, fill, input)
 
@@ -165,7 +167,7 @@ def _backfill(
     source: Any,
     options: WriteOptions,
     meter: Meter,
-    ended: type[Ended],
+    result_type: type[ProcessResult],
     before: datetime | str | None = None,
 ) -> BackfillReport:
     from .inherit import inherit, is_history
@@ -187,10 +189,12 @@ def _backfill(
             return backfill_spark(group, source, options, meter)
     if is_arrow_stream(source):
         _check_request(group, options)
-        return load_stream(group._open(), source, options, lambda rows: _backfill(group, rows, options, meter, ended))
+        return load_stream(
+            group._open(), source, options, lambda rows: _backfill(group, rows, options, meter, result_type)
+        )
     native = group._reopen()
     timed = _with_load_time(group, native, options)
-    convert = _converter(group, native, source, timed | {"replace": replaces(group)}, ended)
+    convert = _converter(group, native, source, timed | {"replace": replaces(group)}, result_type)
 
     def fill(attempt: Attempt) -> BackfillPart:
         writers: list[PartWriter] = []
@@ -275,35 +279,37 @@ def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) 
     return cast(WriteOptions, {**options, "at": now_us if native.event_time() else at_us})
 
 
-def _converter(group: Group, native: _native.Group, source: Any, options: WriteOptions, ended: type[Ended]) -> _Convert:
+def _converter(
+    group: Group, native: _native.Group, source: Any, options: WriteOptions, result_type: type[ProcessResult]
+) -> _Convert:
     if isinstance(source, str | os.PathLike):
-        return partial(convert_file, group._link.settings, group.name, source, options, ended)
+        return partial(convert_file, group._link.settings, group.name, source, options, result_type)
     batch, arguments = to_batch(native, source, options), {"dry_run": False} | arguments_of(options)
     return lambda start, emit: report_of(_native.convert_frame(native, batch, arguments, start, emit), options)
 
 
 def combined(parts: Iterable[BackfillPart], options: WriteOptions) -> BackfillPart:
     """Combines the parts into one. It raises the errors that a backfill of the whole input in one process would."""
-    whole = BackfillPart()
+    total = BackfillPart()
     for _, part in sorted({part.index: part for part in parts}.items()):
         if part.error:
             raise part.error
-        whole.count(part)
-        whole.files += part.files
-        whole.rows_added += part.rows_added
-        whole.digest += part.digest
-    read = _unwritten(whole, options)
+        total.count(part)
+        total.files += part.files
+        total.rows_added += part.rows_added
+        total.digest += part.digest
+    read = _unwritten(total, options)
     message = (
         f"{read.rows_bad} of {read.rows_read} rows are invalid; no rows were written. Fix them or use --on-bad skip"
     )
     failure = (message, True) if read.rows_bad and options.get("on_bad") != "skip" else None
-    report_of((vars(read) | {"bad": [(bad.row, bad.reason) for bad in whole.bad]}, failure), options)
-    return whole
+    report_of((vars(read) | {"bad": [(bad.row, bad.reason) for bad in total.bad]}, failure), options)
+    return total
 
 
-def _unwritten(whole: BackfillPart, options: WriteOptions) -> WriteReport:
-    details, is_dry = (whole.rows_bad, whole.bad, whole.notes, whole.ignored_columns), bool(options.get("dry_run"))
-    return WriteReport(whole.rows_read, 0, 0, 0, 0, 0, *details, False, None, is_dry, checks=whole.checks)
+def _unwritten(total: BackfillPart, options: WriteOptions) -> WriteReport:
+    details, is_dry = (total.rows_bad, total.bad, total.notes, total.ignored_columns), bool(options.get("dry_run"))
+    return WriteReport(total.rows_read, 0, 0, 0, 0, 0, *details, False, None, is_dry, checks=total.checks)
 
 
 class CompletedBefore(Exception):
@@ -370,7 +376,7 @@ class Attempt:
     def is_repeat(self, state: State, name: str | None, rows: int | None) -> bool:
         # The number differs if rows that were skipped as invalid have become valid.
         same = (done for done in state.backfills if done.name == name)
-        return any(self._applies_once or (done.rows == rows and _prevails(self.table, done)) for done in same)
+        return any(self._applies_once or (done.rows == rows and _is_in_effect(self.table, done)) for done in same)
 
     def _refuse_failed_checks(self, read: WriteReport) -> None:
         if why := _native.check_refusal(read.checks, self._replaces):
@@ -380,15 +386,15 @@ class Attempt:
         self._block = state.blocks
         return replace(state, blocks=state.blocks + blocks)
 
-    def _commit(self, whole: BackfillPart) -> None:
+    def _commit(self, total: BackfillPart) -> None:
         def publish(state: State) -> State:
-            self._check(state, whole.rows_added)
-            done = Backfill(self._block, str(self.name), whole.rows_added)
+            self._check(state, total.rows_added)
+            done = Backfill(self._block, str(self.name), total.rows_added)
             state = self.record(state, done) if self.record else replace(state, backfills=(*state.backfills, done))
-            self._check_overlap(state, whole.files)
+            self._check_overlap(state, total.files)
             return state.with_definition(self.spec.definition)
 
-        paths = {file.path for file in whole.files}
+        paths = {file.path for file in total.files}
         stored = self._stored_files()
         self.table.refresh()
         if missing := paths - stored:
@@ -399,7 +405,7 @@ class Attempt:
         # After any other error the commit may have succeeded, so the files must stay.
         self._committed = paths
         try:
-            self.table.update(publish, whole.files)
+            self.table.update(publish, total.files)
         except (Conflict, CompletedBefore):
             self._committed = set()
             raise
@@ -439,7 +445,7 @@ class Attempt:
             raise CompletedBefore
 
 
-def _prevails(table: Table, done: Backfill) -> bool:
+def _is_in_effect(table: Table, done: Backfill) -> bool:
     """Whether no switch can have undone a backfill, and no later backfill can have rows with the same event times."""
     if any(switch.blocks > done.block for switch in table.state.switches):
         return False

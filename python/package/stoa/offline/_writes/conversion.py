@@ -9,13 +9,13 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import IO, Any
 
-from ..._program import PROGRAM, Ended
+from ..._program import PROGRAM, ProcessResult
 from ..._reports import WriteReport
 from ..._settings import Settings
 from ..._write import WriteOptions, run_load
 
 
-class EndedWithFlags(Ended):
+class CommandLineResult(ProcessResult):
     """For the command line: its messages name flags instead of keyword arguments."""
 
     def message(self, names: Mapping[str, str]) -> str:
@@ -42,7 +42,7 @@ def convert_file(
     group: str,
     file: str | os.PathLike[str],
     options: WriteOptions,
-    ended: type[Ended],
+    result_type: type[ProcessResult],
     start: Callable[[str, int | None], None],
     emit: Callable[[bytes], None],
 ) -> WriteReport:
@@ -50,8 +50,8 @@ def convert_file(
     path = file if isinstance(file, TrackedPath) else TrackedPath(os.path.expanduser(file), [])
     flags = path.flags + ["--for-replacement"] * bool(options.get("replace"))
 
-    def run(arguments: list[str]) -> Ended:
-        with running(settings, [*arguments, *flags, "--convert", "--", group, path.path], ended) as (output, end):
+    def run(arguments: list[str]) -> ProcessResult:
+        with running(settings, [*arguments, *flags, "--convert", "--", group, path.path], result_type) as (output, end):
             return end(_receive(output, path, start, emit))
 
     return run_load(options | {"dry_run": False, "replace": False}, run)
@@ -59,8 +59,8 @@ def convert_file(
 
 @contextmanager
 def running(
-    settings: Settings, arguments: list[str], ended: type[Ended]
-) -> Iterator[tuple[IO[bytes], Callable[[str], Ended]]]:
+    settings: Settings, arguments: list[str], result_type: type[ProcessResult]
+) -> Iterator[tuple[IO[bytes], Callable[[str], ProcessResult]]]:
     """The program's output, and a function that takes its report, closes its input and waits for it to exit."""
     with ExitStack() as stack:
         errors = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
@@ -75,11 +75,11 @@ def running(
         stack.enter_context(process)
         stack.callback(process.kill)
 
-        def end(report: str) -> Ended:
+        def end(report: str) -> ProcessResult:
             # A forked child may keep the pipe open.
             process.communicate(b"\n")
             errors.seek(0)
-            return ended(process.returncode, report, errors.read(), failure.read())
+            return result_type(process.returncode, report, errors.read(), failure.read())
 
         assert process.stdout
         yield process.stdout, end

@@ -15,21 +15,21 @@ class FileReport:
     error: str | None = None
 
 
-def load_json(whole: FileReport, files: Sequence[FileReport]) -> dict[str, Any]:
+def load_json(total: FileReport, files: Sequence[FileReport]) -> dict[str, Any]:
     """`files` is empty for a load of one file. They share a commit, so either all of them add rows or none does."""
-    fields = _fields(whole, whole)
+    fields = _fields(total, total)
     if files:
         del fields["file"]
-        fields["files"] = [_fields(one, whole) for one in files]
-        if whole.error:
+        fields["files"] = [_fields(one, total) for one in files]
+        if total.error:
             fields |= {name: sum(one[name] for one in fields["files"]) for name in ("rows_read", "rows_bad")}
     return fields
 
 
-def _fields(one: FileReport, whole: FileReport) -> dict[str, Any]:
-    report, dry_run = one.report, whole.report.dry_run
-    is_skipped = report.loaded_before or whole.report.loaded_before
-    written, unchanged = (0, 0) if whole.error or is_skipped else (report.rows_written, report.rows_unchanged)
+def _fields(one: FileReport, total: FileReport) -> dict[str, Any]:
+    report, dry_run = one.report, total.report.dry_run
+    is_skipped = report.loaded_before or total.report.loaded_before
+    written, unchanged = (0, 0) if total.error or is_skipped else (report.rows_written, report.rows_unchanged)
     acknowledged = 0 if dry_run else written + unchanged
     return vars(report) | {
         "file": one.file,

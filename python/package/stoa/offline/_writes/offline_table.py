@@ -21,9 +21,12 @@ from .reinserts import HiddenReinsert
 
 
 @contextmanager
-def holding(group: Group, ended: type[_program.Ended]) -> Iterator[None]:
+def holding(group: Group, result_type: type[_program.ProcessResult]) -> Iterator[None]:
     """Holds the feature group's lease, so that loads of changes run one at a time."""
-    with running(group._link.settings, ["load", "--changes", "--hold", "--", group.name, "."], ended) as (output, end):
+    with running(group._link.settings, ["load", "--changes", "--hold", "--", group.name, "."], result_type) as (
+        output,
+        end,
+    ):
         if not output.readline():
             raise end("").error({})
         try:
@@ -64,5 +67,5 @@ def tracking(group: Group, source: Any, options: WriteOptions, write: Callable[[
 def _record(group: Group, path: TrackedPath, *flags: str) -> None:
     assert path.table
     command = ["load", *flags, f"--table-version={path.table['version']}", "--", group.name, path.path]
-    if (ended := _program.run(group._link.settings, command)).status:
-        raise ended.error({})
+    if (result_type := _program.run(group._link.settings, command)).status:
+        raise result_type.error({})

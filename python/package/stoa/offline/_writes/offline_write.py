@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from ... import _native
 from ..._client import Client
 from ..._group import Group
-from ..._program import Ended
+from ..._program import ProcessResult
 from ..._progress import Meter
 from ..._reports import WriteReport
 from ..._write import WriteOptions, arguments_of, is_direct
@@ -39,7 +39,7 @@ from .backfill import (
     _unwritten,
     run_attempts,
 )
-from .conversion import EndedWithFlags, convert_file
+from .conversion import CommandLineResult, convert_file
 from .offline_json import FileReport, load_json
 from .offline_table import holding, tracking
 from .reinserts import check_reinserts
@@ -66,7 +66,7 @@ def write(group: Group, source: Any, options: WriteOptions, meter: Meter) -> Wri
     target.is_new = is_direct(source, options) and target._open().has_aggregates()
     if isinstance(source, list | tuple) and not source:
         return target.run(partial(_add_batches, target, []), "a frame")
-    return target.load(source, Ended)
+    return target.load(source, ProcessResult)
 
 
 def delete(group: Group, batches: Callable[[_native.Group], list[bytes]]) -> WriteReport:
@@ -98,7 +98,7 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
 
     try:
         if len(files) == 1:
-            report = target.load(files[0], EndedWithFlags)
+            report = target.load(files[0], CommandLineResult)
         else:
             report = target.run(partial(_add_files, target, files, each), ", ".join(files))
     except BadRows as error:
@@ -130,15 +130,15 @@ class _OfflineGroup(Target):
     def attempt(self, native: _native.Group, table: Table, options: WriteOptions) -> Attempt:
         return _Load(self, native, table, options)
 
-    def load(self, source: Any, ended: type[Ended]) -> WriteReport:
+    def load(self, source: Any, result_type: type[ProcessResult]) -> WriteReport:
         def write(source: Any) -> WriteReport:
-            return self.report(_backfill(self, source, self.options, self.meter, ended))
+            return self.report(_backfill(self, source, self.options, self.meter, result_type))
 
         if self.options.get("changes") and self.options.get("name"):
             raise InvalidInput("a named load applies only once, so later changes would be skipped; leave out the name")
         if self.mode != "changes" or self.options.get("dry_run"):
             return tracking(self, source, self.options | {"replace": self.mode == "replace"}, write)
-        with holding(self, ended):
+        with holding(self, result_type):
             if self.has_load_time:
                 # It must be later than that of a load which had the lease first.
                 self.options = cast(WriteOptions, {**self.options, "at": self._open().now_us()})
@@ -185,20 +185,20 @@ class _Load(Attempt):
 
     def run(self, fill: _Fill) -> BackfillReport:
         def checked(attempt: Attempt) -> BackfillPart:
-            whole = fill(attempt)
-            self._recognize_retry(whole)
+            total = fill(attempt)
+            self._recognize_retry(total)
             # Only a version that was never committed may be refused, because it then stops being pending.
             if self._target.mode == "changes" and all(one.name != self.name for one in self.table.state.backfills):
-                check_reinserts(self.table, self.spec, whole.files)
+                check_reinserts(self.table, self.spec, total.files)
             if self._replaces:
-                self._refuse_failed_checks(_unwritten(whole, self._options))
-                whole.notes += [_SKIPPED_KEYS_NOTE] * bool(whole.rows_bad and not self._dry_run)
-                self._check_shrink(whole)
-            elif self._may_tie(whole):
-                whole.notes.append(_TIES_NOTE)
-            if whole.rows_added or self._replaces:
+                self._refuse_failed_checks(_unwritten(total, self._options))
+                total.notes += [_SKIPPED_KEYS_NOTE] * bool(total.rows_bad and not self._dry_run)
+                self._check_shrink(total)
+            elif self._may_tie(total):
+                total.notes.append(_TIES_NOTE)
+            if total.rows_added or self._replaces:
                 self.record = self._publish
-            return whole
+            return total
 
         return super().run(checked)
 
@@ -218,16 +218,16 @@ class _Load(Attempt):
         has_same_effect = not self._replaces or any(switch.at_us == last_us for switch in state.switches[-1:])
         return has_same_effect and any((one.at_us, one.rows) == (last_us, rows) for one in same)
 
-    def _recognize_retry(self, whole: BackfillPart) -> None:
+    def _recognize_retry(self, total: BackfillPart) -> None:
         """Rows that get the time of the load have a new fingerprint in each run, so they are compared instead."""
         state = self.table.state
         last = next((one for one in reversed(state.backfills) if one.at_us), None)
-        if not self._target.has_load_time or self._is_named or not (last and whole.files):
+        if not self._target.has_load_time or self._is_named or not (last and total.files):
             return
-        if last.rows != whole.rows_added:
+        if last.rows != total.rows_added:
             return
         stored = files_of_span(self.table.files, span_of_block(last.block))
-        if self._hash(stored, last.block) == self._hash(whole.files, self._block):
+        if self._hash(stored, last.block) == self._hash(total.files, self._block):
             self._repeats_us = last.at_us
             has_effect = self._applies_once or self.spec.ttl_us or self.spec.schema != state.spec.schema
             if not has_effect and self.is_repeat(state, last.name, last.rows):
@@ -248,9 +248,9 @@ class _Load(Attempt):
         done = replace(done, repeats_us=self._repeats_us)
         return with_load(state, done, self._target._open().now_us(), replaces=self._replaces)
 
-    def _check_shrink(self, whole: BackfillPart) -> None:
+    def _check_shrink(self, total: BackfillPart) -> None:
         before = count_live(self.table)
-        after = whole.rows_added if self._dry_run else count_live(self.table, [span_of_block(self._block)], whole.files)
+        after = total.rows_added if self._dry_run else count_live(self.table, [span_of_block(self._block)], total.files)
         if before and (shrink := (before - after) / before) > self._target.max_shrink:
             enough = math.ceil(shrink * 100) / 100
             raise InvalidInput(
@@ -259,8 +259,8 @@ class _Load(Attempt):
             )
         self._target.replaced = {"rows_before": before, "rows_after": after}
 
-    def _may_tie(self, whole: BackfillPart) -> bool:
-        times = [file.bounds.get("_event_time", (START_US, END_US)) for file in whole.files]
+    def _may_tie(self, total: BackfillPart) -> bool:
+        times = [file.bounds.get("_event_time", (START_US, END_US)) for file in total.files]
         streamed = (span for span in Segments(self.table.state).recoverable() if 0 < span.first <= span.last)
         files = (file for span in streamed for file in files_of_span(self.table.files, span))
         sequenced = (file for file in files if file.bounds.get("_sequence") != (0, 0))
@@ -312,7 +312,7 @@ def _add_files(target: _OfflineGroup, files: list[str], each: list[FileReport], 
         for at, file in enumerate(files):
             started, before = time.monotonic(), writer.rows_added
             try:
-                reports.append(read := convert(file, options, EndedWithFlags, start, writer.add_batch))
+                reports.append(read := convert(file, options, CommandLineResult, start, writer.add_batch))
                 added = writer.rows_added - before
                 read = replace(read, rows_written=added, rows_unchanged=read.rows_written - added)
             except CompletedBefore:
@@ -324,11 +324,11 @@ def _add_files(target: _OfflineGroup, files: list[str], each: list[FileReport], 
             if path := options.get("bad_rows"):
                 listed += Path(path).read_text("utf-8")
                 Path(path).write_text(listed, "utf-8")
-        whole = writer.close()
+        total = writer.close()
     if not reports:
         raise CompletedBefore
     for report in reports:
-        whole.count(report)
-    whole.bad = [row for report in reports for row in report.bad]
+        total.count(report)
+    total.bad = [row for report in reports for row in report.bad]
     attempt.name = attempt.name or "\n".join(fingerprints)
-    return whole
+    return total
