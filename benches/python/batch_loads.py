@@ -148,7 +148,7 @@ def write_inputs(directory: Path, rows: int) -> tuple[Path, Path]:
 
 
 def cpu_seconds(root: int) -> float:
-    """Of a process and its descendants, whether they are running or have ended."""
+    """The CPU time of a process and its descendants, whether they are running or have exited."""
     stats = {}
     for path in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):

@@ -57,7 +57,7 @@ def main() -> None:
 
 
 def measure(read: Reader, keys: list[int], seconds: float) -> dict[str, float]:
-    # Drawn beforehand: it takes a good part of a read's time, in which the server would fall asleep.
+    # The keys are drawn in advance. Drawing takes a large part of a read's time, during which the server would go idle.
     picks = [random.sample(keys, ROWS) for _ in range(1000)]
     times, end = [], time.perf_counter() + seconds
     while not times or time.perf_counter() < end:
@@ -69,7 +69,7 @@ def measure(read: Reader, keys: list[int], seconds: float) -> dict[str, float]:
 
 
 def of_redis(address: str, rows: pd.DataFrame) -> Reader:
-    """Redis at its best: a packed row for each key, one MGET, and no object for any value."""
+    """The fastest way to use Redis: one packed row per key, one MGET, and no Python object per value."""
     server = redis.Redis.from_url(f"redis://{address}")
     server.mset({b"row:%d" % key: row.tobytes() for key, row in zip(rows.index, rows.to_numpy(), strict=True)})
 

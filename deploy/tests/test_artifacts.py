@@ -51,7 +51,7 @@ def isolated(directory):
 
 
 def newest_glibc(*files):
-    """The minor version."""
+    """The minor version of the newest glibc that a binary needs."""
     return max(map(int, re.findall(r"GLIBC_2\.(\d+)", run("objdump", "-p", *files))))
 
 

@@ -79,7 +79,7 @@ def release(control_plane, kubelet, tmp_path_factory):
 
 @pytest.fixture
 def broker_certificate(tmp_path, monkeypatch):
-    """Of a broker that pods can reach only over TLS, on port 23094."""
+    """The certificate of a broker that pods can reach only over TLS, on port 23094."""
     key, certificate, store = tmp_path / "key.pem", tmp_path / "broker.crt", tmp_path / "store.pem"
     subject = ["-subj", "/CN=broker", "-addext", f"subjectAltName=IP:{GATEWAY}"]
     run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", *subject, "-keyout", key, "-out", certificate)

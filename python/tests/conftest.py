@@ -1,4 +1,4 @@
-"""One cluster for most tests; each has groups of its own in it."""
+"""Most tests share one cluster, and define their own feature groups in it."""
 
 import itertools
 import os
@@ -15,7 +15,7 @@ from support import Define
 
 _numbers = itertools.count()
 
-# No test may find the cluster of whoever runs it.
+# Tests must not connect to a cluster that the user's environment names.
 for _name in [name for name in os.environ if name.startswith("STOA_") and not name.startswith("STOA_TEST_")]:
     del os.environ[_name]
 # Otherwise another test process could take the default ports while a cluster restarts.

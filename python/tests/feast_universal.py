@@ -12,12 +12,12 @@ import stoa
 os.environ |= {"FULL_REPO_CONFIGS_MODULE": __name__, "FEAST_IS_LOCAL_TEST": "True"}
 # The tests read rows that are older than the ttl of their views.
 _STORE = ({"type": "stoa", "enforce_ttl": False}, None)
-# What they are about is another store: they start DynamoDB, or set an option of Redis.
+# These tests are about another store: they start DynamoDB, or set a Redis option.
 _OF_OTHERS = ("_dynamo", "test_entity_ttl_online_store")
 
 
 class _Stores(dict[str, Any]):
-    """Stoa also takes the tests that ask for one of these by name, and those for all stores once."""
+    """Stoa also runs the tests that ask for one of these stores by name, and runs those for all stores once."""
 
     def values(self) -> Any:
         return [_STORE]
@@ -35,7 +35,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def cluster() -> Iterator[None]:
-    # It has kept the stores of clouds out; now it would make some tests pass without doing anything.
+    # The variable has excluded the cloud stores. If it stayed set, some tests would pass without doing anything.
     del os.environ["FEAST_IS_LOCAL_TEST"]
     with tempfile.TemporaryDirectory() as directory:
         client = stoa.local(directory)

@@ -1,4 +1,4 @@
-"""What tests share."""
+"""Helpers that many tests share."""
 
 import os
 import signal
@@ -34,7 +34,7 @@ def state_of(process: int | str) -> str:
 
 @contextmanager
 def frozen(client: stoa.LocalClient) -> Iterator[Callable[[], None]]:
-    """The cluster answers nothing until the end, or until the function is called."""
+    """Pauses the cluster until the block ends, or until the yielded function is called."""
     process = process_of(client.directory)
     os.kill(process, signal.SIGSTOP)
     try:

@@ -97,28 +97,28 @@ def draw(seed, now_us):
 
     From seed 3 on, most windows are lifetime windows.
     """
-    chance, aggregates = random.Random(seed), []
+    rng, aggregates = random.Random(seed), []
     for function, of in [(function, of) for function, inputs in INPUTS.items() for of in inputs][seed % 3 :: 3]:
-        window, hop = (f"{seconds}s" for seconds in chance.choice(WINDOWS_S))
-        if seed >= 3 and chance.random() < 0.7:
+        window, hop = (f"{seconds}s" for seconds in rng.choice(WINDOWS_S))
+        if seed >= 3 and rng.random() < 0.7:
             window, hop = "lifetime", None
-        limit = chance.choice([1, 3, 6]) if function in ("last", "distinct", "most_frequent") else None
-        options = {"of": of, "limit": limit, "filter": chance.choice([None, *FILTERS])}
-        options["among"] = chance.choice([6, 20]) if function == "most_frequent" else None
+        limit = rng.choice([1, 3, 6]) if function in ("last", "distinct", "most_frequent") else None
+        options = {"of": of, "limit": limit, "filter": rng.choice([None, *FILTERS])}
+        options["among"] = rng.choice([6, 20]) if function == "most_frequent" else None
         aggregates.append(Aggregate(f"a{len(aggregates)}", function, window=window, hop=hop, **options))
-    options = {"window": "3600s", "hop": "300s", "limit": 5, "align": "items", "filter": chance.choice([*FILTERS])}
+    options = {"window": "3600s", "hop": "300s", "limit": 5, "align": "items", "filter": rng.choice([*FILTERS])}
     aggregates += [Aggregate(f"last_{name}", "last", of=name, **options) for name in ALIGNED]
 
     def moment():
         step = 300 * SECOND_US
-        return (now_us // step - 1 - int(chance.expovariate(1 / 30))) * step + chance.choice([-1, 0, 0, 1, step // 2])
+        return (now_us // step - 1 - int(rng.expovariate(1 / 30))) * step + rng.choice([-1, 0, 0, 1, step // 2])
 
     events = [
-        {"id": chance.choices(KEYS, [40, 20, 8, 3, 1, 0])[0], "at": moment(), "arrival": 0, "event": number}
-        | {name: chance.choice([None, *values]) for name, (_, values) in FIELDS.items()}
+        {"id": rng.choices(KEYS, [40, 20, 8, 3, 1, 0])[0], "at": moment(), "arrival": 0, "event": number}
+        | {name: rng.choice([None, *values]) for name, (_, values) in FIELDS.items()}
         for number in range(300)
     ]
-    labels = [(chance.choice(KEYS), moment() + chance.choice([0, 0, 0, TTL_US // 4, TTL_US])) for _ in range(150)]
+    labels = [(rng.choice(KEYS), moment() + rng.choice([0, 0, 0, TTL_US // 4, TTL_US])) for _ in range(150)]
     return aggregates, events, labels
 
 
@@ -159,14 +159,14 @@ def test_serving_and_training_agree_with_the_model(define, joiner, here, seed):
     assert len(all_rows(table)) == len(events + copies)
 
     # The same events arrive early or late, and some of them twice.
-    chance, rows = random.Random(seed), []
+    rng, rows = random.Random(seed), []
     for event in events:
-        event["arrival"] = event["at"] + chance.choice([-300, 0, 0, 10, 1000, 5000]) * SECOND_US
+        event["arrival"] = event["at"] + rng.choice([-300, 0, 0, 10, 1000, 5000]) * SECOND_US
     for copy in copies:
         copy["arrival"] = events[copy["event"]]["arrival"] + SECOND_US
     for offset, event in enumerate(sorted(events + copies, key=lambda event: event["arrival"]), 1):
         row = event | {"_event_time": event["at"], "_aggregates": offset.to_bytes(16, "big")}
-        rows += [row | {"_arrival_time": event["arrival"] + delay} for delay in chance.choice([[0], [0, 10**9]])]
+        rows += [row | {"_arrival_time": event["arrival"] + delay} for delay in rng.choice([[0], [0, 10**9]])]
     # The store skips a new record below its key's mark.
     rows += [row | {"_aggregates": bytes(16)} for row in rows[::10]]
     delayed = create_table(here / "delayed", table.spec.definition)

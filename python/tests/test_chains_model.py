@@ -113,15 +113,15 @@ def model(events, customer, product, now, is_visible):
     }
 
 
-def write_hour(chance, groups, at):
+def write_hour(rng, groups, at):
     when = datetime.fromtimestamp(at // 10**6, timezone.utc)
     for name, key_names in GROUPS.items():
-        keys = [key for key in itertools.product(*map(KEYS.get, key_names)) if chance.random() < 0.7]
-        if keys and name not in AGGREGATES and chance.random() < 0.3:
+        keys = [key for key in itertools.product(*map(KEYS.get, key_names)) if rng.random() < 0.7]
+        if keys and name not in AGGREGATES and rng.random() < 0.3:
             groups[name].delete([keys[-1][0]], at=when)
             yield name, keys.pop(), at, None
-        features = ["price"] if name == "product" and chance.random() < 0.4 else VALUES[name]
-        rows = {key: {feature: chance.choice(VALUES[name][feature]) for feature in features} for key in keys}
+        features = ["price"] if name == "product" and rng.random() < 0.4 else VALUES[name]
+        rows = {key: {feature: rng.choice(VALUES[name][feature]) for feature in features} for key in keys}
         if rows:
             frame = [dict(zip(key_names, key, strict=True), at=when, **values) for key, values in rows.items()]
             groups[name].write(frame, name=f"hour-{at}", progress=False)
@@ -137,7 +137,7 @@ def labels_at(moments):
 @pytest.mark.filterwarnings("ignore::UserWarning")
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in (1, 2))])
 def test_reads_and_training_sets_agree_with_the_model(client, joiner, pytestconfig, seed):
-    spark, chance, events = joiner.spark, random.Random(seed), []
+    spark, rng, events = joiner.spark, random.Random(seed), []
     has_expression = not spark or pytestconfig.getoption("--spark") != "local"
     groups, view = define(client, f"chains_{'spark' if spark else 'duckdb'}_{seed}", has_expression)
     assert list(view.features) == ["size", "price", "top_price", "maker", "spent", "recent", *["seen"] * has_expression]
@@ -153,7 +153,7 @@ def test_reads_and_training_sets_agree_with_the_model(client, joiner, pytestconf
 
     hours, reads = [(time.time_ns() // 1000 // HOUR - back) * HOUR for back in range(6, -1, -1)], {}
     for hour in hours:
-        events += write_hour(chance, groups, hour)
+        events += write_hour(rng, groups, hour)
         # The model needs to know the hour in which the store was read.
         while True:
             now = time.time_ns() // 1000
@@ -165,7 +165,7 @@ def test_reads_and_training_sets_agree_with_the_model(client, joiner, pytestconf
     assert train(reads, as_served=True) == [row for rows in reads.values() for row in rows]
 
     moments = [hour + offset for hour in hours for offset in (-1, 0, 1)]
-    results, per_group = [], {name: chance.choice([0, HOUR, 2 * HOUR]) for name in GROUPS} | {"product": HOUR}
+    results, per_group = [], {name: rng.choice([0, HOUR, 2 * HOUR]) for name in GROUPS} | {"product": HOUR}
     for strictly_before, delays in itertools.product((False, True), (Counter(), per_group)):
         delay = {name: timedelta(microseconds=us) for name, us in delays.items()}
         compare = int.__lt__ if strictly_before else int.__le__

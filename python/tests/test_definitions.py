@@ -1,4 +1,4 @@
-"""Definitions in Python are those of the YAML."""
+"""Definitions in Python are equivalent to those in YAML."""
 
 import os
 import subprocess

@@ -32,7 +32,7 @@ def test_the_manual_defines_writes_and_reads() -> None:
 
 @pytest.mark.full
 def test_the_notebook_trains_a_model_that_forked_workers_serve(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # On a busy machine the threads of scikit-learn spin for each other.
+    # On a busy machine, scikit-learn's threads would waste time spinning while they wait for each other.
     monkeypatch.setenv("OMP_NUM_THREADS", "1")
     monkeypatch.setenv("IPYTHONDIR", str(here))
     notebook = NotebookClient(nbformat.read(EXAMPLES / "ranking.ipynb", 4)).execute()
@@ -64,5 +64,5 @@ def test_the_notebook_trains_a_model_that_forked_workers_serve(here: Path, monke
 
 @pytest.mark.full
 def test_a_repository_moves_from_feast() -> None:
-    said = subprocess.check_output([sys.executable, EXAMPLES / "from_feast/move.py"], text=True)
-    assert "Without Feast: {'units': [7, 40, None], 'price': [12.25, 1.5, None]}" in said
+    output = subprocess.check_output([sys.executable, EXAMPLES / "from_feast/move.py"], text=True)
+    assert "Without Feast: {'units': [7, 40, None], 'price': [12.25, 1.5, None]}" in output

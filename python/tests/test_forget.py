@@ -93,12 +93,12 @@ def test_keys_leave_every_group_that_contains_them_and_old_events_stay_out(clust
     cluster.apply(stoa.Source("people", topic="people", format="json", group=plain.name))
 
     assert "p/visit@1" in forget(cluster, "person", "--dry-run")[1]
-    status, _, said = forget(cluster, "person", "person_id=1,2")
-    assert (status, "--yes" in said, keys_in(plain, "person_id")) == (1, True, [1, 2, 3])
+    status, _, output = forget(cluster, "person", "person_id=1,2")
+    assert (status, "--yes" in output, keys_in(plain, "person_id")) == (1, True, [1, 2, 3])
 
     (here / "requests.csv").write_text("Person ID,reason\n1,a\n2,b\n2,c\n")
-    status, summary, said = forget(cluster, "person", "--from=requests.csv", "--yes")
-    assert status == 0, said
+    status, summary, output = forget(cluster, "person", "--from=requests.csv", "--yes")
+    assert status == 0, output
     assert "Erased 2 keys" in summary and "mirror of p/plain@1" in summary and "people.dlq" in summary
     receipt = json.loads(next(here.glob("erasure-*.json")).read_text())
     rows = {one["group"]: one["rows"] for one in receipt["groups"]}

@@ -1,4 +1,4 @@
-"""Frames as people have them are written right, or refused with the cause."""
+"""Frames of every supported kind are written correctly, or rejected with the cause."""
 
 import asyncio
 from datetime import date, datetime, timezone

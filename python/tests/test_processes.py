@@ -60,7 +60,7 @@ def test_a_loop_runs_while_reads_wait_and_may_cancel_them(client: stoa.LocalClie
 
 
 def test_ctrl_c_ends_a_wait(client: stoa.LocalClient, doubles: stoa.View) -> None:
-    # A shell has its background jobs ignore it.
+    # A shell starts background jobs with SIGINT ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     for call in (lambda: doubles.get([1], timeout=60), lambda: client.names("view")):
         with frozen(client) as thaw:
@@ -269,9 +269,9 @@ def test_a_kept_cluster_is_found_until_it_is_stopped(here: Path) -> None:
             stoa.local(fresh=True)
     finally:
         found.stop()
-    anew = stoa.local(fresh=True)
-    assert anew.names("project") == []
-    anew.stop()
+    fresh_client = stoa.local(fresh=True)
+    assert fresh_client.names("project") == []
+    fresh_client.stop()
 
 
 def test_a_cluster_that_cannot_be_had_says_why(here: Path) -> None:

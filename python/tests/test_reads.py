@@ -1,4 +1,4 @@
-"""Keys in all forms, and answers in all forms."""
+"""Reads with every supported form of keys, and every conversion of their results."""
 
 import re
 from datetime import date, datetime, timedelta, timezone

@@ -16,18 +16,16 @@ KEYS = range(150)
 NOON = datetime(2024, 3, 2, 12, tzinfo=timezone.utc)
 
 
-def random_writes(chance, count):
+def random_writes(rng, count):
     """Partial rows, nulls and deletes, with many ties. Each write goes to half of the keys."""
     writes = []
     for _ in range(count):
-        features, events = chance.sample(list(FEATURES), chance.randint(1, 3)), []
-        for _ in (keys := chance.sample(KEYS, 80)):
-            number = chance.randrange(10**6)
-            values = [
-                chance.choice([{"a": number, "b": str(number), "c": number / 2}[f]] * 3 + [None]) for f in features
-            ]
-            stamp = chance.randrange(4) * 1000, chance.choice([0, 0, 5, 2**63 + 1])
-            events.append((*stamp, None if chance.random() < 0.15 else values))
+        features, events = rng.sample(list(FEATURES), rng.randint(1, 3)), []
+        for _ in (keys := rng.sample(KEYS, 80)):
+            number = rng.randrange(10**6)
+            values = [rng.choice([{"a": number, "b": str(number), "c": number / 2}[f]] * 3 + [None]) for f in features]
+            stamp = rng.randrange(4) * 1000, rng.choice([0, 0, 5, 2**63 + 1])
+            events.append((*stamp, None if rng.random() < 0.15 else values))
         writes.append((features, [keys], events))
     return writes
 
@@ -51,14 +49,14 @@ def table_with(rows, features=None, **more):
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 10))])
 def test_a_refill_equals_the_writes_of_the_history_followed_by_those_of_the_store(define, seed, monkeypatch):
     monkeypatch.setattr("stoa.offline._repair.winners._BUCKET_ROWS", 300)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     source, _ = define(FEATURES, event_time="at", history=True)
     target, view = define(dict(reversed(FEATURES.items())), event_time="at")
     reference, expected = define(FEATURES, event_time="at")
     for _ in range(2):
-        write(random_writes(chance, 4), source, reference)
+        write(random_writes(rng, 4), source, reference)
         source.history.flush()
-    write(random_writes(chance, 2), target, reference)
+    write(random_writes(rng, 2), target, reference)
 
     report = target.history.refill(source.history.location)
     assert report.rows_written and report.deletes_written and not report.left_out
@@ -66,7 +64,7 @@ def test_a_refill_equals_the_writes_of_the_history_followed_by_those_of_the_stor
     assert target.history.refill(source.history.location).rows_written == 0
     assert reads(view) == reads(expected)
     # Late events reveal the event time and sequence of each value, and the tombstones.
-    write(random_writes(chance, 3), target, reference)
+    write(random_writes(rng, 3), target, reference)
     assert reads(view) == reads(expected)
 
 

@@ -289,9 +289,9 @@ def test_parquet_labels_stream_to_a_file_in_order(shop, here, monkeypatch):
 
 def test_progress_ends_at_all_rows_and_temporary_files_are_removed(shop, here, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(here))
-    told = []
-    result = build(shop, {"user_id": range(100), "t": NOON}, meter=Meter(lambda *progress: told.append(progress)))
-    assert told == sorted(told) and len(told) > 2 and told[-1] == ("joining", 100, 100)
+    reported = []
+    result = build(shop, {"user_id": range(100), "t": NOON}, meter=Meter(lambda *progress: reported.append(progress)))
+    assert reported == sorted(reported) and len(reported) > 2 and reported[-1] == ("joining", 100, 100)
     assert len(os.listdir(here)) == 1
     del result
     gc.collect()

@@ -66,7 +66,7 @@ def read(head, values, rules, is_within, time):
 
 
 def random_history(rng, seed, location, domain=range(999), **more):
-    """The bits of the seed select what there is, so that each shortcut of the join is taken and not taken."""
+    """The bits of the seed select what the history contains, so that each shortcut of the join is tested both ways."""
     is_partial, has_deletes, has_sequences = seed & 1, seed & 2, seed & 4
     ttl, serve_last = [(None, False), (12, False), (12, True)][seed % 3]
     rules = {"ttl_us": ttl, "serve_last": serve_last, "late_horizon_us": rng.choice([0, 3, 6])}

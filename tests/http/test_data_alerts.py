@@ -15,7 +15,7 @@ from data_faults import BRANDS, READ, Shop
 from ports import free_ports
 
 RULES = (REPOSITORY / "deploy/prometheus/alerts.yml").read_text()
-# The others judge the machine, which may be slow, and has no backup.
+# The other alerts are about the machine, which may be slow and has no backup.
 DATA_ALERTS = "|".join(re.findall(r"alert: (\w+)\n(?:.*>-\n)?.*(?:stoa_data_|MemoryFull)", RULES))
 
 

@@ -1,4 +1,4 @@
-"""A client that openapi-python-client makes of the served document."""
+"""A client that openapi-python-client generates from the served OpenAPI document."""
 
 import json
 import subprocess
@@ -11,7 +11,7 @@ from cluster import Cluster
 
 pytest.importorskip("openapi_python_client")
 
-# The generator knows no bodies of plain text, and is told to send them as bytes. Its hooks only format.
+# The generator does not support plain-text bodies, so it is told to send them as bytes. Its hooks only format.
 CONFIG = {"content_type_overrides": {"text/plain": "application/octet-stream"}, "post_hooks": []}
 
 

@@ -30,7 +30,7 @@ class Check:
     """Values that differ because a write or a window boundary was concurrent with the read. Both are right."""
     examples: list[str] = field(default_factory=list)
     times: list[int] = field(default_factory=list)
-    """Of the reads that failed the check."""
+    """The times of the reads that failed the check."""
 
     def passed(self) -> bool:
         return self.checked > 0 and self.failed == 0

@@ -188,7 +188,7 @@ class Day:
         self.orders.replay_closed_accounts()
         self.nodes.must("backup", self.deployment.backups)
 
-    # Their tools
+    # Helpers of the phases
 
     def set_traffic(self, factor: float) -> None:
         for ranker in self.rankers:
@@ -197,7 +197,7 @@ class Day:
         self.parcels.rate = self.orders.rate / ORDERS_PER_DIRECT_WRITE
 
     def await_write(self) -> None:
-        """Writes that fail cannot be lost, so the final check would not notice that all of them do."""
+        """Waits for a write to succeed. Failed writes cannot be lost, so the final check would pass if all failed."""
         before = len(self.parcels.acknowledged)
         assert poll(lambda: len(self.parcels.acknowledged) > before, seconds=WRITE_SECONDS_MAX), "no write succeeds"
 

@@ -70,7 +70,7 @@ class Nodes(Cluster):
         self.must(*arguments, "--wait", COMMAND_SECONDS_MAX)
 
     def digests(self) -> dict[str, list[str]]:
-        """By partition, those of its replicas."""
+        """The digests of each partition's replicas."""
         return dict(json.loads(subprocess.check_output([self.env["STOA_BENCH_PROGRAM"], "digests"], env=self.env)))
 
     def memory(self) -> dict[int, dict[str, int]]:
@@ -112,7 +112,7 @@ class Deployment:
         self.nodes.until_ok("history", "status")
 
     def start_rankers(self, rust_requests: Array, java_requests: Array) -> list[Ranker]:
-        """Both prefer the zone that will be lost."""
+        """Starts the Rust and Java rankers. Both prefer the zone that will be lost."""
         jars = f"{self._installed}/java/*"
         subprocess.run(["javac", "-cp", jars, "-d", self.work, HERE / "Ranker.java"], check=True)
         java = ["java", "--add-opens=java.base/java.nio=ALL-UNNAMED", "-Xmx512m", "-cp", f"{self.work}:{jars}"]

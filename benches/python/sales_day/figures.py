@@ -38,7 +38,7 @@ class PhaseFigures:
     read_p99_ms: dict[str, float]
     freshness_p99_ms: float
     memory_mib: float
-    """Of the node that is closest to its allowance, or furthest beyond it."""
+    """The memory of the node that is closest to its allowance, or furthest beyond it."""
     memory_allowed_mib: float
     memory_by_node: dict[int, dict[str, int]]
 

@@ -1,4 +1,4 @@
-"""What the day leaves to be checked and measured."""
+"""The data that is recorded during the day, for the checks and the figures."""
 
 from dataclasses import dataclass
 
@@ -14,7 +14,7 @@ class Phase:
     name: str
     span: Span
     memory: dict[int, dict[str, int]]
-    """At its end; see `Nodes.memory`."""
+    """The memory at the end of the phase; see `Nodes.memory`."""
 
 
 @dataclass(frozen=True)
@@ -30,7 +30,7 @@ class Record:
 
     @property
     def span(self) -> Span:
-        """Without the warm-up."""
+        """The time span of the day, without the warm-up."""
         return Span(self.phases[0].span.start, self.phases[-1].span.end)
 
 

@@ -41,7 +41,7 @@ def rewind(pipeline):
 
 
 def random_changes(generator, table, count, partitions):
-    """Applies them to `table`. All times are random, and updates may leave out the text."""
+    """Generates changes and applies them to `table`. All times are random, and updates may leave out the text."""
     for _ in range(count):
         product, value = generator.randrange(80), generator.randrange(10**6)
         op = generator.choice("uuurd" if product in table else "cr")

@@ -162,9 +162,9 @@ def test_a_replay_compares_with_later_records_under_the_current_event_time(pipel
     pipeline.broker.delete_records(pipeline.topic, 5)
     pipeline.define({"price": "Float64", "stock": "Int64"}, group, event_time="$timestamp")
     for _ in range(2):
-        said = pipeline.command("replay").stdout
+        output = pipeline.command("replay").stdout
         assert pipeline.rows() == {1: {"stock": 5}, 2: {"stock": 5}, 3: {"stock": 5, "price": 7}, 4: {"stock": large}}
-        assert "2 written, 1 skipped, 1 still unusable" in said and "send its record to the topic again" in said
+        assert "2 written, 1 skipped, 1 still unusable" in output and "send its record to the topic again" in output
     pipeline.send(letters[0])
     pipeline.drain()
     pipeline.control("replay")

@@ -66,7 +66,7 @@ class Release:
         return secret_data(self.get("secrets", name))
 
     def claims(self) -> dict[str, Json]:
-        """By pod name."""
+        """The volume claims, by pod name."""
         claims = self._plane.watch("persistentvolumeclaims").items(self.namespace)
         return {claim["metadata"]["name"].removeprefix("data-"): claim for claim in claims}
 

@@ -1,4 +1,4 @@
-"""What the steps share: the release, its workloads, and the invariants that are checked during every wait."""
+"""The state that the steps share: the release, its workloads, and the invariants that are checked during every wait."""
 
 import threading
 import time

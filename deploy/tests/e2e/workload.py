@@ -1,4 +1,4 @@
-"""Runs `deploy/controller/examples/workload.rs` as an application's pod, and judges its counters."""
+"""Runs `deploy/controller/examples/workload.rs` as an application's pod, and checks its counters."""
 
 import json
 import socket

@@ -1,4 +1,4 @@
-"""The invariant that nodes of two zones are never down together, judged from the processes themselves."""
+"""The invariant that nodes of two zones are never down together, checked by observing the processes."""
 
 from harness.pod import Pod
 from harness.tools import wait_for

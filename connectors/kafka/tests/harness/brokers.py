@@ -10,7 +10,7 @@ from harness.broker import Broker
 
 @contextmanager
 def three_brokers(directory: Path) -> Iterator[dict[int, Broker]]:
-    """By ID. The address and the clients of each reach all three."""
+    """The brokers by ID. The address and the clients of each one reach all three."""
     brokers = {}
     for node in (1, 2, 3):
         (directory / f"broker-{node}").mkdir()

@@ -46,7 +46,7 @@ class Debezium:
         until("the end of the snapshot", lambda: self.has_logged("Processing messages", connectors), 400)
 
     def stop(self) -> None:
-        """Only this saves the offsets."""
+        """Stops the worker cleanly. Only a clean stop saves the offsets."""
         self.process.terminate()
         self.process.wait(120)
 

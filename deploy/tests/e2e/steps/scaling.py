@@ -20,7 +20,7 @@ _LOADED_POD = f"{_SETS[0]}-0"
 
 def scale_out(test: Scenario) -> None:
     """A rising read rate adds nodes up to `maxNodes`, and they receive replicas."""
-    # An earlier burst of reads must not take the credit.
+    # An earlier burst of reads must not be the cause of the scale-out.
     test.wait("the load to be low", lambda: test.release.wanted_nodes() == {1})
     test.release.apply({"maxNodes": 2})
     start = time.monotonic()
@@ -69,7 +69,7 @@ def scale_out_on_cpu(test: Scenario) -> None:
 
 
 def scale_out_on_latency(test: Scenario) -> None:
-    """So do slow reads on a node that uses more than half of its CPU target, but not all of it."""
+    """Slow reads add a node if one uses more than half of its CPU target, but not all of it."""
     _shrink(test)
     with pressure.applied(*pressure.slow_reads(test.release, _LOADED_POD)):
         cores = max(0.25, 1.2 * pressure.highest_usage(test.release))

@@ -83,7 +83,7 @@ def bad_upgrade(test: Scenario) -> None:
 
 
 def missing_image(test: Scenario) -> None:
-    """So does an image that cannot be pulled, not even for the controller."""
+    """An image that cannot be pulled, even for the controller, also stops after one pod and can be rolled back."""
     _stall_and_roll_back(test, "missing")
 
 

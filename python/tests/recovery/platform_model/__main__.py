@@ -55,7 +55,7 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    # No run may find the cluster of whoever starts it.
+    # A run must not connect to a cluster that the user's environment names.
     for name in [name for name in os.environ if name.startswith("STOA_")]:
         del os.environ[name]
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -1,4 +1,4 @@
-"""Compares the platform with the model. A wrong value fails at once; errors and lag must end within the patience."""
+"""Compares the platform with the model. A wrong value fails at once; errors and lag must end within `--patience`."""
 
 import shlex
 from collections.abc import Callable, Iterator

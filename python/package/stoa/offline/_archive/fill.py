@@ -1,4 +1,4 @@
-"""Archives a load's staged generation while it is being filled, so that nodes need not retain its log until the switch."""
+"""Archives a load's staged generation during the load, so that nodes need not retain its log until the switch."""
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace

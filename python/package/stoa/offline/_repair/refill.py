@@ -131,7 +131,7 @@ def _recording(group: Group, table: Table) -> AbstractContextManager[Record]:
 def _record_served(group: Group) -> None:
     """Records the refill for `Segments.as_served`.
 
-    This precedes the first read, so that repeating a failed refill makes up for the failure.
+    Call it before reads are enabled. If it fails, they stay disabled, and a repeated refill records it.
     """
     try:
         location = statuses_of(group._link, [group.name])[group.name]["location"]

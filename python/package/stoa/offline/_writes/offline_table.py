@@ -23,10 +23,8 @@ from .reinserts import HiddenReinsert
 @contextmanager
 def holding(group: Group, result_type: type[_program.ProcessResult]) -> Iterator[None]:
     """Holds the feature group's lease, so that loads of changes run one at a time."""
-    with running(group._link.settings, ["load", "--changes", "--hold", "--", group.name, "."], result_type) as (
-        output,
-        end,
-    ):
+    arguments = ["load", "--changes", "--hold", "--", group.name, "."]
+    with running(group._link.settings, arguments, result_type) as (output, end):
         if not output.readline():
             raise end("").error({})
         try:
@@ -67,5 +65,5 @@ def tracking(group: Group, source: Any, options: WriteOptions, write: Callable[[
 def _record(group: Group, path: TrackedPath, *flags: str) -> None:
     assert path.table
     command = ["load", *flags, f"--table-version={path.table['version']}", "--", group.name, path.path]
-    if (result_type := _program.run(group._link.settings, command)).status:
-        raise result_type.error({})
+    if (result := _program.run(group._link.settings, command)).status:
+        raise result.error({})
