@@ -22,7 +22,7 @@ const REPORT_AGE_US_MAX: i64 = 20_000_000;
 
 /// What to erase from history. One job covers all clusters, because they can share a destination.
 ///
-/// Its JSON is the input of `python/package/stoa/offline/_forget.py`. Not `Debug`, because it contains the keys.
+/// Its JSON is the input of `python/package/stoa/offline/_erasure/forget.py`. Not `Debug`, because it contains the keys.
 #[derive(Serialize)]
 #[non_exhaustive]
 pub struct HistoryJob {

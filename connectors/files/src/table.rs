@@ -36,7 +36,7 @@ pub const RELOAD_TABLE: &str = "Load the table once with --replace instead of --
 const TIES: &str = "the table has rows with the same key and event time but different values, and compaction can \
     change which one wins; delete all but one, or give them different event times";
 
-/// The files of a table version, as `python/package/stoa/offline/_delta_log.py` lists them.
+/// The files of a table version, as `python/package/stoa/offline/_tables/delta_log.py` lists them.
 #[derive(Debug, Deserialize)]
 pub struct Table {
     /// Changes when the table is recreated.

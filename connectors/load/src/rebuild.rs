@@ -1,4 +1,4 @@
-//! The cluster's side of `stoa rebuild`. `python/package/stoa/offline/_rebuild.py` fills the generation.
+//! The cluster's side of `stoa rebuild`. `python/package/stoa/offline/_repair/rebuild.py` fills the generation.
 
 use stoa_client::{CONFIRM_LIMIT, Group};
 use stoa_env::{Entropy, OsEntropy, Transport};

@@ -1,4 +1,4 @@
-//! `stoa rebuild`: finds the definitions that change, and continues in `python/package/stoa/offline/_rebuild.py`.
+//! `stoa rebuild`: finds the definitions that change, and continues in `python/package/stoa/offline/_repair/rebuild.py`.
 
 use std::path::PathBuf;
 use std::time::Duration;

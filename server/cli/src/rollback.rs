@@ -131,7 +131,7 @@ impl RollbackCommand {
         self.run_job(json!({"offline": false, "to_us": to_us, "undoes": null}))
     }
 
-    /// Continues in python/package/stoa/offline/_rollback.py.
+    /// Continues in python/package/stoa/offline/_repair/rollback.py.
     fn run_job(&self, mut job: Value) -> anyhow::Result<u8> {
         (job["group"], job["previous"]) = (self.group.as_str().into(), (self.to == Some(Target::Previous)).into());
         (job["yes"], job["dry_run"], job["json"]) = (self.yes.into(), self.dry_run.into(), self.json.into());

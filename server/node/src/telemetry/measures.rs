@@ -1,4 +1,4 @@
-//! What a sample records of each value. `python/package/stoa/offline/_profile.py` measures training sets alike.
+//! What a sample records of each value. `python/package/stoa/offline/_training/profile.py` measures training sets alike.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! A training set's profile, as `python/package/stoa/offline/_profile.py` writes it and
+//! A training set's profile, as `python/package/stoa/offline/_training/profile.py` writes it and
 //! `docs/internals/profiles.md` specifies it.
 
 use std::collections::BTreeMap;
