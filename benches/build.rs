@@ -1,4 +1,5 @@
-//! Tells the benchmarks what they were built with: instruction counts of two compilers do not compare.
+//! Records the compiler, target and flags of this build. Instruction counts from different toolchains are not
+//! comparable.
 
 use std::process::Command;
 
@@ -8,7 +9,7 @@ fn main() {
     let version = Command::new(rustc).arg("--version").output().expect("cargo has just run this rustc");
     set("RUSTC", String::from_utf8_lossy(&version.stdout).trim());
     for (name, of) in [("TARGET", "TARGET"), ("OPT_LEVEL", "OPT_LEVEL"), ("RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS")] {
-        // Flags stand in one variable, apart by the unit separator.
+        // Cargo separates the flags with the ASCII unit separator.
         set(name, &std::env::var(of).unwrap_or_default().replace('\u{1f}', " "));
     }
 }

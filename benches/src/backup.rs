@@ -1,7 +1,7 @@
 //! `stoa-bench backup`: the rate, size and memory of `stoa backup` and `stoa restore`, and read latency while they run.
 //!
 //! The nodes share the first core. The commands share the second with the reader, at the lowest priority, so that the
-//! reader measures the nodes and not its own wait for a core. For `--alone`, see [`crate::isolation`].
+//! reader measures the nodes and not its own wait for a core. For `--alone`, see [`crate::workload::isolation`].
 
 #![allow(clippy::disallowed_methods)] // measures real time
 
@@ -240,7 +240,7 @@ impl Run<'_> {
         let output = loop {
             match tokio::time::timeout(MEMORY_POLL, &mut output).await {
                 Ok(output) => break output?,
-                // The kernel drops the figure when the process exits.
+                // The kernel no longer reports the peak once the process has exited.
                 Err(_) => peak_bytes = cpu::peak_bytes(id).unwrap_or(peak_bytes),
             }
         };

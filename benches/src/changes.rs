@@ -1,4 +1,5 @@
-//! `stoa-bench changes`: what a change stream costs the reads of the node that it follows, under the same writes with and without it.
+//! `stoa-bench changes`: measures the effect of a change stream on the reads of the node that serves it. The write load
+//! is the same with and without the stream.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -27,9 +28,9 @@ const BATCH_ROWS: usize = 1_000;
 const FOLLOWER: &str = "bench";
 const HELD_BYTES: u64 = 256 << 20;
 const TURN: Duration = Duration::from_secs(2);
-/// For what is not timed.
+/// The timeout for operations that are not measured.
 const LIMIT: Duration = Duration::from_secs(10);
-/// A stream that has given nothing for so long after the last write has given all.
+/// The stream counts as drained after this long without a change, once the writes have ended.
 const SILENCE: Duration = Duration::from_secs(1);
 
 /// Options of `stoa-bench changes`.
@@ -53,7 +54,7 @@ struct Turn {
 }
 
 impl ChangesBench {
-    /// Measures, and prints the figures as JSON.
+    /// Prints the results as JSON.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (cores, rows) = (Cores::of_this_process()?, (Workload::Vectors.shape(0), ROWS));
         let measure = async |fixture: &mut Fixture, scene: &Scene| self.measure(fixture, scene, &cores).await;
@@ -71,7 +72,7 @@ impl ChangesBench {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Pairs of turns: without a stream, and with one.
+    /// Returns pairs of rounds: one without a stream, and one with.
     async fn measure(&self, fixture: &Fixture, scene: &Scene, cores: &Cores) -> anyhow::Result<Vec<[Turn; 2]>> {
         let node = fixture.node_in(ZONES[0])?;
         let (process, reader) = (fixture.cluster.process_id(node)?, fixture.client_of_node(node).await?);
@@ -103,7 +104,7 @@ impl ChangesBench {
         for _ in 0..self.repetitions {
             let alone = turn().await?;
             client.register_follower(&group, FOLLOWER, HELD_BYTES, LIMIT).await?;
-            // Both turns begin after a rest.
+            // Both rounds of a pair start after an idle period.
             tokio::time::sleep(SILENCE).await;
             let mut changes = client.changes(&group, After::Now).await?;
             let (followed, mut came) = tokio::try_join!(turn(), count_rows(&mut changes, &is_writing))?;
@@ -135,7 +136,7 @@ async fn count_rows(changes: &mut Changes<BenchTransport>, is_writing: &Cell<boo
     }
 }
 
-/// The medians of a figure, and that of the ratios within each pair.
+/// Returns the medians of a metric with and without the stream, and the median of the per-pair ratios.
 fn compare(turns: &[[Turn; 2]], figure: impl Fn(&Turn) -> f64) -> Value {
     let over = |of: &dyn Fn(&[Turn; 2]) -> f64| median_and_spread(&turns.iter().map(of).collect::<Vec<_>>());
     let [alone, followed] = [0, 1].map(|side| over(&|pair| figure(&pair[side])).0);

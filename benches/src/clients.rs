@@ -52,7 +52,7 @@ pub struct ClientsBench {
 }
 
 impl ClientsBench {
-    /// Runs it and prints the figures. Exit status 1 if a client failed or is not connected to every node.
+    /// Prints the results. Exit status 1 if a client failed or is not connected to every node.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interruptible(async {
             let options = LocalClusterOptions {
@@ -123,7 +123,7 @@ async fn connections(http: SocketAddr) -> anyhow::Result<usize> {
     Ok(count.context("the node does not export stoa_native_connections")?.parse()?)
 }
 
-/// What some processes use together. The kernel's memory for sockets is not included.
+/// The combined usage of several processes. The kernel's memory for sockets is not included.
 struct Usage {
     kib: f64,
     cpu_us_per_s: f64,
@@ -188,7 +188,8 @@ impl ClientProcess {
         SHAPE.compare(&ids, &answer).map_err(anyhow::Error::msg)
     }
 
-    /// From text, because each client would otherwise check the files for a renewal every second.
+    /// Loads the credentials as strings, because each client would otherwise check the files for a renewal every
+    /// second.
     fn credentials(&self) -> anyhow::Result<Credentials> {
         let pem = |name| std::fs::read_to_string(self.certs.join(name));
         Ok(Credentials::from_pem(&pem("ca.pem")?, &pem("client-app.pem")?, &pem("client-app.key")?, RealClock.wall())?)

@@ -1,9 +1,12 @@
-//! `stoa-bench cluster`: reads through the public client from a cluster of real processes, one node in each of three
-//! zones, with certificates, sockets and files of their own.
+//! `stoa-bench cluster`: reads or writes through the public client, on a local cluster with one node process in each of
+//! three zones.
 //!
-//! Steps: 1. the nodes start on the first core; 2. rows are loaded through the client; 3. the load runs from the second
-//! core, as often as asked, and medians are printed. An open loop (`--rate`) gives latencies, from when each request was
-//! due; a closed one (`--closed`) gives the peak rate.
+//! 1. The nodes start on the first core.
+//! 2. The rows are loaded through the client.
+//! 3. The load generator runs on the second core, and the medians of its repetitions are printed.
+//!
+//! An open loop (`--rate`) measures latency from each request's scheduled send time. A closed loop (`--closed`)
+//! measures the peak rate.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -99,7 +102,7 @@ fn parse_theta(text: &str) -> Result<f64, String> {
 }
 
 impl ClusterBench {
-    /// Runs it and prints the figures. Exit status 1 if they are void.
+    /// Prints the results. Exit status 1 if they are void.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(
             self.jitter <= self.one_way,
@@ -109,7 +112,7 @@ impl ClusterBench {
         );
         anyhow::ensure!(ZONES.contains(&self.zone.as_str()), "--zone {} is none of {ZONES:?}", self.zone);
         let cores = Cores::of_this_process()?;
-        // One thread: whatever the load does is on the core it is pinned to.
+        // A single thread keeps all of the generator's work on the core that it is pinned to.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (repetitions, writes) = runtime.block_on(interruptible(self.measure(&cores)))?;
         let mut report = self.report(&repetitions, &cores);
@@ -121,7 +124,7 @@ impl ClusterBench {
         Ok(if report["void"].is_null() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    /// Also returns the figures that only writes have.
+    /// The second value has the metrics that apply only to writes.
     async fn measure(&self, cores: &Cores) -> anyhow::Result<(Repetitions, Value)> {
         let options = FixtureOptions::new(self.partitions).apart(self.one_way, self.jitter);
         let shape = self.workload.shape(usize::from(self.batch));
@@ -218,7 +221,7 @@ impl ClusterBench {
             "server_us_per_request": figure(Measured::server_us),
             "server_share_of_core": figure(|m| m.server),
             "client_share_of_core": figure(|m| m.client),
-            // Callers of a closed loop do not ask while they wait, so their times are not those of a service.
+            // A closed loop sends nothing while it waits, so its latencies would be misleading.
             "latency_us": if self.closed.is_none() { latencies } else { Value::Null },
             "answered": sum(|m| m.summary.answered),
             "checked": sum(|m| m.summary.checked),

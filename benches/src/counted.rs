@@ -1,4 +1,4 @@
-//! A transport that counts what a client sends and receives, so that an echo can be asked for the same bytes.
+//! A transport that counts a client's request and response bytes, so that an echo server can be given the same sizes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,17 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::{Channel, Peer, Transport, TransportError};
 
-/// Requests smaller than this are pings, maps and their like, no reads of rows.
+/// Smaller requests, such as pings and map fetches, are not reads and are not counted.
 const READ_BYTES_MIN: usize = 256;
 
-/// The transport beneath, and counts of the calls on it that were answered.
+/// Wraps a transport, and counts its successful calls.
 #[derive(Clone)]
 pub struct Counted<T> {
     inner: T,
     counts: Arc<Counts>,
 }
 
-/// Calls of at least [`READ_BYTES_MIN`] bytes, and the bytes of their messages, frames and all.
+/// The totals of calls with at least [`READ_BYTES_MIN`] request bytes, including framing.
 #[derive(Debug, Default)]
 pub struct Counts {
     calls: AtomicU64,
@@ -25,31 +25,28 @@ pub struct Counts {
     down: AtomicU64,
 }
 
-/// The means of some calls.
+/// The mean message sizes of a number of calls.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct CallBytes {
-    /// Bytes of a request.
+    /// Bytes per request.
     pub up: usize,
-    /// Bytes of an answer.
+    /// Bytes per response.
     pub down: usize,
-    /// Calls.
     pub calls: u64,
 }
 
 impl<T> Counted<T> {
-    /// Counts from zero.
     pub fn new(inner: T) -> Self {
         Self { inner, counts: Arc::default() }
     }
 
-    /// Where it counts.
     pub fn counts(&self) -> Arc<Counts> {
         self.counts.clone()
     }
 }
 
 impl Counts {
-    /// What there was since the last time; the means of nothing are 0.
+    /// Returns the means since the last call, or zeros if there were no calls, and resets the counters.
     pub fn take(&self) -> CallBytes {
         let take = |of: &AtomicU64| of.swap(0, Ordering::Relaxed);
         let (calls, up, down) = (take(&self.calls), take(&self.up), take(&self.down));

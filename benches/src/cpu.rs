@@ -1,15 +1,13 @@
-//! What processes cost: the CPU time, user and system, that the kernel has counted for them.
+//! Reads the CPU time, disk I/O and peak memory of processes from the kernel.
 
 use std::time::Duration;
 
 use anyhow::Context;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Of a process and all its threads, those that have ended among them. The kernel counts in ticks of 10 ms: over some seconds
-/// that is nothing.
+/// The user and system time of a process, including its exited threads. Fails if the process does not exist.
 ///
-/// # Errors
-/// If there is no such process.
+/// The resolution is one tick of 10 ms, which is negligible over several seconds.
 pub fn of_process(id: u32) -> anyhow::Result<Duration> {
     let text =
         std::fs::read_to_string(format!("/proc/{id}/stat")).with_context(|| format!("process {id} has ended"))?;
@@ -17,18 +15,12 @@ pub fn of_process(id: u32) -> anyhow::Result<Duration> {
     Ok(Duration::from_secs(ticks) / rustix::param::clock_ticks_per_second() as u32)
 }
 
-/// Bytes that processes have sent to devices, together.
-///
-/// # Errors
-/// If one of them has ended.
+/// The total bytes that these processes have written to disk. Fails if one of them has exited.
 pub fn bytes_written(processes: &[u32]) -> anyhow::Result<u64> {
     processes.iter().map(|id| of_device(*id, "write_bytes: ")).sum()
 }
 
-/// Bytes that a process has had from devices, and not from the page cache.
-///
-/// # Errors
-/// If it has ended.
+/// The bytes that a process has read from disk, excluding page cache hits. Fails if it has exited.
 pub fn bytes_read(process: u32) -> anyhow::Result<u64> {
     of_device(process, "read_bytes: ")
 }
@@ -47,14 +39,14 @@ fn of_device(id: u32, name: &str) -> anyhow::Result<u64> {
     bytes.context("the kernel does not count what processes read and write")
 }
 
-/// Of this process.
+/// The user and system time of this process.
 pub fn of_this_process() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// User and system time of a line of `/proc/PID/stat`: fields 14 and 15, the second of which is in parentheses and may hold
-/// anything.
+/// Sums utime and stime, fields 14 and 15 of `/proc/PID/stat`. Field 2 is the process name in parentheses, which can
+/// contain any character.
 fn ticks_of(stat: &str) -> Option<u64> {
     const UTIME_BEHIND_NAME: usize = 11;
     let fields = stat[stat.rfind(')')? + 1..].split_ascii_whitespace();
@@ -79,7 +71,7 @@ mod tests {
     fn what_the_kernel_counts_of_this_process_is_the_same_in_both_ways() {
         let (before, mine) = (of_this_process(), of_process(std::process::id()).unwrap());
         let mut sum = 0_u64;
-        // Other tests may run beside this one, and cost, too.
+        // Concurrent tests add CPU time to both measurements.
         while of_this_process() - before < Duration::from_millis(300) {
             sum = std::hint::black_box(sum + 1);
         }

@@ -1,4 +1,4 @@
-//! A transport to one node alone: for measurements of what that one serves.
+//! A transport that reaches only one node, for measuring that node in isolation.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::{Channel, Peer, Transport, TransportError};
 
-/// The transport beneath, for messages to one address, if there is one; others are not sent.
+/// Wraps a transport, and fails calls to any address other than `only`.
 #[derive(Clone)]
 pub struct Directed<T> {
     inner: T,
@@ -14,7 +14,7 @@ pub struct Directed<T> {
 }
 
 impl<T> Directed<T> {
-    /// To `only`, or to everybody.
+    /// If `only` is `None`, all addresses are reachable.
     pub fn new(inner: T, only: Option<SocketAddr>) -> Self {
         Self { inner, only }
     }

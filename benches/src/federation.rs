@@ -67,7 +67,7 @@ pub struct FederationBench {
 }
 
 impl FederationBench {
-    /// Measures, and prints the figures as JSON.
+    /// Prints the results as JSON.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (cores, options) = (Cores::of_this_process()?, FixtureOptions::default);
         let work = Scene::with(options(), &cores, (SHAPE, self.rows), async |source, scene| {

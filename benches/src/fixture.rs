@@ -1,7 +1,7 @@
-//! A cluster of real processes for a measurement, in three zones, and clients in its zones.
+//! Starts a cluster of real processes in three zones, and creates clients in those zones.
 //!
-//! Nodes are this same program (`stoa-bench node`), which is the node of `stoa node` with the ways between zones around what it
-//! sends; where zones are together, messages go straight through.
+//! Each node runs this binary as `stoa-bench node`, which is `stoa node` with a transport that can delay messages
+//! between zones. Without zone latency, messages pass straight through.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,28 +19,27 @@ use crate::directed::Directed;
 use crate::machine::Cores;
 use crate::zones::{Delayed, ZonePlan};
 
-/// How long forming the cluster may take; with a thousand partitions it is their elections.
+/// The timeout for the cluster to start. With a thousand partitions, their elections take most of that time.
 const FORM_LIMIT: Duration = Duration::from_secs(120);
 
-/// What clients of a measurement send through.
+/// The transport of benchmark clients.
 pub type BenchTransport = Counted<Directed<Delayed<QuicTransport>>>;
 
-/// A client of a measurement.
 pub type BenchClient = Client<BenchTransport>;
 
-/// The partitions of a cluster that does not configure their number.
+/// The number of partitions in a cluster with the default configuration.
 pub fn default_partitions() -> u64 {
     stoa::config::BootstrapConfig::default().partitions as u64
 }
 
-/// What a cluster is made of.
+/// The configuration of a benchmark cluster.
 #[derive(Debug, Clone)]
 pub struct FixtureOptions {
-    /// Partitions of the default set.
+    /// The number of partitions in the default set.
     pub partitions: u64,
-    /// How long a message between zones takes, one way, and at most how much more or less.
+    /// The one-way latency between zones, and its maximum jitter.
     pub way: (Duration, Duration),
-    /// Further lines of each node's configuration.
+    /// Additional YAML lines for each node's configuration.
     pub config: String,
     pub nodes_per_zone: usize,
     /// A command that executes each node, such as `setpriv`.
@@ -54,22 +53,22 @@ impl Default for FixtureOptions {
 }
 
 impl FixtureOptions {
-    /// Zones that are together.
+    /// One node per zone, without zone latency.
     pub fn new(partitions: u64) -> Self {
         Self { partitions, way: Default::default(), config: String::new(), nodes_per_zone: 1, launch: Vec::new() }
     }
 
-    /// Zones that are so far apart, one way, give or take a jitter.
+    /// Sets the one-way latency between zones, and its jitter.
     pub fn apart(self, way: Duration, jitter: Duration) -> Self {
         Self { way: (way, jitter), ..self }
     }
 }
 
-/// A cluster that runs.
+/// A running cluster.
 pub struct Fixture {
-    /// Its processes. Nodes are started by [`start_node`](Self::start_node), on the servers' core.
+    /// The node processes. Restart nodes with [`start_node`](Self::start_node), which pins them to the server core.
     pub cluster: LocalCluster,
-    /// What clients call over that are made from now on.
+    /// The protocol of clients that are created from now on.
     pub over: Over,
     plan: ZonePlan,
     cores: Cores,
@@ -101,7 +100,7 @@ impl Fixture {
         Ok(Self { cluster, over: Over::default(), plan, cores: cores.clone() })
     }
 
-    /// Runs `measure` and stops the cluster; if it fails, the ends of the nodes' logs are printed.
+    /// Starts a cluster, runs `measure` and stops the cluster. On failure, prints the tail of each node's log.
     pub async fn with<R>(
         options: FixtureOptions,
         cores: &Cores,
@@ -116,7 +115,7 @@ impl Fixture {
         result
     }
 
-    /// Starts a node again that was killed or has ended, on the core that it was on.
+    /// Restarts a stopped node on the server core.
     pub fn start_node(&mut self, node: u64) -> anyhow::Result<()> {
         self.cores.go_to_servers()?;
         let started = self.cluster.start_node(node);
@@ -129,22 +128,22 @@ impl Fixture {
         Ok(self.counted_client(zone).await?.0)
     }
 
-    /// A client in a zone, and what it counts.
+    /// A client in a zone, and its byte counters.
     pub async fn counted_client(&self, zone: &str) -> anyhow::Result<(BenchClient, Arc<Counts>)> {
         self.connect(zone, zone, None).await
     }
 
-    /// A client in zone `here` that asks the replicas of zone `there` first.
+    /// A client in zone `here` that prefers the replicas in zone `there`.
     pub async fn client_of(&self, here: &str, there: &str) -> anyhow::Result<BenchClient> {
         Ok(self.connect(here, there, None).await?.0)
     }
 
-    /// A client in a node's zone that asks this node alone.
+    /// A client in the node's zone that can reach only this node.
     pub async fn client_of_node(&self, node: u64) -> anyhow::Result<BenchClient> {
         Ok(self.counted_client_of_node(node).await?.0)
     }
 
-    /// A client in a node's zone that asks this node alone, and what it counts.
+    /// Like [`Self::client_of_node`], and also returns the client's byte counters.
     pub async fn counted_client_of_node(&self, node: u64) -> anyhow::Result<(BenchClient, Arc<Counts>)> {
         let zone = self.cluster.zone(node)?;
         self.connect(zone, zone, Some(self.cluster.addr(node)?)).await
@@ -167,20 +166,20 @@ impl Fixture {
         Ok((Client::counted(transport, seeds, nearest, caller, clock, entropy, bounds).await?, counts))
     }
 
-    /// The node of a zone.
+    /// The first node in a zone.
     pub fn node_in(&self, zone: &str) -> anyhow::Result<u64> {
         let nodes = self.cluster.nodes();
         let found = nodes.into_iter().find(|node| self.cluster.zone(*node).is_ok_and(|there| there == zone));
         found.with_context(|| format!("the cluster has no node in zone {zone}"))
     }
 
-    /// The place of a node's zone among [`ZONES`].
+    /// The index of a node's zone in [`ZONES`].
     pub fn zone_index(&self, node: u64) -> anyhow::Result<usize> {
         let zone = self.cluster.zone(node)?;
         ZONES.iter().position(|known| *known == zone).with_context(|| format!("zone {zone} is none of {ZONES:?}"))
     }
 
-    /// The numbers of all nodes' processes.
+    /// The process IDs of all nodes.
     pub fn processes(&self) -> anyhow::Result<Vec<u32>> {
         self.cluster.nodes().into_iter().map(|node| self.cluster.process_id(node)).collect()
     }

@@ -1,6 +1,7 @@
-//! Whether a cluster is whole again: every partition has a leader, and every replica has started and has what is committed.
+//! Checks whether a cluster is healthy: every partition has a leader, and every replica has started and applied the
+//! committed entries.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,36 +11,31 @@ use stoa_protocol::{NodeId, PartitionId, ROOT_PARTITION};
 
 use crate::fixture::{BenchClient, Fixture};
 
-/// How long one node may take to say how it is.
+/// The timeout of a status request that is retried.
 const STATUS_LIMIT: Duration = Duration::from_secs(1);
-/// The same for a request that is not retried.
+/// The timeout of a status request that is not retried.
 const BUSY_STATUS_LIMIT: Duration = Duration::from_secs(30);
-/// Between two looks.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Entries that a replica may be behind under load.
+/// The number of entries that a replica may lag behind during writes.
 const BEHIND_MAX: u64 = 64;
 
-/// How far a replica may be behind what is committed, in entries.
+/// How far a replica may lag behind the commit index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Behind {
-    /// Not at all: nobody writes.
+    /// No lag, for a cluster without writes.
     Nothing,
-    /// A little: writes go on.
+    /// Up to [`LAG_ENTRIES_MAX`] entries, for a cluster with ongoing writes.
     ALittle,
 }
 
-/// Waits until all nodes answer and all replicas are well, while writes may go on.
-///
-/// # Errors
-/// If they are not within `limit`; the text says what is wrong.
+/// Like [`wait_until`], with the lag that ongoing writes cause.
 pub async fn wait_until_healthy(fixture: &Fixture, limit: Duration) -> anyhow::Result<()> {
     wait_until(fixture, Behind::ALittle, limit).await
 }
 
-/// Waits until all nodes answer and all replicas are well, and behind by no more than this.
-///
-/// # Errors
-/// If they are not within `limit`; the text says what is wrong.
+/// Waits until all nodes respond, and all replicas are healthy and within the allowed lag. After `limit`, fails with
+/// the last problem found.
 pub async fn wait_until(fixture: &Fixture, behind: Behind, limit: Duration) -> anyhow::Result<()> {
     let client = fixture.client("").await;
     let start = Instant::now();
@@ -60,7 +56,7 @@ pub async fn wait_until(fixture: &Fixture, behind: Behind, limit: Duration) -> a
     }
 }
 
-/// The leaders of all partitions, as the nodes say.
+/// The leader of each partition, according to the replica with the highest term.
 pub async fn leaders(fixture: &Fixture, client: &BenchClient) -> BTreeMap<PartitionId, NodeId> {
     let mut best: BTreeMap<PartitionId, (u64, NodeId)> = BTreeMap::new();
     for node in fixture.cluster.nodes() {

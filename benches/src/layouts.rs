@@ -1,7 +1,7 @@
-//! Ways to lay columns out, and what it costs to gather some of them from random rows: bare, from plain arrays without
-//! index, validity or readers, and whole, by the store with lanes of that width.
+//! Column layouts, and the baseline for read cost: copying random rows from plain arrays, without an index, validity
+//! bits or reader synchronization.
 
-#![allow(clippy::disallowed_methods)] // a benchmark measures true time, and no node is about
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -11,41 +11,40 @@ use memmap2::{MmapMut, MmapOptions};
 use crate::rows::Picks;
 use crate::store::{FEATURES, READ_ROWS};
 
-/// A cache line.
+/// The size of a cache line.
 const LINE_BYTES: usize = 64;
-/// Bytes of a value.
+/// The size of a Float32.
 const VALUE_BYTES: usize = 4;
 
-/// How columns are laid out.
+/// A way to arrange a row's columns in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    /// Its name in reports.
+    /// The name in the output.
     pub name: &'static str,
-    /// Bytes of a row that lie side by side in a bare array.
+    /// The contiguous bytes of a row in a plain array.
     bare_bytes: usize,
-    /// The same in the store, which has whole words.
+    /// The column group width in the store, which is a multiple of the word size.
     pub lane_bytes: usize,
 }
 
-/// Those that are compared; the last one is the store's own.
+/// The layouts that are compared. The last is the store's default.
 pub const LAYOUTS: [Layout; 3] = [
     Layout { name: "columns", bare_bytes: VALUE_BYTES, lane_bytes: 8 },
     Layout { name: "tiles", bare_bytes: LINE_BYTES, lane_bytes: LINE_BYTES },
     Layout { name: "rows", bare_bytes: FEATURES * VALUE_BYTES, lane_bytes: 256 },
 ];
 
-/// How the lines of a read's rows are brought near before the first row is copied.
+/// How the cache lines of a read's rows are prefetched before the first row is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Near {
-    /// A byte of each is loaded: they come into the first cache.
+    /// Load one byte of each line, which brings it into L1.
     Touched,
-    /// The processor is asked for them, as the store asks: they come into the second cache. Where it cannot be asked
-    /// (elsewhere than on x86_64) they are touched.
+    /// Issue an L2 prefetch instruction, as the store does. Targets other than x86_64 load a byte instead.
     Asked,
 }
 
 impl Near {
-    /// Brings the lines of a row near.
+    /// Prefetches all cache lines of a row.
     #[inline(always)]
     fn bring(self, row: &[u8]) -> u8 {
         let lines = row.iter().step_by(LINE_BYTES);
@@ -61,39 +60,39 @@ impl Near {
     }
 }
 
-/// Asks for the line of a byte. A hint is no access, and std has no safe one.
+/// Prefetches the cache line of a byte into L2. The standard library has no safe prefetch.
 #[inline(always)]
 #[allow(unsafe_code)]
 fn ask(byte: &u8) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
-        // SAFETY: a prefetch is no access. SSE is part of every x86_64.
+        // SAFETY: A prefetch does not access memory, and every x86_64 processor supports SSE.
         unsafe { _mm_prefetch::<_MM_HINT_T1>(std::ptr::from_ref(byte).cast()) };
     }
     #[cfg(not(target_arch = "x86_64"))]
     black_box(*byte);
 }
 
-/// Memory as the store's lanes have it: in huge pages, if they are granted, and backed. A copy from other memory would be
-/// slower for a reason that has nothing to do with what is compared.
+/// Allocates memory as the store does: populated, and in huge pages where available. Other memory would slow the copy
+/// for a reason unrelated to the comparison.
 fn memory(bytes: usize) -> std::io::Result<MmapMut> {
     let mut map = MmapOptions::new().len(bytes.max(1)).map_anon()?;
     #[cfg(target_os = "linux")]
-    // A wish, as there.
+    // Huge pages are best-effort, as in the store.
     let _ = map.advise(memmap2::Advice::HugePage);
     map.fill(1);
     Ok(map)
 }
 
 impl Layout {
-    /// Whole rows of so many features, side by side.
+    /// A row-major layout for this many features.
     pub fn of_rows(features: usize) -> Self {
         let bytes = features * VALUE_BYTES;
         Self { name: "rows", bare_bytes: bytes, lane_bytes: bytes }
     }
 
-    /// Plain arrays of so many rows, of which `columns` neighbouring columns are copied at the most.
+    /// Allocates plain arrays for `rows` rows and the first `columns` columns.
     pub fn plain(&self, rows: u64, columns: usize) -> std::io::Result<Plain> {
         let count = (columns * VALUE_BYTES).div_ceil(self.bare_bytes);
         let arrays: Result<Vec<_>, _> = (0..count).map(|_| memory(rows as usize * self.bare_bytes)).collect();
@@ -101,27 +100,27 @@ impl Layout {
     }
 }
 
-/// Columns without index, validity or readers.
+/// Column data without an index, validity bits or reader synchronization.
 pub struct Plain {
     arrays: Vec<MmapMut>,
     rows: u64,
-    /// Bytes of a row in each array.
+    /// The bytes per row in each array.
     row_bytes: usize,
 }
 
 impl Plain {
-    /// Touches every page, as [`visit`](crate::store::visit) does with those of a partition.
+    /// Touches every page, as [`touch_pages`](super::touch_pages) does for a partition.
     pub fn visit(&self) {
         let page = rustix::param::page_size();
         let sum = |array: &MmapMut| array.iter().step_by(page).fold(0_u8, |sum, byte| sum.wrapping_add(*byte));
         black_box(self.arrays.iter().map(sum).fold(0, u8::wrapping_add));
     }
 
-    /// Nanoseconds of a row: so many reads of 100 random rows by a seed, of the first `columns` columns, the lines of all of
-    /// them brought near before the first is copied, so that the memory brings them side by side.
+    /// Returns the nanoseconds per row of `reads` copies of the first `columns` columns of 100 random rows. All rows of
+    /// a read are prefetched before the first is copied, so that their cache misses overlap.
     pub fn time(&self, columns: usize, near: Near, reads: u64, seed: u64) -> f64 {
         let row_bytes = self.row_bytes;
-        // What of each array is copied.
+        // The bytes per row to copy from each array.
         let bytes = |array: usize| (columns * VALUE_BYTES - array * row_bytes).min(row_bytes);
         let arrays: Vec<(&[u8], usize)> =
             (0..(columns * VALUE_BYTES).div_ceil(row_bytes)).map(|at| (&self.arrays[at][..], bytes(at))).collect();

@@ -1,4 +1,4 @@
-//! The machine that figures were measured on, and who runs on which of its cores.
+//! Describes the machine for reports, and pins processes to its cores.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,42 +7,42 @@ use anyhow::Context;
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 use serde_json::{Value, json};
 
-/// Where a server may run.
+/// The cores that a process may run on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// On the first core.
+    /// The first core, which is for the servers under test.
     First,
-    /// On the second one, beside the load: nothing is asked of it.
+    /// The second core, which the load generator shares with servers that receive no requests.
     Second,
-    /// On all: while rows are loaded nothing is measured.
+    /// All cores, such as while rows are loaded.
     All,
 }
 
-/// Cores for the servers and for the load.
+/// The cores that are available for the servers and the load generator.
 #[derive(Debug, Clone)]
 pub struct Cores {
     all: Vec<usize>,
 }
 
 impl Cores {
-    /// Those that this process may use.
+    /// The cores that this process may use.
     pub fn of_this_process() -> anyhow::Result<Self> {
         let allowed = sched_getaffinity(None)?;
         Ok(Self { all: (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect() })
     }
 
-    /// Moves this thread to the first core: processes and threads that it starts from now on stay there. With a single
-    /// core nothing is moved.
+    /// Pins this thread to the first core. Processes and threads that it starts afterward inherit that. Does nothing on
+    /// a single-core machine.
     pub fn go_to_servers(&self) -> anyhow::Result<()> {
         self.go_to(&self.all[..1])
     }
 
-    /// Moves this thread to the second core.
+    /// Pins this thread to the second core.
     pub fn go_to_load(&self) -> anyhow::Result<()> {
         self.go_to(self.all.get(1..2).unwrap_or(&[]))
     }
 
-    /// Starts a server on the first core, from the thread of the load.
+    /// Starts a server on the first core, and then returns this thread to the second.
     pub async fn start_server<S>(&self, start: impl Future<Output = anyhow::Result<S>>) -> anyhow::Result<S> {
         self.go_to_servers()?;
         let server = start.await;
@@ -59,7 +59,7 @@ impl Cores {
         Ok(())
     }
 
-    /// Moves a process and all its threads.
+    /// Sets the affinity of all threads of a process.
     pub fn place(&self, process: u32, to: Place) -> anyhow::Result<()> {
         let cores = match to {
             Place::First => &self.all[..1],
@@ -70,19 +70,19 @@ impl Cores {
         cores.iter().for_each(|core| set.set(*core));
         for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
             let id = thread?.file_name().to_string_lossy().parse()?;
-            // A thread that has just ended need not be moved.
+            // The thread may have exited since it was listed.
             let _ended = sched_setaffinity(Some(Pid::from_raw(id).context("a thread's number is positive")?), &set);
         }
         Ok(())
     }
 
-    /// Whether there are two cores, so that servers and load do not take time from each other.
+    /// Whether the servers and the load generator can each have their own core.
     pub fn are_apart(&self) -> bool {
         self.all.len() >= 2
     }
 }
 
-/// The machine, its kernel and the commit, for the head of a report.
+/// Describes the machine, kernel and commit, for the header of a report.
 pub fn describe(cores: &Cores) -> Value {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -112,13 +112,13 @@ fn memory_gib() -> u64 {
     total.and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) >> 20
 }
 
-/// Whether the directory of temporary files, where clusters and Redis keep theirs, is in memory: a sync costs nothing there.
+/// Whether the temporary directory, where clusters and Redis keep their data, is a tmpfs. Fsync costs nothing there.
 pub fn temporary_files_are_in_memory() -> bool {
     const TMPFS_MAGIC: i64 = 0x0102_1994;
     rustix::fs::statfs(std::env::temp_dir()).is_ok_and(|found| found.f_type == TMPFS_MAGIC)
 }
 
-/// The commit of the source, as it is checked out where this program was built; with a `+` if files differ from it.
+/// The current commit of the checkout that this binary was built from, with a `+` if it has uncommitted changes.
 fn commit() -> Option<String> {
     let git = |args: &[&str]| {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -130,7 +130,7 @@ fn commit() -> Option<String> {
     Some(if changed { commit + "+" } else { commit })
 }
 
-/// The day, by the machine's clock, as `2026-11-27`.
+/// Today's date in UTC, such as `2026-11-27`.
 pub fn today() -> String {
     let seconds = stoa_env::Clock::wall(&stoa_env::RealClock).0 / 1_000_000;
     let day = time::OffsetDateTime::from_unix_timestamp(seconds).map(time::OffsetDateTime::date);

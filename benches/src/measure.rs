@@ -1,6 +1,6 @@
-//! One repetition of a load, with what it cost on both sides.
+//! Runs one repetition of a load, and measures the CPU cost of the servers and the client.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,20 +9,19 @@ use crate::cpu;
 use crate::load::{Pace, Schedule, Service, Summary, closed_loop, median_and_spread, open_loop};
 use crate::report::model::Side;
 
-/// One repetition.
+/// The results of one repetition.
 #[derive(Debug, Clone)]
 pub struct Measured {
-    /// What became of the requests.
     pub summary: Summary,
-    /// Share of the time for which the servers had a core, all of them together.
+    /// The combined CPU use of the servers, in cores.
     pub server: f64,
-    /// Share of the time for which this process had one.
+    /// The CPU use of this process, in cores.
     pub client: f64,
-    /// What a request cost the servers, user and system.
+    /// The servers' user and system time per request.
     pub server_per_request: Duration,
 }
 
-/// `callers` ask as fast as they can, for a warm-up of a fifth of the time first; the CPU time of the processes `servers` is
+/// Runs a closed loop after a warm-up of a fifth of `measured`. `servers` are the process IDs whose CPU time is
 /// counted.
 pub async fn closed<S: Service>(
     service: Arc<S>,
@@ -33,21 +32,21 @@ pub async fn closed<S: Service>(
     let warm = closed_loop(service.clone(), callers, Duration::ZERO, measured / 5).await;
     let before = Costs::now(servers)?;
     let mut summary = closed_loop(service, callers, Duration::ZERO, measured).await;
-    // A wrong value of the warm-up is one.
+    // A wrong value during the warm-up also voids the run.
     if warm.wrong > 0 && summary.void.is_none() {
         summary.void = warm.void;
     }
     Measured::new(summary, before, servers)
 }
 
-/// Asks by a schedule.
+/// Runs an open loop. `servers` are the process IDs whose CPU time is counted.
 pub async fn open<S: Service>(service: Arc<S>, schedule: Schedule, servers: &[u32]) -> anyhow::Result<Measured> {
     let before = Costs::now(servers)?;
     let summary = open_loop(service, schedule, Pace::Exact).await;
     Measured::new(summary, before, servers)
 }
 
-/// What has been spent at a moment.
+/// The CPU time of the servers and of this process at one instant.
 #[derive(Clone, Copy)]
 pub struct Costs {
     at: Instant,
@@ -63,9 +62,10 @@ impl Costs {
 }
 
 impl Measured {
-    /// With the CPU time used since `before`.
+    /// Combines a summary with the CPU time used since `before`.
     pub fn new(summary: Summary, before: Costs, servers: &[u32]) -> anyhow::Result<Self> {
-        // The last answers come a little after the time is over: what they cost is in both.
+        // The last responses arrive slightly after the measured interval. Both the elapsed time and the CPU time
+        // include them.
         let after = Costs::now(servers)?;
         let time = after.at - before.at;
         let (server, client) = (after.servers - before.servers, after.client - before.client);
@@ -75,50 +75,51 @@ impl Measured {
         Ok(Self { summary, server: share(server), client: share(client), server_per_request })
     }
 
-    /// Microseconds of this process for a request.
+    /// This process's CPU microseconds per request.
     pub fn client_us(&self) -> f64 {
         self.client * 1e6 / self.summary.rate
     }
 
-    /// Microseconds of a request.
+    /// The servers' CPU microseconds per request.
     pub fn server_us(&self) -> f64 {
         self.server_per_request.as_secs_f64() * 1e6
     }
 }
 
-/// Repetitions of one load.
+/// The repetitions of one load.
 #[derive(Debug, Clone, Default)]
 pub struct Repetitions(pub Vec<Measured>);
 
 impl Repetitions {
-    /// The median of a figure, and its spread.
+    /// The median and spread of a metric.
     pub fn figure(&self, of: impl Fn(&Measured) -> f64) -> (f64, f64) {
         median_and_spread(&self.0.iter().map(of).collect::<Vec<_>>())
     }
 
-    /// The median of a figure.
+    /// The median of a metric.
     pub fn median(&self, of: impl Fn(&Measured) -> f64) -> f64 {
         self.figure(of).0
     }
 
-    /// A figure as one side of a ratio.
+    /// A metric as the numerator or denominator of a ratio.
     pub fn side(&self, name: &str, unit: &str, of: impl Fn(&Measured) -> f64) -> Side {
         let (value, spread) = self.figure(of);
         Side { name: name.to_owned(), value, unit: unit.to_owned(), spread }
     }
 
-    /// Why they stand for nothing, if one of them does not: for a peer, of which a request that failed is a reason.
+    /// The reason why a baseline's results are invalid: a wrong value or a failed request.
     pub fn void(&self) -> Option<String> {
         let failures = || self.failures().map(|(count, why)| format!("{count} requests failed: {why}"));
         self.wrong().or_else(failures)
     }
 
-    /// The same for our own side, of which only a wrong value is a reason: what fails or is slow is a figure.
+    /// The reason why Stoa's results are invalid: only a wrong value. Its failed or slow requests are part of the
+    /// result.
     pub fn wrong(&self) -> Option<String> {
         self.0.iter().find_map(|one| one.summary.void.clone().filter(|_| one.summary.wrong > 0))
     }
 
-    /// Requests that failed, and why the first did.
+    /// The number of failed requests and the first error, if any failed.
     pub fn failures(&self) -> Option<(u64, String)> {
         let count: u64 = self.0.iter().map(|one| one.summary.failed + one.summary.dropped).sum();
         let why = self.0.iter().find_map(|one| one.summary.first_failure.clone());
@@ -126,7 +127,6 @@ impl Repetitions {
     }
 }
 
-/// Microseconds.
 pub fn micros(of: Duration) -> f64 {
     of.as_nanos() as f64 / 1_000.0
 }
@@ -136,7 +136,7 @@ pub mod tests {
     use super::*;
     use crate::load::{Outcome, Recorder};
 
-    /// A repetition with these figures, for tests of what is made of them.
+    /// A synthetic repetition with these results.
     pub fn measured(rate: f64, server_us: f64, server: f64, client: f64) -> Measured {
         let mut summary = Recorder::new().finish(Duration::from_secs(1));
         summary.void = None;
@@ -145,7 +145,7 @@ pub mod tests {
         Measured { summary, server, client, server_per_request: Duration::from_secs_f64(server_us / 1e6) }
     }
 
-    /// 3 repetitions: the middle one has these figures, the others are far off on either side.
+    /// Three repetitions whose median has these results. The other two are far below and above it.
     pub fn repetitions(rate: f64, us: f64, server: f64, client: f64) -> Repetitions {
         let of = |by: f64| measured(rate * by, us * by, server, client);
         Repetitions(vec![of(0.5), of(1.0), of(7.0)])
@@ -176,7 +176,7 @@ pub mod tests {
 
     #[tokio::test]
     async fn cpu_of_a_server_is_by_its_requests_and_by_the_time_they_took() {
-        // The server is this process: what it costs is what the client costs.
+        // This process is also the server, so both have the same CPU time.
         let found = closed(Arc::new(Busy), 2, Duration::from_millis(500), &[std::process::id()]).await.unwrap();
         let total = found.server_per_request.as_secs_f64() * found.summary.answered as f64;
         let share = found.server;

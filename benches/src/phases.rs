@@ -43,7 +43,7 @@ impl Phases {
         Self { clients, rate, measured: Vec::new(), isolated: None }.baseline(before).await
     }
 
-    /// The same for an [isolated](crate::isolation) node with this process ID.
+    /// Like [`Self::start`], for an [isolated](super::isolation) node with this process ID.
     pub async fn start_isolated(
         reads: Reads<BenchTransport>,
         process: u32,
@@ -66,7 +66,7 @@ impl Phases {
         Some([cpu::of_process(self.isolated.as_ref()?.0).ok()?, run_queue_wait()?])
     }
 
-    /// The clients take turns to read until the phase ends.
+    /// Reads until `phase` ends. The clients' schedules are staggered evenly.
     pub async fn during<R>(&mut self, name: &'static str, phase: impl Future<Output = R>) -> R {
         let (stop, stopped) = watch::channel(false);
         let schedule = Schedule { rate: self.rate, warm_up: Duration::ZERO, measured: PHASE_LIMIT };

@@ -1,6 +1,6 @@
 //! Loads the rows of a benchmark, and writes single rows to chosen partitions.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,16 +25,15 @@ const LOAD_CALLERS: usize = 16;
 const LOAD_LIMIT: Duration = Duration::from_secs(120);
 const LOAD_PAUSE: Duration = Duration::from_millis(200);
 
-/// Rows of a group, by the partition that they lie in.
+/// The row IDs of the benchmark's feature group, by partition.
 pub struct RowsByPartition {
-    /// The group.
     pub group: Arc<FeatureGroup>,
     map: Arc<ClusterMap>,
     parts: Vec<(PartitionId, Vec<u32>)>,
 }
 
 impl RowsByPartition {
-    /// The rows below `rows` of the benchmark's group, by the map that the client has.
+    /// Assigns the row IDs below `rows` to partitions, using the client's current cluster map.
     pub async fn of<T: Transport>(client: &Client<T>, rows: u64) -> anyhow::Result<Self> {
         let group = Arc::new(Shape::group(client).await?.definition().clone());
         let map = client.map();
@@ -68,7 +67,7 @@ impl RowsByPartition {
         &self.parts
     }
 
-    /// A batch of rows of these numbers in this version.
+    /// Builds a batch of these rows in this version.
     pub fn batch(&self, shape: Shape, ids: impl Iterator<Item = u32>, version: i64) -> RowBatch {
         let types = self.group.entity.key_types();
         let features: Vec<u16> = (0..self.group.features.len() as u16).collect();
@@ -92,7 +91,7 @@ impl RowsByPartition {
     }
 }
 
-/// Writes one row in a version.
+/// Writes one row in the given version.
 pub async fn write_one<T: Transport>(
     client: &Client<T>,
     rows: &RowsByPartition,

@@ -1,4 +1,4 @@
-//! What this program owes to whoever started it: it ends what it started, and a reader who has seen enough is no fault.
+//! Process-level helpers: signal handling, worker threads, and output that tolerates a closed pipe.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,8 @@ use anyhow::{Context, bail};
 use stoa_env::{BootTime, Clock, RealClock};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Runs `work`, and ends it when the process is told to end: what it has started ends with it.
-///
-/// # Errors
-/// Those of `work`, and that it was interrupted.
+/// Runs `work` until it finishes, or fails on SIGINT, SIGTERM or SIGHUP. Dropping `work` stops the processes that it
+/// started.
 pub async fn interruptible<R>(work: impl Future<Output = anyhow::Result<R>>) -> anyhow::Result<R> {
     let (mut term, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
     tokio::select! {
@@ -41,14 +39,14 @@ pub fn stoa_program(given: Option<&Path>) -> anyhow::Result<PathBuf> {
     program.context("the program to start: build it with `cargo build --release -p stoa`")
 }
 
-/// Tells how far a long run is, with the seconds since it began.
+/// Prints a progress message to standard error, with the seconds since the first one.
 pub fn step(what: &str) {
     static BEGAN: OnceLock<BootTime> = OnceLock::new();
     let began = *BEGAN.get_or_init(|| RealClock.boot());
     let _nobody_reads = writeln!(std::io::stderr(), "{:>6.0} s  {what}", RealClock.boot().since(began).as_secs_f64());
 }
 
-/// Prints a result. Nobody reading on is no fault.
+/// Prints a line to standard output, ignoring a closed pipe.
 pub fn say(text: &str) {
     let mut out = std::io::stdout().lock();
     let _nobody_reads = writeln!(out, "{text}").and_then(|()| out.flush());

@@ -1,20 +1,21 @@
-//! What a process spends its time on, by `perf`, for figures that do not hold.
+//! Records CPU profiles with `perf`, to explain missed targets.
 
 use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::process::Command;
 
-/// Functions that are named.
+/// The number of top functions to report.
 const FUNCTIONS: usize = 12;
-/// Samples a second.
+/// Samples per second.
 const FREQUENCY: &str = "497";
-/// How often it is tried: a thread that ends while perf opens it ends the recording at its start.
+/// `perf` fails at startup if a thread exits while it attaches, so it is retried.
 const ATTEMPTS: usize = 3;
-/// How much longer than the time asked for the recording may take.
+/// The timeout of each `perf` command, in addition to the recording time.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The functions in which a process is most often found during `time`, with their share; or why there is no profile.
+/// Profiles a process for `time`. Returns its top functions with their percentages, or one line that explains the
+/// failure.
 pub async fn profile(process: u32, time: Duration) -> Vec<String> {
     let mut why = String::new();
     for _ in 0..ATTEMPTS {
@@ -53,7 +54,7 @@ async fn try_profile(process: u32, time: Duration) -> anyhow::Result<Vec<String>
     Ok(functions(&String::from_utf8_lossy(&out.stdout)))
 }
 
-/// Lines such as `  12.30%  [.] stoa_store::gather::read`, made `12.3 % stoa_store::gather::read`.
+/// Converts lines such as `  12.30%  [.] stoa_store::gather::read` to `12.3 % stoa_store::gather::read`.
 fn functions(report: &str) -> Vec<String> {
     let line = |line: &str| {
         let (share, rest) = line.trim().split_once('%')?;

@@ -1,5 +1,6 @@
-//! `stoa-bench python`: 100 rows x 48 into numpy, one call after the other, beside the client for Rust, redis-py and Feast.
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+//! `stoa-bench python`: compares sequential reads of 100 rows of 48 features into NumPy with the Rust client, redis-py
+//! and Feast.
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -25,7 +26,7 @@ use crate::workload::{Workload, rows_of};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python/reads.py");
 const VIEW: &str = "shop/bench_rows@1";
-/// Few, since Feast writes slowly; what is compared is the work of the clients.
+/// Few rows, because Feast writes slowly and the comparison is about client cost.
 const ROWS: u64 = 2_000;
 const TURN: Duration = Duration::from_secs(1);
 
@@ -44,7 +45,7 @@ pub struct PythonBench {
 }
 
 impl PythonBench {
-    /// Measures, and prints the figures beside their bars.
+    /// Prints the results with their targets.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (cores, rows) = (Cores::of_this_process()?, (Workload::Vectors.shape(0), ROWS));
         let all = Scene::with(FixtureOptions::default(), &cores, rows, async |fixture, scene| {
@@ -71,7 +72,7 @@ impl PythonBench {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// The median time of a call in each turn, in microseconds.
+    /// Returns each client's median latency in each round, in microseconds.
     async fn measure(
         &self,
         fixture: &Fixture,
@@ -119,7 +120,7 @@ impl PythonBench {
     }
 }
 
-/// From keys to a matrix, as in Python.
+/// Returns the median microseconds from keys to a matrix in Rust, which is the same work as in Python.
 async fn of_rust(view: &View<RealTransport>, rows: usize) -> anyhow::Result<f64> {
     let (start, mut picks, mut times) = (Instant::now(), Picks::new(1, ROWS), histogram());
     while start.elapsed() < TURN {

@@ -1,5 +1,5 @@
-//! The workload `ranking`: what a ranking service asks for, of the demo's real features. One household, 100 products in one
-//! store, a view over five groups; answers are compared with the files.
+//! The `ranking` workload: reads the demo's view over five feature groups for one household and 100 products in one
+//! store. Responses are verified against the demo's files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use crate::fixture::{BenchClient, BenchTransport};
 use crate::load::{Outcome, Service};
 use crate::rows::mix;
 
-/// Products of a request.
+/// Products per request.
 pub const PRODUCTS: usize = 100;
-/// Every so many answers one is compared with the files, all values of it.
+/// One response in this many is verified value by value.
 const CHECK_EVERY: u64 = 16;
 
 /// Reads of the demo's view.
@@ -26,7 +26,7 @@ pub struct Ranking<T: Transport> {
 }
 
 impl Ranking<BenchTransport> {
-    /// Loads the demo's files from its directory, if that is not found by itself, and opens the view.
+    /// Loads the demo's files from `data`, or from their default location, and opens the view.
     pub async fn load(client: &BenchClient, data: Option<PathBuf>, options: ReadOptions) -> anyhow::Result<Self> {
         let data = ShopData::open(data.as_deref())?;
         load_shop(client, data.path()).await?;

@@ -2,7 +2,7 @@
 //!
 //! One client reads in that zone and one in zone b, whose node sends snapshots. The rebuild is timed from the node's first
 //! new replica until it serves all rows: including the idle grace period before it would flatter the percentiles.
-//! With `--alone`, only the node in zone b is read, and it is [isolated](crate::isolation).
+//! With `--alone`, only the node in zone b is read, and it is [isolated](crate::workload::isolation).
 
 #![allow(clippy::disallowed_methods)] // measures real time
 

@@ -1,4 +1,4 @@
-//! Rows made from a seed, so that millions of them need no file and every value that is read can be checked.
+//! Derives rows from their IDs, so that millions of them need no file and every value that is read can be verified.
 
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::key::{KeyBlock, encode_key};
@@ -10,26 +10,23 @@ use stoa_protocol::{
 };
 use stoa_store::{PartitionReader, SectionSource, read_sections};
 
-/// A group of `Float32` features under one integer key.
+/// A feature group of `Float32` features with one integer key.
 pub struct Floats {
-    /// Its definition.
     pub group: FeatureGroup,
 }
 
 impl Floats {
-    /// A group of this many features.
     pub fn new(features: usize) -> Self {
         let names: Vec<String> = (0..features).map(|at| format!("f{at}")).collect();
         let features: Vec<_> = names.iter().map(|name| (name.as_str(), FeatureType::Float32)).collect();
         Self { group: FeatureGroup::simple(1, "rows", &[("id", KeyType::Int64)], &features) }
     }
 
-    /// The number of features.
     pub fn features(&self) -> usize {
         self.group.features.len()
     }
 
-    /// A batch of whole rows of version `version`, which is their event time, too.
+    /// Builds a batch of complete rows. `version` determines their values, and is also their event time.
     pub fn batch(&self, ids: impl Iterator<Item = u64>, version: i64) -> RowBatch {
         let features: Vec<u16> = (0..self.features() as u16).collect();
         let mut builder = RowBatchBuilder::new(&self.group, &features);
@@ -40,7 +37,7 @@ impl Floats {
         builder.finish().expect("a batch of the benchmark has rows")
     }
 
-    /// Asks for the first `features` features of these rows.
+    /// Prepares a read of the first `features` features of these rows.
     pub fn ask(&self, ids: &[u64], features: usize) -> Ask {
         self.ask_features(ids, (0..features as u16).collect())
     }
@@ -53,21 +50,19 @@ impl Floats {
     }
 }
 
-/// What a read asks of one partition.
+/// A prepared read of one partition.
 pub struct Ask {
-    /// The features.
     pub projection: Projection,
-    /// The keys.
     pub keys: KeyBlock,
 }
 
 impl Ask {
-    /// As a node does it for a request of one section: the bytes of the answer.
+    /// Executes the read and encodes the response, as a node does for a single sub-request.
     pub fn answer(&self, reader: &PartitionReader) -> FramedBody {
         self.answer_with(reader, |_| {})
     }
 
-    /// The same, with a look at the rows before the answer is finished.
+    /// Like [`Self::answer`], and calls `inspect` before the response is finished.
     #[inline]
     pub fn answer_with(&self, reader: &PartitionReader, inspect: impl FnOnce(&mut AnswerWriter)) -> FramedBody {
         let keys = self.keys.range(0, self.keys.len());
@@ -78,12 +73,12 @@ impl Ask {
         answer.finish(&[result.map_or_else(SectionResult::Failed, SectionResult::Rows)])
     }
 
-    /// The same, taken apart.
+    /// Executes the read and returns the parsed rows.
     pub fn read(&self, reader: &PartitionReader) -> Result<SectionRows, String> {
         reader.read(&self.projection, &self.keys, LogIndex(0)).map_err(|error| error.to_string())
     }
 
-    /// As a request.
+    /// Converts the read to a wire request.
     pub fn request(self) -> ReadRequest {
         let keys = self.keys.len() as u32;
         let section =
@@ -97,24 +92,24 @@ impl Ask {
     }
 }
 
-/// What feature `at` of row `id` is in version `version`.
+/// The value of feature `at` of row `id` in `version`.
 pub fn value(id: u64, at: u16, version: i64) -> f32 {
     (mix(id ^ u64::from(at) << 48 ^ (version as u64) << 32) >> 40) as f32
 }
 
-/// The key of row `id`: spread over the whole range of integers, as ids of a real catalogue are.
+/// The key of row `id`. Keys are spread over the whole integer range, like real product IDs.
 pub fn key_value(id: u64) -> KeyValue {
     (mix(id) as i64).into()
 }
 
-/// The canonical key of a row.
+/// The encoded key of row `id`.
 pub fn key(id: u64) -> Vec<u8> {
     let mut out = Vec::new();
     encode_key(&[KeyType::Int64], &[key_value(id)], &mut out).expect("an integer key always fits");
     out
 }
 
-/// A bijection of 64 bits that looks like chance (the finaliser of SplitMix64, Steele, Lea and Flood 2014).
+/// A pseudorandom bijection on 64 bits: the finalizer of SplitMix64 (Steele, Lea and Flood, 2014).
 pub fn mix(x: u64) -> u64 {
     let x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -122,19 +117,19 @@ pub fn mix(x: u64) -> u64 {
     x ^ x >> 31
 }
 
-/// Numbers below a bound, the same in every run.
+/// An endless, deterministic sequence of uniformly random row IDs.
 pub struct Picks {
     state: u64,
     below: u64,
 }
 
 impl Picks {
-    /// Numbers below `below`, by `seed`.
+    /// The IDs are less than `below`.
     pub fn new(seed: u64, below: u64) -> Self {
         Self { state: seed, below }
     }
 
-    /// As many as are wanted, all different from each other.
+    /// Returns the next `count` distinct IDs.
     pub fn distinct(&mut self, count: usize) -> Vec<u64> {
         assert!(count as u64 <= self.below, "{count} different numbers below {} are asked for", self.below);
         let mut out = Vec::with_capacity(count);
@@ -157,8 +152,10 @@ impl Iterator for Picks {
     }
 }
 
-/// Numbers below a bound, number `i` with a chance that falls as 1 / (i + 1)^theta (Gray et al., "Quickly Generating
-/// Billion-Record Synthetic Databases", SIGMOD 1994, section 3.1; YCSB uses the same with theta = 0.99).
+/// A Zipf distribution, in which ID `i` has a probability proportional to 1 / (i + 1)^theta.
+///
+/// See Gray et al., "Quickly Generating Billion-Record Synthetic Databases", SIGMOD 1994, section 3.1. YCSB uses the
+/// same with theta = 0.99.
 #[derive(Debug, Clone, Copy)]
 pub struct Zipf {
     below: u64,
@@ -169,7 +166,7 @@ pub struct Zipf {
 }
 
 impl Zipf {
-    /// Numbers below `below`, two or more; `theta` above 0 and below 1.
+    /// The IDs are less than `below`, which must be at least 2. `theta` must be strictly between 0 and 1.
     pub fn new(below: u64, theta: f64) -> Self {
         assert!(below >= 2 && theta > 0.0 && theta < 1.0, "no Zipf distribution of {below} numbers by {theta}");
         let zeta: f64 = (1..=below).map(|i| (i as f64).powf(-theta)).sum();
@@ -178,7 +175,7 @@ impl Zipf {
         Self { below, theta, alpha: 1.0 / (1.0 - theta), zeta, eta }
     }
 
-    /// Pick number `n`, the same in every run.
+    /// Returns sample `n`, which is the same in every run.
     pub fn pick(&self, n: u64) -> u64 {
         let u = (mix(n) >> 11) as f64 / (1u64 << 53) as f64;
         let uz = u * self.zeta;
@@ -201,7 +198,7 @@ mod tests {
     fn the_most_frequent_number_has_its_share_and_rare_ones_occur() {
         let zipf = Zipf::new(1_000, 0.99);
         let picks: Vec<u64> = (0..100_000).map(|n| zipf.pick(n)).collect();
-        // The sum of i^-0.99 for i from 1 to 1,000 is 7.73: number 0 has 12.9 %.
+        // The sum of i^-0.99 for i from 1 to 1,000 is 7.73, so ID 0 has a probability of 12.9%.
         let first = picks.iter().filter(|pick| **pick == 0).count();
         assert!((12_000..14_000).contains(&first), "{first} of 100,000");
         assert!(picks.iter().any(|pick| *pick > 900));

@@ -1,4 +1,4 @@
-//! A cluster with rows in it: what most measurements begin with.
+//! Starts a cluster and loads rows into it, which is the setup of most benchmarks.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -17,37 +17,35 @@ use crate::rows::Picks;
 use crate::workload::{Keys, Reads, Shape, VERSION};
 use crate::writes::versions;
 
-/// How long the zones may take to have all rows that were loaded.
+/// The timeout for all zones to have the loaded rows.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
-/// Rows that are looked for in each zone after the load.
+/// The number of rows that are verified in each zone after the load.
 const LOOKED_FOR: usize = 1_000;
-/// After writes the nodes are looked at so often, for so long each time, until they take less than this share of a core.
+/// After writes, CPU use is sampled up to this many times, until it falls below `IDLE_CORE_SHARE`.
 // An unoptimized node may never get that idle, and its results are void anyway.
 const QUIET_LOOKS: usize = if cfg!(debug_assertions) { 2 } else { 40 };
 const QUIET_LOOK: Duration = Duration::from_secs(1);
 const QUIET_SHARE: f64 = 0.1;
-/// How long a read that nobody times may take.
+/// The deadline of reads that are not measured.
 const PATIENT: Duration = Duration::from_secs(10);
 
-/// Rows of one shape in a cluster.
+/// The rows of a benchmark in a running cluster, with clients to access them.
 pub struct Scene {
-    /// What they look like.
     pub shape: Shape,
-    /// How many there are.
+    /// The number of rows.
     pub rows: u64,
-    /// Where they lie.
     pub by_partition: Arc<RowsByPartition>,
     /// A client in each zone, in the order of [`ZONES`].
     pub clients: Vec<BenchClient>,
     /// The version of the next write.
     pub versions: Arc<AtomicU64>,
-    /// How long the load took.
+    /// The duration of the initial load.
     pub load_time: Duration,
 }
 
 impl Scene {
-    /// Starts a cluster, loads it, waits until it is whole, and measures on it; the nodes may use all cores while they are
-    /// loaded.
+    /// Starts a cluster, loads the rows, waits until it is healthy and idle, and runs `measure`. The nodes use all
+    /// cores during the load.
     pub async fn with<R>(
         options: FixtureOptions,
         cores: &Cores,
@@ -65,7 +63,7 @@ impl Scene {
         Fixture::with(options, cores, measure).await
     }
 
-    /// Starts a cluster and measures on it, with no rows in it, and whether it is whole or not.
+    /// Like [`Self::with`], but loads no rows and does not wait for a healthy cluster.
     pub async fn with_nothing<R>(
         options: FixtureOptions,
         cores: &Cores,
@@ -79,12 +77,13 @@ impl Scene {
         Fixture::with(options, cores, measure).await
     }
 
-    /// Waits until the nodes have done what writes left them to do, such as snapshots: until they take next to nothing, or the time is over.
+    /// Waits, for a limited time, until the nodes have finished the background work of earlier writes, such as
+    /// snapshots.
     pub async fn wait_until_quiet(&self, fixture: &Fixture) -> anyhow::Result<()> {
         quiet(&fixture.processes()?).await
     }
 
-    /// Clients, and the definitions of the rows.
+    /// Connects the clients and applies the definitions.
     async fn open(fixture: &Fixture, shape: Shape, rows: u64) -> anyhow::Result<Self> {
         let mut clients = Vec::new();
         for zone in ZONES {
@@ -95,7 +94,7 @@ impl Scene {
         Ok(Self { shape, rows, by_partition, clients, versions: versions(), load_time: Duration::ZERO })
     }
 
-    #[allow(clippy::disallowed_methods)] // a measurement is in true time
+    #[allow(clippy::disallowed_methods)] // benchmarks use the real clock
     async fn load(&mut self, fixture: &Fixture, cores: &Cores) -> anyhow::Result<()> {
         let nodes = fixture.processes()?;
         nodes.iter().try_for_each(|node| cores.place(*node, Place::All))?;
@@ -105,13 +104,13 @@ impl Scene {
         nodes.iter().try_for_each(|node| cores.place(*node, Place::First))
     }
 
-    /// Reads of the rows through the client of a zone.
+    /// Reads through the client of the zone with this index.
     pub async fn reads(&self, zone: usize, keys: Keys, options: ReadOptions) -> anyhow::Result<Reads<BenchTransport>> {
         Reads::new(&self.clients[zone], self.shape, keys, options).await
     }
 
-    /// Waits until every zone has what was loaded: some rows of all partitions, by its own replica or by another's.
-    #[allow(clippy::disallowed_methods)] // a measurement is in true time
+    /// Waits until a sample of the rows can be read in every zone, from its own replicas or those of another zone.
+    #[allow(clippy::disallowed_methods)] // benchmarks use the real clock
     async fn settle(&self) -> anyhow::Result<()> {
         let start = Instant::now();
         let options = ReadOptions { deadline: PATIENT, ..ReadOptions::default() };
@@ -130,18 +129,18 @@ impl Scene {
         Ok(())
     }
 
-    /// Rows a second, as they were loaded.
+    /// Rows per second of the initial load.
     pub fn load_rate(&self) -> f64 {
         self.rows as f64 / self.load_time.as_secs_f64()
     }
 }
 
-/// Waits until these processes are nearly idle, or the time is over.
+/// Waits, for a limited time, until these processes are nearly idle.
 pub async fn quiet(nodes: &[u32]) -> anyhow::Result<()> {
     quiet_for(nodes, QUIET_LOOK).await
 }
 
-/// The same with another sampling interval.
+/// Like [`wait_for_idle`], with a custom sampling interval.
 pub async fn quiet_for(nodes: &[u32], interval: Duration) -> anyhow::Result<()> {
     // A larger cluster uses more CPU when idle.
     let share = QUIET_SHARE * nodes.len().div_ceil(ZONES.len()).isqrt() as f64;

@@ -1,4 +1,4 @@
-//! `stoa-bench smoke`: every workload and every peer for a second each. It looks at answers, and judges no speed.
+//! `stoa-bench smoke`: runs every workload and baseline for one second. It checks responses, not performance.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -19,17 +19,16 @@ use crate::process::interruptible;
 use crate::store::StoreBench;
 use crate::workloads::{self, Sizes, reason};
 
-/// Rows, of clusters and of Redis.
+/// The number of rows in each cluster and in Redis.
 const ROWS: u64 = 20_000;
-/// Zones are so far apart in one of the two rounds.
+/// The one-way latency between zones.
 const ONE_WAY: Duration = Duration::from_micros(500);
-/// How long each runs.
+/// The duration of each measurement.
 const TIME: Duration = Duration::from_secs(1);
 /// Requests per second. A whole run fits under the open loop's limit on pending requests, so a slow machine drops none.
 const RATE_MAX: u32 = 10_000;
-/// Requests under way at once.
 const CALLERS: usize = 8;
-/// Bytes of a call to an echo, there and back: those of a read of 100 rows.
+/// The request and response bytes of an echo call, which match a read of 100 rows.
 const ECHO_BYTES: (usize, usize) = (1_100, 20_000);
 
 /// Run every benchmark for one second and check the responses.
@@ -41,7 +40,7 @@ pub struct SmokeCommand {
 }
 
 impl SmokeCommand {
-    /// Runs it. Exit status 1 if an answer was wrong, or missing.
+    /// Exit status 1 if a response was wrong or missing.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let cores = Cores::of_this_process()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -77,7 +76,7 @@ async fn smoke(cores: &Cores, without_redis: bool) -> anyhow::Result<()> {
     }
     Redis::find()?;
     for (name, form) in [("MGET", Form::Packed), ("HMGET", Form::Hash)] {
-        // The same keys are of another kind in each form.
+        // Each layout stores a different type under the same keys, so it needs a new server.
         let fresh = Redis::start(Durability::Memory).await?;
         asked(&format!("Redis {name}"), RedisReads::load(&fresh, form, (ROWS, 48), 100, 4).await?).await?;
     }

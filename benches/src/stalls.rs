@@ -1,6 +1,9 @@
-//! When the machine stands still: its host takes a core away, or its kernel keeps one, perhaps for work that a node gave it. A call that is due then is late whatever answers it.
+//! Detects machine stalls and CPU steal.
+//!
+//! In a stall, the hypervisor or the kernel withholds a core, possibly for work that a node caused. A request that is
+//! scheduled then is late regardless of the server.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -10,30 +13,29 @@ use std::time::{Duration, Instant};
 use crate::load::GOOD;
 use crate::machine::Cores;
 
-/// How long a watcher sleeps at a time. It misses up to as much of a stall, and costs its core a quarter of a percent.
+/// The sleep interval of a monitor thread. It can miss up to this much of a stall, and costs 0.25% of its core.
 const NAP: Duration = Duration::from_millis(4);
-/// The highest priority. Where the process may not take it, a busy core can look like a stall.
+/// The highest priority. If the process may not use it, a busy core can look like a stall.
 const NICE: i32 = -20;
 
-/// A thread on the core of the servers and one on that of the load, which do nothing but sleep.
+/// Two sleeping threads, one on the server core and one on the generator's, that record when they wake late.
 pub struct Watch(Vec<Watcher>);
 
-/// It ends when the sender is dropped.
+/// The thread exits when the sender is dropped.
 type Watcher = (Sender<()>, JoinHandle<Vec<Range<Duration>>>);
 
-/// The stalls of a run that were longer than a call may take.
+/// The stalls of a run that exceeded [`LATENCY_TARGET`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stalls {
-    /// How many; those of both cores at once are one.
+    /// Overlapping stalls of both cores count as one.
     pub count: usize,
-    /// The longest.
     pub longest: Duration,
-    /// The time in which a call was due that could not be answered within [`GOOD`].
+    /// The total time in which a scheduled request could not have finished within [`LATENCY_TARGET`].
     pub lost: Duration,
 }
 
 impl Watch {
-    /// Watches from now on.
+    /// Starts the monitor threads.
     pub fn begin(cores: &Cores) -> Self {
         let start = Instant::now();
         let watcher = |go_there: fn(&Cores) -> anyhow::Result<()>| {
@@ -47,7 +49,7 @@ impl Watch {
         Self([Cores::go_to_servers, Cores::go_to_load].map(watcher).into())
     }
 
-    /// What it has seen.
+    /// Stops the threads, and returns the stalls that they saw.
     pub fn end(self) -> Stalls {
         let seen = self.0.into_iter().flat_map(|(going, thread)| {
             drop(going);
@@ -57,7 +59,7 @@ impl Watch {
     }
 }
 
-/// From when the thread should have woken until it did, each time that this was too long.
+/// Sleeps repeatedly, and returns the interval from the expected to the actual time of each late wakeup.
 fn oversleep(start: Instant, gone: &Receiver<()>) -> Vec<Range<Duration>> {
     let (mut stalls, mut due) = (Vec::new(), start.elapsed() + NAP);
     while gone.recv_timeout(NAP) == Err(RecvTimeoutError::Timeout) {
@@ -81,7 +83,7 @@ impl Stalls {
         Self { count: stalls.len(), longest: lengths().max().unwrap_or_default(), lost }
     }
 
-    /// A sentence about a run of this length.
+    /// Describes the stalls in a sentence, for a run of this duration.
     pub fn told(&self, run: Duration) -> String {
         let Self { count, longest, lost } = *self;
         match count {
@@ -95,16 +97,16 @@ impl Stalls {
     }
 }
 
-/// The time in which a core of a virtual machine had work and its host gave it none, in pauses of any length.
+/// Measures CPU steal: the time in which a virtual core had work but the hypervisor did not run it, in pauses of any
+/// length.
 pub struct Stolen(Option<[u64; 2]>);
 
 impl Stolen {
-    /// Counts from now on.
     pub fn from_now() -> Self {
         Self(std::fs::read_to_string("/proc/stat").ok().as_deref().and_then(ticks))
     }
 
-    /// Of the time of all cores until now; 0 where the kernel does not say.
+    /// The percentage of all cores' time that was stolen so far, or 0 if the kernel does not report it.
     pub fn percent(&self) -> f64 {
         let share = |([stolen_then, then], [stolen, all]): ([u64; 2], [u64; 2])| {
             100.0 * stolen.saturating_sub(stolen_then) as f64 / all.saturating_sub(then).max(1) as f64
@@ -113,7 +115,7 @@ impl Stolen {
     }
 }
 
-/// Those that were stolen, and all. The columns behind the eighth count some of them again.
+/// Parses the stolen and total ticks from `/proc/stat`. Columns after the eighth repeat time that is already counted.
 fn ticks(stat: &str) -> Option<[u64; 2]> {
     let columns = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace().take(8);
     let columns = columns.map(|ticks| ticks.parse().ok()).collect::<Option<Vec<u64>>>()?;

@@ -1,5 +1,7 @@
-//! `stoa-bench start`: how long a new user waits. A cluster of `stoa dev` is started in an empty directory, its example applied and loaded
-//! and read, as the README says; then it is started again on its data, and read.
+//! `stoa-bench start`: measures a new user's wait for the first read.
+//!
+//! It starts `stoa dev` in an empty directory, and applies, loads and reads its example as the README does. It then
+//! restarts on the same data and reads again.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -16,10 +18,10 @@ use crate::load::median_and_spread;
 use crate::machine::{self, Cores};
 use crate::process::stoa_program;
 
-/// From the start to the first answer.
+/// The target time from startup to the first response.
 const BAR: Duration = Duration::from_secs(3);
 
-/// How long `stoa dev` takes to the first read.
+/// Options of `stoa-bench start`.
 #[derive(Debug, Args)]
 pub struct StartBench {
     /// Path to the stoa binary. Default: next to this binary.
@@ -34,7 +36,7 @@ pub struct StartBench {
 }
 
 impl StartBench {
-    /// Runs it and prints the figures.
+    /// Prints the results. Exit status 1 if the target is missed.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let program = stoa_program(self.program.as_deref())?;
         let (mut first, mut again) = (Vec::new(), Vec::new());
@@ -63,13 +65,13 @@ impl StartBench {
     }
 }
 
-/// A running `stoa dev`; it ends with this value, in order.
+/// A running `stoa dev`, which is shut down gracefully on drop.
 struct Dev(Child);
 
 impl Drop for Dev {
     fn drop(&mut self) {
         let id = i32::try_from(self.0.id()).ok().and_then(Pid::from_raw);
-        // One that has ended already needs no signal.
+        // The process may have exited already.
         let _gone = id.map(|id| kill_process(id, Signal::INT));
         let _gone = self.0.wait();
     }
@@ -79,7 +81,7 @@ fn to_first_read(program: &Path, dir: &Path, is_new: bool) -> anyhow::Result<Dur
     let start = RealClock.boot();
     let mut dev = Dev(command(program, dir, &["dev"]).stdout(Stdio::piped()).spawn()?);
     let said = dev.0.stdout.take().context("its output is piped")?;
-    // It speaks once it answers.
+    // It prints its first line once it serves requests.
     let spoken = BufReader::new(said).lines().next().context("`stoa dev` ended")??;
     ensure!(spoken.starts_with("Three nodes"), "`stoa dev` says {spoken:?}");
     if is_new {
@@ -98,7 +100,7 @@ fn run(program: &Path, dir: &Path, args: &[&str]) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// What the machine's owner has set is not what a new user has.
+/// Builds a command without the connection settings in the environment, which a new user would not have.
 fn command(program: &Path, dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(args).current_dir(dir).stdin(Stdio::null());

@@ -1,22 +1,29 @@
-//! `stoa-bench store`: one partition in memory, without network and log.
+//! `stoa-bench store`: measures one in-memory partition, without a network or a log.
 //!
-//! | figure | what it is |
-//! |---|---|
-//! | `apply_rows_per_s` | rows applied a second by one thread, new and overwritten, 1,000 a command |
-//! | `bytes_per_row` | all memory of the partition, as it accounts for it, by its rows, at its worst while it grows from 0.8 to 1.6 times the rows asked for; beside it the values and the key |
-//! | `gather_ns_per_row` | 100 random rows, some of the columns, in each layout ([`crate::layouts`]): `whole`, a read with hash, probe, gather, validity, event time, reader protocol; `bare`, from plain arrays |
-//! | `copy_ns_per_row` | whole rows copied from one plain array, each touched before: what a program gets of memory that does no more; `copy_asked_ns_per_row`: each asked for into the second cache before, as the store does it, which no limit is set by |
-//! | `restart_ms` | from a snapshot's files in the page cache to 1,000 random keys read from them and right; `thaw_ms`: until all rows are in memory, without a pause |
-//! | `snapshot_bytes` | a whole snapshot; `_unchanged`: what another one writes at once; `_after_1_percent`: after an update of one row in a hundred, at random |
-//! | `cost_ratio` | a row read of twice the rows, by one of a tenth; `cost_ratio_20m_to_1m` where these are the sizes |
-//! | `read_us_p99_*` | one read of 100 rows, alone and beside a thread that applies without a pause; `apply_rows_per_s_beside_reads`: what that applied |
+//! The JSON output has these fields, among others:
 //!
-//! What is compared is timed in turn, so that whatever slows the machine down for a while slows all of it down ([`in_turn`]), and
-//! its memory has been visited just before ([`visit`]).
+//! - `apply_rows_per_s`, `apply_overwrite_rows_per_s`: new and overwritten rows applied by one thread, 1,000 per
+//!   command.
+//! - `bytes_per_row`: the highest memory per row, by the store's accounting, while the partition grows from 0.8 to 1.6
+//!   times `--rows`.
+//! - `gather_ns_per_row`: reads of 100 random rows, for each of the [`layouts`] and several numbers of columns. `whole`
+//!   is a complete read, with hashing, probe, gather, validity, event time and reader synchronization. `bare` copies
+//!   from plain arrays.
+//! - `copy_ns_per_row`: copying whole rows from one plain array after touching them, as a simple program could.
+//!   `copy_asked_ns_per_row` uses L2 prefetches instead, as the store does; no target uses it.
+//! - `restart_ms`: the time from snapshot files in the page cache to 1,000 verified random keys. `thaw_ms` is the time
+//!   to then hydrate all rows without pausing.
+//! - `snapshot_bytes`: the size of a full snapshot. `_unchanged` is that of an immediate second one, and
+//!   `_after_1_percent` that after updating a random 1% of the rows.
+//! - `cost_ratio`: the read cost per row at twice `--rows`, relative to that at a tenth. It is repeated as
+//!   `cost_ratio_20m_to_1m` at those sizes.
+//! - `read_us_p99_*`: the latency of a 100-row read, alone and while another thread applies writes continuously at
+//!   `apply_rows_per_s_beside_reads`.
 //!
-//! Some reads of each timing are compared with what their rows were made from; one wrong value voids the run.
+//! Compared timings are [interleaved](interleave), so that a temporary slowdown affects all of them, and their memory
+//! is [touched](touch_pages) just before. Some reads of each timing are verified, and one wrong value fails the run.
 
-#![allow(clippy::disallowed_methods)] // a benchmark measures true time, and no node is about
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,21 +40,22 @@ use crate::machine::Cores;
 use crate::rows::{Ask, Floats, Picks, value};
 use crate::store_files::StoreFiles;
 
-/// Features of a row.
+/// Features per row.
 pub const FEATURES: usize = 48;
-/// Rows of one read.
+/// Rows per read.
 pub const READ_ROWS: usize = 100;
-/// Rows of one command.
+/// Rows per command.
 pub const BATCH_ROWS: u64 = 1_000;
-/// Values of one command at the most: what rows of many features leave of the bytes of a batch.
+/// The maximum values per command, which keeps batches of wide rows within the size limit.
 const BATCH_VALUES_MAX: u64 = 100_000;
-/// Bytes of the values and the key of a row.
+/// The size of a row's values and key.
 pub const RAW_BYTES: usize = FEATURES * 4 + 8;
-/// Batches that are applied beside reads, again and again: half a million random rows of all, too many for any cache.
+/// The number of batches that are applied repeatedly during reads. Their half a million random rows exceed the CPU
+/// caches.
 const BATCHES: usize = 512;
-/// Rows at which P9's two sizes are a tenth and twice as many.
+/// The default of `--rows`. A tenth and twice this number are the two sizes of P9.
 const MILLIONS_10: u64 = 10_000_000;
-/// Features that are read, of the 48.
+/// The numbers of features that are read, out of 48.
 const WIDTHS: [usize; 3] = [3, 24, 48];
 
 /// Measures one partition in memory.
@@ -73,7 +81,7 @@ struct Figures {
     apply_new: f64,
     apply_over: f64,
     bytes_per_row: f64,
-    /// Bare and whole, by layout and width.
+    /// Nanoseconds per row from plain arrays and from the store, by layout and number of features.
     gather: Vec<[(f64, f64); WIDTHS.len()]>,
     copy: f64,
     copy_asked: f64,
@@ -84,14 +92,14 @@ struct Figures {
     p99: ReadP99,
 }
 
-/// The 99th percentile of single reads of 100 rows, microseconds.
+/// The p99 latency of a 100-row read, in microseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadP99 {
-    /// On a core of its own, with nothing beside it.
+    /// Without concurrent writes.
     pub alone: f64,
-    /// The same beside a thread that applies without a pause.
+    /// While another thread applies writes continuously.
     pub writes: f64,
-    /// Rows that thread applied a second.
+    /// The rows per second that this thread applied.
     pub applied_rows_per_s: f64,
 }
 
@@ -102,7 +110,7 @@ impl Figures {
 }
 
 impl StoreBench {
-    /// Runs it and prints the figures.
+    /// Prints the results.
     pub fn run(&self) -> Result<(), String> {
         let floats = Floats::new(FEATURES);
         let text = |error: std::io::Error| error.to_string();
@@ -120,7 +128,7 @@ impl StoreBench {
         let (mut partition, reader) = self.partition(&floats, own);
         let (mut bytes_per_row, mut seconds) = (0_f64, 0.0);
         for at in 0..10 {
-            // Over all of the growth: how many segments of the index split differs from tenth to tenth.
+            // Average over the whole growth, because the number of index segment splits varies from step to step.
             seconds += tenth as f64 / fill(&floats, &mut partition, tenth * at..tenth * (at + 1), 1);
             if at >= 7 {
                 bytes_per_row = bytes_per_row.max(bytes_a_row(&partition));
@@ -200,8 +208,8 @@ impl StoreBench {
         (0..self.reads).map(ask).collect()
     }
 
-    /// Nanoseconds of a row, bare and whole, by width, of a partition and arrays of as many rows, which are in version 1; and of
-    /// a copy of a whole row that was asked for.
+    /// Returns the nanoseconds per row from the arrays and from the partition for each number of features, and those of
+    /// a prefetched copy of whole rows. The partition's rows must be in version 1.
     fn gather_and_copy(
         &self,
         floats: &Floats,
@@ -232,13 +240,13 @@ impl StoreBench {
         Ok(([(b0, g0), (b1, g1), (b2, g2)], asked))
     }
 
-    /// Nanoseconds of a row of whole reads, of `width` features; some of the reads are compared with what was written.
+    /// Returns the nanoseconds per row of reads of `width` features, and verifies some of them.
     pub fn time(&self, floats: &Floats, reader: &PartitionReader, width: usize, seed: u64) -> Result<f64, String> {
         time_reads(reader, &self.asks(floats, width, seed))
     }
 
-    /// Single reads, alone and beside a thread that applies without a pause on the first core, where this thread stays
-    /// afterwards; in turn, as often as there are repetitions, and the reads always on the second core.
+    /// Measures read latency without and with concurrent writes, alternating in each repetition. Reads run on the
+    /// second core. This thread applies the writes on the first core, and stays pinned there afterward.
     pub fn read_p99(
         &self,
         floats: &Floats,
@@ -246,7 +254,7 @@ impl StoreBench {
         reader: &PartitionReader,
         cores: &Cores,
     ) -> Result<ReadP99, String> {
-        // Made before: the making of batches must not be taken for applying.
+        // Build the batches first, so that building them does not count as apply time.
         let mut picks = Picks::new(3 << 50, self.rows);
         let batches: Vec<_> =
             (0..BATCHES).map(|_| floats.batch(picks.distinct(BATCH_ROWS as usize).into_iter(), 2)).collect();
@@ -255,7 +263,7 @@ impl StoreBench {
         for repetition in 0..self.repetitions {
             visit(floats, reader, self.rows);
             let mut turns = [(&mut alone, false), (&mut beside, true)];
-            // What comes first finds caches that the visit has filled.
+            // Alternate the order, because the first run benefits from the caches that `touch_pages` has filled.
             turns.rotate_left(repetition as usize % 2);
             for (times, writes) in turns {
                 let seed = (repetition * 2 + u64::from(writes)) << 40 | 1 << 39;
@@ -270,7 +278,7 @@ impl StoreBench {
                             times.saturating_record(start.elapsed().as_nanos() as u64);
                         }
                         done.store(true, Ordering::Relaxed);
-                        // Beside the writes or after them: each row is of one version or the other as a whole.
+                        // Whether or not writes are still running, each row must be entirely in one version.
                         to_load.and_then(|()| check_some(reader, &asks))
                     });
                     cores.go_to_servers().map_err(|error| error.to_string())?;
@@ -381,14 +389,11 @@ impl StoreBench {
     }
 }
 
-/// What times something once, by a number that no other time has.
+/// Takes one timing, given a unique seed.
 pub type Timing<'a> = &'a mut dyn FnMut(u64) -> Result<f64, String>;
 
-/// Medians of timings that are taken in turn, so often each, and each of them first as often as any other; `visit` comes before
-/// each turn.
-///
-/// # Errors
-/// Of the first that fails.
+/// Runs each timing `repetitions` times in rotating order, and returns their medians or the first error. `touch_pages`
+/// runs before each repetition.
 pub fn in_turn<const N: usize>(
     repetitions: u64,
     visit: impl Fn(),
@@ -405,11 +410,13 @@ pub fn in_turn<const N: usize>(
     Ok(times.map(median))
 }
 
-/// Reads rows of all pages once. A host may take memory from its guests that they have not touched for some seconds, and where it
-/// does each page of 4 KiB comes back by a fault of its own, of microseconds: a prefetch is dropped there, and the load that
-/// follows waits. So memory that is compared has been touched at the same time, whatever was filled first.
+/// Reads rows from every page of a partition.
+///
+/// A hypervisor may reclaim guest memory that was not touched for a few seconds. Each 4 KiB page then returns through a
+/// fault that takes microseconds and that a prefetch does not trigger. Touching all compared memory at the same time
+/// removes the effect of which was filled first.
 pub fn visit(floats: &Floats, reader: &PartitionReader, rows: u64) {
-    // A lane is 512 bytes wide at the most, so a page has as many rows or more.
+    // A column group is at most 512 bytes wide, so a page holds at least this many rows.
     const ROWS_OF_A_PAGE: usize = 8;
     let mut ids = (0..rows).step_by(ROWS_OF_A_PAGE).peekable();
     while ids.peek().is_some() {
@@ -418,14 +425,14 @@ pub fn visit(floats: &Floats, reader: &PartitionReader, rows: u64) {
     }
 }
 
-/// All memory of a partition, by its rows.
+/// The partition's total memory divided by its rows.
 pub fn bytes_a_row(partition: &Partition) -> f64 {
     let memory = partition.memory();
     memory.total as f64 / memory.rows as f64
 }
 
-/// Writes rows in a version, as many a command as may be; rows a second, without the making of the batches. Panics if one is
-/// refused: they are of the group's own types.
+/// Writes rows in the given version, in batches of the maximum size. Returns rows per second, excluding the time to
+/// build the batches. Panics if a write is rejected, which valid generated rows never are.
 pub fn fill(floats: &Floats, partition: &mut Partition, rows: std::ops::Range<u64>, version: i64) -> f64 {
     let (count, mut spent) = (rows.end - rows.start, Duration::ZERO);
     let at_once = BATCH_ROWS.min(BATCH_VALUES_MAX / floats.features() as u64);
@@ -441,7 +448,7 @@ pub fn fill(floats: &Floats, partition: &mut Partition, rows: std::ops::Range<u6
     count as f64 / spent.as_secs_f64()
 }
 
-/// Nanoseconds of a row of these reads of 100 rows, of which some are compared with what was written.
+/// Returns the nanoseconds per row of these 100-row reads, and verifies some of them.
 pub fn time_reads(reader: &PartitionReader, asks: &[(Vec<u64>, Ask)]) -> Result<f64, String> {
     let start = Instant::now();
     for (_, ask) in asks {
@@ -452,12 +459,12 @@ pub fn time_reads(reader: &PartitionReader, asks: &[(Vec<u64>, Ask)]) -> Result<
     Ok(time)
 }
 
-/// Compares answers to the first of these.
+/// Verifies the first two reads.
 fn check_some(reader: &PartitionReader, asks: &[(Vec<u64>, Ask)]) -> Result<(), String> {
     asks.iter().take(2).try_for_each(|(ids, ask)| check(reader, ids, ask))
 }
 
-/// Compares an answer with what its rows were made from, in version 1 or 2, which is each row's event time.
+/// Verifies one read. Each row's event time is its version, which must be 1 or 2.
 fn check(reader: &PartitionReader, ids: &[u64], ask: &Ask) -> Result<(), String> {
     let answer = ask.read(reader)?;
     for (row, &id) in ids.iter().enumerate() {
@@ -478,7 +485,6 @@ fn check(reader: &PartitionReader, ids: &[u64], ask: &Ask) -> Result<(), String>
     Ok(())
 }
 
-/// The middle one.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]

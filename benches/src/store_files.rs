@@ -1,6 +1,6 @@
-//! What a partition's snapshots cost, and what a restart from one does.
+//! Measures the size of a partition's snapshots, and the time to restart from one.
 
-#![allow(clippy::disallowed_methods)] // a benchmark measures true time, and no node is about
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -13,28 +13,27 @@ use stoa_store::{Command, Partition, PartitionReader, SnapshotBase, SnapshotPart
 use crate::rows::{Floats, Picks, value};
 use crate::store::{BATCH_ROWS, FEATURES, READ_ROWS};
 
-/// Keys that must be right for a restart to be over.
+/// The number of keys that must be verified for a restart to count as complete.
 const KEYS: usize = 1_000;
-/// Rows looked at in one piece of taking in.
+/// Rows per hydration step.
 const PIECE_ROWS: usize = 500;
 
-/// What was found.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreFiles {
-    /// Bytes of a whole snapshot.
+    /// The bytes of a full snapshot.
     pub whole: u64,
-    /// Bytes that a snapshot after it wrote, when nothing had changed.
+    /// The bytes that a second snapshot wrote when nothing had changed.
     pub unchanged: u64,
-    /// Bytes that one wrote after one row of a hundred had been updated, at random.
+    /// The bytes that a second snapshot wrote after a random 1% of the rows were updated.
     pub after_one_percent: u64,
-    /// From files in the page cache to 1,000 random keys that were read and right.
+    /// The time from files in the page cache to 1,000 verified random keys.
     pub restart: Duration,
-    /// Until all rows were in memory, one piece after the other.
+    /// The time to hydrate all rows afterward.
     pub thaw: Duration,
 }
 
 impl StoreFiles {
-    /// Measures a partition whose rows 0 to `rows` are in version 1; they still are afterwards.
+    /// The partition must have the rows `0..rows` in version 1, and still has them afterward.
     pub fn measure(floats: &Floats, partition: &mut Partition, rows: u64) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let (mut names, mut whole, mut ends) = (Vec::new(), 0, Vec::new());
@@ -76,7 +75,7 @@ impl StoreFiles {
     }
 }
 
-/// Maps the files and reads; then takes all in.
+/// Maps the snapshot files, verifies reads and hydrates all rows. Returns the restart time and the hydration time.
 fn restart(
     dir: &std::path::Path,
     names: &[PathBuf],
@@ -94,7 +93,7 @@ fn restart(
         }
         Ok::<_, std::io::Error>(chunks)
     };
-    // On a thread of its own: the caller's may be that of a runtime.
+    // Use a new thread, because the caller may already be inside a runtime.
     let mapped = std::thread::scope(|scope| scope.spawn(move || runtime.block_on(map)).join());
     let chunks: Vec<Bytes> = mapped.map_err(|_| anyhow::anyhow!("the mapping thread panicked"))??;
     let (mut restored, reader) = Partition::restore(StoreOptions::default(), chunks)?;

@@ -1,12 +1,12 @@
-//! Prints figures beside their targets.
+//! Prints measurements next to their performance targets, for benchmarks that write no JSON report.
 
-/// A bound on a figure.
+/// A bound on a measurement.
 pub enum Target {
     AtLeast(f64),
     AtMost(f64),
 }
 
-/// Returns whether all targets are met.
+/// Prints one line per measurement, and returns whether all targets are met.
 pub fn print_targets(figures: &[(&str, f64, Target)]) -> bool {
     let mut are_met = true;
     for (name, figure, target) in figures {

@@ -1,4 +1,4 @@
-//! What is read: shapes of rows and requests, and how answers are judged.
+//! The read workloads: the shapes of rows and requests, key distributions, and the verification of responses.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,17 +18,17 @@ use crate::fixture::BenchTransport;
 use crate::load::{Outcome, Service};
 use crate::rows::{Picks, Zipf, key_value, value};
 
-/// The project.
+/// The project of all benchmarks.
 pub const PROJECT: &str = "shop";
 /// The default name of its entity, feature group and view.
 pub const NAME: &str = "bench_rows";
-/// The key's column.
+/// The name of the key column.
 pub const KEY: &str = "id";
-/// The version of all rows that are loaded, and their event time. Rows that are written later have later ones.
+/// The version and event time of the loaded rows. Later writes use higher versions.
 pub const VERSION: i64 = 1;
-/// How long definitions may take.
+/// The timeout for applying definitions.
 const APPLY_LIMIT: Duration = Duration::from_secs(60);
-/// Every so many answers one is checked, value by value; of the others, only that they are complete.
+/// One response in this many is verified value by value. The others are checked only for completeness.
 const CHECK_EVERY: u64 = 16;
 
 /// What a request reads.
@@ -49,16 +49,16 @@ pub enum Workload {
 /// The sizes of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {
-    /// Rows of a request.
+    /// Rows per request.
     pub rows: usize,
-    /// Float32 of a row.
+    /// Float32 values per row.
     pub floats: u16,
-    /// Whether they are one array instead of features of their own.
+    /// Whether the values form one array instead of separate features.
     pub array: bool,
 }
 
 impl Workload {
-    /// Its sizes; `batch` is for [`Workload::Batch`].
+    /// `batch` is the number of rows for [`Workload::Batch`], and is otherwise ignored.
     pub fn shape(self, batch: usize) -> Shape {
         let (rows, floats) = match self {
             Self::Vectors => (100, 48),
@@ -84,7 +84,7 @@ impl Shape {
         (0..self.floats).map(move |at| value(id, at, version))
     }
 
-    /// The first rows as they are loaded, for a peer: a list of `[key, [floats]]`.
+    /// The first `rows` loaded rows as a JSON list of `[key, [floats]]`, for loading into a baseline.
     pub fn json(&self, rows: u64) -> String {
         let row =
             |id| serde_json::json!([crate::rows::mix(id) as i64, self.floats_of(id, VERSION).collect::<Vec<_>>()]);
@@ -113,7 +113,7 @@ impl Shape {
         Ok(group.writer(&features, options)?)
     }
 
-    /// The group, of whatever shape.
+    /// Opens the benchmark's feature group.
     pub async fn group<T: Transport>(client: &Client<T>) -> anyhow::Result<Group<T>> {
         Ok(client.group(&format!("{PROJECT}/{NAME}@1")).await?)
     }
@@ -167,8 +167,8 @@ impl Shape {
         Ok(())
     }
 
-    /// Whether each value of an answer is what was written; the first that is not. The version is that of the row's event time:
-    /// a row of two versions is found out.
+    /// Verifies every value of a response, and describes the first mismatch. Each row's expected version is its event
+    /// time, so a row that mixes two versions is detected.
     pub fn compare(&self, ids: &[u64], answer: &ViewAnswer) -> Result<(), String> {
         if answer.rows() != ids.len() {
             return Err(format!("{} rows instead of {}", answer.rows(), ids.len()));
@@ -206,9 +206,8 @@ fn compare_row(id: u64, got: &[Option<f32>], wanted: impl Iterator<Item = f32>) 
     }
 }
 
-/// Reads through the client, as a model does.
+/// Reads through the public client, as a model server does.
 pub struct Reads<T: Transport> {
-    /// What is read.
     pub view: View<T>,
     shape: Shape,
     keys: Keys,
@@ -218,7 +217,7 @@ pub struct Reads<T: Transport> {
     requests: AtomicU64,
 }
 
-/// Reads through several clients in turn.
+/// Distributes reads over several clients.
 pub struct Spread(pub Vec<Reads<BenchTransport>>);
 
 impl Service for Spread {
@@ -234,22 +233,21 @@ pub fn rows_of(ids: &[u64]) -> Result<Rows, RowsError> {
     Ok(rows)
 }
 
-/// Which rows are asked for.
+/// The distribution of row IDs.
 #[derive(Debug, Clone, Copy)]
 pub enum Keys {
-    /// All of so many alike.
+    /// Uniform over this many rows.
     Uniform(u64),
-    /// Some far more often than others.
     Zipf(Zipf),
 }
 
 impl Keys {
-    /// Those of the write with this version. They are independent of the keys of reads and of other writes.
+    /// The row IDs of the write with this version. They are independent of those of reads and of other writes.
     pub fn written(&self, version: u64, count: usize) -> Vec<u64> {
         self.of(crate::rows::mix(version) >> 16, count)
     }
 
-    /// Those of request `n`, the same in every run.
+    /// The row IDs of request `n`, which are the same in every run.
     fn of(&self, n: u64, count: usize) -> Vec<u64> {
         match self {
             Self::Uniform(rows) => Picks::new(n.wrapping_mul(count as u64), *rows).take(count).collect(),
@@ -259,7 +257,7 @@ impl Keys {
 }
 
 impl<T: Transport> Reads<T> {
-    /// Reads of this shape by these options. An answer that takes longer than their deadline is a failed one.
+    /// Reads of the default view. A read that exceeds the deadline in `options` counts as failed.
     pub async fn new(client: &Client<T>, shape: Shape, keys: Keys, options: ReadOptions) -> anyhow::Result<Self> {
         Self::of(client, NAME, shape, keys, options).await
     }

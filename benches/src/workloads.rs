@@ -1,5 +1,7 @@
-//! Every workload through the public client, against clusters of local processes: its peak by a closed loop, its latencies by an
-//! open one at half of that. `stoa-bench workloads` prints them; `smoke` runs each for a second and looks at the answers alone.
+//! `stoa-bench workloads`: runs every workload through the public client on local clusters.
+//!
+//! A closed loop measures the peak rate, and an open loop measures latency at half of it. `smoke` runs the same
+//! workloads for one second each, and only checks the responses.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -24,21 +26,21 @@ use crate::workload::{Keys, Reads, Shape, Workload};
 use crate::writes::{Ledger, OPTIONS, Writes};
 use crate::ycsb::{self, Ycsb};
 
-/// Rows of a request, in the workload `batch`.
+/// The rows per request of the `batch` workloads.
 const BATCHES: [usize; 6] = [1, 10, 100, 250, 500, 1_000];
-/// Requests under way at once.
+/// The concurrent callers of a closed loop.
 pub const CALLERS: usize = 32;
-/// Writes under way at once, and rows of each, where all that can be written is written.
+/// The concurrent writers and the rows per write of full-speed ingest.
 const WRITERS: usize = 16;
 const WRITE_ROWS: usize = 1_000;
-/// How long an answer may take before it has failed: long, since what is slow here is slow, and not missing.
+/// The read deadline. It is long, so that a slow response counts as latency and not as a failure.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// Shares of reads in the workloads of YCSB, in percent.
+/// The percentage of reads in each YCSB workload.
 const YCSB: [(&str, u64); 3] = [("A", 50), ("B", 95), ("C", 100)];
-/// A second cluster of rows of 500 features has so many times fewer of them.
+/// The workload with 500 features has this many times fewer rows.
 const WIDE_DIVISOR: u64 = 10;
 
-/// Sizes.
+/// The sizes of the workloads.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Sizes {
     /// Number of rows to load. The widest workload uses a tenth as many.
@@ -72,7 +74,7 @@ pub struct WorkloadsCommand {
 }
 
 impl WorkloadsCommand {
-    /// Runs it. Exit status 1 if a workload is void.
+    /// Prints the results. Exit status 1 if one is void.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let cores = Cores::of_this_process()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -124,7 +126,7 @@ pub async fn measure(sizes: Sizes, cores: &Cores) -> anyhow::Result<Vec<Run>> {
     Ok(runs)
 }
 
-/// What is read and written of rows of 48 features.
+/// Runs the workloads whose rows have 48 features.
 async fn narrow(sizes: Sizes, fixture: &Fixture, scene: &Scene) -> anyhow::Result<Vec<Run>> {
     let (uniform, mut runs) = (Keys::Uniform(scene.rows), Vec::new());
     let zipf = Keys::Zipf(Zipf::new(scene.rows, ycsb::THETA));
@@ -182,7 +184,7 @@ async fn ycsb_all(sizes: Sizes, fixture: &Fixture, scene: &Scene) -> anyhow::Res
     Ok(runs)
 }
 
-/// The peak by a closed loop, the latencies at half of it by an open one.
+/// Measures the peak rate with a closed loop, and latency at half of that rate with an open loop.
 async fn both<S: Service>(
     sizes: Sizes,
     fixture: &Fixture,
@@ -208,12 +210,10 @@ pub fn peak_and_latency(name: &str, peak: &Summary, paced: &Summary, rows: usize
     Run { rate: peak.rate, rows_per_s: peak.rate * rows as f64, void: run.void.or(reason(peak)), ..run }
 }
 
-/// How requests came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Loop {
-    /// By a schedule.
     Open,
-    /// Each when one before it had ended: latencies would hide stalls.
+    /// Its latencies suffer from coordinated omission, and are not reported.
     Closed,
 }
 
@@ -233,7 +233,7 @@ fn run_of(name: &str, summary: &Summary, rows: usize, of_loop: Loop) -> Run {
     }
 }
 
-/// Why the figures stand for nothing, if they do not: nothing fails in a cluster that nobody disturbs.
+/// Returns the reason why a result is invalid. Without injected faults, any failed request makes it so.
 pub fn reason(summary: &Summary) -> Option<String> {
     let failures = summary.failed + summary.dropped;
     let why = || format!("{failures} failed: {}", summary.first_failure.as_deref().unwrap_or("never sent"));

@@ -32,7 +32,7 @@ pub fn versions() -> Arc<AtomicU64> {
 
 /// Chooses the rows of each write, and remembers what was written.
 pub struct Ledger {
-    /// Its `rows` are those of one write.
+    /// `shape.rows` is the number of rows per write.
     shape: Shape,
     keys: Keys,
     versions: Arc<AtomicU64>,
@@ -52,7 +52,7 @@ impl Ledger {
         self.verify_with(&Reads::new(client, self.shape, self.keys, options).await?).await
     }
 
-    /// The same with the caller's read options.
+    /// Like [`Self::verify`], with the caller's read options.
     pub async fn verify_with(&self, reads: &Reads<BenchTransport>) -> anyhow::Result<u64> {
         let sample = self.sample();
         for rows in sample.chunks(READ_ROWS) {

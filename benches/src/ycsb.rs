@@ -1,5 +1,7 @@
-//! The shapes of YCSB's workloads A, B and C (Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", SoCC 2010): single
-//! rows of 1,000 bytes by a Zipf distribution, read or written again. Rows here are 250 Float32 instead of ten strings.
+//! YCSB workloads A, B and C (Cooper et al., "Benchmarking Cloud Serving Systems with YCSB", SoCC 2010).
+//!
+//! Each request reads or overwrites one 1,000-byte row from a Zipf distribution. Rows have 250 Float32 instead of ten
+//! strings.
 
 use std::sync::Arc;
 
@@ -9,9 +11,8 @@ use crate::rows::mix;
 use crate::workload::{Reads, Shape};
 use crate::writes::Writes;
 
-/// A row.
 pub const SHAPE: Shape = Shape { rows: 1, floats: 250, array: false };
-/// The exponent of the distribution.
+/// The Zipf exponent.
 pub const THETA: f64 = 0.99;
 
 /// Reads and writes of single rows.
@@ -24,7 +25,7 @@ pub struct Ycsb {
 
 impl Service for Ycsb {
     async fn call(&self, n: u64) -> Outcome {
-        // Other bits than those that choose the row.
+        // Invert `n`, so that this choice is independent of the choice of row.
         match mix(!n) % 100 < self.read_percent {
             true => self.reads.call(n).await,
             false => self.writes.call(n).await,

@@ -1,6 +1,6 @@
-//! `stoa-bench against`, as an operator uses it: a cluster that lives, a view of its own, keys on the command line.
+//! Runs `stoa-bench against` as an operator would: on a running cluster, with a view and keys from the command line.
 
-#![allow(clippy::unwrap_used)] // a test says by panicking what went wrong
+#![allow(clippy::unwrap_used)] // tests report failures by panicking
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -10,7 +10,7 @@ use stoa::definitions::load_definitions;
 use stoa::demo::shop::load_shop;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 
-/// How long forming the cluster may take.
+/// The timeout for the cluster to start.
 const FORM_LIMIT: Duration = Duration::from_secs(60);
 
 async fn cluster() -> LocalCluster {

@@ -1,4 +1,4 @@
-//! Which keys are asked for.
+//! Generates the keys of requests from ranges, lists or the rows of a CSV file.
 
 use std::path::Path;
 
@@ -8,25 +8,25 @@ use stoa_protocol::{KeyColumn, KeyType, KeyValue};
 
 use crate::rows::mix;
 
-/// Rows of a file of keys, at the most: some hundred MB in memory.
+/// The maximum rows in a key file. They take a few hundred MB of memory.
 const FILE_ROWS_MAX: usize = 5_000_000;
 
-/// Where the keys of a view's columns come from.
+/// Generates values for the key columns of a view.
 pub struct Keys {
     names: Vec<String>,
     source: Source,
-    /// Whether a column has one value for all rows of a request.
+    /// For each column, whether all rows of a request share one value.
     one: Vec<bool>,
 }
 
 enum Source {
-    /// Each column by itself.
+    /// Each column is drawn independently.
     Columns(Vec<Values>),
-    /// Combinations.
+    /// Whole rows are drawn from a file.
     Rows(Vec<Vec<KeyValue>>),
 }
 
-/// What a column can be.
+/// The possible values of one column.
 enum Values {
     Range { from: i64, count: u64, of: fn(i64) -> KeyValue },
     List(Vec<KeyValue>),
@@ -42,10 +42,7 @@ impl Values {
 }
 
 impl Keys {
-    /// From `NAME=VALUES` for each of the view's key columns.
-    ///
-    /// # Errors
-    /// What is wrong with them, and what would be right.
+    /// Parses one `NAME=VALUES` argument for each of the view's key columns.
     pub fn from_arguments(columns: &[KeyColumn], given: &[String], one: &[String]) -> anyhow::Result<Self> {
         let mut parsed: Vec<Option<Values>> = columns.iter().map(|_| None).collect();
         for text in given {
@@ -66,10 +63,7 @@ impl Keys {
         Ok(Self { names: names(columns), source: Source::Columns(values), one: ones(columns, one)? })
     }
 
-    /// From a file: its head names the view's key columns, in any order; other columns are left alone.
-    ///
-    /// # Errors
-    /// What is wrong with it, and where.
+    /// Reads a CSV file whose header names the view's key columns, in any order. Other columns are ignored.
     pub fn from_csv(columns: &[KeyColumn], file: &Path, one: &[String]) -> anyhow::Result<Self> {
         let of_file = || format!("--keys {}", file.display());
         let mut reader = csv::Reader::from_path(file).with_context(of_file)?;
@@ -103,12 +97,12 @@ impl Keys {
         Ok(Self { names: names(columns), source: Source::Rows(rows), one: ones(columns, one)? })
     }
 
-    /// The columns, in the order of [`request`](Self::request)'s values.
+    /// The column names, in the order of the values from [`request`](Self::request).
     pub fn names(&self) -> Vec<&str> {
         self.names.iter().map(String::as_str).collect()
     }
 
-    /// The rows of request `n`, the same in every run.
+    /// The keys of request `n`. They are the same in every run.
     pub fn request(&self, n: u64, rows: usize) -> Vec<Vec<KeyValue>> {
         let shared = self.row(mix(n));
         (0..rows as u64)
@@ -163,7 +157,7 @@ fn values_of(column: &KeyColumn, text: &str) -> anyhow::Result<Values> {
         if count <= 0 {
             bail!("the range {from}..{to} is empty: its end is not among it, and must be above its beginning");
         }
-        // Both ends must be of the column's type.
+        // Both ends must fit the column's type.
         for end in [from, to - 1] {
             parse_key(column.ty, &end.to_string()).with_context(|| format!("{end} is no {}", column.ty))?;
         }

@@ -1,4 +1,4 @@
-//! A line for each second of a run: what the time line in the report shows, turned by a quarter, while it happens.
+//! Prints one line per second during a run, with a text chart of the latency percentiles.
 //!
 //! ```text
 //!   time     due/s  failed   p50 ms   p99 ms   max ms   0.1      1        10       100      1 s
@@ -11,16 +11,16 @@ use std::time::Duration;
 use crate::load::Slots;
 use crate::report::model::Slot;
 
-/// Length of a line's time, and of the slots of the report.
+/// The interval of one line, and of one slot in the report's timeline.
 pub const SLOT: Duration = Duration::from_secs(1);
-/// A second is shown this long after it is over: most of its answers have come then.
+/// The delay before an interval is printed, by which time most of its responses have arrived.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
-/// Columns of the axis, over its four powers of ten from 0.1 ms on.
+/// The width of the chart in characters. It covers four powers of ten, starting at 0.1 ms.
 const COLUMNS: usize = 40;
 const DECADES: f64 = 4.0;
 const FIRST_US: f64 = 100.0;
 
-/// What is shown of a run.
+/// The live progress display.
 pub struct Live {
     slots: Slots,
     shown: usize,
@@ -29,13 +29,13 @@ pub struct Live {
 }
 
 impl Live {
-    /// Of so many rates.
+    /// Prints the header. `rates` is the number of rates that the run will measure.
     pub fn start(rates: usize) -> Self {
         say("  time     due/s  failed   p50 ms   p99 ms   max ms   0.1 ms    1         10        100       1 s");
         Self { slots: Slots::new(SLOT), shown: 0, finished: Vec::new(), rates }
     }
 
-    /// A rate begins.
+    /// Starts the measurement of one rate.
     pub fn begin(&mut self, rate: u32) {
         if self.rates > 1 {
             say(&format!("{rate} requests/s"));
@@ -43,7 +43,7 @@ impl Live {
         (self.slots, self.shown) = (Slots::new(SLOT), 0);
     }
 
-    /// A request ended, the warm-up's too.
+    /// Records a finished request, including those of the warm-up.
     pub fn take(&mut self, due: Duration, latency: Duration, answered: bool) {
         self.slots.record(due, latency, answered);
         let now = due + latency;
@@ -52,7 +52,7 @@ impl Live {
         }
     }
 
-    /// The rate has ended.
+    /// Ends the current rate, and prints its remaining lines.
     pub fn end(&mut self) {
         while self.shown < self.slots.len() {
             self.show();
@@ -60,7 +60,7 @@ impl Live {
         self.finished = std::mem::replace(&mut self.slots, Slots::new(SLOT)).finish();
     }
 
-    /// The slots of the rate that ended.
+    /// Takes the slots of the rate that ended last.
     pub fn slots(&mut self) -> Vec<Slot> {
         std::mem::take(&mut self.finished)
     }
@@ -75,7 +75,7 @@ impl Live {
 
 fn line(slot: &Slot) -> String {
     let mut axis = [b' '; COLUMNS];
-    // Where two fall together, the worse is seen.
+    // If two markers share a column, the higher percentile is shown.
     for (mark, us) in [(b'o', slot.p50_us), (b'x', slot.p99_us), (b'X', slot.max_us)] {
         axis[column(us)] = mark;
     }
@@ -98,7 +98,7 @@ fn column(us: f64) -> usize {
 }
 
 fn say(text: &str) {
-    // Nobody reading on is no fault of the run.
+    // A closed pipe must not fail the run.
     let _nobody_reads = writeln!(std::io::stderr(), "{text}");
 }
 

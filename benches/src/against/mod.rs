@@ -1,13 +1,7 @@
-//! `stoa-bench against CLUSTER --view VIEW`: loads a cluster that lives, with a view and keys of its user, shows what comes of it
-//! while it runs, and writes the same picture as one HTML file.
+//! `stoa-bench against CLUSTER --view VIEW`: load-tests a user's view on a running cluster.
 //!
-//! | file | duty |
-//! |---|---|
-//! | `keys.rs` | which keys are asked for: ranges, lists, or rows of a CSV file |
-//! | `service.rs` | one read of the view |
-//! | `live.rs` | a line for each second, as the run goes on |
-//!
-//! It knows no truth to compare answers with: it counts those that are complete, and rows that are found.
+//! It prints latency while it runs and can write an HTML report. The expected values are unknown, so it only counts
+//! complete responses and the rows that were found.
 
 mod keys;
 mod live;
@@ -35,7 +29,7 @@ use keys::Keys;
 use live::Live;
 use service::ViewReads;
 
-/// Rates of one run.
+/// The maximum number of rates in one run.
 const RATES_MAX: usize = 20;
 
 /// Load-test a view on a running cluster.
@@ -90,7 +84,7 @@ pub struct AgainstCommand {
 }
 
 impl AgainstCommand {
-    /// Runs it. Exit status 1 if nothing was answered.
+    /// Exit status 1 if some rate got no complete response.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(self.rate.len() <= RATES_MAX, "--rate has {} rates; give up to {RATES_MAX}", self.rate.len());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -107,7 +101,7 @@ impl AgainstCommand {
         Ok(if nothing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
 
-    #[allow(clippy::disallowed_methods)] // a measurement is in true time
+    #[allow(clippy::disallowed_methods)] // benchmarks use the real clock
     async fn measure(&self) -> anyhow::Result<Report> {
         let connect = Connect {
             seeds: self.seeds.iter().copied().map(Into::into).collect(),
@@ -139,7 +133,7 @@ impl AgainstCommand {
         };
         let (mut points, mut slots, mut events) = (Vec::new(), Vec::new(), Vec::new());
         let mut live = Live::start(self.rate.len());
-        // An operator who has seen enough still wants the report.
+        // Ctrl-C stops the load but still produces the report.
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let mut interrupts = JoinSet::new();
         interrupts.spawn(async move {

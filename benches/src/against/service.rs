@@ -1,4 +1,4 @@
-//! One read of a user's view.
+//! Reads a user's view for the load generator.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use stoa_env::Transport;
 use super::keys::Keys;
 use crate::load::{Outcome, Service};
 
-/// Reads of a view, and what they found.
+/// Reads a view, and accumulates statistics of the responses.
 pub struct ViewReads<T: Transport> {
     view: View<T>,
     keys: Keys,
@@ -21,32 +21,32 @@ pub struct ViewReads<T: Transport> {
     age_max_us: AtomicU64,
 }
 
-/// What reads found since they were counted last.
+/// Statistics since the last call of [`ViewReads::take_counts`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts {
     asked: u64,
     found: u64,
-    /// Second requests that were sent because a first one was slow.
+    /// The number of hedged requests.
     pub hedges: u64,
-    /// The largest age of an answer.
+    /// The highest staleness of a response.
     pub age_max: Duration,
 }
 
 impl Counts {
-    /// Rows that were found in at least one group of the view, of a hundred.
+    /// The percentage of rows that were found in at least one of the view's feature groups.
     pub fn found_percent(&self) -> f64 {
         self.found as f64 * 100.0 / self.asked.max(1) as f64
     }
 }
 
 impl<T: Transport> ViewReads<T> {
-    /// Reads of `rows` rows by these options.
+    /// Each request reads `rows` rows.
     pub fn new(view: View<T>, keys: Keys, rows: usize, options: ReadOptions) -> Self {
         let zero = || AtomicU64::new(0);
         Self { view, keys, rows, options, rows_asked: zero(), rows_found: zero(), hedges: zero(), age_max_us: zero() }
     }
 
-    /// What there was since the last time.
+    /// Returns the statistics and resets them.
     pub fn take_counts(&self) -> Counts {
         let take = |of: &AtomicU64| of.swap(0, Ordering::Relaxed);
         Counts {

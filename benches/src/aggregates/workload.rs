@@ -52,7 +52,7 @@ pub fn times_of_all_tiles(now_us: i64) -> Vec<i64> {
 #[derive(Clone)]
 pub struct Events {
     pub keys: u64,
-    /// Ascending.
+    /// In ascending order.
     pub times_us: Vec<i64>,
 }
 

@@ -1,7 +1,7 @@
-//! What is measured with the zones apart: the loss of a zone (P2), how soon a write is read everywhere (P10), a rolling restart and
-//! the loss of a zone (P11), a slow replica, latencies by zone.
+//! Measurements with latency between zones: the loss of a zone (P2), the time until a write is readable in all zones
+//! (P10), rolling restarts (P11), a slow replica, and read latency between each pair of zones.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,89 +30,87 @@ use crate::stalls::{Stalls, Watch};
 use crate::workload::{Keys, Reads, Spread};
 use crate::writes::versions;
 
-/// How far zones are apart, one way, and the jitter.
+/// The one-way latency between zones, and its jitter.
 pub const WAY: (Duration, Duration) = (Duration::from_micros(500), Duration::from_micros(50));
-/// The least rate of P2.
+/// The minimum request rate of P2, per second.
 const RATE_MIN: u32 = 5_000;
-/// Share of the peak of P11, and its highest rate; it is about calls that fail, not about load.
+/// P11 runs at this fraction of the peak rate, up to the maximum below. It measures failed calls, not capacity.
 const ROLLING_SHARE: f64 = 0.5;
 const ROLLING_RATE_MAX: u32 = 2_000;
-/// Share of the peak at which latencies by zone, and of a slow replica, are measured.
+/// The fraction of the peak rate at which zone latency and the slow replica are measured.
 const CALM_SHARE: f64 = 0.1;
-/// The load begins so long before the first thing happens.
+/// How long the load runs before the first restart, and after each round of restarts.
 const LEAD: Duration = Duration::from_secs(3);
-/// How long P11 may take.
+/// The maximum duration of P11.
 const ROLLING_LIMIT: Duration = Duration::from_secs(600);
-/// How long a zone is away in P11.
+/// How long a killed zone stays down in P11.
 const AWAY: Duration = Duration::from_secs(5);
-/// How long an orderly end may take, and a node to be healthy again.
+/// The timeouts for a graceful shutdown, and for the cluster to become healthy again.
 const END_LIMIT: Duration = Duration::from_secs(20);
 const HEALTH_LIMIT: Duration = Duration::from_secs(60);
-/// A slow replica stands still for this long of each second: one request in twenty meets it.
+/// The slow replica is paused for this long in each second, which affects 5% of requests.
 const STANDS: Duration = Duration::from_millis(50);
-/// How long an answer may take where the peak is looked for.
+/// The read deadline while measuring the peak rate and zone latency.
 const PATIENT: Duration = Duration::from_secs(1);
-/// Pings of a round trip.
+/// The number of small requests from which the round-trip time is measured.
 const PINGS: usize = 200;
-/// How long a write may take to be read in a zone.
+/// The timeout for a write to become readable in a zone.
 const VISIBLE_LIMIT: Duration = Duration::from_secs(5);
 
-/// What was found.
 pub struct Apart {
-    /// Reads a second of all zones together, at their peak.
+    /// The peak reads per second of all zones together.
     pub peak: f64,
-    /// P2's run.
+    /// The run that P2 evaluates.
     pub loss: SilentZone,
-    /// The same at the lower of the two rates of which P2 has the higher.
+    /// The same fault at the lower of two rates: half of the peak, and [`RATE_MIN`]. P2 uses the higher one.
     pub lower: SilentZone,
-    /// That with a zone that is killed.
+    /// A run at that lower rate in which the zone is killed instead of paused.
     pub killed: SilentZone,
-    /// The load of P2's run on an echo of the same bytes, or why there was none: what the machine allows.
+    /// P2's load on an echo server with the same message sizes, which shows the limit of the machine.
     pub echo: anyhow::Result<(Summary, Stalls)>,
-    /// P11's run, or why it came to no end.
+    /// The run that P11 evaluates, or the reason why it did not finish.
     pub rolling: anyhow::Result<Summary>,
-    /// When the machine stood still during it.
+    /// Machine stalls during P11.
     pub rolling_stalls: Stalls,
-    /// Its rate.
+    /// P11's requests per second.
     pub rolling_rate: u32,
-    /// The longest time from SIGTERM to the exit of a node in them.
+    /// The longest time from SIGTERM until a node exited, during P11.
     pub longest_end: Duration,
-    /// Nanoseconds from the acknowledgement of a write until it was read in every zone; the longest that was waited, for one that
-    /// was not. Or why it came to no end.
+    /// Nanoseconds from a write's acknowledgment until it was readable in every zone. A write that did not appear
+    /// counts as [`VISIBLE_LIMIT`].
     pub visible: anyhow::Result<Histogram<u64>>,
-    /// What the node of zone a spent its time on at the peak.
+    /// The CPU profile of the node in zone a at the peak rate.
     pub profile: Vec<String>,
-    /// Time lines of both.
+    /// The timelines of the zone losses and of P11.
     pub timelines: Vec<Timeline>,
-    /// Latencies by zone.
+    /// Read latency for each pair of zones.
     pub zones: Vec<ZoneRow>,
-    /// A slow replica, hedged and not.
+    /// The runs with a slow replica, with and without hedging.
     pub slow: Vec<Run>,
 }
 
-/// How a zone is lost.
+/// How a zone fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Loss {
-    /// It stands still, and its sockets take what comes.
+    /// The process is paused, while its sockets keep accepting data.
     Silence,
-    /// Signal 9.
+    /// The process receives SIGKILL.
     Kill,
 }
 
-/// A run in which a zone is lost half way.
+/// A run in which a zone fails at the midpoint.
 #[derive(Debug, Clone)]
 pub struct SilentZone {
-    /// Requests a second.
+    /// Offered requests per second.
     pub rate: u32,
-    /// How long it took.
+    /// The duration of the run.
     pub time: Duration,
-    /// When the zone went silent.
+    /// The time of the failure, since the start of the run.
     pub at: Duration,
-    /// What became of the requests.
     pub run: Summary,
-    /// The 99th percentile of those that were due before.
+    /// The p99 latency of the requests that were scheduled before the failure.
     pub calm_p99: Duration,
-    /// When the machine stood still.
+    /// Machine stalls during the run.
     pub stalls: Stalls,
     how: Loss,
 }
@@ -126,7 +124,7 @@ impl SilentZone {
     }
 }
 
-/// Measures all of it.
+/// Starts a cluster with zone latency, and takes all measurements of this module.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
     let options = FixtureOptions::default().apart(WAY.0, WAY.1);
     Scene::with(options, cores, (shape(), plan.few_rows()), async |fixture, scene| {
@@ -225,7 +223,7 @@ async fn zone_row(
         client.fetch_map(node, Duration::from_secs(1)).await?;
         pings.saturating_record(start.elapsed().as_nanos() as u64);
     }
-    // No hedges: another zone's replica would answer for it.
+    // Disable hedging, because a hedged request would be served by another zone.
     let options = ReadOptions { hedging: Hedging::Off, deadline: PATIENT, ..ReadOptions::default() };
     let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), options).await?);
     let schedule = Schedule { rate, warm_up: plan.repetition() / 8, measured: plan.repetition() / 4 };
@@ -240,7 +238,7 @@ async fn zone_row(
     })
 }
 
-/// One row after the other is written and then looked for in all zones at once, until each has it.
+/// Writes one row at a time, and polls all zones concurrently until each returns it.
 async fn visible(plan: Plan, fixture: &Fixture, scene: &Scene) -> anyhow::Result<Histogram<u64>> {
     let versions = versions();
     let mut found = histogram();
@@ -263,21 +261,22 @@ async fn visible(plan: Plan, fixture: &Fixture, scene: &Scene) -> anyhow::Result
     Ok(found)
 }
 
-/// How long after its acknowledgement a write was seen; [`VISIBLE_LIMIT`] if it was not.
+/// Returns the time from a write's acknowledgment until a read returned it, or [`VISIBLE_LIMIT`] on timeout.
 async fn until_seen(reads: &Reads<BenchTransport>, id: u64, version: i64, acknowledged: Instant) -> Duration {
     while acknowledged.elapsed() < VISIBLE_LIMIT {
-        // A read that fails is one that has not seen it.
+        // A failed read counts as not having seen the write.
         let seen = reads.get(&[id]).await.ok().and_then(|answer| answer.event_time(0, 0));
         if seen.is_some_and(|seen| seen >= version) {
             return acknowledged.elapsed();
         }
-        // It counts into the figure. Without it the readers, which have precedence, would take the nodes' one core from replication.
+        // This pause is included in the result. Without it, the high-priority reads would starve replication on the
+        // nodes' shared core.
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     VISIBLE_LIMIT
 }
 
-/// The replica of the client's zone stands still again and again, as one does whose machine is overcommitted.
+/// Measures reads while the replica in the client's zone is paused periodically, as on an overcommitted machine.
 async fn slow_replica(
     plan: Plan,
     fixture: &Fixture,
@@ -297,7 +296,7 @@ async fn slow_replica(
             tokio::time::sleep(STANDS).await;
             fixture.cluster.resume(node)?;
         }
-        #[allow(unreachable_code)] // it says what the block's type is
+        #[allow(unreachable_code)] // determines the result type
         anyhow::Ok(())
     };
     let found = tokio::select! {
@@ -321,7 +320,7 @@ async fn slow_replica(
     })
 }
 
-/// The node of zone a is lost in the middle of the run, and comes back after it.
+/// Fails the node of zone a at the midpoint of a run, and brings it back afterward.
 async fn lose_zone(
     (fixture, cores): (&mut Fixture, &Cores),
     spread: Arc<Spread>,
@@ -378,8 +377,10 @@ async fn on_echo(
     Ok((open_loop(calls, schedule, Pace::Exact).await, watch.end()))
 }
 
-/// All nodes are restarted, one after the other, each when the cluster is healthy; then a zone is killed and comes back. Gives the reads,
-/// what happened when, and the longest time that a node took to end.
+/// Restarts each node in turn, waiting for a healthy cluster in between, and then kills and restarts a zone. Repeats
+/// until `calls` requests were scheduled.
+///
+/// Returns the read results, the timeline events and the longest shutdown time.
 async fn rolling(
     fixture: &mut Fixture,
     spread: Arc<Spread>,
@@ -387,7 +388,7 @@ async fn rolling(
     calls: u32,
 ) -> anyhow::Result<(Summary, Vec<Event>, Duration)> {
     let (start, mut longest_end) = (Instant::now(), Duration::ZERO);
-    // The schedule has an end; the load is stopped when everything has happened.
+    // The schedule is only an upper limit. The load is stopped when the restarts are done.
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let schedule = Schedule { rate, warm_up: Duration::ZERO, measured: ROLLING_LIMIT };
     let load = open_loop_until(spread, schedule, Pace::Exact, stopped);

@@ -1,7 +1,7 @@
-//! What is measured on the cluster with the most rows: durable writes (P4), reads beside writes (P5), and the return of
-//! a node that was killed (P7). P1 uses the same cluster first.
+//! Measurements on the largest cluster: durable writes (P4), reads during writes (P5), and the restart of a killed node
+//! (P7). P1 uses the same cluster first.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,23 +27,22 @@ use crate::stalls::{Stalls, Watch};
 use crate::workload::{Keys, Reads, Shape, Workload};
 use crate::writes::Writes;
 
-/// Reads under way at once, of every system that is asked for them.
+/// The number of concurrent readers, for Stoa and for every baseline.
 pub const READERS: usize = 32;
 /// The peak write load: rows per write, and concurrent writes.
 pub const WRITE_ROWS: usize = 1_000;
 pub const WRITERS: usize = 16;
-/// How long an answer may take before it has failed.
+/// A read that takes longer has failed.
 const DEADLINE: Duration = Duration::from_secs(1);
-/// How long the cluster may take to be whole after a restart.
+/// The timeout for the cluster to become healthy after a restart.
 const HEALTH_LIMIT: Duration = Duration::from_secs(120);
-/// Share of the peak of reads, and of the rate of writes, in P5.
+/// P5 runs reads and writes at this percentage of their peak rates.
 const P5_PERCENT: f64 = 25.0;
 /// A prime above any number of rows, so that multiplying by it permutes them.
 const SHUFFLE_PRIME: u64 = 2_654_435_761;
 
-/// What was found.
 pub struct Big {
-    /// Rows loaded a second.
+    /// Rows per second of the initial load.
     pub load_rate: f64,
     /// Partitions after the writes, which may cause splits.
     pub partitions: usize,
@@ -51,33 +50,33 @@ pub struct Big {
     pub node_bytes_per_row: [f64; 2],
     /// Writes compared with Redis.
     pub writes: anyhow::Result<Comparison>,
-    /// Bytes that a node sent to its device for each byte of a batch, while all rows were written twice.
+    /// Bytes that a node wrote to disk per byte of batches, while all rows were rewritten twice.
     pub amplification: f64,
-    /// Rows a second meanwhile.
+    /// Rows per second during those rewrites.
     pub sustained: f64,
-    /// What the node of zone a spent its time on during writes of 1,000 rows.
+    /// The CPU profile of the node in zone a during 1,000-row writes.
     pub writes_profile: Vec<String>,
-    /// Reads by a schedule, alone and beside writes.
+    /// Open-loop reads, without and with concurrent writes.
     pub beside: (Summary, Summary),
-    /// Writes of these, and the rate at which they were due.
+    /// Those writes, and their offered rate per second.
     pub beside_writes: (Summary, u32),
-    /// When the machine stood still during both.
+    /// Machine stalls during both runs, and the duration of the runs.
     pub beside_stalls: (Stalls, Duration),
-    /// The return of a killed node, its files in the page cache or not.
+    /// The restarts of a killed node, with a warm page cache and with an empty one.
     pub restarts: Vec<anyhow::Result<Restart>>,
 }
 
-/// The shape of all rows here.
+/// The shape of the rows and reads in all targets.
 pub fn shape() -> Shape {
     Workload::Vectors.shape(0)
 }
 
-/// How one node is read at its peak.
+/// The read options for measuring one node: no hedging, and a generous deadline.
 pub fn alone() -> ReadOptions {
     ReadOptions { deadline: DEADLINE, hedging: Hedging::Off, ..ReadOptions::default() }
 }
 
-/// Measures all of it. Only the comparison with Redis is optional: without it, P5 scales its writes to the sustained rate.
+/// Measures P4, P5 and P7. The comparison with Redis may fail; P5 then scales its writes to the sustained rate.
 pub async fn measure(plan: Plan, cores: &Cores, fixture: &mut Fixture, scene: &Scene) -> anyhow::Result<Big> {
     fixture.processes()?.into_iter().try_for_each(|node| cores.place(node, Place::First))?;
     let node = node_a(fixture)?;
@@ -126,7 +125,7 @@ pub async fn measure(plan: Plan, cores: &Cores, fixture: &mut Fixture, scene: &S
     })
 }
 
-/// Rows a second and write amplification, for long enough that every partition merges its snapshots.
+/// Returns rows per second and write amplification, over enough writes that every partition merges its snapshots.
 async fn sustain(fixture: &Fixture, scene: &Scene) -> anyhow::Result<(f64, f64)> {
     let (nodes, rows) = (fixture.processes()?, &scene.by_partition);
     let (start, before) = (Instant::now(), cpu::bytes_written(&nodes)?);
@@ -163,7 +162,7 @@ async fn beside_writes(
     Ok(((alone, beside), (writes?, rate(written))))
 }
 
-/// The node of the first zone: that which is measured where it is one.
+/// The node in the first zone, which single-node measurements use.
 pub fn node_a(fixture: &Fixture) -> anyhow::Result<u64> {
     fixture.node_in(ZONES[0])
 }

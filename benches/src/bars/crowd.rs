@@ -1,6 +1,8 @@
-//! A crowd of small clients, none of which holds back: ready frames, straight into connections over TLS. Each client of a real crowd has a
-//! core of its own, so a request has no task, timer or queue here: with those, one core is spent before the node is.
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+//! Models many small clients that shed no load, by writing prepared frames directly to TLS connections.
+//!
+//! Real clients would each have their own core. Requests here therefore have no task, timer or queue: with those, the
+//! generator's core would saturate before the node does.
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::io::{BufRead, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -22,20 +24,20 @@ use stoa_protocol::message::KIND_ERROR;
 use super::offered::{Fate, Offered};
 
 const CONNECTIONS: usize = 4;
-/// Calls that a node lets one connection have open.
+/// The maximum in-flight calls that a node allows per connection.
 const CALLS: u16 = 256;
-/// Of one connection in a turn.
+/// The maximum bytes read from one connection per iteration.
 const READ_BYTES: usize = 256 << 10;
-/// How long the node may take over a handshake, and over the last calls.
+/// The timeout for the handshake, and for the last responses of a run.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// What is asked, and how an answer is judged.
+/// The requests to send, and the criteria for their responses.
 pub struct Asked {
-    /// Sent in turn.
+    /// Encoded requests, sent round-robin.
     pub frames: Vec<Bytes>,
-    /// An answer with all rows has more bytes.
+    /// The size of the values alone. A complete response is larger.
     pub values_bytes: usize,
-    /// What comes later has failed.
+    /// A response that takes longer has failed.
     pub deadline: Duration,
 }
 
@@ -56,7 +58,7 @@ pub struct Crowd {
 }
 
 impl Crowd {
-    /// With the certificates of a local cluster.
+    /// Connects with the certificates of a local cluster.
     pub fn connect(node: SocketAddr, certs: &Path, asked: Asked) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(certs.join("ca.pem"))?)?;
@@ -71,7 +73,7 @@ impl Crowd {
         Ok(Self { asked, connections: connections.collect::<anyhow::Result<_>>()? })
     }
 
-    /// An open loop. It keeps its thread until the last call has ended.
+    /// Runs an open loop, and blocks the thread until the last call has finished.
     pub fn offer(&mut self, rate: f64, time: Duration) -> anyhow::Result<Offered> {
         let Self { asked, connections } = self;
         let (mut found, mut buffer, start) = (Offered::new(rate, time), vec![0; READ_BYTES], Instant::now());
@@ -101,7 +103,7 @@ struct Connection {
     tls: ClientConnection,
     unsent: Vec<u8>,
     messages: Messages,
-    /// When each call was due, by its number.
+    /// The scheduled send time of each call, indexed by call ID.
     due: Vec<Duration>,
     free: Vec<u16>,
 }
@@ -113,7 +115,7 @@ impl Connection {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(LIMIT))?;
         tls.set_buffer_limit(None);
-        // The node's first ping says that it has let us in.
+        // The node's first ping confirms that it has accepted the connection.
         rustls::Stream::new(&mut tls, &mut socket).read_exact(&mut Head { bytes: 0, call: 0, kind: PING }.encode())?;
         socket.set_nonblocking(true)?;
         let (due, free) = (vec![Duration::ZERO; CALLS.into()], (0..CALLS).collect());
@@ -124,7 +126,7 @@ impl Connection {
         self.free.len() < self.due.len()
     }
 
-    /// Whether a call was free.
+    /// Queues a request. Returns false if all call IDs are in use.
     fn ask(&mut self, frame: &[u8], due: Duration) -> bool {
         let Some(call) = self.free.pop() else { return false };
         self.due[usize::from(call)] = due;
@@ -145,7 +147,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Tells of each call that has ended when it was due, and what came.
+    /// Reads the available responses, and passes each to the callback with its request's scheduled send time.
     fn receive(&mut self, buffer: &mut [u8], mut ended: impl FnMut(Duration, &[u8])) -> anyhow::Result<()> {
         let count = match self.socket.read(buffer) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),

@@ -1,5 +1,7 @@
-//! What one partition in memory costs as it grows: bytes of a row (P3), the cost of a read (P9), reads beside writes (P5). It runs
-//! in a process of its own, `stoa-bench depth`, since the bytes of a row are those that the kernel counts for the process.
+//! Measures one in-memory partition as it grows: memory per row (P3), read cost (P9) and reads during writes (P5).
+//!
+//! It runs in a separate process, `stoa-bench growth`, because memory per row is derived from the process's resident
+//! size.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,9 +19,9 @@ use crate::profile::profile;
 use crate::rows::{Floats, Picks};
 use crate::store::{FEATURES, StoreBench, fill, in_turn, visit};
 
-/// Rows that are written again at each size while a snapshot is taken, of a hundred rows.
+/// The percentage of rows that are rewritten during the snapshot at each size.
 const WRITTEN_PERCENT: u64 = 5;
-/// Rows of one command of these writes.
+/// Rows per write command.
 const BATCH_ROWS: usize = 1_000;
 /// Reads of 100 rows in each repetition.
 const READS: u64 = 2_000;
@@ -27,7 +29,8 @@ const READS: u64 = 2_000;
 const PROFILED: Duration = Duration::from_secs(3);
 /// Repetitions of each timing.
 const REPETITIONS: u64 = 21;
-/// Sizes, in parts of the largest: reads of all and of a partition of one, bytes at those between, which are 8 to 16 of 20.
+/// The partition grows in this many equal steps. Reads are timed at the sizes of the first and last step, and memory is
+/// measured at the steps in `BYTES_AT`.
 const PARTS: u64 = 20;
 const BYTES_AT: std::ops::RangeInclusive<u64> = 8..=16;
 
@@ -42,34 +45,35 @@ pub struct DepthBench {
     profile: bool,
 }
 
-/// What was found.
+/// The results that the child process prints as JSON.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Depth {
-    /// Bytes of a row at each size in rows: what the kernel counts for the process, less what it counted before the first row,
-    /// at its largest while rows were written and a snapshot was taken.
+    /// (rows, bytes per row) at each size: the peak resident memory during a snapshot with concurrent writes, minus
+    /// that of the empty partition.
     pub bytes: Vec<(u64, f64)>,
-    /// The same as the store accounts for it, without the snapshot.
+    /// (rows, bytes per row) according to the store's own accounting, without a snapshot.
     pub accounted: Vec<(u64, f64)>,
-    /// Rows, nanoseconds of a row read, nanoseconds of one copied from an array of as many.
+    /// For the small partition: its rows, nanoseconds per row read, and nanoseconds per row copied from an array of the
+    /// same size.
     pub small: (u64, f64, f64),
-    /// The same at the end.
+    /// The same for the large partition.
     pub large: (u64, f64, f64),
-    /// Nanoseconds of one there that is copied after its lines were asked for, as the store asks; those of the others were touched.
+    /// Nanoseconds per row copied at the large size with L2 prefetches, as in the store. The other copies touch each
+    /// cache line instead.
     pub large_copy_asked: f64,
-    /// Microseconds of a read of 100 rows, 99th percentile, alone.
+    /// The p99 latency of a 100-row read without writes, in microseconds.
     pub p99_alone_us: f64,
-    /// The same beside a thread that applies without a pause.
+    /// The same while another thread applies writes continuously.
     pub p99_writes_us: f64,
-    /// Rows applied a second beside these reads.
+    /// Rows applied per second during those reads.
     pub applied_beside_reads: f64,
-    /// Rows applied a second, new ones.
+    /// New rows applied per second, without reads.
     pub apply_rows_per_s: f64,
-    /// What reads of the largest size spend their time on.
+    /// The CPU profile of reads at the large size.
     pub reads_profile: Vec<String>,
 }
 
 impl DepthBench {
-    /// Runs it.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         println!("{}", serde_json::to_string(&self.measure()?)?);
         Ok(ExitCode::SUCCESS)
@@ -93,7 +97,7 @@ impl DepthBench {
                 found.bytes.push((rows, most.saturating_sub(before) as f64 / rows as f64));
             }
         }
-        // Another one, so that both sizes are read in turn.
+        // Use a second partition for the small size, so that reads of both sizes can be interleaved.
         let (mut small, small_reader) = new();
         found.apply_rows_per_s = fill(&floats, &mut small, 0..part, 1);
         let (small, large) = (bench(part), bench(PARTS * part));
@@ -108,7 +112,7 @@ impl DepthBench {
     }
 }
 
-/// Reads on this thread while another one has the process profiled.
+/// Reads on this thread while another thread profiles the process.
 fn profile_of_reads(floats: &Floats, reader: &PartitionReader, bench: &StoreBench) -> anyhow::Result<Vec<String>> {
     std::thread::scope(|scope| {
         let profile = scope.spawn(|| -> anyhow::Result<Vec<String>> {
@@ -128,7 +132,7 @@ fn bench(rows: u64) -> StoreBench {
     StoreBench { rows, reads: READS, repetitions: REPETITIONS, json: true }
 }
 
-/// Reads of both sizes and copies out of arrays of as many rows, in turn.
+/// Interleaves reads of both partitions with copies from arrays of the same sizes.
 fn time(
     floats: &Floats,
     small: (&StoreBench, &PartitionReader),
@@ -163,7 +167,7 @@ fn time(
     Ok(())
 }
 
-/// Takes a snapshot, chunk by chunk, and writes rows again between the chunks; the most that the process had in memory.
+/// Takes a snapshot and rewrites rows between its chunks. Returns the peak resident bytes of the process.
 fn snapshot_under_writes(floats: &Floats, partition: &mut Partition, rows: u64) -> anyhow::Result<u64> {
     let snapshot = partition.snapshot();
     let mut left = (rows * WRITTEN_PERCENT / 100).next_multiple_of(BATCH_ROWS as u64);
@@ -171,7 +175,7 @@ fn snapshot_under_writes(floats: &Floats, partition: &mut Partition, rows: u64) 
     let mut most = resident_bytes()?;
     for chunk in snapshot {
         drop(chunk);
-        // The version stays, so that later reads find what they look for; each row gets new memory all the same.
+        // Keep the version, so that later reads still verify. Each row is reallocated regardless.
         let ids = picks.distinct(BATCH_ROWS);
         let batch = floats.batch(ids.into_iter(), 1);
         let index = LogIndex(partition.applied().0 + 1);
@@ -179,23 +183,23 @@ fn snapshot_under_writes(floats: &Floats, partition: &mut Partition, rows: u64) 
         left -= BATCH_ROWS as u64;
         most = most.max(resident_bytes()?);
         if left == 0 {
-            // What the snapshot holds is freed as it goes on, and grows by writes alone: this was the most.
+            // Only writes increase the memory that the snapshot retains, so the peak has been reached.
             return Ok(most);
         }
     }
     anyhow::bail!("the snapshot ended before the writes did: {left} rows were left")
 }
 
-/// What the kernel counts as resident for this process, in bytes.
+/// The resident memory of this process, in bytes.
 fn resident_bytes() -> anyhow::Result<u64> {
     let text = std::fs::read_to_string("/proc/self/statm")?;
     let pages: u64 = text.split_ascii_whitespace().nth(1).context("/proc/self/statm has a second field")?.parse()?;
     Ok(pages * rustix::param::page_size() as u64)
 }
 
-/// Runs it in a process of its own.
+/// Runs the measurement in a child process.
 pub async fn run_apart(plan: Plan, cores: &Cores) -> anyhow::Result<Depth> {
-    // It has the cores that this process has.
+    // The child inherits this process's CPU affinity.
     cores.place(std::process::id(), Place::All)?;
     let mut command = tokio::process::Command::new(std::env::current_exe()?);
     command.args(["depth", "--rows", &plan.depth_rows().to_string()]).args(plan.profiles.then_some("--profile"));

@@ -32,7 +32,7 @@ use crate::workload::Keys;
 use crate::writes::{BufferedWrites, Ledger, OPTIONS, Writes};
 
 pub const TITLE: &str = "durable writes of random keys, 48 Float32 per row";
-/// Rows per write, concurrent callers, and who writes.
+/// Rows per write, concurrent callers, and the writers to compare.
 const CASES: [(usize, usize, [Writer; 4]); 3] = [
     (1, 64, [Writer::OneClient, Writer::RedisSet, Writer::Buffered, Writer::IndependentClients]),
     (100, 32, [Writer::OneClient, Writer::RedisSet, Writer::IndependentClients, Writer::RedisMset]),

@@ -1,5 +1,8 @@
-//! What a node costs that nobody asks. Its CPU is measured before anything else runs; then it stays, for its memory, beside the other bars.
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+//! IDLE: the cost of a node that receives no requests.
+//!
+//! Its CPU use is measured before anything else runs. It then keeps running during the other targets, and its memory is
+//! measured last.
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::time::Duration;
 
@@ -15,24 +18,23 @@ use crate::fixture::{Fixture, FixtureOptions};
 use crate::machine::{Cores, Place};
 use crate::report::model::Row;
 
-/// What the row is about.
 pub const TITLE: &str = "an idle node with 64 partitions";
 const PARTITIONS: u64 = 64;
 
-/// A cluster that is left alone.
+/// A cluster without rows or requests.
 pub struct Idle {
     fixture: Fixture,
     since: Instant,
-    /// The largest share of a core that a node took.
+    /// The highest CPU use of a node, as a fraction of a core.
     core: f64,
-    /// One of the same age with few partitions.
+    /// A cluster of the same age with few partitions, as the baseline for memory.
     few: Fixture,
-    /// Bytes of a node at first.
+    /// The mean resident bytes of a node at the start.
     bytes: f64,
 }
 
 impl Idle {
-    /// Starts it, and measures its CPU.
+    /// Starts both clusters and measures CPU use.
     pub async fn begin(plan: Plan, cores: &Cores) -> anyhow::Result<Self> {
         let few = Fixture::start(FixtureOptions::new(FEW), cores).await?;
         let fixture = Fixture::start(FixtureOptions::new(PARTITIONS), cores).await?;
@@ -44,7 +46,7 @@ impl Idle {
         sleep(plan.idle().0).await;
         let most = cpu_of()?.into_iter().zip(before).map(|(after, before)| after - before).max().unwrap_or_default();
         let core = most.div_duration_f64(since.elapsed());
-        // From here on they take the core that is free.
+        // From now on, let the nodes run on whichever core is free.
         [few.processes()?, fixture.processes()?]
             .concat()
             .into_iter()
@@ -52,7 +54,7 @@ impl Idle {
         Ok(Self { core, fixture, few, since, bytes })
     }
 
-    /// Waits until it has had its time, and judges it.
+    /// Waits for the rest of the idle period, measures memory and evaluates the target.
     pub async fn end(mut self, plan: Plan) -> anyhow::Result<Row> {
         sleep_until(self.since + plan.idle().1).await;
         let (last, few) = (mean(&self.fixture, resident_bytes)?, mean(&self.few, resident_bytes)?);

@@ -1,4 +1,4 @@
-//! The rows of P2 to P11, from what was measured. No measurement: figures come in as arguments.
+//! Evaluates the measurements of P2 to P11 against their targets. This module measures nothing.
 
 use std::time::Duration;
 
@@ -16,47 +16,47 @@ use crate::measure::Repetitions;
 use crate::report::model::{Part, Row};
 use crate::store::FEATURES;
 
-/// Calls without which a share of 99.999 % cannot be told.
+/// The minimum number of calls that can support a success rate of 99.999%.
 const CALLS_MIN: u64 = 300_000;
-/// The client must have its core free for a tenth of the time, or it may be what bounds a rate.
+/// If the client uses more than this fraction of its core, it may be the bottleneck.
 const CLIENT_BUSY_MAX: f64 = 0.90;
-/// Bytes of the values of a row, and what P3 allows besides.
+/// P3 allows `BYTES_FACTOR` times the size of a row's values, plus `BYTES_MORE`.
 const VALUE_BYTES: f64 = (FEATURES * 4) as f64;
 const BYTES_FACTOR: f64 = 1.15;
 const BYTES_MORE: f64 = 48.0;
-/// Writes that reads are measured beside go at this share of what they should, or the figure is void.
+/// P5 is void if the concurrent writes reach less than this fraction of their intended rate.
 const FULL_RATE: f64 = 0.5;
-/// How long P2's calm latency may be above the emulated way, and how long the window after a loss is that is told by itself.
+/// P2's limit for p99 before the failure, and the interval after the failure that is reported separately.
 const ABOVE_WAY_MS: f64 = 1.0;
 const LOSS_WINDOW: Duration = Duration::from_secs(5);
 
-/// What repeats one bar.
+/// The command that reproduces one target.
 pub fn repeat(id: &str) -> String {
     format!("cargo run --release -p stoa-bench -- bars --only {id} --json {}.json", id.to_lowercase())
 }
 
-/// Why a rate is void, if it may be that of the client.
+/// Returns a reason to void a throughput result if the client may have been the bottleneck.
 pub fn client_was_the_limit(all: &Repetitions) -> Option<String> {
     let busy = all.median(|one| one.client);
     (busy > CLIENT_BUSY_MAX).then(|| format!("the client had its core for {:.0} % of the time", busy * 100.0))
 }
 
-/// How busy both sides were.
+/// Describes the CPU use of the server and the client.
 pub fn shares(server: &str, all: &Repetitions) -> String {
     let (server_share, client) = (all.median(|one| one.server) * 100.0, all.median(|one| one.client) * 100.0);
     format!("{server} used {server_share:.0} % of its core, and the client {client:.0} %")
 }
 
-/// The row, with a profile if it does not hold.
+/// Attaches a CPU profile to the row, unless its target is met.
 pub fn bounded(row: Row, profile: &[String]) -> Row {
     let bound_by = if row.holds == Some(true) { Vec::new() } else { profile.to_vec() };
     Row { bound_by, ..row }
 }
 
-/// The loss of a zone.
+/// Read latency and availability during the loss of a zone.
 pub fn p2(apart: &Apart) -> Row {
     let (run, at) = (&apart.loss.run, apart.loss.at);
-    // That nothing was answered is a figure, too.
+    // A run without any response is a valid result. Only wrong values void it.
     let void = run.void.clone().filter(|_| run.wrong > 0);
     let calm = apart.loss.calm_p99.as_secs_f64() * 1e3;
     let parts = vec![
@@ -122,12 +122,12 @@ fn share((all, late): (u64, u64)) -> f64 {
     100.0 * (1.0 - late as f64 / all as f64)
 }
 
-/// Calls that were complete within 10 ms, of a hundred; those that were never sent are among the others.
+/// The percentage of calls that completed within 10 ms. Calls that were never sent count as late.
 fn whole_share(zone: &SilentZone) -> f64 {
     share(zone.run.late_between(Duration::ZERO, Duration::MAX))
 }
 
-/// Bytes of a row.
+/// Memory per row.
 pub fn p3(depth: &Depth, node_bytes: Option<[f64; 2]>) -> Row {
     let (rows, worst) = depth.bytes.iter().copied().max_by(|a, b| a.1.total_cmp(&b.1)).unwrap_or((0, f64::NAN));
     let limit = BYTES_FACTOR * VALUE_BYTES + BYTES_MORE;
@@ -174,7 +174,7 @@ pub fn p4(big: &Big) -> Row {
     bounded(row, &big.writes_profile)
 }
 
-/// Reads beside writes. Where one half was not measured, `why` says the reason.
+/// Read latency during writes. `why` is the reason to report for a half that was not measured.
 pub fn p5(depth: Option<&Depth>, big: Option<&Big>, why: &str) -> Row {
     let bar = (Bar::AtMost, 2.0, "x without writes");
     let absent = |name: &str| void_if(part(name, f64::NAN, "x", bar), Some(why.to_owned()));
@@ -222,7 +222,7 @@ pub fn p5(depth: Option<&Depth>, big: Option<&Big>, why: &str) -> Row {
     row
 }
 
-/// Kills of leaders.
+/// Failover after the loss of a leader.
 pub fn p6(kills: &Kills) -> Row {
     let most = |how: How| {
         let of = kills.losses.iter().filter(|loss| loss.how == how).map(|loss| loss.writable.as_secs_f64());
@@ -254,7 +254,7 @@ pub fn p6(kills: &Kills) -> Row {
     bounded(row, &kills.profile)
 }
 
-/// The return of a node.
+/// The restart time of a node.
 pub fn p7(big: &Big) -> Row {
     let bar = (Bar::AtMost, 2.0, "s until 1,000 keys are correct");
     let (mut notes, mut bound_by) = (Vec::new(), None);
@@ -294,7 +294,7 @@ pub fn p7(big: &Big) -> Row {
         part(name, right, "s", bar)
     };
     let warm = one(&big.restarts[0], "warm page cache");
-    // The bar is for a warm page cache; the other is told.
+    // The target applies to a warm page cache. The cold restart only adds a note.
     let _told = one(&big.restarts[1], "dropped page cache");
     let what = "time from kill -9 under load until 1,000 random keys are correct and at most 1 s stale";
     let mut row = row("P7", what, &repeat("P7"), vec![warm]);
@@ -305,7 +305,7 @@ pub fn p7(big: &Big) -> Row {
     bounded(row, &bound_by.unwrap_or_default())
 }
 
-/// Quiet partitions.
+/// The cost of idle partitions.
 pub fn p8(quiet: &Quiet) -> Row {
     let (many, few) = quiet.bytes;
     let each = (many as f64 - few as f64) / (quiet.partitions - quiet.few) as f64 / 1024.0;
@@ -328,7 +328,7 @@ pub fn p8(quiet: &Quiet) -> Row {
     bounded(row, &quiet.profile)
 }
 
-/// The cost of a read by the size of the table.
+/// Read cost by table size.
 pub fn p9(depth: &Depth) -> Row {
     let ((small_rows, small, _), (rows, large, copy)) = (depth.small, depth.large);
     let millions = |rows: u64| format!("{:.1} M rows", rows as f64 / 1e6);
@@ -350,7 +350,7 @@ pub fn p9(depth: &Depth) -> Row {
     bounded(row("P9", "cost of a key read at 20 M rows", &repeat("P9"), parts), &depth.reads_profile)
 }
 
-/// How soon a write is read everywhere.
+/// The time until a write is readable in all zones.
 pub fn p10(apart: &Apart) -> Row {
     let title = "time until an acknowledged write is readable in all zones";
     let visible = match &apart.visible {
@@ -371,13 +371,13 @@ pub fn p10(apart: &Apart) -> Row {
     row
 }
 
-/// A rolling restart and the loss of a zone.
+/// Availability during rolling restarts and the loss of a zone.
 pub fn p11(apart: &Apart) -> Row {
     let bar = (Bar::AtLeast, 99.999, "% complete");
     let title = "a rolling restart and the loss of a zone";
     let run = match &apart.rolling {
         Ok(run) => run,
-        // A cluster that does not become whole has not completed its calls.
+        // A cluster that does not recover misses the target, instead of voiding it.
         Err(error) => {
             let mut row = row("P11", title, &repeat("P11"), vec![part("calls complete", 0.0, "%", bar)]);
             row.notes = vec![format!("The run came to no end: {error:#}")];

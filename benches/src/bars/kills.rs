@@ -1,7 +1,7 @@
-//! P6: nodes that lead many partitions are killed, by signal 9 or by silence; how long until every partition takes writes again, and
-//! what local reads in the other zones see meanwhile.
+//! P6: kills or pauses a node that leads many partitions. Measures the time until every partition accepts writes again,
+//! and local reads in the other zones during the failover.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,59 +25,55 @@ use crate::scene::Scene;
 use crate::workload::{Keys, Reads, Shape};
 use crate::writes::versions;
 
-/// Partitions; a node leads a third of them, and half after another one died.
+/// Each node leads a third of the partitions, or half after another node has failed.
 const PARTITIONS: u64 = 64;
-/// Partitions that a node must lead to be killed.
+/// The minimum number of partitions that the failed node must lead.
 pub const LED_MIN: usize = 16;
-/// How long finding such a node, and being whole again, may take.
+/// The timeout for finding such a node, and for the cluster to become healthy again.
 const LIMIT: Duration = Duration::from_secs(90);
-/// How long a partition may take to be writable; beyond it the kill counts with this.
+/// The timeout for all partitions to accept writes. A slower failover is recorded with this value.
 pub const WRITABLE_LIMIT: Duration = Duration::from_secs(20);
-/// How long the profile of a loss is.
+/// How long a failover is profiled.
 const PROFILED: Duration = Duration::from_secs(2);
-/// Between two reads of a zone.
+/// The pause between reads in each surviving zone.
 const READ_PAUSE: Duration = Duration::from_millis(5);
-/// Rows of such a read.
+/// Rows per read.
 const READ_ROWS: usize = 20;
 
-/// How a node is taken away.
+/// How a node fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum How {
-    /// Signal 9.
+    /// The process receives SIGKILL.
     Kill,
-    /// It stands still; its sockets take what comes.
+    /// The process is paused, while its sockets keep accepting data.
     Silence,
 }
 
-/// One loss.
+/// One node failure.
 #[derive(Debug, Clone, Copy)]
 pub struct Loss {
-    /// How.
     pub how: How,
-    /// Partitions that it led.
+    /// The number of partitions that the node led.
     pub led: usize,
-    /// Until the last partition had acknowledged a write.
+    /// The time until every partition had acknowledged a write.
     pub writable: Duration,
 }
 
-/// What was found.
 #[derive(Debug, Default)]
 pub struct Kills {
-    /// All of them.
     pub losses: Vec<Loss>,
-    /// Local reads in the zones that were not lost.
+    /// The number of local reads in the surviving zones.
     pub reads: u64,
-    /// Those that were not complete.
+    /// The number of those that were incomplete, wrong or failed.
     pub reads_failed: u64,
-    /// The first of them.
+    /// The error of the first failed read.
     pub first_failure: Option<String>,
-    /// The largest age of what they read.
+    /// The highest staleness of a response.
     pub age_max: Duration,
-    /// What a node that stays spends its time on after a loss: one more, that is not counted.
+    /// The CPU profile of a surviving node, from an additional failover that is not counted.
     pub profile: Vec<String>,
 }
 
-/// Measures them.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Kills> {
     let rows = (shape(), plan.few_rows());
     Scene::with(FixtureOptions::new(PARTITIONS), cores, rows, async |fixture, scene| {
@@ -152,7 +148,7 @@ async fn find_leader(fixture: &Fixture, scene: &Scene) -> anyhow::Result<(u64, u
     }
 }
 
-/// Sends one write to every partition at once; how long after `since` the last was acknowledged.
+/// Writes to every partition concurrently, and returns the time from `since` to the last acknowledgment.
 pub async fn all_writable(
     client: &BenchClient,
     rows: &Arc<RowsByPartition>,
@@ -178,7 +174,7 @@ pub async fn all_writable(
     Ok(last)
 }
 
-/// Reads in the zones that stay, as clients there do.
+/// Background readers in the surviving zones.
 struct Reading {
     stop: Arc<AtomicBool>,
     tasks: JoinSet<Kills>,

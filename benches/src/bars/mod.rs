@@ -1,21 +1,22 @@
-//! `stoa-bench bars`: P1 to P13 of the design, each beside its bar, in one run on this machine.
+//! `stoa-bench targets`: measures the performance targets P1 to P13 and IDLE in one run on this machine.
 //!
-//! | file | duty |
+//! Start at [`TargetsCommand`], which runs the measurements in order. If one fails, its rows are void and the others
+//! continue.
+//!
+//! | Module | Responsibility |
 //! |---|---|
-//! | `plan.rs` | how large the runs are |
-//! | `depth.rs` | one partition in memory as it grows: P3, P9, half of P5 |
-//! | `reads.rs` | P1, with its row |
-//! | `big.rs`, `restart.rs` | writes to the cluster of P1: P4, P5, P7 |
-//! | `durable.rs` | writes compared with Redis, for P4 and `stoa-bench writes` |
-//! | `apart.rs` | zones that are apart: P2, P10, P11, a slow replica |
-//! | `kills.rs` | P6 |
-//! | `quiet.rs` | P8 |
-//! | `partitions.rs`, `overload.rs`, `idle.rs` | P12, P13 and an idle node, each with its row |
-//! | `crowd.rs`, `offered.rs` | for P13: bare frames; what became of requests |
-//! | `resident.rs` | the memory of a node |
-//! | `judge.rs`, `parts.rs` | figures become rows of the table; nothing is measured there |
-//!
-//! A part of the run that fails voids its rows, and the others go on.
+//! | [`plan`] | The size and duration of each measurement |
+//! | [`reads`] | P1 |
+//! | [`multi_zone`] | P2, P10, P11 and a slow replica |
+//! | [`growth`] | P3, P9 and the in-process half of P5 |
+//! | [`large_cluster`], [`restart`] | P4, P5 and P7, on the cluster of P1 |
+//! | [`durable_writes`] | The comparison with Redis, for P4 and `stoa-bench writes` |
+//! | [`failover`] | P6 |
+//! | [`idle_partitions`] | P8 |
+//! | [`partitions`] | P12 |
+//! | [`overload`], [`raw_clients`], [`offered`] | P13 |
+//! | [`idle_node`] | IDLE |
+//! | [`evaluate`], [`results`] | Turning measurements into report rows |
 
 mod apart;
 mod big;
@@ -56,7 +57,7 @@ pub use depth::DepthBench;
 pub use durable::WritesBench;
 use plan::Plan;
 
-/// The bars, what each is, and its bar.
+/// The ID and title of each target, in report order.
 const BARS: [(&str, &str); 14] = [
     ("P1", reads::TITLE),
     ("P2", "read latency with zone delay; one zone stops responding halfway"),
@@ -109,8 +110,8 @@ fn parse_scale(text: &str) -> Result<f64, String> {
 }
 
 impl BarsCommand {
-    /// Runs it. The exit status says whether everything could be run, not whether the bars hold.
-    #[allow(clippy::disallowed_methods)] // a measurement is in true time
+    /// The exit status says whether everything ran and all values were correct, not whether the targets were met.
+    #[allow(clippy::disallowed_methods)] // benchmarks use the real clock
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (cores, start, stolen) = (Cores::of_this_process()?, Instant::now(), Stolen::from_now());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -122,7 +123,7 @@ impl BarsCommand {
             ..Report::default()
         };
         if let Some(file) = &self.json {
-            // Now, and not in half an hour.
+            // Detect an unwritable path now, instead of after half an hour.
             report.save(file)?;
         }
         runtime.block_on(interruptible(async {
@@ -260,8 +261,8 @@ impl BarsCommand {
         self.keep(report, pending, measured, why).flatten()
     }
 
-    /// Writes what there is by now: a run that is ended early has measured something, too. Its rows are judged as those of a
-    /// whole one are.
+    /// Saves the partial results, so that an interrupted run keeps them. Rows are voided by the same rules as in a
+    /// complete run.
     fn save_so_far(&self, cores: &Cores, report: &Report) {
         let Some(file) = &self.json else { return };
         let mut so_far = report.clone();
@@ -271,7 +272,7 @@ impl BarsCommand {
         }
     }
 
-    /// What was measured; or rows that are void, for the reason why it could not be.
+    /// Returns a successful measurement. On failure, adds void rows for `ids` and stores the error in `why`.
     fn keep<T>(&self, report: &mut Report, ids: &[&str], measured: anyhow::Result<T>, why: &mut String) -> Option<T> {
         let error = match measured {
             Ok(measured) => return Some(measured),
@@ -285,7 +286,7 @@ impl BarsCommand {
         None
     }
 
-    /// Reasons that are not in the measurements.
+    /// Voids the rows if the options, the build or the machine make them invalid.
     fn void_by_options(&self, cores: &Cores, rows: &mut [Row]) {
         let mut why = Vec::new();
         if self.scale < 1.0 {

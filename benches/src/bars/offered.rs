@@ -1,4 +1,4 @@
-//! What became of requests that were offered at a rate.
+//! Schedules and records the requests of an overload run.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 
 use crate::load::histogram;
 
-/// Requests that are begun before answers have their turn.
+/// The maximum number of requests to start before responses are processed again.
 const AT_ONCE_MAX: u64 = 2_048;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -14,19 +14,19 @@ pub enum Fate {
     Answered,
     Refused,
     Failed,
-    /// It never left, since all calls of its connection were open.
+    /// The request was not sent, because its connection had no free call ID.
     Unsent,
 }
 
-/// Times of the requests by their fate, from when they were due.
+/// Latency histograms by outcome. Latency counts from each request's scheduled send time.
 pub struct Offered {
     times: [Histogram<u64>; 4],
     rate: f64,
     begun: u64,
-    /// Answers that came before the end.
+    /// The number of successful responses that arrived before the end of the run.
     in_time: u64,
     pub took: Duration,
-    /// When the last one was due that was not answered.
+    /// The scheduled send time of the last request that did not succeed.
     pub last_lost: Duration,
 }
 
@@ -42,7 +42,7 @@ impl Offered {
         }
     }
 
-    /// The requests to begin now: their numbers, and when each was due.
+    /// Returns the index and scheduled send time of each request that should start now.
     pub fn due(&mut self, now: Duration) -> impl Iterator<Item = (usize, Duration)> + use<> {
         let (end, rate) = (((now.as_secs_f64() * self.rate) as u64).min(self.begun + AT_ONCE_MAX), self.rate);
         let numbers = std::mem::replace(&mut self.begun, end)..end;
@@ -61,12 +61,12 @@ impl Offered {
         self.times[fate as usize].len() as f64 / self.took.as_secs_f64()
     }
 
-    /// Answers a second. As at a peak, those that come after the end do not count.
+    /// Successful responses per second. As in the peak measurement, responses after the end do not count.
     pub fn goodput(&self) -> f64 {
         self.in_time as f64 / self.took.as_secs_f64()
     }
 
-    /// Requests a second that have left.
+    /// Requests sent per second.
     pub fn made(&self) -> f64 {
         [Fate::Answered, Fate::Refused, Fate::Failed].into_iter().map(|fate| self.rate(fate)).sum()
     }

@@ -1,6 +1,8 @@
-//! P13: more reads are offered than a node answers. Through the client, which refuses most of them itself; and as bare frames, as a crowd of
-//! small clients would send them, of which the node must refuse each.
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+//! P13: offers more reads than a node can serve.
+//!
+//! The load is sent in two ways: through the client, which sheds most of the excess itself, and as raw frames that
+//! model many small clients, where the node must reject each excess request.
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,16 +34,16 @@ use crate::scene::Scene;
 use crate::stalls::{Stolen, Watch};
 use crate::workload::{Keys, Reads, rows_of};
 
-/// What the row is about.
 pub const TITLE: &str = "reads offered at 3 and 10 times the peak of a node";
-/// Requests that are made beforehand and sent in turn: their rows are far more than any cache holds.
+/// The number of prepared requests, which are sent round-robin. Their rows far exceed the CPU caches.
 const REQUESTS: u64 = 4_096;
-/// What is offered, by the peak.
+/// The offered load, as multiples of the peak rate.
 const TIMES: [f64; 2] = [3.0, 10.0];
-/// Turns of the peak and of overload in a repetition: a shared host changes its speed within seconds.
+/// Alternations of peak and overload per repetition. They are short, because a shared host changes speed within
+/// seconds.
 const TURNS: usize = 5;
 
-/// An open loop in which a request that ends at once costs no task.
+/// An open loop that spawns no task for a request that finishes immediately.
 async fn offer<F: Future<Output = Fate> + Send + 'static>(
     rate: f64,
     time: Duration,
@@ -69,31 +71,31 @@ async fn offer<F: Future<Output = Fate> + Send + 'static>(
     Ok(found)
 }
 
-/// What is measured on.
+/// The node and client under test.
 #[derive(Clone, Copy)]
 struct On<'a> {
     plan: Plan,
     cores: &'a Cores,
-    /// The node's process.
+    /// The node's process ID.
     node: u32,
     reads: &'a Arc<Reads<BenchTransport>>,
 }
 
-/// The peak, and overload right after it.
+/// A peak measurement, and the overload run that directly follows it.
 struct Turn {
     peak: Measured,
     overload: Offered,
 }
 
 impl On<'_> {
-    /// In each, so many times the best peak until then is offered.
+    /// Alternates peak and overload. Each round offers `times` the best peak so far.
     async fn turns(
         self,
         times: f64,
         offer: &mut impl AsyncFnMut(f64, Duration) -> anyhow::Result<Offered>,
     ) -> anyhow::Result<Vec<Turn>> {
         let (lead, time) = (self.plan.repetition() / 16, self.plan.repetition() / 10);
-        // In this one the client also connects again, if bare frames have kept it from its core.
+        // This run also lets the client reconnect, in case the raw frames kept it off its core.
         let mut rate = times * closed_loop(self.reads.clone(), READERS, time, time * 4).await.rate;
         let mut turns = Vec::new();
         for _ in 0..self.plan.repetitions() * TURNS {
@@ -107,20 +109,23 @@ impl On<'_> {
     }
 }
 
-/// The upper quartile of rates. A busy host lowers them, and a peak more than overload, in which no core sleeps: medians alone would flatter.
+/// The upper quartile of `rates`. A busy host lowers the peak more than the overload rate, during which no core sleeps,
+/// so a ratio of medians would be too favorable.
 fn undisturbed(name: &str, mut rates: Vec<f64>) -> Side {
     rates.sort_by(f64::total_cmp);
     Side { spread: median_and_spread(&rates).1, ..side(name, rates[rates.len() * 3 / 4], "req/s") }
 }
 
-/// Goodput by the peak, from both rates of each turn: of the upper quartiles, and the median of the turns' own ratios. Either may flatter.
+/// Two estimates of goodput relative to the peak: the ratio of the upper quartiles, and the median of the per-round
+/// ratios. Either one can be too favorable.
 fn ratios(goodputs: &[f64], peaks: &[f64]) -> [f64; 2] {
     let own: Vec<f64> = goodputs.iter().zip(peaks).map(|(goodput, peak)| goodput / peak).collect();
     let upper = |rates: &[f64]| undisturbed("", rates.to_vec()).value;
     [upper(goodputs) / upper(peaks), median_and_spread(&own).0]
 }
 
-/// Overload takes turns with the peak. Then comes a long run, in which it sets in, is measured, and falls to half of the peak.
+/// Alternates overload with the peak. Then follows a sustained run: the onset of overload, its steady state, and
+/// recovery at half of the peak rate.
 async fn overload(
     on: On<'_>,
     name: &str,
@@ -136,7 +141,7 @@ async fn overload(
     let (goodput, peak) = (undisturbed("answered", goodputs).value, undisturbed("peak", peaks));
     let rate = times * peak.value;
     let usual_peak = median(|turn| turn.peak.summary.rate);
-    // So that overload sets in anew.
+    // Drop below the peak first, so that the next run measures the onset of overload.
     offer(usual_peak / 2.0, plan.repetition() / 8).await?;
     let first = offer(rate, plan.repetition() / 4).await?;
     let before = cpu::of_process(node)?;
@@ -181,7 +186,7 @@ async fn overload(
     Ok(([in_turns, sustained, p99, back], note))
 }
 
-/// Measures and judges it.
+/// Measures and evaluates P13.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
     Scene::with(FixtureOptions::default(), cores, (shape(), plan.hash_rows()), async |fixture, scene| {
         let client = fixture.client_of_node(node_a(fixture)?).await?;
@@ -217,7 +222,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
     .await
 }
 
-/// The node's profile under the highest load of bare frames.
+/// Profiles the node under the highest load of raw frames.
 async fn profile_under(on: On<'_>, crowd: &mut Crowd) -> Vec<String> {
     let turn = on.plan.repetition() / 8;
     let rate = TIMES[1] * closed_loop(on.reads.clone(), READERS, turn, turn).await.rate;
@@ -236,7 +241,7 @@ async fn profile_under(on: On<'_>, crowd: &mut Crowd) -> Vec<String> {
     functions.iter().map(|line| format!("node, {} x, bare frames: {line}", TIMES[1])).collect()
 }
 
-/// The reads of these rows, as the client would send them.
+/// Encodes reads of `rows` as the client would.
 fn frames(
     fixture: &Fixture,
     client: &BenchClient,

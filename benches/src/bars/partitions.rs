@@ -1,4 +1,4 @@
-//! P12: what partitions cost a read. Two clusters with the same rows are asked in turn.
+//! P12: the effect of the number of partitions on read cost. It alternates between two clusters with the same rows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +16,15 @@ use crate::report::model::Row;
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads, Shape};
 
-/// What the row is about.
 pub const TITLE: &str = "reads with 64 vs. 3 partitions";
 const PARTITIONS: u64 = 64;
 const FEW: u64 = 3;
-/// Turns of each cluster in a repetition: short ones, so that both meet the same spells of a shared host.
+/// Rounds per cluster in each repetition. They are short, so that host noise affects both clusters alike.
 const TURNS: usize = 5;
-/// Functions that are named of each profile.
+/// The number of functions to report from each profile.
 const FUNCTIONS: usize = 7;
 
-/// Measures and judges it.
+/// Measures and evaluates P12.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Row> {
     let rows = (shape(), plan.hash_rows());
     Scene::with(FixtureOptions::new(FEW), cores, rows, async |few, _| {

@@ -1,38 +1,35 @@
-//! Rows of the table, made of parts that are each beside their bar. No measurement: figures come in as arguments.
+//! Builds report rows from measurements and their limits. This module measures nothing.
 
 use crate::report::model::{Part, Row, Side};
 
-/// Which way a bar bounds a value.
+/// How a value is compared with its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bar {
-    /// The value must not be greater.
     AtMost,
-    /// The value must be less.
     Below,
-    /// The value must not be less.
     AtLeast,
 }
 
-/// One figure by itself.
+/// A single measurement, which has no spread.
 pub fn side(name: &str, value: f64, unit: &str) -> Side {
     Side { name: name.to_owned(), value, unit: unit.to_owned(), spread: 0.0 }
 }
 
-/// A value beside its bar; `of` says what the bar is measured by, such as ` x a quinn echo`.
+/// Compares a value with its limit. `of` is the text that follows the limit, such as `x a QUIC echo`.
 pub fn part(name: &str, value: f64, unit: &str, (bar, limit, of): (Bar, f64, &str)) -> Part {
     let (sign, within) = match bar {
         Bar::AtMost => ("<=", value <= limit),
         Bar::Below => ("<", value < limit),
         Bar::AtLeast => (">=", value >= limit),
     };
-    // What cannot be compared has not been measured.
+    // A value that is not finite was not measured.
     let holds = (value.is_finite()).then_some(within);
     Part {
         name: name.to_owned(),
-        // JSON has no other number for it.
+        // JSON cannot represent NaN or infinity.
         value: if value.is_finite() { value } else { 0.0 },
         unit: unit.to_owned(),
-        // Without the last digits of a product of decimals, and with all of a share such as 99.999.
+        // Six decimals remove floating-point noise but preserve a limit such as 99.999.
         bar: format!("{sign} {} {of}", (limit * 1e6).round() / 1e6),
         limit,
         holds,
@@ -42,12 +39,12 @@ pub fn part(name: &str, value: f64, unit: &str, (bar, limit, of): (Bar, f64, &st
     }
 }
 
-/// The ratio of two figures beside its bar.
+/// Compares the ratio of two measurements with its limit.
 pub fn ratio(name: &str, ours: Side, peer: Side, bar: (Bar, f64, &str)) -> Part {
     Part { ours: Some(ours.clone()), peer: Some(peer.clone()), ..part(name, ours.value / peer.value, "x", bar) }
 }
 
-/// The part, void for this reason, if there is one.
+/// Marks the part as void if there is a `reason`.
 pub fn void_if(part: Part, reason: Option<String>) -> Part {
     match reason {
         Some(reason) => Part { holds: None, void: Some(reason), ..part },
@@ -55,10 +52,12 @@ pub fn void_if(part: Part, reason: Option<String>) -> Part {
     }
 }
 
-/// A row of these parts. Its value is that of the part that is farthest from its bar on the wrong side, or nearest to it on the
-/// right one; it holds if all parts hold, does not if one does not, and is void if one is and no other fails.
+/// Combines parts into a row that shows the worst of them: the one that misses its limit by the most, or else the one
+/// closest to it.
+///
+/// The row misses its target if any part does. Otherwise it is void if any part is void, and met if none is.
 pub fn row(id: &str, title: &str, repeat: &str, parts: Vec<Part>) -> Row {
-    // One that fails is worse than one that holds, however far it is from its bar.
+    // A part that misses its limit ranks as worse than any part that meets it.
     let distance = |part: &Part| {
         let over = if part.bar.starts_with('<') { part.value / part.limit } else { part.limit / part.value };
         let over = if part.value == part.limit { 1.0 } else { over };
@@ -91,7 +90,7 @@ pub fn row(id: &str, title: &str, repeat: &str, parts: Vec<Part>) -> Row {
     }
 }
 
-/// A row that is void as a whole.
+/// A void row without parts.
 pub fn void_row(id: &str, title: &str, why: &str) -> Row {
     Row { value: None, holds: None, void: Some(why.to_owned()), ..row(id, title, "", Vec::new()) }
 }

@@ -1,4 +1,4 @@
-//! How large the runs of the bars are.
+//! The size and duration of each measurement.
 
 use std::time::Duration;
 
@@ -6,10 +6,10 @@ use crate::fixture::default_partitions;
 use crate::profile::profile;
 use crate::workloads::Sizes;
 
-/// Sizes. The bars are for those of scale 1; at any other scale every row is void, whatever was measured.
+/// The targets are defined for scale 1. At any other scale, every row is void.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Plan {
-    /// 1 for the bars; less to see whether everything runs.
+    /// 1 for a real run, or less for a smoke test.
     pub scale: f64,
     /// Whether to record profiles.
     pub profiles: bool,
@@ -30,62 +30,62 @@ impl Plan {
         self.profile(async { tokio::join!(profile(process, self.repetition()), load).0 }).await
     }
 
-    /// Rows of P1, P4, P5 and P7.
+    /// The number of rows for P1, P4, P5 and P7.
     pub fn rows(self) -> u64 {
         self.scaled(10_000_000, 5_000)
     }
 
-    /// Rows of the clusters whose zones are apart, whose nodes are killed, and whose partitions are quiet.
+    /// The number of rows for P2, P6, P8, P10, P11 and the wide workloads.
     pub fn few_rows(self) -> u64 {
         self.scaled(200_000, 5_000)
     }
 
-    /// Rows of P12 and P13, and of Redis' hashes: a tenth, since each is 921 bytes there. Fewer rows are faster for it, if anything.
+    /// The number of rows for P12, P13 and Redis hashes. It is a tenth of [`Self::rows`], because a hash takes 921
+    /// bytes per row. If anything, fewer rows favor Redis.
     pub fn hash_rows(self) -> u64 {
         self.scaled(1_000_000, 5_000)
     }
 
-    /// Rows in the end of P3, P5 in process, and P9.
+    /// The final number of rows for P3, P9 and the in-process half of P5.
     pub fn depth_rows(self) -> u64 {
         self.scaled(20_000_000, 400_000)
     }
 
-    /// How long one repetition is measured.
+    /// The duration of one repetition.
     pub fn repetition(self) -> Duration {
         Duration::from_millis(self.scaled(4_000, 500))
     }
 
-    /// Repetitions.
     pub fn repetitions(self) -> usize {
         if self.scale < 1.0 { 1 } else { 3 }
     }
 
-    /// How long P2 runs; a zone goes silent half way.
+    /// The duration of P2. A zone stops responding at the midpoint.
     pub fn loss_run(self) -> Duration {
         Duration::from_secs(self.scaled(60, 6))
     }
 
-    /// Calls of P11.
+    /// The minimum number of calls in P11.
     pub fn rolling_calls(self) -> u32 {
         self.scaled(300_000, 1) as u32
     }
 
-    /// Kills of P6.
+    /// The number of node failures in P6.
     pub fn kills(self) -> usize {
         self.scaled(20, 2) as usize
     }
 
-    /// Partitions of P8, and how long they are quiet.
+    /// The number of partitions in P8, and how long they are left idle.
     pub fn quiet(self) -> (u64, Duration) {
         (self.scaled(1_000, 30), Duration::from_secs(self.scaled(60, 3)))
     }
 
-    /// How long the CPU of an idle node is measured, and after how long its memory.
+    /// How long an idle node's CPU use is measured, and the age at which its memory is measured.
     pub fn idle(self) -> (Duration, Duration) {
         (Duration::from_secs(self.scaled(20, 10)), Duration::from_secs(self.scaled(900, 10)))
     }
 
-    /// The other workloads, for the table of runs.
+    /// The sizes of the workloads that have no target.
     pub fn workloads(self) -> Sizes {
         Sizes {
             rows: self.few_rows(),
@@ -97,7 +97,7 @@ impl Plan {
         }
     }
 
-    /// Writes of P10.
+    /// The number of writes in P10.
     pub fn visible_writes(self) -> usize {
         self.scaled(500, 20) as usize
     }

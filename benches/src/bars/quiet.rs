@@ -1,6 +1,7 @@
-//! P8: what partitions cost that nobody reads or writes, how soon a quiet one takes a write, and how soon all do after a node's death.
+//! P8: the CPU and memory cost of idle partitions, the latency of the first write to one, and the time until all accept
+//! writes after a node fails.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::time::{Duration, Instant};
 
@@ -20,39 +21,36 @@ use crate::profile::profile;
 use crate::scene::Scene;
 use crate::writes::versions;
 
-/// Quiet partitions that are written to, one after the other.
+/// The number of idle partitions that are written to, one at a time.
 const FIRST_WRITES: usize = 100;
-/// How long they may take, all together.
+/// The time limit for all of those writes together.
 const FIRST_WRITES_LIMIT: Duration = Duration::from_secs(60);
-/// What is left alone first, so that what the load caused is over.
+/// The pause before a measurement, which lets earlier activity finish.
 pub const SETTLE: Duration = Duration::from_secs(5);
 /// How long to wait for the Raft groups to form, which is not idle cost.
 const FORM_LIMIT: Duration = Duration::from_secs(60);
-/// How long a quiet node is profiled.
+/// How long an idle node is profiled.
 const PROFILED: Duration = Duration::from_secs(5);
-/// Partitions of the cluster that the memory is compared with.
+/// The number of partitions in the baseline cluster for memory.
 pub const FEW: u64 = 4;
 
-/// What was found.
 #[derive(Debug)]
 pub struct Quiet {
-    /// Partitions.
     pub partitions: u64,
-    /// The largest share of a core that a node's process took.
+    /// The highest CPU use of a node, as a fraction of a core.
     pub core: f64,
-    /// Bytes of a node, and of a node with few partitions; neither holds rows.
+    /// The resident bytes of a node, and of a node in the baseline cluster. Neither has rows.
     pub bytes: (u64, u64),
-    /// How many those few are.
+    /// The number of partitions in the baseline cluster.
     pub few: u64,
-    /// The first write to a quiet partition: the 99th percentile.
+    /// The p99 latency of the first write to an idle partition.
     pub first_write_p99: Duration,
-    /// Until every partition took a write after a node was killed; [`WRITABLE_LIMIT`] if not within that.
+    /// The time until every partition accepted a write after a node was killed, or [`WRITABLE_LIMIT`] on timeout.
     pub writable: Duration,
-    /// What a node spent its time on while nothing was asked.
+    /// The CPU profile of an idle node.
     pub profile: Vec<String>,
 }
 
-/// Measures it.
 pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
     let (partitions, time) = plan.quiet();
     let rows = (shape(), plan.few_rows());
@@ -61,7 +59,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
         resident_bytes(fixture.cluster.process_id(node_a(fixture)?)?)
     })
     .await?;
-    // So many groups may not become whole: that is what is to be seen.
+    // Do not require a healthy cluster. If this many Raft groups fail to form, the results should show it.
     Scene::with_nothing(FixtureOptions::new(partitions), cores, rows, async |fixture, scene| {
         let _measured_anyway = wait_until_healthy(fixture, FORM_LIMIT).await;
         scene.wait_until_quiet(fixture).await?;
@@ -85,7 +83,7 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
             let start = Instant::now();
             let version = versions.fetch_add(1, std::sync::atomic::Ordering::Relaxed) as i64;
             let write = write_one(&scene.clients[0], &scene.by_partition, scene.shape, ids[0].into(), version);
-            // One that is not taken counts with the time for which it was tried.
+            // A failed write counts with the time that it took to fail.
             let _not_taken = write.await;
             first.saturating_record(start.elapsed().as_nanos() as u64);
         }

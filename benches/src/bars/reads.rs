@@ -1,5 +1,7 @@
-//! P1: reads of one node beside Redis, Valkey, memcached and echoes of the same bytes. The node and one peer at a time take short turns on the
-//! same core, so that both meet the same spells of a shared host.
+//! P1: compares the read throughput of one node with Redis, Valkey, memcached and echo servers.
+//!
+//! The node and one baseline at a time alternate in short rounds on the same core, so that host noise affects both
+//! alike.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,19 +25,18 @@ use crate::report::model::{Curve, CurvePoint, Part, Row};
 use crate::scene::Scene;
 use crate::workload::{Keys, Reads};
 
-/// What the row is about.
 pub const TITLE: &str = "100 rows x 48 Float32, uniform keys, one node on one core";
-/// Connections to a peer: with more its server does no more.
+/// Connections to a baseline server. More do not increase its throughput.
 const CONNECTIONS: usize = 16;
-/// A server that is the limit of a run has its core for this share of the time at the least.
+/// A server that uses less than this fraction of its core is not the bottleneck.
 const BUSY_MIN: f64 = 0.95;
-/// Turns of each side in a repetition.
+/// Rounds per system in each repetition.
 const TURNS: usize = 3;
-/// Shares of the peak at which latencies are measured, in percent, and for how long each.
+/// The percentages of the peak rate at which latency is measured, and the duration of each measurement.
 const CURVE_PERCENT: [u32; 5] = [10, 25, 50, 75, 90];
 const CURVE_TIME: Duration = Duration::from_secs(2);
 
-/// The node that peers take turns with.
+/// The node that is compared with each baseline.
 struct Ours<'a> {
     plan: Plan,
     cores: &'a Cores,
@@ -43,15 +44,15 @@ struct Ours<'a> {
     node: u32,
 }
 
-/// The turns of both.
+/// The interleaved rounds of Stoa and one baseline.
 struct Beside {
     ours: Repetitions,
     peer: Repetitions,
 }
 
-/// Measures and judges it; with latencies by rate, of Stoa and of Redis.
+/// Measures and evaluates P1. Also returns the latency curves of Stoa and Redis.
 pub async fn measure(plan: Plan, cores: &Cores, fixture: &Fixture, scene: &Scene) -> anyhow::Result<(Row, Vec<Curve>)> {
-    // One node alone answers, and nobody helps it: what it costs is what the reads cost.
+    // One node serves all reads without hedging, so its CPU time is the whole cost of the reads.
     let (client, counts) = fixture.counted_client_of_node(node_a(fixture)?).await?;
     let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
     let ours = Ours { plan, cores, reads, node: fixture.cluster.process_id(node_a(fixture)?)? };
@@ -79,7 +80,7 @@ pub async fn measure(plan: Plan, cores: &Cores, fixture: &Fixture, scene: &Scene
 }
 
 impl Ours<'_> {
-    /// Only what is asked is on the servers' core.
+    /// Moves the node to the server core while `measure` runs. Only the system under load may run there.
     async fn on_servers_core<V>(&self, measure: impl Future<Output = V>) -> anyhow::Result<V> {
         self.cores.place(self.node, Place::First)?;
         let measured = measure.await;
@@ -112,7 +113,7 @@ impl Ours<'_> {
         Ok(both)
     }
 
-    /// The peer has one connection, as Stoa's client has, or many: whichever is faster.
+    /// Compares with a baseline that uses one connection, as Stoa's client does, or many, whichever is faster.
     async fn beside_its_best<S: Service>(
         &self,
         peer: &Arc<S>,
@@ -170,7 +171,7 @@ impl Ours<'_> {
     }
 }
 
-/// Latencies at shares of a peak.
+/// Measures latency at several fractions of the peak rate.
 async fn curve<S: Service>(name: &str, service: Arc<S>, peak: f64) -> Curve {
     let mut points = Vec::new();
     for percent in CURVE_PERCENT {
@@ -189,7 +190,8 @@ async fn curve<S: Service>(name: &str, service: Arc<S>, peak: f64) -> Curve {
 }
 
 impl Beside {
-    /// Of our own side only what is wrong voids it, or a client that was too slow; what fails or is slow is a figure.
+    /// For Stoa, only wrong values or a saturated client void the comparison. Its failed or slow reads are part of the
+    /// result.
     fn void(&self) -> Option<String> {
         self.ours.wrong().or(client_was_the_limit(&self.ours)).or(self.peer.void())
     }

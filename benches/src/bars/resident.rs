@@ -1,20 +1,19 @@
-//! What the kernel counts as resident for a process.
+//! Reads the resident memory of a process from `/proc`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In bytes.
 pub fn resident_bytes(process: u32) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{process}/statm"))?;
     let pages: u64 = text.split_ascii_whitespace().nth(1).and_then(|field| field.parse().ok()).unwrap_or(0);
     Ok(pages * rustix::param::page_size() as u64)
 }
 
-/// Those of them that are unchanged pages of the program and its libraries.
+/// The resident bytes that are unmodified pages of the executable and its libraries.
 pub fn program_bytes(process: u32) -> anyhow::Result<u64> {
     Ok(program_kib(&std::fs::read_to_string(format!("/proc/{process}/smaps"))?) << 10)
 }
 
-/// A file of the program is one of which some part may be executed.
+/// A file counts as part of the executable if any of its mappings is executable.
 fn program_kib(smaps: &str) -> u64 {
     let (mut kib, mut programs, mut inode) = (BTreeMap::<&str, u64>::new(), BTreeSet::new(), "0");
     for line in smaps.lines() {

@@ -1,6 +1,6 @@
-//! P7: a node is killed under load and started again; how long until it serves right and fresh rows by itself.
+//! P7: kills and restarts a node under load, and measures the time until it serves correct and fresh rows on its own.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,49 +21,50 @@ use crate::scene::Scene;
 use crate::workload::{Keys, Reads};
 use crate::writes::{Ledger, OPTIONS, Writes};
 
-/// Keys that must be right.
+/// The number of keys that must be correct.
 const KEYS: usize = 1_000;
-/// How old what they are may be.
+/// The maximum staleness of those rows.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// How long one attempt to read them may take.
+/// The deadline of one attempt to read them.
 const ATTEMPT: Duration = Duration::from_millis(500);
-/// After so long the measurement is given up.
+/// The measurement is aborted after this long.
 pub const GIVE_UP: Duration = Duration::from_secs(30);
-/// How long latencies are watched after the keys were right.
+/// How long to wait for latency to recover once the keys are correct.
 pub const FAST_LIMIT: Duration = Duration::from_secs(10);
 /// How long the node is profiled after its start.
 const PROFILED: Duration = Duration::from_secs(4);
-/// Requests a second while latencies are compared, and how long each comparison is.
+/// The requests per second and the duration of each latency measurement.
 const RATE: u32 = 100;
 const WINDOW: Duration = Duration::from_secs(2);
 
-/// Where the files of a node are while it is away.
+/// The state of the page cache at the restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PageCache {
-    /// In the kernel's memory. They are read once before the writes begin: some kernels drop what was not used for a minute.
+    /// The node's files are cached. They are read once before the writes start, because some kernels evict pages after
+    /// a minute without use.
     Warm,
-    /// On the device alone, as after a restart of the machine.
+    /// The node's files are only on disk, as after a reboot.
     Dropped,
 }
 
-/// How a node came back.
+/// The results of one restart.
 #[derive(Debug, Clone)]
 pub struct Restart {
-    /// Until the keys were right and no older than a second; what was wrong at last, if they were not within the time given.
+    /// The time until the keys were correct and at most one second stale, or the last error on timeout.
     pub right: Result<Duration, String>,
-    /// Until the 99th percentile was within twice that before; `None` if it was not within the time given.
+    /// The time until p99 was at most twice that before the restart, or `None` on timeout.
     pub fast: Option<Duration>,
-    /// Bytes that the node read from its device until the keys were right.
+    /// The bytes that the node read from disk until the keys were correct.
     pub from_device: u64,
-    /// CPU time of the node until then.
+    /// The node's CPU time until then.
     pub cpu: Duration,
-    /// Reads before, under the same writes.
+    /// Reads before the restart, under the same write load.
     pub before: Summary,
-    /// What the node spent its first seconds on.
+    /// The CPU profile of the node's first seconds.
     pub profile: Vec<String>,
 }
 
-/// Kills the node of zone a under writes and measures its return.
+/// Kills the node of zone a during writes, and measures its recovery.
 pub async fn measure_restart(
     plan: Plan,
     fixture: &mut Fixture,
@@ -99,7 +100,7 @@ pub async fn measure_restart(
         Err(_) => None,
     };
     drop(under_way);
-    // Of a node that has ended, what was wrong says more.
+    // If the node has exited, the read error is more informative than the missing process statistics.
     let (from_device, cpu) = if right.is_ok() { (from_device?, cpu?) } else { Default::default() };
     Ok(Restart { right, fast, from_device, cpu, before, profile })
 }
@@ -110,7 +111,8 @@ async fn reads_of(fixture: &Fixture, scene: &Scene, node: u64) -> anyhow::Result
     Ok(Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), options).await?))
 }
 
-/// By a client that was there before, as that of a service is. A new one would ask the root group for the view, and this one may ask one node alone.
+/// Polls with a client that predates the restart, as a service would. A new client would have to fetch the view from
+/// the metadata group, and this one can reach only one node.
 async fn until_right(reads: &Reads<BenchTransport>, scene: &Scene, start: Instant) -> Result<Duration, String> {
     let ids: Vec<u64> = Picks::new(start.elapsed().as_nanos() as u64, scene.rows).take(KEYS).collect();
     let mut last = "nothing was asked yet".to_owned();
@@ -139,13 +141,13 @@ async fn until_fast(reads: &Arc<Reads<BenchTransport>>, before: Duration, start:
     None
 }
 
-/// Reads by a schedule, for a short time.
+/// Measures read latency with a short open loop.
 async fn watch(reads: &Arc<Reads<BenchTransport>>) -> Summary {
     let schedule = Schedule { rate: RATE, warm_up: Duration::ZERO, measured: WINDOW };
     open_loop(reads.clone(), schedule, Pace::Exact).await
 }
 
-/// What a read lacks that is not whole and fresh.
+/// Describes the missing and stale rows of a response.
 fn lacks(answer: &ViewAnswer) -> String {
     let rows = || 0..answer.rows();
     let unanswered = rows().filter(|row| answer.schema_version(*row, 0).is_none()).count();
@@ -154,7 +156,7 @@ fn lacks(answer: &ViewAnswer) -> String {
     format!("of {all} rows {unanswered} were not answered, and {old} were too old")
 }
 
-/// Reads a file, or all below a directory. What a running node removes meanwhile is left out.
+/// Reads a file, or a directory recursively. Files that the running node removes meanwhile are skipped.
 fn read_files(path: &Path) -> std::io::Result<()> {
     let read = || match path.is_dir() {
         true => std::fs::read_dir(path)?.try_for_each(|entry| read_files(&entry?.path())),
@@ -163,7 +165,6 @@ fn read_files(path: &Path) -> std::io::Result<()> {
     read().or_else(|error| if error.kind() == std::io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// Has the kernel forget what files hold.
 fn drop_page_cache() -> anyhow::Result<()> {
     rustix::fs::sync();
     std::fs::write("/proc/sys/vm/drop_caches", "3").context("dropping the page cache needs root")

@@ -1,7 +1,9 @@
-//! `stoa-bench catalog`: a large catalog in a cluster of local processes. How long a search takes, and until all nodes know of a change; what
-//! reads feel of changes, and of a noisy project; how long a node takes to start with it, and what memory it takes.
+//! `stoa-bench catalog`: measures a local cluster with a large catalog.
+//!
+//! It reports search latency, the time until a change reaches all nodes, the effect of changes and of a noisy project
+//! on reads, and a node's startup time and memory.
 
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 pub mod neighbours;
 
@@ -31,15 +33,15 @@ use crate::machine::{self, Cores};
 use crate::process::stoa_program;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// Between two changes: teams are many, and people.
+/// The pause between catalog changes, which models many teams that make changes by hand.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Groups of one change: some hundred KiB.
+/// Feature groups per change request, which comes to a few hundred KiB.
 const GROUPS_AT_ONCE: usize = 500;
 const PROJECTS: usize = 50;
-/// Readers are watched in calm and in busy times by turns: how often, and how long.
+/// The number and duration of the alternating idle and busy phases in which reads are measured.
 const ROUNDS: usize = 10;
 const ROUND: Duration = Duration::from_secs(3);
-/// Groups are about these, and each of their features counts one of the others.
+/// The vocabulary for the names and descriptions of feature groups and features.
 const WORDS: [&str; 40] = [
     "basket",
     "order",
@@ -83,11 +85,11 @@ const WORDS: [&str; 40] = [
     "revenue",
 ];
 
-/// The bars: milliseconds of a search (p99), of a change until all know it (p99), how many times the p99 of reads it may take beside
-/// changes, seconds of a start, MiB of a node, how many times that p99 beside a noisy project.
+/// The upper limits for: search p99 in ms, change propagation p99 in ms, the read p99 ratio during changes, startup in
+/// seconds, node memory in MiB, and the read p99 ratio next to a noisy project.
 const BARS: [f64; 6] = [20.0, 200.0, 1.1, 2.0, 200.0, 1.5];
 
-/// A large catalog.
+/// Options of `stoa-bench catalog`.
 #[derive(Debug, Args)]
 pub struct CatalogBench {
     /// Path to the stoa binary. Default: next to this binary.
@@ -108,7 +110,7 @@ pub struct CatalogBench {
 }
 
 impl CatalogBench {
-    /// Runs it and prints the figures.
+    /// Prints the results. Exit status 1 if a target is missed.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         let found = runtime.block_on(self.measure())?;
@@ -211,10 +213,10 @@ impl CatalogBench {
     async fn search(&self, client: &Client<QuicTransport>) -> anyhow::Result<Vec<f64>> {
         let mut took = Vec::new();
         for at in 0..self.count + 1 {
-            // Two words, and every third time one of them misspelt.
+            // Each query has two words. In every third query, one is misspelled.
             let (one, other) = (word(at), word(at * 7 + 3));
             let one = if at % 3 == 0 { one[..one.len() - 1].to_owned() + "x" } else { one.to_owned() };
-            // Every other one with a filter.
+            // Every second query has a filter.
             let (owner, ty) = ((at % 4 == 1).then(|| "team-7".to_owned()), (at % 4 == 3).then(|| "Float32".to_owned()));
             let request =
                 SearchRequest { text: format!("{one} {other}"), owner, ty, limit: 20, ..SearchRequest::default() };
@@ -222,12 +224,12 @@ impl CatalogBench {
             client.search(&request).await?;
             took.push(start.elapsed().as_secs_f64() * 1_000.0);
         }
-        // The first one makes the index.
+        // The first search builds the index, so it is reported separately.
         eprintln!("the first search took {:.0} ms", took[0]);
         Ok(took.split_off(1))
     }
 
-    /// Changes one group after the other, and waits each time until all nodes know it.
+    /// Changes one feature group at a time. Returns the milliseconds until each change had reached all nodes.
     async fn change(&self, client: &Client<QuicTransport>, changes: Range<usize>) -> anyhow::Result<Vec<f64>> {
         let mut took = Vec::new();
         for at in changes {
@@ -266,7 +268,7 @@ async fn watch(view: &View<QuicTransport>, time: Duration) -> anyhow::Result<Vec
     reads.await?
 }
 
-/// Reads 100 rows some hundred times a second.
+/// Reads 100 rows a few hundred times per second, and returns the latencies in milliseconds.
 async fn read_until(view: View<QuicTransport>, stop: Arc<AtomicBool>) -> anyhow::Result<Vec<f64>> {
     let mut took = Vec::new();
     let options = ReadOptions { deadline: Duration::from_secs(5), ..ReadOptions::default() };

@@ -1,4 +1,4 @@
-//! What a quiet project feels of a noisy one on the same nodes: with a quota, and without.
+//! Measures how a noisy project, with and without a quota, affects the reads of a quiet project on the same nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,12 +15,12 @@ use super::{ROUND, ROUNDS, change, p99, watch};
 
 const FEATURES: usize = 48;
 const ROWS: i64 = 10_000;
-/// Callers of a noisy project, each of which asks again as soon as it has an answer.
+/// The noisy project's closed-loop callers.
 const CALLERS: usize = 64;
-/// Of each node: about what the quiet project asks for.
+/// The quota per node, which is about the request rate of the quiet project.
 const QUOTA: &str = "quota: {requests_per_s: 300, at_once: 8}";
 
-/// A project of which `more` is said, with a group and a view `rows` of 48 features.
+/// The YAML of a project with the additional properties `more`, and a feature group and view `rows` of 48 features.
 pub fn project(name: &str, more: &str) -> String {
     let list = |each: &dyn Fn(usize) -> String| (0..FEATURES).map(each).collect::<Vec<_>>().join(", ");
     let of_group = list(&|at| format!("{{name: f{at}, type: Float32}}"));
@@ -35,7 +35,7 @@ pub fn project(name: &str, more: &str) -> String {
     documents.join("\n---\n")
 }
 
-/// Defines such a project, and gives it rows.
+/// Defines such a project, and writes its rows.
 pub async fn filled(client: &Client<QuicTransport>, name: &str, more: &str) -> anyhow::Result<View<QuicTransport>> {
     change(client, parse_definitions(name, &project(name, more))?).await?;
     let names: Vec<String> = (0..FEATURES).map(|at| format!("f{at}")).collect();
@@ -53,14 +53,15 @@ pub async fn filled(client: &Client<QuicTransport>, name: &str, more: &str) -> a
     Ok(client.view(&format!("{name}/rows@1")).await?)
 }
 
-/// The 100 keys of a read.
+/// The 100 keys of read number `read`.
 pub fn keys(read: usize) -> anyhow::Result<Rows> {
     let mut rows = Rows::new(&["customer_id"]);
     (0..100).try_for_each(|at| rows.push(&[((read as i64 * 100 + at) % ROWS).into()]))?;
     Ok(rows)
 }
 
-/// How many times its calm p99 the quiet project has beside a noisy one with a quota. Rounds take turns, so that all feel the same machine.
+/// Returns the quiet project's p99 next to a noisy project with a quota, relative to its p99 alone. The phases
+/// alternate, so that host noise affects them alike.
 pub async fn measure(
     cluster: &LocalCluster,
     client: &Client<QuicTransport>,
@@ -88,7 +89,7 @@ pub async fn measure(
     Ok(held / calm)
 }
 
-/// Callers on a thread and a connection of their own; gives how many whole answers they have had.
+/// Starts callers on their own thread and connection. The thread returns the number of complete responses.
 fn noise(
     cluster: &LocalCluster,
     project: &'static str,

@@ -1,4 +1,4 @@
-//! DuckDB as a peer: the same files, read wholly by `benches/duckdb_reads.py` with as many threads.
+//! The DuckDB baseline: `benches/duckdb_reads.py` reads the same files completely, with the same number of threads.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,24 +8,23 @@ use serde::{Deserialize, Serialize};
 
 use super::sample::COLUMNS;
 
-/// What one reading took.
+/// The result of one pass over a file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PeerReading {
-    /// Rows that were read.
     pub rows: u64,
-    /// Of the query alone.
+    /// The duration of the query, excluding process startup.
     pub seconds: f64,
-    /// The most that was resident.
+    /// The peak resident memory.
     pub peak_bytes: u64,
-    /// Of DuckDB.
+    /// The DuckDB version.
     pub version: String,
 }
 
-/// A Python with the package `duckdb`.
+/// The path of a Python interpreter that has the `duckdb` package.
 pub struct DuckDb(PathBuf);
 
 impl DuckDb {
-    /// The one that `STOA_TEST_PYTHON` names, or why there is none.
+    /// Uses the interpreter in `STOA_TEST_PYTHON`, or returns the reason why it is unusable.
     pub fn find() -> Result<Self, String> {
         let python = std::env::var_os("STOA_TEST_PYTHON").ok_or("STOA_TEST_PYTHON names no Python with duckdb")?;
         let found = Command::new(&python).args(["-c", "import duckdb"]).output();
@@ -36,7 +35,6 @@ impl DuckDb {
         }
     }
 
-    /// Reads a file.
     pub fn read(&self, file: &Path, threads: usize) -> anyhow::Result<PeerReading> {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("duckdb_reads.py");
         let columns = serde_json::to_string(&COLUMNS)?;

@@ -1,5 +1,5 @@
 //! A Parquet file into three nodes as `stoa load` does it, beside `redis-cli --pipe` with the same rows. All have all cores.
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Write};

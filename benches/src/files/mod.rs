@@ -1,15 +1,8 @@
-//! `stoa-bench load`: how fast feature files are read.
+//! `stoa-bench load`: measures how fast feature files are parsed.
 //!
-//! Our side is the code of `stoa load` up to where rows leave for the cluster: the file is opened, its digest taken, its columns surveyed;
-//! rows are read, converted and checked, their keys encoded, and the rows of each partition laid out as batches. Nothing is sent. The
-//! peer is DuckDB, which reads every value of the same file and keeps none.
-//!
-//! | file | duty |
-//! |---|---|
-//! | `sample.rs` | the files |
-//! | `reading.rs` | one reading of ours, in a process of its own |
-//! | `duckdb.rs` | one reading of the peer |
-//! | `into_cluster.rs` | a whole load beside Redis, for the bars |
+//! It runs the code of `stoa load` up to the point where rows would be sent. That covers opening and hashing the file,
+//! inferring column formats, converting and validating rows, encoding keys and building per-partition batches. The
+//! baseline is DuckDB, which reads every value of the same file and discards it.
 
 mod duckdb;
 mod into_cluster;
@@ -32,11 +25,11 @@ use crate::load::median_and_spread;
 use crate::machine::{self, Cores};
 use crate::process::step;
 
-/// Rows of a batch, as by default.
+/// Rows per batch, as in `stoa load` by default.
 const ROWS_PER_BATCH: usize = 1_000;
-/// Partitions, as by default.
+/// The number of partitions that rows are batched for.
 const PARTITIONS: usize = 64;
-/// Of DuckDB's speed, ours is to be so much.
+/// The target throughput, relative to DuckDB.
 const BAR: f64 = 0.5;
 
 /// Compare the file reader of `stoa load` with DuckDB.
@@ -57,7 +50,7 @@ pub struct LoadBench {
 }
 
 impl LoadBench {
-    /// Runs it and prints the figures.
+    /// Prints the results. A missed target does not affect the exit status.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let temporary = tempfile::tempdir()?;
         let dir = self.dir.as_deref().unwrap_or(temporary.path());

@@ -1,6 +1,6 @@
-//! One reading of a file, in a process of its own, since the memory that it takes is what the kernel counts for the process.
+//! One pass over a file. It runs in a separate process, so that the peak resident memory is that of the pass alone.
 
-#![allow(clippy::disallowed_methods)] // a benchmark measures true time, and no node is about
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -15,22 +15,22 @@ use stoa::load::{Batcher, Item, LoadOptions, Silent, check_file, open_file, read
 use super::sample;
 use crate::cpu;
 
-/// What one reading took.
+/// The result of one pass. The field names appear in the JSON output.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Reading {
-    /// Rows that came out.
+    /// The number of rows in the batches.
     pub rows: u64,
-    /// From the opened file to the last row.
+    /// The time from opening the file to the last row, excluding validation.
     pub seconds: f64,
-    /// Until its columns were known and the first row could be read; part of `seconds`.
+    /// The part of `seconds` until the columns were known and the first row could be read.
     pub open_seconds: f64,
-    /// What it takes to look for bad rows before, as `--on-bad abort` does; not in `seconds`.
+    /// The time of the validation pass of `--on-bad abort`. It is not included in `seconds`.
     pub check_seconds: f64,
-    /// Seconds of all cores, of what `seconds` has.
+    /// The CPU time of all threads during `seconds`.
     pub cpu_seconds: f64,
-    /// Bytes of row batches.
+    /// The total size of the batches.
     pub batch_bytes: u64,
-    /// The most that was resident.
+    /// The peak resident memory.
     pub peak_bytes: u64,
 }
 
@@ -47,7 +47,6 @@ pub struct LoadOnce {
 }
 
 impl LoadOnce {
-    /// Runs it.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         println!("{}", serde_json::to_string(&self.read()?)?);
         Ok(ExitCode::SUCCESS)
@@ -92,7 +91,7 @@ impl LoadOnce {
     }
 }
 
-/// A reading by this program.
+/// Runs one pass in a child process.
 pub fn ours(file: &Path, partitions: usize, check: bool) -> anyhow::Result<Reading> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("load-once").arg(file).args(["--partitions", &partitions.to_string()]);

@@ -1,7 +1,8 @@
-//! Feature files as they are brought: customers with some numbers, a price, a flag, a segment, an address and a birthday.
+//! Generates realistic feature files: customers with a few numbers, a balance, a flag, a segment, an email address and
+//! a birthday.
 //!
-//! Rows are made from their numbers, so each file of a size is the same. CSV is written as pandas and DuckDB write it, Parquet as pyarrow:
-//! snappy, dictionaries, row groups of a million rows.
+//! Each row is derived from its index, so files of the same size are identical. CSV is formatted as pandas and DuckDB
+//! write it. Parquet uses pyarrow's defaults: Snappy, dictionaries, and row groups of a million rows.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -22,18 +23,18 @@ use stoa_protocol::{FeatureGroup, FeatureType, KeyType, PartitionId};
 
 use crate::rows::mix;
 
-/// Raised when rows change, so that files of before are not taken for these.
+/// Part of the file name. Increment it when the rows change, so that old files are not reused.
 const VERSION: u32 = 1;
-/// Rows that are written in one go.
+/// Rows per Arrow batch when writing Parquet.
 const PART_ROWS: u64 = 65_536;
-/// 2026-01-01, as a day and in seconds.
+/// 2026-01-01, in days and in seconds since the Unix epoch.
 const FIRST_DAY: i32 = 20_454;
 const FIRST_SECOND: i64 = FIRST_DAY as i64 * 24 * 3_600;
-/// When the rows are loaded: later than all of their events.
+/// The load time, which is later than all event times.
 pub const LOADED_US: i64 = (FIRST_SECOND + 400 * 24 * 3_600) * 1_000_000;
 const SEGMENTS: [&str; 6] = ["new", "bronze", "silver", "gold", "platinum", "lapsed"];
 
-/// The columns: name, and type in SQL.
+/// The name and SQL type of each column.
 pub const COLUMNS: [(&str, &str); 11] = [
     ("customer_id", "BIGINT"),
     ("seen_at", "TIMESTAMP"),
@@ -48,7 +49,7 @@ pub const COLUMNS: [(&str, &str); 11] = [
     ("birthday", "DATE"),
 ];
 
-/// The group that the files are loaded into.
+/// The feature group that the files are loaded into.
 pub fn group() -> FeatureGroup {
     let features = [
         ("visits", FeatureType::Int32),
@@ -65,7 +66,7 @@ pub fn group() -> FeatureGroup {
     FeatureGroup { event_time: Some("seen_at".into()), ..group }
 }
 
-/// Its partitions, even ones.
+/// A partition set with `count` equal hash ranges.
 pub fn partitions(count: usize) -> PartitionSet {
     let partitions = PartitionSet::even_ranges(count).enumerate().map(|(at, first_hash)| PartitionInfo {
         id: PartitionId(at as u64 + 2),
@@ -75,20 +76,17 @@ pub fn partitions(count: usize) -> PartitionSet {
     PartitionSet { id: group().set, name: "bench".into(), incarnation: 0, partitions: partitions.collect() }
 }
 
-/// A kind of file.
+/// A file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// As people read it.
     Csv,
-    /// As programs do.
     Parquet,
 }
 
 impl Kind {
-    /// Both.
     pub const ALL: [Self; 2] = [Self::Csv, Self::Parquet];
 
-    /// As the extension of its files.
+    /// The file extension.
     pub fn name(self) -> &'static str {
         match self {
             Self::Csv => "csv",
@@ -97,7 +95,7 @@ impl Kind {
     }
 }
 
-/// The file of so many rows in a directory, which is written if it is not there.
+/// Returns the path of the file with `rows` rows in `dir`, and generates the file if it does not exist.
 pub fn file(dir: &Path, kind: Kind, rows: u64) -> anyhow::Result<PathBuf> {
     let path = dir.join(format!("customers-{VERSION}-{rows}.{}", kind.name()));
     if !path.exists() {
@@ -112,7 +110,7 @@ pub fn file(dir: &Path, kind: Kind, rows: u64) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-/// What a row has.
+/// One row.
 struct Customer {
     id: i64,
     seen_at_s: i64,
@@ -132,7 +130,7 @@ impl Customer {
         let chance = |column: u64| mix(row ^ column << 56);
         let below = |column: u64, bound: u64| chance(column) % bound;
         Self {
-            // Each once, in no order.
+            // IDs are unique and unsorted.
             id: (row ^ (mix(row >> 20) & 0xf_ffff)) as i64 + 10_000_000,
             seen_at_s: FIRST_SECOND + below(1, 360 * 24 * 3_600) as i64,
             visits: (below(2, 20) > 0).then(|| below(3, 500) as i32),
@@ -210,7 +208,7 @@ fn batch(rows: &[Customer]) -> anyhow::Result<RecordBatch> {
         Arc::new(StringArray::from_iter_values(rows().map(|row| &row.email))),
         Arc::new(rows().map(|row| row.birthday).collect::<Date32Array>()),
     ];
-    // Writers of data frames do not know that a column has all values.
+    // Data frame libraries mark every column as nullable.
     let columns = COLUMNS.iter().zip(columns).map(|((name, _), column)| (*name, column, true));
     Ok(RecordBatch::try_from_iter_with_nullable(columns)?)
 }

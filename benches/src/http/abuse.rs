@@ -1,5 +1,6 @@
-//! Native reads of a node whose HTTP port has idle connections, slow senders, bodies past the limit and malformed JSON.
-#![allow(clippy::disallowed_methods)] // a measurement is in true time
+//! Measures native reads while the node's HTTP port is flooded with idle connections, slow senders, oversized bodies
+//! and malformed JSON.
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,12 +17,12 @@ use crate::load::{Pace, Schedule, Service, histogram, median_and_spread, open_lo
 use crate::measure::micros;
 
 const IDLE: usize = 10_000;
-/// Each sends about a byte a second.
+/// The number of slow senders. Each sends about one byte per second.
 const SLOW: usize = 100;
-/// Between two rounds of a malformed body, one past the limit, and a slow byte.
+/// The pause between rounds. A round sends one malformed body, one oversized body and one byte of a slow sender.
 const ROUND: Duration = Duration::from_millis(10);
 const NATIVE_RATE: u32 = 2_000;
-/// For the node to take or close the connections.
+/// The time for the node to accept or close the connections.
 const SETTLE: Duration = Duration::from_millis(700);
 const BAR: f64 = 1.2;
 
@@ -51,7 +52,7 @@ pub async fn measure<S: Service>(
         let mut open = Vec::new();
         for _ in 0..SLOW + IDLE {
             let socket = TcpStream::connect(port).await.context("opening idle connections; see ulimit -n")?;
-            // Else their ports would be taken for a minute.
+            // Otherwise the ports would stay in TIME_WAIT for a minute.
             rustix::net::sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
             open.push(socket);
         }
@@ -70,7 +71,7 @@ pub async fn measure<S: Service>(
     }))
 }
 
-/// Ends if a refusal is not the right one.
+/// Runs until it is dropped, or fails if the node responds with an unexpected status.
 async fn abuse(
     port: SocketAddr,
     key: &str,

@@ -1,4 +1,5 @@
-//! Requests that are made beforehand, on connections that stay. A whole client of HTTP would cost more than the echo does, and bound it.
+//! A minimal HTTP client that sends prepared requests over persistent connections. A full client would cost more CPU
+//! than the echo server, and become the bottleneck.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -14,9 +15,9 @@ use crate::load::{Outcome, Service};
 use crate::rows::{Picks, mix, value};
 use crate::workload::VERSION;
 
-/// Their rows are more than any cache holds.
+/// The number of prepared requests. Their rows exceed the CPU caches.
 const REQUESTS: u64 = 4_096;
-/// One of so many answers is checked value by value.
+/// One response in this many is verified value by value.
 const CHECK_EVERY: u64 = 64;
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 
@@ -30,7 +31,7 @@ pub fn post(path: &str, headers: &str, body: &str) -> String {
     )
 }
 
-/// A connection.
+/// A connection and its receive buffer.
 pub struct Line(TcpStream, Vec<u8>);
 
 impl Line {
@@ -40,7 +41,7 @@ impl Line {
         Ok(Self(socket, Vec::with_capacity(64 << 10)))
     }
 
-    /// The body of the answer, which must have this status and say its length.
+    /// Sends a request and returns the response body. The response must have this `status` and a `content-length`.
     pub async fn ask(&mut self, request: &str, status: u16) -> anyhow::Result<&[u8]> {
         let Self(socket, bytes) = self;
         socket.write_all(request.as_bytes()).await?;
@@ -71,7 +72,7 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// For rows below `rows`. Answers without a way to decode them are an echo's.
+    /// Prepares reads of row IDs below `rows`. `decode` is `None` for the echo server, whose responses have no values.
     pub fn new(
         addr: SocketAddr,
         (path, headers): (&str, &str),

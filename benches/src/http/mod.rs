@@ -1,4 +1,5 @@
-//! `stoa-bench http`: 100 rows x 48 over HTTP, beside the native client, Feast's server and an echo; and native reads while the port is abused.
+//! `stoa-bench http`: compares HTTP reads of 100 rows of 48 features with the native client, Feast's server and an echo
+//! server. It also measures native reads while the HTTP port is flooded.
 
 mod abuse;
 mod caller;
@@ -54,7 +55,7 @@ fn shape() -> Shape {
 }
 
 impl HttpBench {
-    /// Measures, and prints the figures beside their bars.
+    /// Prints the results with their targets.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let cores = Cores::of_this_process()?;
         let options = FixtureOptions {
@@ -111,7 +112,7 @@ impl HttpBench {
     }
 }
 
-/// Reads are judged by a key, as those of a service are.
+/// Creates an API key, so that the reads include authorization as a service's would.
 async fn key(port: SocketAddr) -> anyhow::Result<String> {
     let request = caller::post("/v1/projects/shop/keys", "", r#"{"name": "bench", "role": "reader"}"#);
     let made: Value = serde_json::from_slice(caller::Line::open(port).await?.ask(&request, 201).await?)?;

@@ -1,4 +1,5 @@
-//! A bare axum that answers with so many bytes, and Feast's server over Redis: each on the core of the nodes.
+//! The HTTP baselines: a bare axum server with fixed-size responses, and Feast's server on Redis. Both run on the
+//! nodes' core.
 
 use std::net::SocketAddr;
 use std::process::{ExitCode, Stdio};
@@ -19,13 +20,13 @@ use crate::machine::Cores;
 use crate::measure::{Repetitions, closed};
 use crate::peers::redis::{Durability, Redis};
 
-/// Feast writes some hundred rows a second. That they fit a cache is in its favour.
+/// Feast writes only a few hundred rows per second. These rows fit in the CPU cache, which favors Feast.
 const FEAST_ROWS: u64 = 2_000;
-/// Enough to keep its one process busy.
+/// Enough callers to saturate Feast's single process.
 const FEAST_CALLERS: usize = 4;
 const START_LIMIT: Duration = Duration::from_secs(180);
 
-/// Options of the echo.
+/// Options of `stoa-bench http-echo`.
 #[derive(Debug, Args)]
 pub struct EchoServer {
     bytes: usize,
@@ -59,7 +60,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Of a program whose first line is its address.
+    /// Starts a server that prints its address as its first line of output.
     async fn start(command: &mut Command, cores: &Cores) -> anyhow::Result<Self> {
         cores.go_to_servers()?;
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
@@ -99,7 +100,7 @@ pub async fn feast(cores: &Cores, time: Duration) -> anyhow::Result<Repetitions>
     Ok(all)
 }
 
-/// By their names: Feast has an order of its own.
+/// Looks up the columns by name, because Feast returns them in its own order.
 fn feast_columns(bytes: &[u8]) -> anyhow::Result<Columns> {
     let mut answer: Value = serde_json::from_slice(bytes)?;
     let names: Vec<String> = serde_json::from_value(answer["metadata"]["feature_names"].take())?;

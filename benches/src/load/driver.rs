@@ -1,6 +1,6 @@
-//! The thin edge between schedule, service and recorder.
+//! The open and closed loops, which connect a schedule, a service and a recorder.
 
-#![allow(clippy::disallowed_methods)] // a load generator measures true time, and no node is about
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,39 +13,40 @@ use tokio::time::{Instant, sleep_until};
 use super::recorder::{DROPPED_LATENCY, Outcome, Recorder, Summary};
 use super::schedule::Schedule;
 
-/// Requests under way at once in the open loop. At 20,000 a second it is most of a second's; beyond it they are dropped,
-/// and counted so, lest a service that has stopped fill the memory.
+/// The maximum in-flight requests of an open loop: almost a second's worth at 20,000 per second. Further requests are
+/// dropped and counted, so that a stalled service cannot exhaust memory.
 const IN_FLIGHT_MAX: usize = 16_384;
-/// How far before its time a request is waited for without sleeping: a timer's grain is a millisecond.
+/// The generator busy-waits for this long before a send time, because the timer's resolution is one millisecond.
 const SPIN: Duration = Duration::from_micros(1_500);
 
-/// Requests whose time has come that are begun before others run. One at a time, a generator that is late would stay so.
+/// The number of overdue requests to start before yielding. A generator that yielded after each one would never catch
+/// up.
 const LATE_AT_ONCE: u64 = 16;
 
-/// What is asked.
+/// The system under test.
 pub trait Service: Send + Sync + 'static {
-    /// Sends request `n` and judges its answer. It must end by itself: the driver has no limit of its own.
+    /// Sends request `n` and checks its response. It must enforce its own timeout, because the driver has none.
     fn call(&self, n: u64) -> impl Future<Output = Outcome> + Send;
 }
 
-/// How the open loop waits for the next request's time.
+/// How the open loop waits for the next send time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pace {
-    /// By the timer alone, to a millisecond.
+    /// Sleep on the timer, with a resolution of one millisecond.
     Timer,
-    /// By the timer, then looking at the clock again and again: exact, and busy for the last part of each wait.
+    /// Sleep on the timer, and busy-wait for the last [`SPIN`].
     Exact,
-    /// By the timer, with latency counted from the actual send. Only for a generator that nothing else can delay.
+    /// Sleep on the timer, and count latency from the actual send. Only valid if nothing else can delay the generator.
     FromSend,
 }
 
-/// Asks by the schedule, whatever becomes of the answers, then waits for those that are still under way.
+/// Sends requests on schedule, regardless of responses, and then waits for those in flight.
 pub async fn open_loop<S: Service>(service: Arc<S>, schedule: Schedule, pace: Pace) -> Summary {
     let (_never, stop) = watch::channel(false);
     open_loop_watched(service, schedule, pace, stop, |_, _, _| {}).await
 }
 
-/// The same, until `stop` is set or the schedule ends, whichever is first; what was measured lasts until then.
+/// Like [`open_loop`], but stops early when `stop` becomes true. The measured interval ends at that point.
 pub async fn open_loop_until<S: Service>(
     service: Arc<S>,
     schedule: Schedule,
@@ -55,8 +56,8 @@ pub async fn open_loop_until<S: Service>(
     open_loop_watched(service, schedule, pace, stop, |_, _, _| {}).await
 }
 
-/// The same, and tells of every request that ended, the warm-up's too: when it was due, how long it took from then, and whether its
-/// answer was complete.
+/// Like [`open_loop_until`], and calls `watch` for every finished request, including those of the warm-up. Its
+/// arguments are the scheduled send time, the latency, and whether the response was complete.
 pub async fn open_loop_watched<S: Service>(
     service: Arc<S>,
     schedule: Schedule,
@@ -97,7 +98,8 @@ pub async fn open_loop_watched<S: Service>(
     recorder.finish(asked)
 }
 
-/// `callers` ask, each again as soon as it has its answer. What ends in the warm-up or after the end is not recorded.
+/// Runs `callers` tasks that each send their next request when the previous one finishes. Requests that finish during
+/// the warm-up or after the end are not recorded.
 pub async fn closed_loop<S: Service>(
     service: Arc<S>,
     callers: usize,
@@ -135,7 +137,7 @@ async fn run_callers<S: Service>(
                 let mut recorder = recorder.lock().unwrap_or_else(|e| e.into_inner());
                 match outcome {
                     Outcome::Wrong(what) => recorder.record_wrong(what),
-                    // A request counts where it ends: so the rate is that of the measured time, no more and no less.
+                    // Count requests by their finish time, so that the rate covers exactly the measured interval.
                     outcome if done >= from && done <= to => recorder.record(sent, done, outcome),
                     _ => {}
                 }
@@ -152,7 +154,7 @@ async fn run_callers<S: Service>(
     recorder
 }
 
-/// One request of the open loop; times are from the start.
+/// A finished request of the open loop. Times are relative to the start of the run.
 struct Ended {
     due: Duration,
     sent: Duration,
@@ -171,7 +173,7 @@ fn take(
         recorder.record_sent(sent.saturating_sub(*due));
     }
     match ended {
-        // A panic of the harness is no latency of the service: it voids the run.
+        // A panic in the harness says nothing about the service, so it voids the run.
         Err(error) => recorder.record_wrong(format!("a request's task ended: {error}")),
         Ok(Ended { due, done, outcome, .. }) if schedule.is_measured(due) => recorder.record(due, done, outcome),
         Ok(Ended { outcome: Outcome::Wrong(what), .. }) => recorder.record_wrong(what),
@@ -181,7 +183,7 @@ fn take(
 
 async fn wait_until(at: Instant, pace: Pace) {
     if pace != Pace::Exact {
-        // Even a late generator lets others run, or the answers would wait for it.
+        // Sleep even when late, so that the tasks that handle responses can run.
         return sleep_until(at).await;
     }
     if at.saturating_duration_since(Instant::now()) > SPIN {
@@ -206,7 +208,7 @@ mod tests {
         Schedule { rate, warm_up: Duration::from_secs(1), measured: SECONDS }
     }
 
-    /// Answers after a millisecond, but for the first 50 ms of each second, in which it does nothing.
+    /// Responds after one millisecond, but stalls for the first 50 ms of each second.
     struct Stalling {
         start: Instant,
         wrong_at: Option<u64>,
@@ -256,7 +258,7 @@ mod tests {
         }
     }
 
-    /// Stalls as [`Stalling`] does, and knows when each request is due and how many came before that.
+    /// Wraps [`Stalling`], and counts the requests that arrive before their scheduled time.
     struct Due {
         stalling: Arc<Stalling>,
         schedule: Schedule,
@@ -272,8 +274,8 @@ mod tests {
         }
     }
 
-    /// In true time, since the exact pace spins and a paused clock would stand still; so only what a busy machine cannot
-    /// break is asked.
+    /// Uses real time, because [`Pace::Exact`] would spin forever on a paused clock. It therefore asserts only what
+    /// also holds on a busy machine.
     #[tokio::test]
     async fn the_exact_pace_sends_nothing_early_and_sees_the_stalls_too() {
         let schedule = Schedule { rate: 500, warm_up: Duration::from_millis(200), measured: Duration::from_secs(2) };
@@ -284,7 +286,7 @@ mod tests {
         assert!(summary.p99 >= Duration::from_millis(35), "{summary:?}");
     }
 
-    /// Its first request holds the whole machine for 30 ms, the load generator too; the others are answered at once.
+    /// Request 1,000 stalls the whole machine, including the generator, for 30 ms. All others finish immediately.
     struct Holding;
 
     impl Service for Holding {
@@ -300,12 +302,12 @@ mod tests {
     async fn a_request_that_is_sent_late_counts_from_when_it_was_due() {
         let summary = open_loop(Arc::new(Holding), schedule(1_000), Pace::Timer).await;
         assert!(summary.max >= Duration::from_millis(29), "{summary:?}");
-        // Some thirty of ten thousand were sent late: the 99.9th percentile is one of them.
+        // About 30 of the 10,000 requests were sent late, so p99.9 is one of them.
         assert!(summary.p999 >= Duration::from_millis(15), "{summary:?}");
         assert_eq!(summary.answered, 10_000);
     }
 
-    /// Never answers within the run.
+    /// Does not respond within the run.
     struct Stopped;
 
     impl Service for Stopped {

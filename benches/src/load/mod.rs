@@ -1,15 +1,11 @@
-//! The load generator.
+//! The load generator. It drives any [`Service`], and knows nothing about Stoa's API or its clusters.
 //!
-//! | file | duty |
-//! |---|---|
-//! | `schedule.rs` | when each request is due; it knows nothing of answers |
-//! | `recorder.rs` | what became of the requests, and how long each took from when it was due |
-//! | `slots.rs` | the same by the time at which requests were due, for time lines |
-//! | `driver.rs` | the thin edge: waits for the schedule, calls the service, feeds the recorder |
+//! Start at [`driver`], which sends requests according to a [`Schedule`] and records their outcomes. [`measure`] adds
+//! the CPU cost of both sides, and [`stalls`] detects pauses of the machine.
 //!
-//! The open loop never waits for answers: a service that stalls is asked on, and every request that the stall kept
-//! waiting has its wait recorded. The closed loop waits for each answer before it asks again, so it finds the peak rate;
-//! its latencies hide stalls, and are never printed as those of a service.
+//! The open loop never waits for responses, so it keeps loading a stalled service and records the wait of every
+//! affected request. The closed loop waits for each response, which finds the peak rate. Its latencies suffer from
+//! coordinated omission and are never reported.
 
 mod driver;
 mod recorder;

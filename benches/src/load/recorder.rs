@@ -1,4 +1,4 @@
-//! What became of the requests. No clock: times come in as arguments.
+//! Records the outcome and latency of requests. It reads no clock: callers pass in all times.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,43 +9,44 @@ use hdrhistogram::Histogram;
 use super::slots::Slots;
 use crate::report::model::Slot;
 
-/// The longest latency that is told apart from longer ones.
+/// Longer latencies are recorded as this value.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
-/// What a request counts with that could not be sent.
+/// The latency that is recorded for a request that could not be sent.
 pub const DROPPED_LATENCY: Duration = LATENCY_MAX;
-/// Significant digits of a latency.
+/// The precision of the histograms, in significant digits.
 const DIGITS: u8 = 3;
 
-/// What became of one request.
+/// The outcome of one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// A complete answer; its values were compared with what they must be, or were not this time.
+    /// A complete response.
     Answered {
-        /// Whether they were compared.
+        /// Whether its values were verified.
         checked: bool,
     },
-    /// No answer, or one that is not complete. It counts with the time it took, like any other.
+    /// A missing or incomplete response. Its latency is recorded like any other.
     Failed(String),
-    /// A value that is not what was written. It voids the run.
+    /// A value that differs from what was written. It voids the run.
     Wrong(String),
 }
 
-/// Wrong values that anybody recorded in this process.
+/// The number of wrong values in all runs of this process.
 static WRONG: AtomicU64 = AtomicU64::new(0);
 static FIRST_WRONG: OnceLock<String> = OnceLock::new();
 
-/// Wrong values in all runs of this process, whatever became of their figures: with one, the process has failed. How many, and the first.
+/// Returns the number of wrong values in this process and the first of them, if there were any. This includes runs
+/// whose results were discarded, because any wrong value must fail the command.
 pub fn wrong_values() -> Option<(u64, &'static str)> {
     FIRST_WRONG.get().map(|first| (WRONG.load(Ordering::Relaxed), first.as_str()))
 }
 
-/// Of latencies in nanoseconds, up to [`LATENCY_MAX`]; what is longer is recorded as that by `saturating_record`.
+/// A histogram of nanoseconds up to [`LATENCY_MAX`]. Use `saturating_record` to clamp longer latencies.
 pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_MAX.as_nanos() as u64, DIGITS)
         .expect("bounds and digits are within what a histogram allows")
 }
 
-/// Latencies and counts of one run.
+/// Accumulates the latencies and counts of one run.
 pub struct Recorder {
     latencies: Histogram<u64>,
     lateness: Histogram<u64>,
@@ -59,11 +60,10 @@ pub struct Recorder {
     slots: Slots,
 }
 
-/// Length of the slots that requests are counted in by their time, too.
+/// The length of a timeline slot.
 const SLOT: Duration = Duration::from_millis(250);
 
 impl Recorder {
-    /// Nothing has happened yet.
     pub fn new() -> Self {
         Self {
             latencies: histogram(),
@@ -79,8 +79,8 @@ impl Recorder {
         }
     }
 
-    /// A request that was due at `due` had its outcome at `done`, both from the start of the run. When it was sent does
-    /// not matter: whoever waited, waited since it was due.
+    /// Records a request that was scheduled for `due` and finished at `done`, both relative to the start of the run.
+    /// Latency counts from `due` and not from the actual send, which avoids coordinated omission.
     pub fn record(&mut self, due: Duration, done: Duration, outcome: Outcome) {
         let latency = done.saturating_sub(due);
         self.latencies.saturating_record(latency.as_nanos() as u64);
@@ -98,20 +98,20 @@ impl Recorder {
         }
     }
 
-    /// A request was sent so long after it was due: what the generator itself adds to its latency.
+    /// Records how late a request was sent, which is the generator's own contribution to its latency.
     pub fn record_sent(&mut self, late: Duration) {
         self.lateness.saturating_record(late.as_nanos() as u64);
     }
 
-    /// A request could not be sent, because too many were under way. It counts with the longest latency: leaving it out
-    /// would make a service look faster the more it stalls.
+    /// Records a request that was not sent because too many were in flight. It counts with the maximum latency:
+    /// omitting it would make a service look faster the more it stalls.
     pub fn record_dropped(&mut self, due: Duration) {
         self.slots.record(due, LATENCY_MAX, false);
         self.latencies.saturating_record(LATENCY_MAX.as_nanos() as u64);
         self.dropped += 1;
     }
 
-    /// A wrong value of a request whose time is not recorded.
+    /// Records a wrong value, without a latency.
     pub fn record_wrong(&mut self, what: String) {
         WRONG.fetch_add(1, Ordering::Relaxed);
         FIRST_WRONG.get_or_init(|| what.clone());
@@ -119,7 +119,7 @@ impl Recorder {
         self.first_wrong.get_or_insert(what);
     }
 
-    /// The figures, of a run whose measured part lasted so long.
+    /// Summarizes a run whose measured interval lasted `measured`.
     pub fn finish(self, measured: Duration) -> Summary {
         let at = |quantile: f64| Duration::from_nanos(self.latencies.value_at_quantile(quantile));
         let void = match (&self.first_wrong, self.answered) {
@@ -150,49 +150,46 @@ impl Recorder {
     }
 }
 
-/// The figures of one run.
+/// The results of one run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Summary {
-    /// Complete answers a second.
+    /// Complete responses per second.
     pub rate: f64,
-    /// Half of the requests took no longer, from when they were due. So did the others below, by their share.
+    /// All latencies count from each request's scheduled send time.
     pub p50: Duration,
-    /// 99 %.
     pub p99: Duration,
-    /// 99.9 %.
     pub p999: Duration,
-    /// The longest.
     pub max: Duration,
-    /// 99 % of the requests of an open loop were sent no later than this after they were due; part of their latencies.
+    /// The p99 of how late an open loop sent its requests. This delay is included in the latencies.
     pub sent_late_p99: Duration,
-    /// Complete answers.
+    /// Requests with a complete response.
     pub answered: u64,
-    /// Answers whose values were compared.
+    /// Responses whose values were verified.
     pub checked: u64,
-    /// Requests without a complete answer.
+    /// Requests without a complete response.
     pub failed: u64,
     /// Requests that were never sent.
     pub dropped: u64,
-    /// Requests with a wrong value, those of the warm-up among them.
+    /// Requests with a wrong value, including those of the warm-up.
     pub wrong: u64,
-    /// Why the first of the failed ones failed.
+    /// The error of the first failed request.
     pub first_failure: Option<String>,
-    /// Why the figures stand for nothing, if they do not.
+    /// The reason why the results are invalid, if they are.
     pub void: Option<String>,
-    /// The requests by the time at which they were due (in a closed loop: sent), the warm-up's left out.
+    /// The requests after the warm-up, grouped by scheduled send time, or by actual send time in a closed loop.
     pub slots: Vec<Slot>,
 }
 
 impl Summary {
-    /// Requests, of whatever end, that were due from `from` to before `to`, and those of them that were not complete within
-    /// 10 ms of when they were due; to the nearest slot.
+    /// Returns the number of requests scheduled in `from..to`, and how many of them failed or took more than 10 ms.
+    /// Only slots that start in that range count.
     pub fn late_between(&self, from: Duration, to: Duration) -> (u64, u64) {
         let inside = self.slots.iter().filter(|slot| (from.as_secs_f64()..to.as_secs_f64()).contains(&slot.at_s));
         inside.fold((0, 0), |(all, late), slot| (all + slot.answered + slot.failed, late + slot.late))
     }
 }
 
-/// The median of some figures, and their spread: what lies between the least and the greatest, by the median.
+/// Returns the median and the spread, which is (maximum - minimum) / median.
 pub fn median_and_spread(figures: &[f64]) -> (f64, f64) {
     assert!(!figures.is_empty(), "there is no median of nothing");
     let mut sorted = figures.to_vec();

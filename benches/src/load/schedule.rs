@@ -1,22 +1,23 @@
-//! When each request is due.
+//! The send times of an open loop.
 
 use std::time::Duration;
 
 const NANOS_PER_S: u128 = 1_000_000_000;
 
-/// Requests at a steady rate. Its times count from the start of the run.
+/// A constant request rate. Times are relative to the start of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Schedule {
-    /// Requests a second.
+    /// Requests per second.
     pub rate: u32,
-    /// What is due before this is asked, but not recorded.
+    /// Requests that are scheduled before this time are sent but not recorded.
     pub warm_up: Duration,
-    /// How long requests are recorded, from the end of the warm-up.
+    /// How long requests are recorded after the warm-up.
     pub measured: Duration,
 }
 
 impl Schedule {
-    /// When request `n` is due; `None` after the last one. Each is computed from `n`, so rounding never adds up.
+    /// The send time of request `n`, or `None` after the end. It is computed from `n`, so rounding errors do not
+    /// accumulate.
     pub fn due(&self, n: u64) -> Option<Duration> {
         assert!(self.rate > 0, "a schedule has at least one request a second");
         let nanos = u128::from(n) * NANOS_PER_S / u128::from(self.rate);
@@ -24,7 +25,7 @@ impl Schedule {
         (due < self.warm_up + self.measured).then_some(due)
     }
 
-    /// Whether a request that is due then is recorded.
+    /// Whether a request with this send time is recorded.
     pub fn is_measured(&self, due: Duration) -> bool {
         due >= self.warm_up
     }

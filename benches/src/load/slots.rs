@@ -1,4 +1,4 @@
-//! Requests by the time at which they were due. No clock: times come in as arguments.
+//! Groups requests into time slots by their scheduled send time, for timelines. It reads no clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,16 +7,16 @@ use hdrhistogram::Histogram;
 
 use crate::report::model::Slot;
 
-/// An answer that comes later than this after its request was due is late, complete or not.
+/// A request with a higher latency counts as late.
 pub const GOOD: Duration = Duration::from_millis(10);
-/// The longest latency that is told apart.
+/// Longer latencies are recorded as this value.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 
-/// Slots whose figures may still change: those of the last minute and more, at four a second. Older ones keep their figures
-/// alone; whoever is later than that counts in the oldest that is open.
+/// The number of recent slots that keep their histograms: over a minute's worth at four per second. Older slots keep
+/// only their summaries, and a request that belongs to one is counted in the oldest open slot.
 const OPEN_MAX: usize = 300;
 
-/// Slots of one length, from the start of the run on.
+/// Consecutive slots of equal length, from the start of the run.
 pub struct Slots {
     length: Duration,
     closed: Vec<Slot>,
@@ -31,12 +31,11 @@ struct Of {
 }
 
 impl Slots {
-    /// None yet.
     pub fn new(length: Duration) -> Self {
         Self { length, closed: Vec::new(), open: VecDeque::new() }
     }
 
-    /// A request that was due at `due` ended after `latency`, with a complete answer or without.
+    /// Records a finished request. `due` is its scheduled send time, and `answered` is true for a complete response.
     pub fn record(&mut self, due: Duration, latency: Duration, answered: bool) {
         let at = (due.as_nanos() / self.length.as_nanos()) as usize;
         while self.len() <= at {
@@ -55,12 +54,11 @@ impl Slots {
         slot.late += u64::from(!answered || latency > GOOD);
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.closed.len() + self.open.len()
     }
 
-    /// The figures of one, as they are by now.
+    /// The current summary of the slot with index `at`.
     pub fn at(&self, at: usize) -> Option<Slot> {
         let Some(open) = at.checked_sub(self.closed.len()) else { return Some(self.closed[at].clone()) };
         let of = self.open.get(open)?;
@@ -75,7 +73,7 @@ impl Slots {
         })
     }
 
-    /// The figures of all.
+    /// The summaries of all slots.
     pub fn finish(self) -> Vec<Slot> {
         (0..self.len()).filter_map(|at| self.at(at)).collect()
     }

@@ -1,4 +1,4 @@
-//! Apply: commands of 1,000 rows of 48 features, new rows and overwritten ones, in one thread and without a reader.
+//! Applies commands of 1,000 new or overwritten rows of 48 features, on one thread and without readers.
 
 use std::hint::black_box;
 
@@ -8,10 +8,9 @@ use super::subject::{Subject, Work};
 use super::table::{BATCH_ROWS, FEATURES, SMALL_ROWS, Table, apply};
 use crate::rows::Picks;
 
-/// Commands into an empty partition: the growth of index and lanes has its share.
+/// The number of commands applied to an empty partition, so that the cost includes growing the index and column groups.
 const NEW_COMMANDS: u64 = 8;
 
-/// New and overwritten rows.
 pub fn subjects() -> Vec<Subject> {
     vec![
         // A partition of 8,000 rows takes about 2 MiB.
@@ -21,7 +20,7 @@ pub fn subjects() -> Vec<Subject> {
     ]
 }
 
-/// One operation fills one partition.
+/// One operation fills an empty partition.
 struct New {
     commands: Vec<Command>,
     empty: Vec<Partition>,
@@ -51,7 +50,7 @@ impl Work for New {
     }
 }
 
-/// One operation is one command, which rewrites a quarter of the rows.
+/// One operation applies a command that overwrites a quarter of the rows.
 struct Overwrite {
     table: Table,
     picks: Picks,
@@ -72,7 +71,7 @@ impl Work for Overwrite {
         for _ in 0..count {
             self.version += 1;
             let first = self.picks.next().expect("picks never end");
-            // Neighbours by number: their keys are spread over the whole index all the same.
+            // The row IDs are consecutive, but their keys are spread over the whole index.
             let ids = (first..first + BATCH_ROWS).map(|id| id % SMALL_ROWS);
             self.commands.push(self.table.write(ids, self.version));
         }

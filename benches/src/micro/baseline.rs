@@ -1,4 +1,4 @@
-//! What each part cost when its cost was last accepted: a file that is committed, so that a change of it is reviewed.
+//! The accepted instruction count of each case. The file is committed, so that changes to it are reviewed.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -9,47 +9,45 @@ use serde::{Deserialize, Serialize};
 
 use super::made_with::MadeWith;
 
-/// What more a part may cost, per cent. Counts of one program repeat to a hundredth of that; what is below is code that the
-/// compiler laid out in another way.
+/// The allowed increase, in percent. Counts of one binary repeat to a hundredth of this; smaller changes come from
+/// differences in code layout.
 pub const MORE_PERCENT_MAX: f64 = 2.0;
 
-/// Costs, and what they were counted with.
+/// The contents of `instructions.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Baseline {
-    /// What they were counted with.
+    /// The toolchain that produced the counts.
     pub made_with: MadeWith,
-    /// Instructions of one operation, by the name of the part.
+    /// Instructions per operation, by case name.
     pub instructions: BTreeMap<String, f64>,
 }
 
-/// What became of one part.
+/// One case's instructions per operation, in the baseline and now.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Change {
-    /// Instructions of one operation, before.
     pub before: f64,
-    /// And now.
     pub now: f64,
 }
 
 impl Change {
-    /// Per cent of the cost before; positive if it costs more.
+    /// The relative change in percent. It is positive for an increase.
     pub fn percent(self) -> f64 {
         (self.now - self.before) / self.before * 100.0
     }
 
-    /// Whether it costs more than may be.
+    /// Whether the increase exceeds the allowed one.
     pub fn is_costlier(self) -> bool {
         self.percent() > MORE_PERCENT_MAX
     }
 
-    /// Whether it costs so much less that the baseline no longer guards it.
+    /// Whether the count has dropped so far that the baseline would miss a later regression.
     pub fn is_cheaper(self) -> bool {
         self.percent() < -MORE_PERCENT_MAX
     }
 }
 
 impl Baseline {
-    /// Reads it; `None` if there is no such file.
+    /// Returns `None` if the file does not exist.
     pub fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
@@ -59,13 +57,12 @@ impl Baseline {
         serde_json::from_str(&text).map(Some).with_context(|| format!("{} is no baseline", path.display()))
     }
 
-    /// Writes it.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(self)? + "\n";
         std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
     }
 
-    /// Why counts of these parts, made with `ours`, do not compare with this; nothing if they do.
+    /// Lists the reasons why counts of these cases with the toolchain `ours` are not comparable with the baseline.
     pub fn obstacles(&self, ours: &MadeWith, parts: &[&str]) -> Vec<String> {
         let mut out = self.made_with.differences(ours);
         let missing = parts.iter().filter(|part| !self.instructions.contains_key(**part));
@@ -73,13 +70,13 @@ impl Baseline {
         out
     }
 
-    /// Parts of the baseline that are not counted any more.
+    /// Lists the cases in the baseline that are no longer counted.
     pub fn forgotten(&self, parts: &[&str]) -> Vec<String> {
         let forgotten = self.instructions.keys().filter(|name| !parts.contains(&name.as_str()));
         forgotten.map(|name| format!("{name}: the baseline has it, and it is not counted any more")).collect()
     }
 
-    /// What became of a part.
+    /// Compares a count with the baseline. Returns `None` if the baseline lacks the case.
     pub fn change(&self, part: &str, now: f64) -> Option<Change> {
         self.instructions.get(part).map(|&before| Change { before, now })
     }

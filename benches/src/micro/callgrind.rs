@@ -1,11 +1,12 @@
-//! One part under callgrind: this program starts itself under valgrind, which counts while one function runs.
+//! Counts the instructions of one case, by running this binary under callgrind.
 //!
-//! 1. `micro once NAME` prepares the part, runs it once uncounted, so that what grows has grown, and prepares it again.
-//! 2. It calls [`stoa_micro_counted`]. Callgrind begins to count when that function is entered and stops when it is left
-//!    (`--toggle-collect`), so neither start nor preparation is in the count.
-//! 3. The total stands at the end of callgrind's file.
+//! 1. `micro once NAME` prepares the case, runs it once uncounted so that its buffers reach their final size, and
+//!    prepares it again.
+//! 2. It calls [`stoa_micro_counted`]. Callgrind counts only inside that function (`--toggle-collect`), which excludes
+//!    startup and preparation.
+//! 3. The total is read from the end of callgrind's output file.
 //!
-//! A process for each part, with the same environment: what one part leaves in the allocator does not change another's count.
+//! Each case runs in its own process with the same environment, so allocator state cannot carry over between cases.
 
 use std::hint::black_box;
 use std::io::ErrorKind;
@@ -18,17 +19,17 @@ use tempfile::TempDir;
 
 use super::subject::{Subject, Work, named};
 
-/// The function that is counted, by a name that any mangling leaves readable.
+/// A pattern that matches the counted function under any symbol mangling.
 const COUNTED: &str = "*stoa_micro_counted*";
-/// This program, in the directory in which it is counted.
+/// The symlink to this binary in callgrind's working directory.
 const PROGRAM: &str = "./stoa-bench";
-/// The file that callgrind writes there.
+/// Callgrind's output file in that directory.
 const OUT: &str = "callgrind.out";
-/// What the program that is counted knows of its environment: what valgrind needs. More would move its stack, and copies
-/// choose by alignment.
+/// The only environment variables that are passed on, which valgrind needs. Others would shift the stack, and the code
+/// path of a memory copy depends on alignment.
 const ENVIRONMENT: [&str; 2] = ["PATH", "VALGRIND_LIB"];
 
-/// The version of the valgrind that is installed, such as `valgrind-3.19.0`; `None` if none is.
+/// The installed valgrind version, such as `valgrind-3.19.0`, or `None` if it is not installed.
 pub fn valgrind_version() -> anyhow::Result<Option<String>> {
     match Command::new("valgrind").arg("--version").output() {
         Ok(output) if output.status.success() => Ok(Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())),
@@ -38,22 +39,22 @@ pub fn valgrind_version() -> anyhow::Result<Option<String>> {
     }
 }
 
-/// A directory in which this program counts itself.
+/// A temporary directory in which this binary runs under callgrind.
 pub struct Callgrind {
     dir: TempDir,
 }
 
 impl Callgrind {
-    /// Without counts yet.
     pub fn new() -> anyhow::Result<Self> {
         let dir = tempfile::tempdir().context("making a directory for callgrind's files")?;
         let program = std::env::current_exe().context("finding this program")?;
-        // Under the same short name wherever it was built: its arguments lie in the memory whose use is counted.
+        // Use the same short path wherever the binary was built, because the length of its arguments affects the memory
+        // layout.
         std::os::unix::fs::symlink(program, dir.path().join(PROGRAM)).context("linking to this program")?;
         Ok(Self { dir })
     }
 
-    /// Instructions of all operations of a part together.
+    /// Returns the total instructions of all counted operations of a case.
     pub fn count(&self, subject: &Subject) -> anyhow::Result<u64> {
         let kept = ENVIRONMENT.iter().filter_map(|name| std::env::var_os(name).map(|value| (name, value)));
         let output = Command::new("valgrind")
@@ -76,7 +77,7 @@ impl Callgrind {
     }
 }
 
-/// The instructions in callgrind's file: of its events, `Ir` is the one.
+/// Parses the total of the `Ir` (instructions executed) event from callgrind's output.
 fn total(text: &str) -> anyhow::Result<u64> {
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     let events = field("events").context("no line says which events were counted")?;
@@ -94,8 +95,8 @@ pub struct Once {
 }
 
 impl Once {
-    /// Runs it, in a thread of its own: the C library gives it an arena of its own, so that its allocations do not depend on
-    /// what reading the command line has left in the heap. Whether a vector grows in place is 3 % of some parts.
+    /// Runs the case on a new thread, for which the C library creates a separate arena. Its allocations then do not
+    /// depend on what argument parsing left in the heap. Whether a vector grows in place changes some counts by 3%.
     pub fn run(&self) -> anyhow::Result<()> {
         let subject = named(&self.name).with_context(|| format!("there is no part {:?}", self.name))?;
         let count = subject.counted.with_context(|| format!("{} is timed, not counted", self.name))?;
@@ -110,11 +111,11 @@ impl Once {
     }
 }
 
-/// What callgrind counts.
+/// The function whose instructions callgrind counts.
 #[inline(never)]
 fn stoa_micro_counted(work: &mut dyn Work, count: u64) {
     work.run(count);
-    // Something after the call, or it would become a jump and this function would be left before its work is done.
+    // Prevents a tail call, which would leave this function before the work is done.
     black_box(work);
 }
 

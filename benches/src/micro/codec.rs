@@ -1,7 +1,9 @@
-//! Bytes of the wire: a request of 100 keys and 48 features, its answer, a batch of 1,000 rows, and the frame around them.
+//! Encodes and decodes wire messages: a request for 100 keys and 48 features, its response, a batch of 1,000 rows, and
+//! frames.
 //!
-//! Each as its user does it: the node decodes the request, the client takes the answer apart where it lies; the store has
-//! written it in the form of the wire (see `gather`). Checksums of frames are CRC-32 by the processor's own instructions, so that a long frame costs few of them.
+//! Each case does what the real caller does. The node decodes the request, and the client parses the response in place.
+//! The store writes responses directly in wire format, which `gather` measures. Frame checksums use hardware CRC-32, so
+//! a long frame needs few instructions.
 
 use std::hint::black_box;
 
@@ -16,10 +18,9 @@ use super::subject::{Repeat, Subject, Work};
 use super::table::{BATCH_ROWS, FEATURES, SMALL_ROWS, Table};
 use crate::rows::{Floats, Picks, value};
 
-/// Keys of the request.
+/// Keys per request.
 const KEYS: usize = 100;
 
-/// Requests, answers, batches and frames, in both directions.
 pub fn subjects() -> Vec<Subject> {
     let keys = KEYS as u64;
     vec![
@@ -48,7 +49,7 @@ fn request(floats: &Floats) -> ReadRequest {
     floats.ask(&ids, FEATURES).request()
 }
 
-/// As the store writes it: it has no other form.
+/// A response body as the store writes it.
 fn answer() -> Vec<u8> {
     let table = Table::filled(FEATURES, SMALL_ROWS);
     table.floats.ask(&Picks::new(1, SMALL_ROWS).distinct(KEYS), FEATURES).answer(&table.reader).into_body()
@@ -77,7 +78,7 @@ fn answer_parse() -> Box<dyn Work> {
     })
 }
 
-/// From values, row by row, as a writer does.
+/// Builds a batch from values, row by row, as a writer does.
 fn batch_encode() -> Box<dyn Work> {
     let floats = Floats::new(FEATURES);
     let features: Vec<u16> = (0..FEATURES as u16).collect();

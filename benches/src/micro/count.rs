@@ -1,4 +1,4 @@
-//! `micro count`: the instructions of the hot parts, against the baseline.
+//! `micro count`: counts the instructions of the hot paths, and compares them with the baseline.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,13 +30,11 @@ pub struct Count {
     baseline: PathBuf,
 }
 
-/// Why there is no verdict.
+/// Why no comparison was possible.
 enum NoVerdict {
-    /// The counts would not compare; what differs and what to do.
+    /// The counts are not comparable. The message says what differs and what to do.
     Incomparable(String),
-    /// There is no valgrind.
     NoValgrind,
-    /// Counting failed.
     Failed(anyhow::Error),
 }
 
@@ -47,7 +45,7 @@ impl From<anyhow::Error> for NoVerdict {
 }
 
 impl Count {
-    /// Runs it and prints the figures. The exit status says what came of it: the command's help lists them.
+    /// Prints the results. The command's help lists the exit statuses.
     pub fn run(&self) -> ExitCode {
         let (status, message) = match self.try_run() {
             Ok(costlier) if costlier.is_empty() => return ExitCode::SUCCESS,
@@ -107,7 +105,7 @@ impl Count {
         Ok(subjects)
     }
 
-    /// The baseline, if counts of these parts compare with it.
+    /// Loads the baseline, and checks that counts of these cases are comparable with it.
     fn comparable(&self, ours: &MadeWith, subjects: &[(Subject, u64)]) -> Result<Baseline, NoVerdict> {
         let path = self.baseline.display();
         let Some(baseline) = Baseline::read(&self.baseline)? else {
@@ -131,7 +129,7 @@ impl Count {
     }
 }
 
-/// To a tenth: less is not meant.
+/// Rounds to one decimal, because further digits are noise.
 fn per_operation(total: u64, operations: u64) -> f64 {
     (total as f64 / operations as f64 * 10.0).round() / 10.0
 }

@@ -1,8 +1,8 @@
-//! Appends to the node's write-ahead log, until they are durable, in files of a directory that can be chosen.
+//! Appends entries to the write-ahead log and waits until they are durable.
 //!
-//! `together` is how many entries wait at once, as those of many groups do: one sync is for all of them. Without sync it is the
-//! same log over a disk whose sync does nothing: what is left are the log's own work and the writes to the file. Caller and
-//! writer share one thread; the disk has its own, as in a node.
+//! `together` is the number of entries that are appended concurrently and share one fsync, as those of many Raft groups
+//! do. The unsynced cases use a disk whose sync does nothing, which leaves the log's own work and the file writes. The
+//! caller and the log writer share one thread, and the disk has its own threads, as in a node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use super::subject::{Subject, Work};
 use super::table::{BATCH_ROWS, FEATURES, Table};
 use super::unsynced::Unsynced;
 
-/// The group that appends.
+/// The ID of the Raft group that appends.
 const GROUP: u64 = 2;
-/// Entries that wait at once.
+/// The number of concurrent entries in the cases that share an fsync.
 const TOGETHER: u64 = 64;
-/// Entries since the last purge after which the next purge is made: far below what the log may hold.
+/// The log is purged after this many entries, which is far below its capacity.
 const PURGE_ENTRIES: u64 = 512;
 
-/// One entry at a time and many, of one row and of a batch, with sync and without.
+/// Single and concurrent appends of one row or one batch, with and without fsync.
 pub fn subjects() -> Vec<Subject> {
     vec![
         Subject::new("log/row-synced", 1, |dir| synced(dir, 1, 1)),
@@ -38,7 +38,7 @@ pub fn subjects() -> Vec<Subject> {
 }
 
 struct Append {
-    // Dropped first: the writer ends before its files go.
+    // Declared first, so that the writer stops before its files are removed.
     wal: Wal,
     runtime: Runtime,
     _files: TempDir,
@@ -61,7 +61,7 @@ impl Append {
         let files = tempfile::tempdir_in(dir).expect("a directory can be made where the user says");
         let disk = disk(RealDisk::new(files.path()).expect("the directory was just made"));
         let runtime = Builder::new_current_thread().enable_all().build().expect("the system has a thread and a poll");
-        // Without the reserve for a full device: it is written once, at the start.
+        // Omit the reserve for a full disk, which is written only once at startup.
         let options = WalOptions { reserve_bytes: 0, ..WalOptions::default() };
         let identity = WalIdentity { cluster: 1, node: 1 };
         let open = Wal::open(disk, "wal".into(), identity, options, Arc::new(RealClock));
@@ -71,7 +71,7 @@ impl Append {
     }
 }
 
-/// Puts entries in at once; what it returns ends when the last is durable, as entries become so in their order.
+/// Appends `together` entries. The receiver completes when the last is durable, which implies that all of them are.
 fn append(wal: &Wal, first: u64, entry: &Bytes, together: u64) -> oneshot::Receiver<()> {
     let (durable, wait) = oneshot::channel();
     let mut durable = Some(durable);

@@ -1,28 +1,28 @@
-//! What decides how many instructions the same source takes.
+//! Identifies the toolchain and platform, which affect the instruction counts of the same source.
 
 use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 
-/// What a count was made with. Counts of two compilers, C libraries, or machines do not compare.
+/// Counts are comparable only if all of these fields are equal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MadeWith {
-    /// The compiler.
+    /// The compiler version.
     pub rustc: String,
-    /// Flags for all crates.
+    /// The flags for all crates.
     pub rustflags: String,
     /// The target triple.
     pub target: String,
-    /// What is the processor's that code asks for when it runs: checksums and copies choose by it.
+    /// The CPU features that checksums and memory copies select at run time.
     pub cpu: String,
-    /// The C library, whose copies are counted.
+    /// The version of the C library, whose memory copies are counted.
     pub libc: String,
-    /// Valgrind.
+    /// The valgrind version.
     pub valgrind: String,
 }
 
 impl MadeWith {
-    /// What this program, under this valgrind, has.
+    /// Describes this binary and machine, with the given valgrind version.
     pub fn here(valgrind: &str) -> Self {
         Self {
             rustc: env!("STOA_BENCH_RUSTC").into(),
@@ -34,7 +34,7 @@ impl MadeWith {
         }
     }
 
-    /// What differs, a line each: name, theirs, ours.
+    /// Returns one line per field that differs, with the baseline's value and the current one.
     pub fn differences(&self, ours: &Self) -> Vec<String> {
         let pairs = [
             ("rustc", &self.rustc, &ours.rustc),
@@ -49,12 +49,12 @@ impl MadeWith {
     }
 }
 
-/// Whether the compiler was told to do its best. Counts of anything else say nothing.
+/// Whether this is a fully optimized build. Counts of other builds are meaningless.
 pub fn is_optimised() -> bool {
     env!("STOA_BENCH_OPT_LEVEL") == "3" && !cfg!(debug_assertions)
 }
 
-/// Features that valgrind passes on, of those that code asks for.
+/// The CPU features that the code detects at run time and that valgrind passes through.
 #[cfg(target_arch = "x86_64")]
 fn cpu() -> String {
     let features = [
@@ -72,7 +72,7 @@ fn cpu() -> String {
     String::new()
 }
 
-/// As the system says it; empty if it does not.
+/// The glibc version, or an empty string if the system does not report one.
 fn libc() -> String {
     let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output();
     output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default()

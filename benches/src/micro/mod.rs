@@ -1,11 +1,10 @@
-//! `stoa-bench micro`: the parts of a read and a write, each by itself.
+//! `stoa-bench micro`: benchmarks the individual steps of a read and a write, in process.
 //!
-//! | command | what it does |
-//! |---|---|
-//! | `micro time` | measures time by criterion; says something on a quiet machine alone |
-//! | `micro count` | counts instructions by callgrind and compares them with a committed baseline; noise does not matter |
+//! - `micro time` measures wall time with criterion. It needs a quiet machine.
+//! - `micro count` counts instructions with callgrind and compares them with a committed baseline. It is unaffected by
+//!   noise.
 //!
-//! Start reading at [`subject`]: what is measured, as one list for both. Each subject's file says what its figure holds.
+//! Start at [`case`], which lists the cases for both commands. The file of each case says what it includes.
 
 mod apply;
 mod baseline;
@@ -47,7 +46,6 @@ enum What {
 }
 
 impl MicroBench {
-    /// Runs it and prints the figures.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         match &self.what {
             What::Time(time) => time.run().map(|()| ExitCode::SUCCESS),

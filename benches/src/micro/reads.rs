@@ -1,15 +1,16 @@
-//! The probe of the index, and the gather of rows.
+//! Index probes and row gathers.
 //!
-//! The probe has no entry of its own, and a public one for benchmarks alone would have to be kept. What is measured is a read
-//! of no features. For keys that are there it is: check the keys, hash them, probe, compare the key of each row and copy its
-//! event time. For absent keys it ends with the probe. Both make an answer of statuses and event times.
+//! The store has no public entry point for a probe, and one just for benchmarks would have to be maintained. `probe`
+//! therefore measures a read of no features. For present keys, that validates and hashes the keys, probes the index,
+//! compares each row's key and copies its event time. For absent keys it ends after the probe. Both build a response of
+//! statuses and event times.
 //!
-//! Gathers are from a table that stays in the caches, so that they show what the code costs; `stoa-bench store` measures the
-//! same from memory, beside a plain copy.
+//! `gather` reads a table that fits in the CPU caches, so it shows the cost of the code. `stoa-bench store` measures
+//! the same from main memory, next to a plain copy.
 //!
-//! `lanes` is a view of few features of a wide group, whose rows no cache holds: with the columns in schema order, over which the
-//! view's are spread evenly, and in lanes made for it. What the one takes by the other is what lanes by views are worth where
-//! they are worth most.
+//! `lanes` reads a few features of a wide feature group that exceeds the caches. The columns are either in schema
+//! order, where the view's features are spread evenly, or grouped for the view. The ratio of the two shows the
+//! best-case gain of ordering columns by view.
 
 use std::hint::black_box;
 
@@ -20,23 +21,22 @@ use super::subject::{Subject, Work};
 use super::table::{FEATURES, SMALL_ROWS, Table};
 use crate::rows::{Ask, Picks};
 
-/// Keys of a large read.
+/// Keys per large read.
 const KEYS: usize = 100;
-/// Rows of a table that no cache holds: over 200 MiB.
+/// The rows of the table that exceeds the caches: over 200 MiB.
 const LARGE_ROWS: u64 = 4 << 20;
-/// Features of its rows.
+/// The features per row of that table.
 const LARGE_FEATURES: usize = 3;
-/// Features of a wide group, and its rows: 400 MiB of them.
+/// The features and rows of the wide feature group: 400 MiB.
 const WIDE_FEATURES: usize = 500;
 const WIDE_ROWS: u64 = 200_000;
-/// A view reads every so many-th feature of it: 20 in all.
+/// The view reads every 25th feature, 20 in all.
 const VIEW_STEP: usize = 25;
-/// Different reads of a table that stays in the caches, asked in turn.
+/// The number of distinct reads of the cached table, which are repeated round-robin.
 const SMALL_READS: usize = 64;
-/// Different reads of the other: a million rows, so that none is near when its turn comes again.
+/// The same for the large tables. They cover a million rows, so none is still cached when it is read again.
 const LARGE_READS: usize = 10_000;
 
-/// The probe and the gather.
 pub fn subjects() -> Vec<Subject> {
     vec![
         Subject::new("probe/hit-in-cache", KEYS as u64, |_| hits(&Table::filled(FEATURES, SMALL_ROWS), SMALL_READS))
@@ -58,7 +58,7 @@ pub fn subjects() -> Vec<Subject> {
     ]
 }
 
-/// Reads of one partition, asked in turn.
+/// Prepared reads of one partition, which are repeated round-robin.
 struct Reads {
     reader: PartitionReader,
     asks: Vec<Ask>,
@@ -90,7 +90,7 @@ fn hits(table: &Table, reads: usize) -> Box<dyn Work> {
     Reads::boxed(table, asks(table, KEYS, 0, reads), RowStatus::Found)
 }
 
-/// Keys of rows beyond the last one.
+/// Reads of keys that were never written.
 fn misses(table: &Table, reads: usize) -> Box<dyn Work> {
     let mut picks = Picks::new(1, 1 << 40);
     let beyond = table.reader.rows();
@@ -104,12 +104,12 @@ fn gather(keys: usize, features: usize) -> Box<dyn Work> {
     Reads::boxed(&table, asks(&table, keys, features, SMALL_READS), RowStatus::Found)
 }
 
-/// The features of a view of the wide group.
+/// The features that the view reads from the wide feature group.
 fn view() -> Vec<u16> {
     (0..WIDE_FEATURES as u16).step_by(VIEW_STEP).collect()
 }
 
-/// What the view reads.
+/// Reads of the view's features.
 fn viewed(table: &Table) -> Box<dyn Work> {
     let mut asks = asks(table, KEYS, 0, LARGE_READS);
     asks.iter_mut().for_each(|ask| ask.projection.features = view());

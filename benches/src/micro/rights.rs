@@ -1,5 +1,7 @@
-//! What rights and quotas add to a read of 100 rows x 48: from the request's frame to the answer's, with the node's gate and without.
-//! No socket, no encryption and one partition, so the share of the gate in a real read is smaller.
+//! The cost of authorization and quotas in a read of 100 rows of 48 features, from the request frame to the response
+//! frame.
+//!
+//! There is no socket or encryption and only one partition, so their share of a real read is smaller.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -28,11 +30,11 @@ use crate::catalog::neighbours::project;
 const KEYS: u64 = 100;
 const HOME: &str = "home";
 const MEMBER: &str = "member";
-/// Closed, with every quota, none of which is reached.
+/// A project with restricted access and every quota set, none of which is reached.
 const GUARDED: &str = "access: {readers: [ranker], audit_reads: 0.001}, \
     quota: {requests_per_s: 4000000000, rows_per_s: 4000000000, mib_per_s: 4000000000, at_once: 100}";
 
-/// Without the gate, with it, in a member of a federation, and with metrics too.
+/// Reads without access control, with it, in a federation member, and with metrics.
 pub fn subjects() -> Vec<Subject> {
     vec![
         Subject::new("rights/off", KEYS, |_| reads(None, None, None)).counted(1_000),
@@ -43,7 +45,7 @@ pub fn subjects() -> Vec<Subject> {
     ]
 }
 
-/// So that every run counts the same.
+/// A clock that never advances, so that every run executes the same instructions.
 pub struct Stopped;
 
 impl Clock for Stopped {

@@ -1,4 +1,5 @@
-//! A snapshot's chunks made, and a partition restored from them: all rows taken in, their digest computed again.
+//! Creates the chunks of a snapshot, and restores a partition from them. A restore hydrates all rows and recomputes
+//! their digest.
 
 use std::hint::black_box;
 
@@ -8,7 +9,6 @@ use stoa_store::Partition;
 use super::subject::{Repeat, Subject, Work};
 use super::table::{FEATURES, SMALL_ROWS, Table, options};
 
-/// Making and restoring.
 pub fn subjects() -> Vec<Subject> {
     vec![
         Subject::new("snapshot/make", SMALL_ROWS, |_| make()),
@@ -41,7 +41,7 @@ impl Restore {
 }
 
 impl Work for Restore {
-    /// Drops what was restored.
+    /// Drops the restored partitions.
     fn prepare(&mut self, _count: u64) {
         self.restored.clear();
     }

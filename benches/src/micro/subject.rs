@@ -1,19 +1,19 @@
-//! What is measured: one list, for time and for instructions.
+//! The list of microbenchmark cases, which `micro time` and `micro count` share.
 
 use std::path::Path;
 
 use super::{apply, codec, events, log, reads, rights, snapshot, view};
 
-/// Operations of one kind, prepared from fixed seeds, so that they are the same in every run.
+/// A repeatable operation. Its inputs come from fixed seeds, so they are the same in every run.
 pub trait Work {
-    /// Makes ready what the next `count` operations need, and drops what earlier ones left. Not measured.
+    /// Prepares the next `count` operations, and frees what earlier ones left behind. This is not measured.
     fn prepare(&mut self, _count: u64) {}
 
-    /// The operations. Measured.
+    /// Runs `count` operations. This is measured.
     fn run(&mut self, count: u64);
 }
 
-/// Work that needs nothing for each operation.
+/// An operation that needs no preparation.
 pub struct Repeat<F>(pub F);
 
 impl<F: FnMut()> Work for Repeat<F> {
@@ -22,39 +22,39 @@ impl<F: FnMut()> Work for Repeat<F> {
     }
 }
 
-/// One thing that is measured.
+/// One microbenchmark.
 pub struct Subject {
-    /// Group and case, with one slash between them.
+    /// The name, in the form `group/case`.
     pub name: &'static str,
-    /// Rows of one operation, or entries of the log: what its figure is divided by, too.
+    /// The rows or log entries per operation, for the per-row result.
     pub rows: u64,
-    /// Operations that are counted under callgrind; `None` if they are not, because they wait for devices or for memory, of
-    /// which instructions say nothing, or are not hot.
+    /// The number of operations to count under callgrind. `None` if the case is not on a hot path, or is dominated by
+    /// disk or memory latency, which instruction counts do not show.
     pub counted: Option<u64>,
-    /// Operations that may be prepared at once: their memory is held until the next are.
+    /// The maximum operations to prepare at once. Their memory is held until the next preparation.
     pub at_once_max: u64,
-    /// Makes the work. The path is a directory for its files.
+    /// Sets up the operation, given a directory for its files.
     pub make: fn(&Path) -> Box<dyn Work>,
 }
 
 impl Subject {
-    /// A subject that is timed alone.
+    /// A case that is timed but not counted.
     pub const fn new(name: &'static str, rows: u64, make: fn(&Path) -> Box<dyn Work>) -> Self {
         Self { name, rows, counted: None, at_once_max: u64::MAX, make }
     }
 
-    /// The same, counted too.
+    /// Also counts this many operations under callgrind.
     pub const fn counted(self, operations: u64) -> Self {
         Self { counted: Some(operations), ..self }
     }
 
-    /// The same, prepared for so many operations at the most.
+    /// Limits the number of operations that are prepared at once.
     pub const fn at_once(self, operations: u64) -> Self {
         Self { at_once_max: operations, ..self }
     }
 }
 
-/// All subjects, in the order in which they are printed.
+/// All cases, in output order.
 pub fn all() -> Vec<Subject> {
     let lists = [
         reads::subjects(),
@@ -69,7 +69,6 @@ pub fn all() -> Vec<Subject> {
     lists.into_iter().flatten().collect()
 }
 
-/// The subject of this name.
 pub fn named(name: &str) -> Option<Subject> {
     all().into_iter().find(|subject| subject.name == name)
 }

@@ -1,4 +1,4 @@
-//! Partitions that are measured, filled from row numbers.
+//! In-memory partitions for the microbenchmarks, filled with generated rows.
 
 use std::sync::Arc;
 
@@ -9,28 +9,24 @@ use crate::rows::Floats;
 pub use crate::store::BATCH_ROWS;
 use crate::store::fill;
 
-/// Features of a row.
+/// Features per row.
 pub const FEATURES: usize = 48;
-/// Rows of a table that stays in the caches: 1 MiB of rows of 48 features, so that the code is what costs.
+/// The rows of a table that fits in the CPU caches, so that code dominates the cost: about 1 MiB with 48 features.
 pub const SMALL_ROWS: u64 = 4_096;
 
-/// A partition of one group.
+/// A partition with one feature group.
 pub struct Table {
-    /// The group.
     pub floats: Floats,
-    /// The partition.
     pub partition: Partition,
-    /// A reader of it.
     pub reader: PartitionReader,
 }
 
 impl Table {
-    /// Without rows.
     pub fn empty(features: usize) -> Self {
         Self::with(options(), features)
     }
 
-    /// Without rows, made with options of its own.
+    /// An empty table with custom store options.
     fn with(options: StoreOptions, features: usize) -> Self {
         let floats = Floats::new(features);
         let (mut partition, reader) = Partition::new(options);
@@ -38,12 +34,12 @@ impl Table {
         Self { floats, partition, reader }
     }
 
-    /// With rows 0 to `rows` in version 0.
+    /// A table with the rows `0..rows` in version 0.
     pub fn filled(features: usize, rows: u64) -> Self {
         Self::empty(features).fill(rows)
     }
 
-    /// The same, with columns in lanes as views make them that read these features.
+    /// Like [`Self::filled`], with the columns ordered for views that read these features.
     pub fn filled_for(views: &[Vec<u16>], features: usize, rows: u64) -> Self {
         let group = Floats::new(features).group.id;
         let lane_orders = Arc::new(LaneOrders::by_views(views.iter().map(|view| (group, view.clone()))));
@@ -61,12 +57,12 @@ impl Table {
     }
 }
 
-/// Applies the next command.
+/// Applies a command at the next log index.
 pub fn apply(partition: &mut Partition, command: &Command) -> Outcome {
     partition.apply(LogIndex(partition.applied().0 + 1), command)
 }
 
-/// The same seed of the index in every run.
+/// Store options with a fixed index seed, so that runs are repeatable.
 pub fn options() -> StoreOptions {
     StoreOptions { index_seed: 7, ..StoreOptions::default() }
 }

@@ -1,6 +1,6 @@
-//! `micro time`: criterion, and what this machine is like at the moment is in its figures.
+//! `micro time`: measures wall time with criterion. The results include any noise on the machine.
 
-#![allow(clippy::disallowed_methods)] // a benchmark measures true time, and no node is about
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use criterion::{Criterion, Throughput};
 
 use super::subject::{Subject, Work, all};
 
-/// Samples of each part: enough for criterion's estimates, few enough that the slow ones end.
+/// Samples per case: enough for criterion's estimates, and few enough for the slow cases to finish.
 const SAMPLES: usize = 30;
 
 /// Time each microbenchmark.
@@ -29,7 +29,7 @@ pub struct Time {
 }
 
 impl Time {
-    /// Runs it; criterion prints the figures, and the change against the run before.
+    /// Criterion prints the results and the change since the previous run.
     pub fn run(&self) -> anyhow::Result<()> {
         let filter = self.filter.as_deref().unwrap_or_default();
         let subjects: Vec<_> = all().into_iter().filter(|subject| subject.name.contains(filter)).collect();
@@ -52,7 +52,7 @@ impl Time {
     }
 }
 
-/// The time of so many operations, without what prepares them.
+/// Returns the time of `count` operations, excluding their preparation.
 fn spent(subject: &Subject, work: &mut dyn Work, count: u64) -> Duration {
     let mut spent = Duration::ZERO;
     let mut left = count;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use stoa_env::{Disk, DiskFile};
 
-/// All of another disk but its sync.
+/// Wraps a disk, and skips all syncs.
 #[derive(Clone)]
 pub struct Unsynced<D>(pub D);
 
-/// A file of it.
+/// A file of an [`Unsynced`] disk.
 pub struct UnsyncedFile<F>(F);
 
 impl<D: Disk> Disk for Unsynced<D> {

@@ -1,8 +1,8 @@
-//! Echoes: servers that answer a request with as many bytes as Stoa would and do nothing else. What they cost is what the
-//! transport costs; what Stoa costs beyond it is Stoa.
+//! Echo servers, which respond with as many bytes as Stoa would and do nothing else. They measure the cost of the
+//! transport alone.
 //!
-//! Over QUIC the settings are those of Stoa's own transport, over TLS each caller has a connection of its own and a message is
-//! its length in four bytes and itself. An answer begins with the first eight bytes of its request, by which callers know it.
+//! The QUIC server uses Stoa's transport settings. With TLS, each caller has its own connection, and messages have a
+//! four-byte length prefix. A response starts with the first eight bytes of its request, so that callers can verify it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -29,15 +29,15 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::load::{Outcome, Service};
 
-/// The name in the certificate.
+/// The host name in the certificate.
 const NAME: &str = "localhost";
-/// The largest message.
+/// The maximum message size.
 const BYTES_MAX: usize = 16 << 20;
-/// Messages begin with this much of their request.
+/// The number of request bytes that a response repeats.
 const HEAD: usize = 8;
-/// Streams of a connection at a time, as Stoa has them for clients.
+/// The maximum concurrent streams per connection, as for Stoa's clients.
 const STREAMS_MAX: u32 = 256;
-/// How long a server may take to start, and an answer to come.
+/// The timeout for the server to start, and for a response.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Transport protocol.
@@ -64,14 +64,13 @@ pub struct EchoServer {
 }
 
 impl EchoServer {
-    /// Serves.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         std::thread::spawn(|| {
-            // What comes is of no interest, and an error is an end too.
+            // Discard the input. A read error also means that the parent is gone.
             let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
             std::process::exit(0);
         });
-        // One thread for the work, as each node of a measurement has.
+        // One worker thread, like a benchmark node.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         runtime.block_on(self.serve())?;
         Ok(ExitCode::SUCCESS)
@@ -148,7 +147,7 @@ async fn serve_tls(tls: rustls::ServerConfig, tail: Bytes) -> anyhow::Result<()>
                 stream.write_all(&answer).await?;
                 stream.flush().await?;
             }
-            #[allow(unreachable_code)] // it says what the task's type is
+            #[allow(unreachable_code)] // determines the result type
             anyhow::Ok(())
         });
         while connections.try_join_next().is_some() {}
@@ -165,7 +164,7 @@ async fn read_message(from: &mut (impl AsyncReadExt + Unpin), into: &mut Vec<u8>
     Ok(())
 }
 
-/// The settings of Stoa's own transport, with as many streams as a client of it has.
+/// Stoa's transport settings, with the stream limit of its clients.
 fn transport() -> Arc<TransportConfig> {
     let options = QuicOptions::default();
     let mut config = options.common();
@@ -179,7 +178,7 @@ fn transport() -> Arc<TransportConfig> {
 fn endpoint(config: Option<ServerConfig>) -> anyhow::Result<Endpoint> {
     let (options, socket) = (QuicOptions::default(), std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
     for set in [rustix::net::sockopt::set_socket_recv_buffer_size, rustix::net::sockopt::set_socket_send_buffer_size] {
-        // The system may give less than is asked for, as it may to a node.
+        // The kernel may grant a smaller buffer, as it may for a node.
         let _less = set(&socket, options.socket_buffer_bytes);
     }
     let mut endpoint = EndpointConfig::default();
@@ -187,7 +186,7 @@ fn endpoint(config: Option<ServerConfig>) -> anyhow::Result<Endpoint> {
     Ok(Endpoint::new(endpoint, config, socket, Arc::new(TokioRuntime))?)
 }
 
-/// A server in a process of its own. It ends with this.
+/// An echo server in a child process, which is killed on drop.
 pub struct Echo {
     process: Child,
     addr: SocketAddr,
@@ -197,7 +196,7 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// Starts one on the core that this thread is on, which answers with `down` bytes.
+    /// Starts a server on this thread's core that responds with `down` bytes.
     pub async fn start(over: Over, down: usize) -> anyhow::Result<Self> {
         let certs = tempfile::Builder::new().prefix("stoa-bench-echo-").tempdir()?;
         let made = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
@@ -217,12 +216,11 @@ impl Echo {
         Ok(Self { process, addr: line.parse()?, over, down: down.max(HEAD), certs })
     }
 
-    /// The number of its process.
     pub fn process_id(&self) -> anyhow::Result<u32> {
         self.process.id().context("the echo server has ended")
     }
 
-    /// Calls of `up` bytes; over TLS by as many connections as there are callers.
+    /// Connects a client that sends requests of `up` bytes. With TLS, it opens one connection per caller.
     pub async fn calls(&self, up: usize, callers: usize) -> anyhow::Result<EchoCalls> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(certificate(self.certs.path())?)?;
@@ -254,15 +252,15 @@ impl Echo {
 }
 
 enum Line {
-    /// The endpoint lives as long as its connection.
+    /// The endpoint is kept for as long as its connection.
     Quic(#[allow(dead_code)] Endpoint, Connection),
     Tls(Vec<Mutex<OneByOne<TlsStream<TcpStream>>>>),
 }
 
-/// A connection that carries one call after the other.
+/// A connection that carries one call at a time.
 struct OneByOne<S> {
     stream: S,
-    /// Whether an answer is still to come.
+    /// Whether a response is outstanding. It stays set if a call is canceled, which makes the connection unusable.
     owes: bool,
 }
 
@@ -278,7 +276,7 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> OneByOne<S> {
     }
 }
 
-/// Calls to an echo.
+/// A client of an echo server.
 pub struct EchoCalls {
     line: Line,
     up: usize,
@@ -300,9 +298,10 @@ impl EchoCalls {
                 let free = streams.iter().find_map(|stream| stream.try_lock().ok());
                 let mut stream = match free {
                     Some(stream) => stream,
-                    // More callers than connections.
+                    // There are more callers than connections.
                     None => {
-                        // The other half is for the call: one that is given up costs its connection.
+                        // Leave half of the timeout for the call, because canceling it would make the connection
+                        // unusable.
                         let turn = tokio::time::timeout(LIMIT / 2, streams[n as usize % streams.len()].lock());
                         turn.await.context("no connection to the echo came free")?
                     }

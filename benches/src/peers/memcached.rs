@@ -1,4 +1,4 @@
-//! Debian's memcached with one thread: packed rows, many keys in one `get` of its text protocol.
+//! The memcached baseline: one server thread, one packed value per row, and multi-key `get` in the text protocol.
 
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -14,18 +14,18 @@ use super::resp::told;
 use crate::load::{Outcome, Service};
 use crate::rows::Picks;
 
-/// The server. It ends with this.
+/// A memcached process, which is killed on drop.
 pub struct Memcached {
     process: Child,
     addr: SocketAddr,
 }
 
 impl Memcached {
-    /// Starts it on the core that this thread is on, with room for all rows of any run.
+    /// Starts a server on this thread's core, with enough memory for the rows of any run.
     pub async fn start() -> anyhow::Result<Self> {
         let addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let mut command = Command::new("memcached");
-        // With a table that need not grow, and without threads that sort what is to be evicted.
+        // Presize the hash table, and disable the LRU background threads.
         command.args([
             "-l",
             "127.0.0.1",
@@ -49,7 +49,6 @@ impl Memcached {
         Ok(Self { process, addr })
     }
 
-    /// The number of its process.
     pub fn process_id(&self) -> anyhow::Result<u32> {
         self.process.id().context("memcached has ended")
     }
@@ -79,9 +78,8 @@ impl Memcached {
     }
 }
 
-/// Reads of some rows, all alike.
+/// Reads of uniformly random rows.
 pub struct MemcachedReads {
-    /// Its connections.
     pub pipes: Pipes,
     rows: u64,
     floats: u16,
@@ -112,7 +110,8 @@ impl Service for MemcachedReads {
     }
 }
 
-/// The line at `from`, if it is whole: the value that it announces, if any, and the end of both.
+/// Parses the line at `from`. Returns the value that it announces, if any, and the offset after both, or `None` if the
+/// input is incomplete.
 fn item(input: &[u8], from: usize) -> Option<(Option<&[u8]>, usize)> {
     let line = input.get(from..)?.split_inclusive(|byte| *byte == b'\n').next()?.strip_suffix(b"\r\n")?;
     let start = from + line.len() + 2;
@@ -123,7 +122,7 @@ fn item(input: &[u8], from: usize) -> Option<(Option<&[u8]>, usize)> {
     Some((Some(input.get(start..start + bytes)?), start + bytes + 2))
 }
 
-/// An answer ends with the first line that announces no value.
+/// Finds the end of a response, which is the first line that announces no value.
 fn end_of(input: &[u8], mut at: usize) -> anyhow::Result<Option<usize>> {
     loop {
         match item(input, at) {

@@ -1,6 +1,8 @@
-//! What Stoa is measured beside, in the same run and on the same cores. Start reading at [`redis`], the servers and the connections
-//! to them; [`reads`] and [`writes`] are what is asked of them; or at [`echo`], the limit
-//! of the transport.
+//! The systems that Stoa is compared with, in the same run and on the same cores. This module does not use a Stoa
+//! cluster.
+//!
+//! Start at [`redis`], which has the servers and their client; [`reads`] and [`writes`] are its workloads. [`echo`]
+//! measures the limit of the transport.
 
 pub mod echo;
 pub mod memcached;

@@ -1,4 +1,4 @@
-//! Reads of feature rows from Redis, as they are stored there: packed into one value a row (`MGET`), or as a hash of one field a
+//! Reads feature rows from Redis, stored either as one packed value per row (`MGET`) or as a hash with one field per
 //! feature (`HMGET`).
 
 use anyhow::{Context, ensure};
@@ -9,27 +9,27 @@ use super::resp::{consent, end_of, number, put_command, values};
 use crate::load::{Outcome, Service};
 use crate::rows::{Picks, key_value, value};
 
-/// Rows of one call that loads.
+/// Rows per request while loading.
 pub(super) const LOAD_ROWS: u64 = 1_000;
-/// Such calls under way at once.
+/// Concurrent requests while loading.
 pub(super) const LOAD_CALLS: usize = 4;
 /// The version of all rows.
 const VERSION: i64 = 1;
-/// Every so many answers one is checked, value by value; of the others, only how many values they have and how long they are.
+/// One response in this many is verified value by value. The others are checked only for the number and length of their
+/// values.
 pub(super) const CHECK_EVERY: u64 = 16;
 
-/// How a row lies in Redis.
+/// How a row is stored in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// All features in one value, 4 bytes each.
     Packed,
-    /// A hash with a field for each.
+    /// A hash with one field per feature.
     Hash,
 }
 
-/// Reads of `rows_per_request` rows, all alike.
+/// Reads of `rows_per_request` uniformly random rows.
 pub struct RedisReads {
-    /// Its connections.
     pub pipes: Pipes,
     form: Form,
     floats: u16,
@@ -47,7 +47,7 @@ pub(super) fn packed(id: u64, floats: u16) -> Vec<u8> {
     (0..floats).flat_map(|at| value(id, at, VERSION).to_le_bytes()).collect()
 }
 
-/// The names of the fields of a hash.
+/// The field names of a hash.
 pub(super) fn fields(floats: u16) -> Vec<String> {
     (0..floats).map(|at| format!("f{at}")).collect()
 }
@@ -63,7 +63,7 @@ impl RedisReads {
     ) -> anyhow::Result<Self> {
         let pipes = Pipes::open(redis, connections).await?;
         let fields = fields(floats);
-        // Several side by side: one is made while the server takes another.
+        // Overlap the requests, so that one is encoded while the server processes another.
         let calls = (0..rows).step_by(LOAD_ROWS as usize).map(|from| {
             let (ids, fields, pipes) = (from..rows.min(from + LOAD_ROWS), &fields, &pipes);
             async move {
@@ -98,7 +98,7 @@ impl Service for RedisReads {
     }
 }
 
-/// The command that writes a row.
+/// Appends the command that writes a row.
 pub(super) fn put_row(out: &mut Vec<u8>, form: Form, id: u64, floats: u16, fields: &[String]) {
     let key = key(id);
     match form {
@@ -114,7 +114,7 @@ pub(super) fn put_row(out: &mut Vec<u8>, form: Form, id: u64, floats: u16, field
     }
 }
 
-/// The answers to commands that set rows.
+/// Checks the replies to the commands that load rows.
 fn loaded(answers: &[u8], form: Form, floats: u16) -> anyhow::Result<()> {
     let mut at = 0;
     while at < answers.len() {
@@ -149,11 +149,10 @@ fn put_read(out: &mut Vec<u8>, form: Form, ids: &[u64], fields: &[String]) {
     }
 }
 
-/// What is wrong with the answers to a read, if something is. All are looked at for their number and their lengths, in place;
-/// their values are compared if `checked`.
+/// Checks the replies to a read in place, and describes the first mismatch. The number and length of the values are
+/// always checked, and their contents if `checked` is set.
 ///
-/// # Errors
-/// If they are no answers to a read.
+/// Fails if the bytes are not replies to a read.
 fn judge(answers: &[u8], form: Form, ids: &[u64], floats: u16, checked: bool) -> anyhow::Result<Option<String>> {
     let (each, width) =
         if form == Form::Packed { (ids.len(), usize::from(floats) * 4) } else { (usize::from(floats), 4) };

@@ -1,5 +1,7 @@
-//! Redis: Debian's `redis-server` in processes of its own, and a client that does what a good one must and no more. Commands go
-//! out as they come, many behind one another on each connection, answers are judged in place, in the order of the commands.
+//! Starts `redis-server` processes, and provides a minimal pipelining client.
+//!
+//! The client sends commands as soon as they arrive, with many in flight per connection. It checks replies in its
+//! receive buffer, in the order of the commands.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -17,13 +19,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::resp::{consent, end_of, number, put_command, told};
 
-/// How long a server may take to answer for the first time, and a replica to come up to its primary.
+/// The timeout for a server's first reply, and for the replicas to catch up with the primary.
 pub(super) const START_LIMIT: Duration = Duration::from_secs(20);
-/// How long the answers to one request may take: of a peer that hangs the run must end, and say so.
+/// The timeout of one request, so that a hanging server fails the run.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
-/// Requests that may wait for one connection, to be sent and once more to be answered.
+/// The maximum requests per connection that wait to be sent, and also the maximum that wait for replies.
 const WAITING_MAX: usize = 4_096;
-/// Read at a time.
+/// The minimum free space in the receive buffer for each socket read.
 const READ_BYTES: usize = 256 << 10;
 
 /// The version of the program, if it is there.
@@ -33,16 +35,16 @@ pub fn version() -> Option<String> {
     text.split_ascii_whitespace().find_map(|word| word.strip_prefix("v=")).map(str::to_owned)
 }
 
-/// What a primary promises before it answers a write.
+/// What the primary guarantees before it acknowledges a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// Nothing: rows are in memory.
+    /// Nothing: the rows are only in memory.
     Memory,
-    /// `appendfsync always`, and as many replicas, for which a writer waits with `WAIT`.
+    /// `appendfsync always`, with this many replicas. Writers wait for replication with `WAIT`.
     Replicated(usize),
 }
 
-/// The servers, the primary first. They end with this.
+/// The server processes, primary first. They are killed on drop.
 pub struct Redis {
     servers: Vec<Server>,
 }
@@ -54,22 +56,19 @@ struct Server {
 }
 
 impl Redis {
-    /// The program.
-    ///
-    /// # Errors
-    /// If it is not in the path; the text says what to install.
+    /// Finds `redis-server` on the `PATH`. The error says what to install.
     pub fn find() -> anyhow::Result<PathBuf> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let found = std::env::split_paths(&path).map(|dir| dir.join("redis-server")).find(|file| file.is_file());
         found.context("there is no redis-server in the path (Debian: apt-get install redis-server)")
     }
 
-    /// Starts the servers on the core that this thread is on, and waits until they answer and the replicas have come up.
+    /// Starts the servers on this thread's core, and waits until they respond and the replicas have caught up.
     pub async fn start(durability: Durability) -> anyhow::Result<Self> {
         Self::start_of(Self::find()?, durability).await
     }
 
-    /// The same of another program that speaks as Redis does.
+    /// Like [`Self::start`], with another binary that supports the Redis protocol.
     pub async fn start_of(program: PathBuf, durability: Durability) -> anyhow::Result<Self> {
         let mut redis = Self { servers: Vec::new() };
         let replicas = if let Durability::Replicated(replicas) = durability { replicas } else { 0 };
@@ -85,12 +84,12 @@ impl Redis {
         Ok(redis)
     }
 
-    /// Where the primary listens.
+    /// The address of the primary.
     pub fn addr(&self) -> SocketAddr {
         self.servers[0].addr
     }
 
-    /// The numbers of the servers' processes, the primary's first.
+    /// The process IDs of the servers, primary first.
     pub fn process_ids(&self) -> anyhow::Result<Vec<u32>> {
         self.servers.iter().map(|server| server.process.id().context("redis-server has ended")).collect()
     }
@@ -99,7 +98,7 @@ impl Redis {
         let pipe = Pipe::open(self.addr(), end_of).await?;
         let come_up = async {
             loop {
-                // A write is needed for WAIT to have something to wait for.
+                // WAIT needs a preceding write to wait for.
                 let set: [&[u8]; 3] = [b"SET", b"up", b"1"];
                 pipe.ask(1, |out| put_command(out, set.into_iter()), consent).await?;
                 let wait: [&[u8]; 3] = [b"WAIT", b"2", b"1000"];
@@ -126,7 +125,7 @@ impl Server {
         command.args(["--repl-diskless-sync-delay", "0"]);
         match durability {
             Durability::Memory => command.args(["--appendonly", "no"]),
-            // A rewrite of the file in the middle of a run would be measured with it.
+            // Disable log rewrites, which would distort a run.
             Durability::Replicated(_) => {
                 command.args(["--appendonly", "yes", "--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"])
             }
@@ -153,10 +152,10 @@ impl Server {
     }
 }
 
-/// Judges the answers to one request, all of them in one piece, and keeps what it wants of them.
+/// Receives all replies to one request as a single slice.
 type Judge = Box<dyn FnOnce(anyhow::Result<&[u8]>) + Send>;
 
-/// Where the answer that begins at a place ends, if it is whole.
+/// Returns the end of the reply that starts at an offset, or `None` if it is incomplete.
 type EndOf = fn(&[u8], usize) -> anyhow::Result<Option<usize>>;
 
 struct Ask {
@@ -165,16 +164,15 @@ struct Ask {
     judge: Judge,
 }
 
-/// A connection with many requests under way. With the last handle it closes.
+/// A connection with many requests in flight. It closes on drop.
 pub struct Pipe {
     asks: mpsc::Sender<Ask>,
-    /// Requests that have no answer yet.
+    /// The number of requests without a reply.
     under_way: AtomicUsize,
     _driver: JoinSet<()>,
 }
 
 impl Pipe {
-    /// Connects.
     pub async fn open(addr: SocketAddr, end_of: EndOf) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
@@ -184,10 +182,8 @@ impl Pipe {
         Ok(Self { asks, under_way: AtomicUsize::new(0), _driver: driver })
     }
 
-    /// Sends the commands that `put` writes, and gives all of their `answers` to `judge`, whose result is the result.
-    ///
-    /// # Errors
-    /// What `judge` says, or that the connection has ended.
+    /// Sends the commands that `put` writes, waits for `answers` replies, and returns the result of `check` on them.
+    /// Also fails on a timeout or a closed connection.
     pub async fn ask<R: Send + 'static>(
         &self,
         answers: usize,
@@ -209,7 +205,7 @@ impl Pipe {
     }
 }
 
-/// One request, counted while this lives.
+/// Counts one request as in flight until it is dropped.
 struct UnderWay<'a>(&'a AtomicUsize);
 
 impl<'a> UnderWay<'a> {
@@ -225,20 +221,20 @@ impl Drop for UnderWay<'_> {
     }
 }
 
-/// Several connections.
+/// Several connections to one server.
 pub struct Pipes {
     pipes: Vec<Pipe>,
-    /// How many of them are used.
+    /// The number of connections that [`Self::pick`] chooses from.
     pub used: AtomicUsize,
 }
 
 impl Pipes {
-    /// Opens `count` to the primary.
+    /// Opens `count` connections to the primary.
     pub async fn open(redis: &Redis, count: usize) -> anyhow::Result<Self> {
         Self::to(redis.addr(), count, end_of).await
     }
 
-    /// Opens `count` to a server of any protocol whose answers come in order.
+    /// Opens `count` connections to a server of any protocol that replies in order.
     pub async fn to(addr: SocketAddr, count: usize, end_of: EndOf) -> anyhow::Result<Self> {
         let mut pipes = Vec::new();
         for _ in 0..count {
@@ -247,7 +243,7 @@ impl Pipes {
         Ok(Self { pipes, used: count.into() })
     }
 
-    /// The one that has the fewest requests under way: what waits there would wait behind them.
+    /// Returns the connection with the fewest requests in flight, because a new request queues behind them.
     pub fn pick(&self) -> &Pipe {
         let under_way = |pipe: &&Pipe| pipe.under_way.load(Ordering::Relaxed);
         self.pipes
@@ -258,7 +254,7 @@ impl Pipes {
     }
 }
 
-/// Writes what is asked and gives answers to whom they are for, until nobody asks any more or the connection ends.
+/// Sends requests and dispatches replies, until the sender is dropped or the connection fails.
 async fn drive(mut stream: TcpStream, mut asked: mpsc::Receiver<Ask>, end_of: EndOf) {
     let mut waiting: VecDeque<Ask> = VecDeque::new();
     if let Err(error) = exchange(&mut stream, &mut asked, &mut waiting, end_of).await {
@@ -288,7 +284,7 @@ async fn exchange(
             ask = asked.recv(), if waiting.len() < WAITING_MAX => {
                 let Some(ask) = ask else { return Ok(()) };
                 let mut next = Some(ask);
-                // What has come together goes together.
+                // Combine all queued requests into one write.
                 while let Some(ask) = next {
                     out.extend_from_slice(&ask.commands);
                     waiting.push_back(ask);
@@ -301,11 +297,11 @@ async fn exchange(
     }
 }
 
-/// What has come and belongs to no answer that is whole.
+/// Buffers received bytes until all replies to a request are complete.
 #[derive(Default)]
 struct Input {
     bytes: Vec<u8>,
-    /// So many of them have come.
+    /// The number of valid bytes in `bytes`.
     filled: usize,
 }
 
@@ -317,7 +313,7 @@ impl Input {
         &mut self.bytes[self.filled..]
     }
 
-    /// So many bytes more have come.
+    /// Accounts for `count` more received bytes, and completes every request whose replies have all arrived.
     fn take(&mut self, count: usize, waiting: &mut VecDeque<Ask>, end_of: EndOf) -> anyhow::Result<()> {
         ensure!(count > 0, "the server has closed it");
         self.filled += count;

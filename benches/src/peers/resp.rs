@@ -1,5 +1,6 @@
-//! Redis' protocol, as far as a reader and writer of features needs it: commands into a buffer, answers in place out of one
-//! (RESP2, redis.io/docs/latest/develop/reference/protocol-spec).
+//! The subset of the Redis protocol that the benchmarks need (RESP2,
+//! redis.io/docs/latest/develop/reference/protocol-spec). Commands are appended to a buffer, and replies are parsed in
+//! place.
 
 use anyhow::{Context, bail};
 
@@ -14,7 +15,7 @@ pub fn put_command<'a>(out: &mut Vec<u8>, arguments: impl ExactSizeIterator<Item
 }
 
 fn put_head(out: &mut Vec<u8>, kind: u8, count: usize) {
-    // `write!` costs more than all the rest of a short command.
+    // `write!` would cost more than all the rest of a short command.
     let mut digits = [0; 20];
     let mut at = digits.len();
     let mut left = count;
@@ -31,10 +32,7 @@ fn put_head(out: &mut Vec<u8>, kind: u8, count: usize) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Where the answer that begins at `from` ends; `None` if not all of it is here yet.
-///
-/// # Errors
-/// If it is none.
+/// Returns the end of the reply that starts at `from`, or `None` if it is incomplete. Fails on malformed input.
 pub fn end_of(input: &[u8], from: usize) -> anyhow::Result<Option<usize>> {
     let Some((kind, number, mut at)) = head(input, from)? else { return Ok(None) };
     match kind {
@@ -50,10 +48,8 @@ pub fn end_of(input: &[u8], from: usize) -> anyhow::Result<Option<usize>> {
     Ok((at <= input.len()).then_some(at))
 }
 
-/// The values of a whole answer that is an array of strings, in order; `None` for one that is missing.
-///
-/// # Errors
-/// If it is something else: an error of the server's, above all, in its words.
+/// Iterates over a complete reply that is an array of strings, yielding `None` for nil. Any other reply, such as a
+/// server error, is returned as an error with its text.
 pub fn values(answer: &[u8]) -> anyhow::Result<impl Iterator<Item = Option<&[u8]>>> {
     let (kind, count, mut at) = head(answer, 0)?.context("an answer has a head")?;
     if kind != b'*' {
@@ -67,10 +63,7 @@ pub fn values(answer: &[u8]) -> anyhow::Result<impl Iterator<Item = Option<&[u8]
     }))
 }
 
-/// The number that a whole answer is.
-///
-/// # Errors
-/// If it is something else.
+/// Parses a complete integer reply, and fails on any other.
 pub fn number(answer: &[u8]) -> anyhow::Result<i64> {
     match head(answer, 0)? {
         Some((b':', number, _)) => Ok(number),
@@ -78,10 +71,7 @@ pub fn number(answer: &[u8]) -> anyhow::Result<i64> {
     }
 }
 
-/// Whether a whole answer is the server's consent.
-///
-/// # Errors
-/// If it is something else.
+/// Fails unless a complete reply is `OK` or `PONG`.
 pub fn consent(answer: &[u8]) -> anyhow::Result<()> {
     match answer {
         b"+OK\r\n" | b"+PONG\r\n" => Ok(()),
@@ -89,14 +79,15 @@ pub fn consent(answer: &[u8]) -> anyhow::Result<()> {
     }
 }
 
-/// The first line of an answer, for people.
+/// The first line of a reply, for error messages.
 pub fn told(answer: &[u8]) -> String {
     const SHOWN: usize = 120;
     let line = answer.split(|byte| *byte == b'\r').next().unwrap_or_default();
     String::from_utf8_lossy(&line[..line.len().min(SHOWN)]).into_owned()
 }
 
-/// The kind of what begins at `from`, its number (0 for text) and where its head ends.
+/// Parses the header at `from`. Returns its type byte, its number (0 for a simple string or error) and the offset after
+/// it.
 fn head(input: &[u8], from: usize) -> anyhow::Result<Option<(u8, i64, usize)>> {
     let Some(rest) = input.get(from..).filter(|rest| !rest.is_empty()) else { return Ok(None) };
     let Some(line) = rest.iter().position(|byte| *byte == b'\r') else { return Ok(None) };

@@ -1,7 +1,8 @@
-//! Durable writes of feature rows to Redis: batches of rows, and after each a `WAIT` for a replica. The primary answers a row when
-//! it is in its append-only file and synced, and `WAIT` when a replica has taken it. Replicas have `appendfsync always`, too, and
-//! write their file before they answer anybody, so that two of three servers have synced a row then, as with Stoa; what `WAIT`
-//! promises is less.
+//! Durable writes of feature rows to Redis: each batch is followed by a `WAIT` for one replica.
+//!
+//! The primary acknowledges a row once it is synced to the append-only file, and `WAIT` returns once a replica has
+//! received it. Replicas also use `appendfsync always` and write their file before they reply. In practice, two of
+//! three servers have then synced the row, as in Stoa, although `WAIT` does not guarantee it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,7 +15,7 @@ use super::resp::{consent, end_of, number, put_command};
 use crate::load::{Outcome, Service};
 use crate::workload::Keys;
 
-/// How long a `WAIT` may take, in milliseconds.
+/// The timeout of a `WAIT`, in milliseconds.
 const WAIT_MS: &str = "10000";
 
 /// Batches of uniformly random rows.
@@ -31,7 +32,7 @@ pub struct RedisWrites {
 }
 
 impl RedisWrites {
-    /// Writes of `batch` rows of `floats` Float32, the rows out of `rows`, over `connections`.
+    /// Opens `connections` for writes of `batch` rows of `floats` Float32, with row IDs below `rows`.
     pub async fn open(
         redis: &Redis,
         form: Form,
@@ -86,7 +87,7 @@ impl Service for RedisWrites {
     }
 }
 
-/// Looks at the answers to the rows, and at that to the `WAIT` behind them.
+/// Checks the replies to the writes, and to the `WAIT` that follows them.
 fn taken(answers: &[u8], form: Form, rows: usize) -> anyhow::Result<()> {
     let mut at = 0;
     for row in 0..=rows {

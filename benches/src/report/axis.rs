@@ -1,30 +1,30 @@
-//! Scales and their ticks. Any value has a place or none: one that is no number, or that a logarithm does not know, has
-//! none, and one beyond an end stands at that end. An axis is never empty, whatever it was made from.
+//! Chart axes and their ticks.
+//!
+//! Axes accept any input. NaN, and values that a logarithmic scale cannot represent, have no position. Values outside
+//! the range are clamped, and the range is never empty.
 
 use super::text;
 
-/// The least and the greatest value that a logarithmic axis shows; others stand at its ends. In milliseconds: a
-/// nanosecond, and eleven days.
+/// The lower limit of a logarithmic axis. For latencies in milliseconds, it is one nanosecond.
 const LOG_MIN: f64 = 1e-6;
-/// See [`LOG_MIN`].
+/// The upper limit of a logarithmic axis. For latencies in milliseconds, it is about eleven days.
 const LOG_MAX: f64 = 1e9;
-/// The greatest value of the other axes: whole numbers up to here differ in their labels.
+/// The limit of a linear axis. Integers up to this value have distinct labels.
 const LINEAR_MAX: f64 = 1e12;
-/// With more ticks than these, an axis is labelled at powers of ten alone.
+/// A logarithmic axis with more ticks than this is labeled only at powers of ten.
 const LABELS_MAX: usize = 9;
 
-/// How values become positions.
+/// Maps values to positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scale {
     Linear,
-    /// By the logarithm; only what is above 0 has a place.
+    /// `log10(value)`. Only positive values have a position.
     Log,
-    /// By the logarithm of one more, so that 0 has a place and 1 can be told from it.
+    /// `log10(1 + value)`, so that 0 has a position that differs from that of 1.
     LogFromZero,
 }
 
 impl Scale {
-    /// A value's position, if it has one.
     fn position(self, value: f64) -> Option<f64> {
         let position = match self {
             Self::Linear => value,
@@ -36,12 +36,12 @@ impl Scale {
     }
 }
 
-/// An axis.
+/// The scale, range and ticks of one axis.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Axis {
-    /// What it shows, with the unit.
+    /// The axis title, including the unit.
     pub name: String,
-    /// Positions that are labelled, ascending, each from 0 to 1.
+    /// The ticks in ascending order, each with a position from 0 to 1 and a label.
     pub ticks: Vec<(f64, String)>,
     scale: Scale,
     start: f64,
@@ -49,11 +49,11 @@ pub struct Axis {
 }
 
 impl Axis {
-    /// From one value to another, in equal steps.
+    /// A linear axis from `from` to `to`.
     pub fn linear(name: &str, from: f64, to: f64) -> Self {
         let tame = |value: f64| if value.is_nan() { 0.0 } else { value.clamp(-LINEAR_MAX, LINEAR_MAX) };
         let (start, mut end) = (tame(from), tame(to));
-        // Less than this cannot be told apart in labels.
+        // A narrower range would produce identical labels.
         if end - start < 1e-6 * start.abs().max(1.0) {
             end = start + 1.0;
         }
@@ -67,20 +67,20 @@ impl Axis {
         Self::new(name, Scale::Linear, (start, end), ticks)
     }
 
-    /// Around these values, each power of ten as high as the others.
+    /// A logarithmic axis that covers the positive `values`.
     pub fn log(name: &str, values: impl Iterator<Item = f64>) -> Self {
         let values = values.filter(|value| *value > 0.0).map(|value| value.clamp(LOG_MIN, LOG_MAX));
         let (least, greatest) = ends(values).unwrap_or((1.0, 10.0));
         let steps: Vec<f64> = (-6..=9).flat_map(steps_of).collect();
         let first = steps.iter().rposition(|step| *step <= least * (1.0 + 1e-9)).unwrap_or(0);
         let last = steps.iter().position(|step| *step >= greatest * (1.0 - 1e-9)).unwrap_or(steps.len() - 1);
-        // A single value stands in the middle of what is around it.
+        // If the range is a single step, extend it by one step in each direction.
         let (first, last) =
             if first < last { (first, last) } else { (first.saturating_sub(1), (last + 1).min(steps.len() - 1)) };
         Self::new(name, Scale::Log, (steps[first], steps[last]), labelled(&steps[first..=last]))
     }
 
-    /// From 0 to the greatest of these counts, each power of ten as high as the others.
+    /// A logarithmic axis from 0 to the largest of `values`.
     pub fn counts(name: &str, values: impl Iterator<Item = u64>) -> Self {
         let greatest = values.max().unwrap_or_default().max(1) as f64;
         let steps: Vec<f64> = (0..=20).flat_map(steps_of).collect();
@@ -99,26 +99,26 @@ impl Axis {
         axis
     }
 
-    /// Where a value stands, from 0 to 1; `None` if it is none that can be shown.
+    /// Returns the position of `value`, from 0 to 1, or `None` if the scale cannot represent it.
     pub fn place(&self, value: f64) -> Option<f64> {
         let position = self.scale.position(value)?;
         Some(((position - self.start) / (self.end - self.start)).clamp(0.0, 1.0))
     }
 }
 
-/// The steps 1, 2 and 5 of a power of ten.
+/// Returns 1, 2 and 5 times `10^power`.
 fn steps_of(power: i32) -> [f64; 3] {
     [1.0, 2.0, 5.0].map(|step| step * 10f64.powi(power))
 }
 
-/// The least step of 1, 2 or 5 times a power of ten that is not less than this.
+/// Rounds `value` up to 1, 2 or 5 times a power of ten.
 fn step_above(value: f64) -> f64 {
     let power = value.log10().floor() as i32;
     let steps = steps_of(power).into_iter().chain(steps_of(power + 1));
     steps.into_iter().find(|step| *step >= value).expect("ten times a power of ten is above what it was taken from")
 }
 
-/// The least and the greatest of what is a number.
+/// Returns the minimum and maximum, ignoring NaN.
 fn ends(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
     let values = values.filter(|value| !value.is_nan());
     values.fold(None, |ends, value| match ends {
@@ -127,7 +127,7 @@ fn ends(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
     })
 }
 
-/// Labels of ascending steps of 1, 2 and 5: of all, or of the powers of ten if there were too many.
+/// Labels the ascending `steps`. If there are more than [`LABELS_MAX`], only the powers of ten are kept.
 fn labelled(steps: &[f64]) -> Vec<(f64, String)> {
     let is_power = |value: f64| (value.log10() - value.log10().round()).abs() < 1e-9;
     let few = steps.len() <= LABELS_MAX;

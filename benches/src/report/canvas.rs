@@ -1,4 +1,4 @@
-//! An SVG's text, marks and legend. Positions are pixels from the upper left corner.
+//! Draws the text, lines and legend of an SVG chart. Positions are in pixels from the top left corner.
 
 use plotters::coord::Shift;
 use plotters::prelude::*;
@@ -6,7 +6,7 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use super::text;
 
-/// Colours of systems and lines, told apart with any eyes and on white (Okabe and Ito, "Color Universal Design", 2008).
+/// A colorblind-safe palette for a white background (Okabe and Ito, "Color Universal Design", 2008).
 pub const COLOURS: [RGBColor; 6] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
@@ -15,26 +15,26 @@ pub const COLOURS: [RGBColor; 6] = [
     RGBColor(230, 159, 0),
     RGBColor(86, 180, 233),
 ];
-/// The colour of text and axes.
+/// The color of text.
 pub const INK: RGBColor = RGBColor(40, 40, 40);
-/// The colour of what is beside the matter.
+/// The color of secondary elements, such as axes and event markers.
 pub const GREY: RGBColor = RGBColor(130, 130, 130);
-/// Height of a line of text.
+/// The height of a line of text, in pixels.
 pub const LINE_HEIGHT: i32 = 16;
-/// The width of a character of [`draw_text`], about: an SVG's fonts are those of whoever looks at it.
+/// The approximate character width of [`draw_text`], in pixels. The exact width depends on the viewer's fonts.
 pub const CHAR_WIDTH: f64 = 6.4;
 
 const FONT_SIZE: f64 = 12.0;
 const TITLE_SIZE: f64 = 15.0;
-/// Plotters writes sizes of fonts divided by this.
+/// Plotters divides font sizes by this factor when it writes the SVG.
 const FONT_FACTOR: f64 = 1.24;
 const LEGEND_CHARS_MAX: usize = 20;
 const LEGEND_LINES_MAX: usize = 3;
 
-/// Where an SVG is drawn.
+/// The drawing area of an SVG.
 pub type Canvas<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// Draws an SVG of this size, on white, so that it can be read on a dark page too.
+/// Renders an SVG of the given size. Its background is white, so that it is also legible on a dark page.
 pub fn draw(size: (u32, u32), on: impl FnOnce(&Canvas) -> anyhow::Result<()>) -> anyhow::Result<String> {
     let mut svg = String::new();
     {
@@ -46,26 +46,22 @@ pub fn draw(size: (u32, u32), on: impl FnOnce(&Canvas) -> anyhow::Result<()>) ->
     Ok(svg)
 }
 
-/// Where text stands beside its position.
+/// The horizontal alignment of text relative to its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Anchor {
-    /// It begins there.
     Start,
-    /// Its middle is there.
     Middle,
 }
 
-/// A font of this size.
 pub fn font(size: f64) -> TextStyle<'static> {
     ("sans-serif", size * FONT_FACTOR).into_font().color(&INK)
 }
 
-/// The font of axes and labels.
 pub fn label_font() -> TextStyle<'static> {
     font(FONT_SIZE)
 }
 
-/// Writes a line of text.
+/// Draws one line of text.
 pub fn draw_text(canvas: &Canvas, text: &str, at: (i32, i32), anchor: Anchor) -> anyhow::Result<()> {
     let horizontal = match anchor {
         Anchor::Start => HPos::Left,
@@ -75,7 +71,7 @@ pub fn draw_text(canvas: &Canvas, text: &str, at: (i32, i32), anchor: Anchor) ->
     Ok(canvas.draw_text(&text::one_line(text), &style, at)?)
 }
 
-/// Writes the title of the whole, cut to its width.
+/// Draws the chart title, truncated to the width of the canvas.
 pub fn draw_title(canvas: &Canvas, title: &str) -> anyhow::Result<()> {
     let width = f64::from(canvas.dim_in_pixel().0);
     let chars_max = (width / (CHAR_WIDTH * TITLE_SIZE / FONT_SIZE)) as usize;
@@ -83,36 +79,30 @@ pub fn draw_title(canvas: &Canvas, title: &str) -> anyhow::Result<()> {
     Ok(canvas.draw_text(&text::shortened(title, chars_max), &style, (12, 18))?)
 }
 
-/// How the points of a line are marked.
+/// The marker for the points of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mark {
-    /// Not at all.
     Nothing,
-    /// By circles.
     Circle,
-    /// By triangles.
     Triangle,
-    /// By crosses.
     Cross,
 }
 
-/// How a line is drawn.
+/// The style of a line.
 #[derive(Debug, Clone, Copy)]
 pub struct Pen {
-    /// Its colour.
     pub colour: RGBColor,
-    /// Its width.
+    /// The stroke width in pixels.
     pub width: u32,
-    /// Its points.
     pub mark: Mark,
 }
 
-/// Draws a line, or the mark of its only point.
+/// Draws a line through `points`. A single point is drawn as a marker.
 pub fn draw_line(canvas: &Canvas, points: &[(i32, i32)], pen: Pen) -> anyhow::Result<()> {
     let style = pen.colour.stroke_width(pen.width);
     match points {
         [] => return Ok(()),
-        // A line of one point is nothing to see.
+        // Without a marker, a single point would be invisible.
         [only] if pen.mark == Mark::Nothing => canvas.draw(&Circle::new(*only, pen.width, pen.colour.filled()))?,
         [_] => {}
         _ => canvas.draw(&PathElement::new(points.to_vec(), style))?,
@@ -128,33 +118,28 @@ pub fn draw_line(canvas: &Canvas, points: &[(i32, i32)], pen: Pen) -> anyhow::Re
     Ok(())
 }
 
-/// Draws a filled rectangle between two corners, at least so wide that it is seen.
+/// Draws a filled rectangle between two corners. It is at least two pixels wide, so that it stays visible.
 pub fn draw_bar(canvas: &Canvas, from: (i32, i32), to: (i32, i32), colour: RGBColor) -> anyhow::Result<()> {
     let to = (to.0.max(from.0 + 2), to.1);
     Ok(canvas.draw(&Rectangle::new([from, to], colour.filled()))?)
 }
 
-/// One line of a legend.
+/// One entry of a legend.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// How what it names is drawn.
     pub pen: Pen,
-    /// Whether it is drawn as lines or as bars.
     pub sample: Sample,
-    /// What it is.
     pub text: String,
 }
 
-/// The picture in front of a legend's text.
+/// The symbol in front of a legend entry's text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sample {
-    /// A line with a mark.
     Line,
-    /// A bar.
     Bar,
 }
 
-/// Draws a legend downwards from its upper left corner.
+/// Draws a legend, given its top left corner.
 pub fn draw_legend(canvas: &Canvas, (left, top): (i32, i32), entries: &[Entry]) -> anyhow::Result<()> {
     let mut y = top + LINE_HEIGHT / 2;
     for Entry { pen, sample, text } in entries {

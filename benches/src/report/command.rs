@@ -1,4 +1,4 @@
-//! `stoa-bench report`: documents and pictures of a run, from its JSON file.
+//! `stoa-bench report`: prints a run's results and renders its HTML report, from its JSON file.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -22,7 +22,7 @@ pub struct ReportCommand {
 }
 
 impl ReportCommand {
-    /// Runs it. Bars that do not hold are no failure of a report: exit status 0.
+    /// Missed targets do not affect the exit status.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let report = Report::load(&self.file)?;
         if let Some(doc) = &self.doc {

@@ -1,5 +1,7 @@
-//! Picture: throughput against latency, of one system or of several. Points are joined in the order of the rates that
-//! were asked for: beyond its peak a system answers less, and its line turns back.
+//! The chart of latency against throughput, for one or more systems.
+//!
+//! Points are connected in order of the offered rate. Past its peak a system completes fewer requests, so its line
+//! bends back.
 
 use super::axis::Axis;
 use super::canvas::{self, COLOURS, Entry, INK, Mark, Pen, Sample};
@@ -10,7 +12,7 @@ const SIZE: (i32, i32) = (960, 480);
 const TOP: i32 = 44;
 const LEGEND_WIDTH: i32 = 190;
 
-/// A latency of a point in microseconds, by its name, and how it is drawn.
+/// A percentile's name, its accessor (in microseconds) and its marker.
 type Quantile = (&'static str, fn(&CurvePoint) -> f64, Mark);
 
 const QUANTILES: [Quantile; 3] = [
@@ -19,10 +21,10 @@ const QUANTILES: [Quantile; 3] = [
     ("p99.9", |point| point.p999_us, Mark::Cross),
 ];
 
-/// As many systems as there are colours, at most: more cannot be told apart.
+/// The maximum number of systems in one chart. Each needs its own color.
 pub const CURVES_MAX: usize = COLOURS.len();
 
-/// Draws curves of at most [`CURVES_MAX`] systems.
+/// Renders the curves of at most [`CURVES_MAX`] systems as SVG.
 pub fn draw(title: &str, curves: &[Curve]) -> anyhow::Result<String> {
     assert!(curves.len() <= CURVES_MAX, "{} curves, of which {CURVES_MAX} can be told apart", curves.len());
     let points = || curves.iter().flat_map(|curve| &curve.points);
@@ -47,7 +49,7 @@ pub fn draw(title: &str, curves: &[Curve]) -> anyhow::Result<String> {
     })
 }
 
-/// The systems by colour, then the quantiles by mark.
+/// Lists the systems by color, and then the percentiles by marker.
 fn legend(curves: &[Curve]) -> Vec<Entry> {
     let systems = curves.iter().zip(COLOURS).map(|(curve, colour)| Entry {
         pen: Pen { colour, width: 3, mark: Mark::Nothing },

@@ -1,5 +1,4 @@
-//! What is said of a run, and in which order: headings, tables, lists, pictures. `page` and `html` write it, each in
-//! its own way.
+//! The content of a report as a sequence of headings, tables, lists and charts. [`super::html`] renders it.
 
 use super::figures;
 use super::model::{Report, Row};
@@ -10,28 +9,25 @@ use super::verdict::Verdict;
 /// One block of a document.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Block<'a> {
-    /// A heading of this level, 2 for the first one of a run.
+    /// A heading and its level. The title has level 2.
     Heading(u8, String),
     /// A paragraph.
     Text(&'static str),
-    /// A list of what is said about a bar.
+    /// A bullet list with details of a target.
     Points(Vec<Point>),
-    /// A table.
     Table(Table),
-    /// A picture.
     Picture(&'a Picture),
 }
 
-/// One point of a list.
+/// One item of a bullet list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Point {
-    /// What kind of point it is. Being ours, it also keeps what follows from being taken for anything but text.
+    /// The kind of item, such as `note`. It is rendered without escaping, so it must be a literal.
     pub label: &'static str,
-    /// What it says.
     pub cell: Cell,
 }
 
-/// The document of a run.
+/// Builds the report of a run.
 pub fn document<'a>(report: &Report, pictures: &'a [Picture]) -> Vec<Block<'a>> {
     let mut blocks = vec![Block::Heading(2, title(report)), Block::Table(figures::facts_table(report))];
     if !report.rows.is_empty() {
@@ -60,7 +56,6 @@ pub fn document<'a>(report: &Report, pictures: &'a [Picture]) -> Vec<Block<'a>> 
     blocks
 }
 
-/// The title of the whole.
 pub fn title(report: &Report) -> String {
     match report.day.trim() {
         "" => "Figures".to_owned(),
@@ -68,7 +63,7 @@ pub fn title(report: &Report) -> String {
     }
 }
 
-/// What the table of bars has no room for: the parts, if there are several; what bounds a bar that does not hold;
+/// Appends what the summary table omits: the parts of a target that has several, the profile of a missed target, and
 /// notes.
 fn push_details(row: &Row, blocks: &mut Vec<Block<'_>>) {
     let mut points = Vec::new();

@@ -1,4 +1,4 @@
-//! The tables of a run.
+//! Builds the tables of a report.
 
 use serde_json::Value;
 
@@ -7,10 +7,10 @@ use super::table::{Cell, Table};
 use super::text;
 use super::verdict::Verdict;
 
-/// Facts of a machine that come first, in this order; the others follow by name.
+/// The machine properties that are listed first, in this order. The others follow alphabetically.
 const MACHINE_FIRST: [&str; 4] = ["commit", "cpu", "cores", "kernel"];
 
-/// What ran, when, where.
+/// Describes the run: its command, date, duration, machine and options.
 pub fn facts_table(report: &Report) -> Table {
     let mut rows = vec![
         [Cell::Text("run".to_owned()), Cell::text(&report.run)],
@@ -35,12 +35,12 @@ pub fn facts_table(report: &Report) -> Table {
     Table::new(["property", "value"], rows)
 }
 
-/// A JSON value in a sentence: a string without its quotes, anything else as it is.
+/// Formats a JSON value, without quotes if it is a string.
 fn words(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// The bars, each with its worst part.
+/// One row per target, showing its worst part.
 pub fn bars_table(report: &Report) -> Table {
     let row = |row: &Row| {
         [
@@ -56,7 +56,7 @@ pub fn bars_table(report: &Report) -> Table {
     Table::new(["id", "measurement", "value", "target", "measured", "baseline", "met"], report.rows.iter().map(row))
 }
 
-/// All figures of one bar.
+/// All parts of one target.
 pub fn parts_table(row: &Row) -> Table {
     let part = |part: &Part| {
         [
@@ -74,14 +74,14 @@ pub fn parts_table(row: &Row) -> Table {
 fn side(side: Option<&Side>) -> Cell {
     let Some(side) = side else { return Cell::Missing };
     let figure = text::figure(side.value, &side.unit);
-    // 0 is a single measurement, of which nobody knows how far others would lie from it.
+    // A spread of 0 means a single measurement, whose variance is unknown.
     match side.spread {
         0.0 => Cell::Text(format!("{}: {figure}", side.name)),
         spread => Cell::Text(format!("{}: {figure}, spread {} %", side.name, text::number(spread * 100.0))),
     }
 }
 
-/// Latencies by zone.
+/// Read latency for each pair of zones.
 pub fn zones_table(report: &Report) -> Table {
     let row = |row: &ZoneRow| {
         [
@@ -97,7 +97,7 @@ pub fn zones_table(report: &Report) -> Table {
     Table::new(head, report.zones.iter().map(row))
 }
 
-/// The other runs.
+/// The measurements that have no target.
 pub fn runs_table(report: &Report) -> Table {
     let row = |run: &Run| {
         let more: Vec<_> = run.more.iter().map(|(name, value)| format!("{name} {}", text::number(*value))).collect();
@@ -131,7 +131,7 @@ pub fn runs_table(report: &Report) -> Table {
     Table::new(head, report.runs.iter().map(row))
 }
 
-/// The commands, each once, with the bars that it measures.
+/// The distinct commands that reproduce the results, each with the targets that it measures.
 pub fn repeat_table(report: &Report) -> Table {
     let mut commands: Vec<(&str, Vec<&str>)> = Vec::new();
     for row in report.rows.iter().filter(|row| !row.repeat.trim().is_empty()) {

@@ -1,11 +1,11 @@
-//! The document as one HTML file, which needs nothing beside it: pictures and style are in it, and it loads nothing.
+//! Renders a report as one self-contained HTML file, with inline charts and styles.
 
 use super::document::{Block, document, title};
 use super::model::Report;
 use super::picture::Picture;
 use super::text;
 
-/// Wide tables scroll by themselves, so that the page does not.
+/// Wide tables scroll horizontally within the page.
 const STYLE: &str = "
 :root { color-scheme: light dark; }
 body { font: 15px/1.5 system-ui, sans-serif; margin: 2rem auto; max-width: 72rem; padding: 0 1rem; }
@@ -21,10 +21,9 @@ figcaption { color: #777; font-size: 14px; }
 svg { height: auto; max-width: 100%; }
 ";
 
-/// The figures of a run as a whole HTML file.
 pub fn html(report: &Report, pictures: &[Picture]) -> String {
     let title = text::html(&format!("Stoa: {}", title(report)));
-    // The policy is a second lock: what a name might yet smuggle in would be neither run nor loaded.
+    // Defense in depth: if a name escaped its quoting, the policy would still block scripts and external loads.
     let policy = "default-src 'none'; style-src 'unsafe-inline'";
     let mut out = format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
@@ -34,7 +33,7 @@ pub fn html(report: &Report, pictures: &[Picture]) -> String {
     );
     for block in document(report, pictures) {
         match block {
-            // The first heading of a run is that of the file.
+            // The report's title, at level 2, becomes the page's `h1`.
             Block::Heading(level, text) => {
                 let level = level.saturating_sub(1).max(1);
                 out += &format!("<h{level}>{}</h{level}>\n", text::html(&text));
@@ -64,7 +63,7 @@ mod tests {
 
     const NAME: &str = "<script>alert('x')</script>";
 
-    /// Has the name wherever one can come from outside.
+    /// A report with [`NAME`] in every field that can contain external text.
     fn named() -> Report {
         let name = || NAME.to_owned();
         let side = || Some(Side { name: name(), unit: name(), ..Side::default() });

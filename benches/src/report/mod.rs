@@ -1,25 +1,8 @@
-//! What a run of the harness found, as documents. Start reading at [`model`], what is in a run's JSON; then
-//! [`document`], what is said of it and in which order, once for Markdown and HTML.
+//! The results of a run, and their rendering as terminal tables and as an HTML report.
 //!
-//! | file | what is there |
-//! |---|---|
-//! | `model.rs` | a run, as its JSON file has it |
-//! | `verdict.rs` | whether a bar holds, in words |
-//! | `text.rs` | numbers for people; text of others made harmless |
-//! | `table.rs` | one table, as Markdown, as HTML, for a terminal |
-//! | `figures.rs` | the tables of a run |
-//! | `canvas.rs` | an SVG's text, marks and legend |
-//! | `axis.rs` | scales and their ticks, for any value |
-//! | `panel.rs` | two axes and what is drawn between them |
-//! | `curves.rs` | picture: throughput against latency |
-//! | `timeline.rs` | picture: what became of requests over time |
-//! | `picture.rs` | all pictures of a run, and their files |
-//! | `document.rs` | headings, tables, pictures, in their order |
-//! | `page.rs` | the document as Markdown, and its place in `benches/results/README.md` |
-//! | `html.rs` | the document as one HTML file |
-//! | `command.rs` | `stoa-bench report` |
-//!
-//! Everything is made from the JSON alone, without a clock and without chance: an equal file gives equal bytes.
+//! Start at [`model`], which defines the JSON file, and then read [`document`], which lays out the report. This module
+//! measures nothing. Rendering uses neither a clock nor randomness, so the same JSON file always produces the same
+//! bytes.
 
 pub mod axis;
 pub mod canvas;
@@ -58,8 +41,10 @@ impl Report {
         serde_json::from_slice(&bytes).with_context(|| format!("{} is no report of a run", path.display()))
     }
 
-    /// Writes the run's JSON file; an older one is replaced as a whole or not at all. JSON has no word for a figure
-    /// that is not a number: it is written as `null`, the file stays, and the error says that it cannot be read again.
+    /// Writes the run's JSON file, atomically replacing any existing one.
+    ///
+    /// JSON cannot represent NaN or infinity, so they are written as `null`. If that makes the file unreadable by
+    /// [`Self::load`], the file is kept and an error is returned.
     pub fn save(&self, path: &Path) -> anyhow::Result<()> {
         let mut bytes = serde_json::to_vec_pretty(self).with_context(|| format!("making {}", path.display()))?;
         bytes.push(b'\n');
@@ -70,15 +55,14 @@ impl Report {
     }
 }
 
-/// Writes a file: 1. its bytes into a temporary one beside it, synced; 2. that is renamed. Whoever reads sees the old
-/// or the new, whole.
+/// Replaces a file atomically: writes and syncs a temporary file in the same directory, and then renames it.
 fn write_file(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let dir = match path.parent() {
         Some(dir) if dir != Path::new("") => dir,
         _ => Path::new("."),
     };
     let write = || -> anyhow::Result<()> {
-        // As any new file: what the process's mask leaves of it. A temporary file is else its owner's alone.
+        // Temporary files default to mode 0600. Use the mode of an ordinary file, subject to the umask.
         let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(0o666)).tempfile_in(dir)?;
         file.write_all(bytes)?;
         file.as_file().sync_all()?;

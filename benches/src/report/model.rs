@@ -1,211 +1,198 @@
-//! What a run of the harness found, as it is written to its JSON file. Documents and pictures are made from this alone, so that
-//! a file of another day or another machine gives the same page.
+//! The schema of a run's JSON file. Reports are rendered from this data alone, so they do not depend on when or where
+//! they are rendered.
+//!
+//! Field names are the JSON format and must not change. In them, `bar` is a performance target, `holds` means that it
+//! is met, `ours` is Stoa, `peer` is the baseline, and a `void` result is invalid.
 
 use serde::{Deserialize, Serialize};
 
-/// One run.
+/// The results of one run.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// What was run: `bars`, `smoke`, `against`.
+    /// The kind of run, such as `writes` or `against`. It is `bars` for `stoa-bench targets`.
     pub run: String,
-    /// The machine, its kernel, the commit, as [`machine::describe`](crate::machine::describe) says.
+    /// The machine, kernel and commit, from [`machine::describe`](crate::host::machine::describe).
     pub machine: serde_json::Value,
     /// The options of the run.
     pub options: serde_json::Value,
-    /// The day of the run, `2026-11-27`.
+    /// The date of the run, such as `2026-11-27`.
     pub day: String,
-    /// How long it took, in seconds.
+    /// The duration of the run, in seconds.
     pub took_s: f64,
-    /// The bars, in their order.
+    /// One row per performance target, in order of ID.
     pub rows: Vec<Row>,
-    /// Throughput against latency.
+    /// Latency against throughput.
     pub curves: Vec<Curve>,
-    /// What became of requests over time.
+    /// Request outcomes over time.
     pub timelines: Vec<Timeline>,
-    /// Latencies by the zone of the client and of the replica.
+    /// Read latency for each pair of client zone and replica zone.
     pub zones: Vec<ZoneRow>,
-    /// Other measured runs.
+    /// Measurements that have no target.
     pub runs: Vec<Run>,
 }
 
-/// One of the figures that must hold, beside its bar.
+/// The result for one performance target.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// `P1` to `P13`, or `IDLE`.
     pub id: String,
     /// What is measured.
     pub title: String,
-    /// The value of the part that is farthest from its bar; `None` if nothing was measured.
+    /// The value of the worst part, or `None` if nothing was measured.
     pub value: Option<f64>,
-    /// Its unit; `x` for a ratio.
+    /// The unit of `value`: `x` for a ratio.
     pub unit: String,
-    /// Its bar in words, such as `<= 1.5 x a quinn echo of the same bytes`.
+    /// The target of the worst part as text, such as `<= 1.1 x a QUIC echo of the same bytes`.
     pub bar: String,
-    /// Whether all parts hold; `None` if the row is void or cannot be measured.
+    /// Whether all parts meet their targets. `None` if the row is void or cannot be measured.
     pub holds: Option<bool>,
-    /// Why the figures stand for nothing, if they do not.
+    /// The reason why the result is invalid, if it is.
     pub void: Option<String>,
-    /// What is missing for it to be measured, if something is.
+    /// The missing prerequisite, if the target could not be measured.
     pub not_measurable: Option<String>,
-    /// Our side of the ratio, and what it is measured beside.
+    /// The numerator, if the value is a ratio.
     pub ours: Option<Side>,
-    /// See `ours`; `None` where the bar is no ratio.
+    /// The denominator, or baseline, if the value is a ratio.
     pub peer: Option<Side>,
-    /// Every figure of this bar.
+    /// The individual measurements of this target.
     pub parts: Vec<Part>,
-    /// The command that repeats it.
+    /// The command that reproduces the result.
     pub repeat: String,
-    /// What bounds a figure that does not hold: the functions that a profile names most often.
+    /// For a missed target, the top functions of a CPU profile.
     pub bound_by: Vec<String>,
-    /// What a reader must know to read the figures rightly.
+    /// Context that is needed to interpret the result.
     pub notes: Vec<String>,
 }
 
-/// One side of a ratio.
+/// The numerator or denominator of a ratio.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Side {
-    /// Whose figure it is, such as `Stoa` or `Redis MGET`.
+    /// The measured system or variant, such as `Stoa` or `Redis MGET`.
     pub name: String,
-    /// The median.
+    /// The median of the repetitions.
     pub value: f64,
-    /// Its unit.
     pub unit: String,
-    /// Greatest less least, by the median; 0 for a single measurement.
+    /// (maximum - minimum) / median. It is 0 for a single measurement.
     pub spread: f64,
 }
 
-/// One figure of a bar.
+/// One measurement of a target, with its own limit.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Part {
-    /// What it is.
     pub name: String,
-    /// The value.
     pub value: f64,
-    /// Its unit; `x` for a ratio.
+    /// The unit of `value`: `x` for a ratio.
     pub unit: String,
-    /// The bar in words.
+    /// The target as text, starting with its comparison operator.
     pub bar: String,
-    /// The bar's number.
+    /// The numeric limit of the target.
     pub limit: f64,
-    /// Whether the value is within it; `None` if the part is void.
+    /// Whether the target is met. `None` if the part is void.
     pub holds: Option<bool>,
-    /// Why the value stands for nothing, if it does not.
+    /// The reason why the value is invalid, if it is.
     pub void: Option<String>,
-    /// Both sides.
+    /// The numerator, if the value is a ratio.
     pub ours: Option<Side>,
-    /// See `ours`.
+    /// The denominator, or baseline, if the value is a ratio.
     pub peer: Option<Side>,
 }
 
-/// Throughput against latency, of one system.
+/// Latency against throughput for one system.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// Of what.
     pub name: String,
-    /// By rate, ascending.
+    /// In ascending order of offered rate.
     pub points: Vec<CurvePoint>,
 }
 
-/// One rate of a curve.
+/// The result at one offered rate. Latencies count from each request's scheduled send time.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct CurvePoint {
-    /// Requests a second that were due.
+    /// Offered requests per second.
     pub rate: f64,
-    /// Complete answers a second.
+    /// Complete responses per second.
     pub answered: f64,
-    /// Microseconds from when a request was due.
     pub p50_us: f64,
-    /// See `p50_us`.
     pub p99_us: f64,
-    /// See `p50_us`.
     pub p999_us: f64,
 }
 
-/// What became of requests over time.
+/// Request outcomes over time.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Timeline {
-    /// Of what.
     pub name: String,
-    /// What was done to the cluster, by time.
+    /// Faults and other interventions, in chronological order.
     pub events: Vec<Event>,
-    /// By time, without gaps.
+    /// Consecutive intervals, in chronological order.
     pub slots: Vec<Slot>,
 }
 
-/// Something that was done to the cluster.
+/// An intervention during a run, such as killing a node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// Seconds from the start.
+    /// Seconds since the start of the run.
     pub at_s: f64,
-    /// What.
+    /// The label in the chart.
     pub what: String,
 }
 
-/// The requests that were due in one slot of time.
+/// The requests that were scheduled in one interval. Latencies count from each request's scheduled send time.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Slot {
-    /// Its start, in seconds from the start of the run.
+    /// The start of the interval, in seconds since the start of the run.
     pub at_s: f64,
-    /// Complete answers.
+    /// Requests with a complete response.
     pub answered: u64,
-    /// Requests without one.
+    /// Requests without a complete response.
     pub failed: u64,
-    /// Complete answers, or none, later than 10 ms from when they were due.
+    /// Requests that failed or took more than 10 ms.
     pub late: u64,
-    /// Microseconds from when a request was due.
     pub p50_us: f64,
-    /// See `p50_us`.
     pub p99_us: f64,
-    /// See `p50_us`.
     pub max_us: f64,
 }
 
-/// Latencies of reads from one zone to another.
+/// Read latency from a client in one zone to a replica in the same or another zone.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ZoneRow {
-    /// Where the client is.
+    /// The client's zone.
     pub client: String,
-    /// Where the replica is.
+    /// The replica's zone.
     pub replica: String,
-    /// A message there and back, measured: the median, in microseconds.
+    /// The median round trip of a small request, in microseconds.
     pub round_trip_us: f64,
-    /// Microseconds of whole reads.
     pub p50_us: f64,
-    /// See `p50_us`.
     pub p99_us: f64,
-    /// See `p50_us`.
     pub p999_us: f64,
 }
 
-/// One measured run of a workload.
+/// The measurement of one workload.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Run {
-    /// The workload, and against what.
+    /// The workload and the measured system.
     pub name: String,
-    /// Complete answers a second.
+    /// Complete responses per second.
     pub rate: f64,
-    /// Rows a second, read or written.
+    /// Rows read or written per second.
     pub rows_per_s: f64,
-    /// Microseconds; `None` for closed loops, whose callers hide stalls.
+    /// The percentiles are `None` for a closed loop, whose latencies suffer from coordinated omission.
     pub p50_us: Option<f64>,
-    /// See `p50_us`.
     pub p99_us: Option<f64>,
-    /// See `p50_us`.
     pub p999_us: Option<f64>,
-    /// Complete answers.
+    /// Requests with a complete response.
     pub answered: u64,
-    /// Answers whose values were compared with what was written.
+    /// Responses whose values were verified.
     pub checked: u64,
-    /// Requests without a complete answer.
+    /// Requests without a complete response.
     pub failed: u64,
-    /// Why the figures stand for nothing, if they do not.
+    /// The reason why the result is invalid, if it is.
     pub void: Option<String>,
-    /// Further figures by name, such as CPU time of a request.
+    /// Additional metrics by name, such as CPU time per request.
     pub more: std::collections::BTreeMap<String, f64>,
 }
 
 impl Run {
-    /// One without figures yet.
+    /// An empty result with this name.
     pub fn named(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }

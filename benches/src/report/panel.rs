@@ -1,4 +1,4 @@
-//! Two axes, and what is drawn between them.
+//! A plot area with two axes.
 
 use std::ops::Range;
 
@@ -11,32 +11,32 @@ use super::canvas::{self, Canvas, LINE_HEIGHT, Pen};
 const GRID: RGBColor = RGBColor(225, 225, 225);
 const TICK: i32 = 4;
 
-/// Room for the labels and the name of the vertical axis.
+/// The margin for the labels and title of the vertical axis, in pixels.
 pub const LEFT: i32 = 74;
-/// Room for the labels and the name of the horizontal axis.
+/// The margin for the labels and title of the horizontal axis, in pixels.
 pub const BELOW: i32 = 44;
 
-/// What stands below a panel.
+/// Whether a panel labels its horizontal axis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Below {
-    /// The labels and the name of its horizontal axis, in [`BELOW`] pixels.
+    /// The labels and title are drawn in a margin of [`BELOW`] pixels.
     Labels,
-    /// Nothing, because another panel with the same axis is there.
+    /// Nothing is drawn, because the panel below shares the axis.
     Nothing,
 }
 
-/// Two axes on a canvas.
 pub struct Panel<'a, 'b> {
     canvas: &'a Canvas<'b>,
     x: Axis,
     y: Axis,
-    /// Pixels between the axes, from left to right and from top to bottom.
+    /// The horizontal and vertical pixel ranges of the plot area.
     columns: Range<i32>,
     lines: Range<i32>,
 }
 
 impl<'a, 'b> Panel<'a, 'b> {
-    /// Draws the axes. The pixels are those between them; labels take [`LEFT`] more, and what `below` says.
+    /// Draws the axes around the plot area. Labels take [`LEFT`] more pixels on the left, and optionally [`BELOW`]
+    /// underneath.
     pub fn new(
         canvas: &'a Canvas<'b>,
         (x, y): (Axis, Axis),
@@ -69,19 +69,19 @@ impl<'a, 'b> Panel<'a, 'b> {
         Ok(())
     }
 
-    /// The column of a value of the horizontal axis.
+    /// The pixel column of a value on the horizontal axis.
     pub fn column(&self, x: f64) -> Option<i32> {
         let width = f64::from(self.columns.end - self.columns.start);
         Some(self.columns.start + (self.x.place(x)? * width).round() as i32)
     }
 
-    /// The line of a value of the vertical axis.
+    /// The pixel row of a value on the vertical axis.
     pub fn line(&self, y: f64) -> Option<i32> {
         let height = f64::from(self.lines.end - self.lines.start);
         Some(self.lines.end - (self.y.place(y)? * height).round() as i32)
     }
 
-    /// Draws a line through points. Where one has no place on an axis, the line has a gap.
+    /// Draws a line through `points`, with a gap at each point that the axes cannot represent.
     pub fn draw_line(&self, points: impl Iterator<Item = (f64, f64)>, pen: Pen) -> anyhow::Result<()> {
         let mut run = Vec::new();
         for (x, y) in points {
@@ -93,8 +93,7 @@ impl<'a, 'b> Panel<'a, 'b> {
         canvas::draw_line(self.canvas, &run, pen)
     }
 
-    /// Draws bars, each from one value of the horizontal axis to another and up to a value of the vertical one, if that
-    /// is above 0.
+    /// Draws a bar for each horizontal range whose height is positive.
     pub fn draw_bars(&self, bars: impl Iterator<Item = (Range<f64>, f64)>, colour: RGBColor) -> anyhow::Result<()> {
         for (range, y) in bars.filter(|(_, y)| *y > 0.0) {
             if let (Some(from), Some(to), Some(line)) = (self.column(range.start), self.column(range.end), self.line(y))
@@ -105,7 +104,7 @@ impl<'a, 'b> Panel<'a, 'b> {
         Ok(())
     }
 
-    /// Says in the middle that there is nothing to see.
+    /// Draws a placeholder text in the center of an empty panel.
     pub fn draw_nothing_measured(&self) -> anyhow::Result<()> {
         let middle =
             ((self.columns.start + self.columns.end) / 2, (self.lines.start + self.lines.end - LINE_HEIGHT) / 2);
@@ -113,7 +112,8 @@ impl<'a, 'b> Panel<'a, 'b> {
     }
 }
 
-/// An axis as Plotters wants it, over places from 0 to 1: Plotters' own scales know neither zero nor an empty range.
+/// Adapts an [`Axis`] to Plotters, using positions from 0 to 1. Plotters' own scales handle neither zero on a
+/// logarithmic axis nor an empty range.
 struct Ticks(Axis);
 
 impl Ranged for Ticks {

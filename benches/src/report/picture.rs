@@ -1,26 +1,24 @@
-//! All pictures of a run, and their files.
+//! Renders all charts of a run.
 
 use std::collections::BTreeSet;
 
 use super::model::Report;
 use super::{curves, timeline};
 
-/// A name's share of a file's name.
+/// The maximum number of characters that a file name takes from a title.
 const SLUG_CHARS_MAX: usize = 48;
 
-/// A picture.
+/// A rendered chart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Picture {
-    /// The name of its file, such as `latency.svg`: small letters, digits and dashes.
+    /// A unique file name of lowercase letters, digits and dashes, such as `latency.svg`.
     pub file: String,
-    /// What it shows. May have names that users gave.
+    /// The caption. It can contain user input and must be escaped.
     pub title: String,
-    /// The whole file.
     pub svg: String,
 }
 
-/// Draws the pictures: latency against throughput, [`curves::CURVES_MAX`] systems in each; then the time lines. Equal
-/// reports give equal bytes.
+/// Renders the latency charts, with up to [`curves::CURVES_MAX`] systems each, and then the timelines.
 pub fn pictures(report: &Report) -> anyhow::Result<Vec<Picture>> {
     let mut files = BTreeSet::new();
     let mut pictures = Vec::new();

@@ -1,4 +1,4 @@
-//! One table, as Markdown, as HTML, for a terminal.
+//! A table that can be rendered as HTML or for a terminal.
 
 use std::fmt::Write;
 
@@ -7,41 +7,40 @@ use comfy_table::{CellAlignment, ContentArrangement};
 
 use super::text;
 
-/// Columns of a terminal that a table fills at most. Wider than the usual 80, which would break most cells of the bars.
+/// The maximum table width in a terminal. At 80 columns, most cells of the targets table would wrap.
 const TERMINAL_WIDTH: u16 = 150;
 
-/// What stands in a cell, or in a point of a list. Its text is as it came: each way of writing it escapes it.
+/// The content of a table cell or list item. The text is stored raw, and each renderer escapes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cell {
-    /// Text.
     Text(String),
-    /// Text that must not be overlooked.
+    /// Emphasized text.
     Strong(String),
-    /// Text as it is typed.
+    /// A command or symbol, in a monospace font.
     Code(String),
-    /// A figure; a column of figures is aligned to the right.
+    /// A formatted number. Columns of numbers are right-aligned.
     Number(String),
-    /// There is nothing to say.
+    /// No value, rendered as a dash.
     Missing,
 }
 
 impl Cell {
-    /// A number and its unit.
+    /// A number with its unit.
     pub fn figure(value: f64, unit: &str) -> Self {
         Self::Number(text::figure(value, unit))
     }
 
-    /// A number, if there is one.
+    /// A number rounded to three digits, or [`Self::Missing`] for `None`.
     pub fn number(value: impl Into<Option<f64>>) -> Self {
         value.into().map_or(Self::Missing, |value| Self::Number(text::number(value)))
     }
 
-    /// A count, with all its digits.
+    /// An exact count.
     pub fn count(value: u64) -> Self {
         Self::Number(text::count(value))
     }
 
-    /// Text, if there is any.
+    /// Text, or [`Self::Missing`] if it is blank.
     pub fn text(text: &str) -> Self {
         if text.trim().is_empty() { Self::Missing } else { Self::Text(text.to_owned()) }
     }
@@ -56,7 +55,6 @@ impl Cell {
         }
     }
 
-    /// As HTML.
     pub fn html(&self) -> String {
         match self {
             Self::Text(text) | Self::Number(text) => text::html(text),
@@ -66,7 +64,7 @@ impl Cell {
         }
     }
 
-    /// For a terminal, where capitals stand for strong text.
+    /// Emphasized text is rendered in capitals.
     fn terminal(&self) -> String {
         match self {
             Self::Text(text) | Self::Number(text) | Self::Code(text) => text::one_line(text),
@@ -76,17 +74,15 @@ impl Cell {
     }
 }
 
-/// A table: every row has a cell for every column.
+/// A table in which every row has one cell per column.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Table {
-    /// The names of the columns.
+    /// The column headings.
     pub head: Vec<&'static str>,
-    /// The rows, top to bottom.
     pub rows: Vec<Vec<Cell>>,
 }
 
 impl Table {
-    /// A table of these rows.
     pub fn new<const N: usize>(head: [&'static str; N], rows: impl IntoIterator<Item = [Cell; N]>) -> Self {
         Self { head: head.to_vec(), rows: rows.into_iter().map(Vec::from).collect() }
     }
@@ -106,7 +102,6 @@ impl Table {
         out
     }
 
-    /// As HTML.
     pub fn html(&self) -> String {
         let class = |column| if self.is_numeric(column) { " class=\"number\"" } else { "" };
         let mut out = "<div class=\"table\"><table>\n<thead><tr>".to_owned();
@@ -124,7 +119,6 @@ impl Table {
         out + "</tbody></table></div>\n"
     }
 
-    /// For a terminal.
     pub fn terminal(&self) -> String {
         let mut table = comfy_table::Table::new();
         table

@@ -1,8 +1,9 @@
-//! Numbers for people, and text of others made harmless: names of views, zones and failures come from outside, and must
-//! come out as text wherever they are written.
+//! Number formatting and text escaping. Names of views and zones, and error messages, come from outside and must be
+//! escaped wherever they are rendered.
 
-/// Three significant digits, thousands divided by commas: `1.23`, `45.6`, `12,300`. A whole number under 1,000 is
-/// written as it is; what is no number or without end, in words; what is very large or small, with its power of ten.
+/// Formats a number with three significant digits and thousands separators: `1.23`, `45.6`, `12,300`.
+///
+/// Integers below 1,000 are exact, NaN and infinity are spelled out, and extreme magnitudes use scientific notation.
 pub fn number(value: f64) -> String {
     match value {
         _ if value.is_nan() => return "not a number".to_owned(),
@@ -12,7 +13,7 @@ pub fn number(value: f64) -> String {
         _ => {}
     }
     let scientific = format!("{value:.2e}");
-    // Taken from the rounded text: 9.996 is 10.0, with one decimal less than its own power of ten would give.
+    // Take the exponent after rounding: 9.996 becomes 10.0, which needs one decimal fewer.
     let exponent = scientific.rsplit('e').next().and_then(|digits| digits.parse::<i32>().ok()).unwrap_or_default();
     if !(-6..15).contains(&exponent) {
         return scientific;
@@ -22,15 +23,15 @@ pub fn number(value: f64) -> String {
     grouped(&format!("{rounded:.decimals$}"))
 }
 
-/// All digits, thousands divided by commas.
+/// Formats an exact count with thousands separators.
 pub fn count(value: u64) -> String {
     grouped(&value.to_string())
 }
 
-/// Between this and 100 % what is missing is what matters: 99.97 % is not 100 %.
+/// Percentages between this and 100 keep more digits, so that 99.97% is not shown as 100%.
 const NEARLY_ALL: f64 = 99.0;
 
-/// A number and its unit. Shares a little below 100 % have four decimals, cut rather than rounded.
+/// Formats a number with its unit. Percentages just below 100 are truncated, not rounded, to four decimals.
 pub fn figure(value: f64, unit: &str) -> String {
     let unit = one_line(unit);
     if unit == "%" && value > NEARLY_ALL && value < 100.0 {
@@ -39,7 +40,7 @@ pub fn figure(value: f64, unit: &str) -> String {
     if unit.is_empty() { number(value) } else { format!("{} {unit}", number(value)) }
 }
 
-/// So many seconds: `1 h 12 min 5 s`, or `8.25 s` if they are under two minutes.
+/// Formats seconds as `1 h 12 min 5 s`, or as `8.25 s` below two minutes.
 pub fn duration(seconds: f64) -> String {
     if !(120.0..1e9).contains(&seconds) {
         return figure(seconds, "s");
@@ -49,7 +50,7 @@ pub fn duration(seconds: f64) -> String {
     if hours > 0 { format!("{hours} h {minutes} min {seconds} s") } else { format!("{minutes} min {seconds} s") }
 }
 
-/// A decimal number without zeros at its end that say nothing.
+/// Removes trailing zeros after the decimal point.
 pub fn trimmed(decimal: &str) -> &str {
     match decimal.contains('.') && !decimal.contains('e') {
         true => decimal.trim_end_matches('0').trim_end_matches('.'),
@@ -57,7 +58,7 @@ pub fn trimmed(decimal: &str) -> &str {
     }
 }
 
-/// Thousands of a decimal number divided by commas.
+/// Inserts thousands separators into a decimal number.
 pub fn grouped(decimal: &str) -> String {
     let (sign, rest) = decimal.split_at(usize::from(decimal.starts_with('-')));
     let (whole, fraction) = rest.split_at(rest.find('.').unwrap_or(rest.len()));
@@ -71,7 +72,7 @@ pub fn grouped(decimal: &str) -> String {
     out + fraction
 }
 
-/// The text on one line: line ends and other control characters, among them those that steer a terminal, are spaces.
+/// Replaces line breaks and other control characters, including terminal escapes, with spaces.
 pub fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ").trim().to_owned()
 }
@@ -112,7 +113,7 @@ pub fn markdown_code(text: &str) -> String {
     if longest > 0 { format!("{fence} {text} {fence}") } else { format!("{fence}{text}{fence}") }
 }
 
-/// Text that HTML takes for text, between tags and in a quoted attribute.
+/// Escapes text for an HTML element or a quoted attribute.
 pub fn html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in one_line(text).chars() {
@@ -128,7 +129,7 @@ pub fn html(text: &str) -> String {
     out
 }
 
-/// At most so many characters; what is cut off shows as `…`.
+/// Truncates text to `chars_max` characters, ending in `…` if anything was removed.
 pub fn shortened(text: &str, chars_max: usize) -> String {
     let text = one_line(text);
     if text.chars().count() <= chars_max {
@@ -138,7 +139,7 @@ pub fn shortened(text: &str, chars_max: usize) -> String {
     kept.trim_end().to_owned() + "…"
 }
 
-/// The text in lines of at most so many characters, broken between words where it can be; what is cut off shows as `…`.
+/// Wraps text between words into at most `lines_max` lines of `chars_max` characters. Truncation is marked with `…`.
 pub fn wrapped(text: &str, chars_max: usize, lines_max: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in one_line(text).split_whitespace() {

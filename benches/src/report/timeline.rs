@@ -1,6 +1,7 @@
-//! Picture: what became of requests over time. Above, their latencies, with what was done to the cluster as labelled
-//! lines; below, over the same time, how many were answered, failed and late in each slot. Counts are drawn by the
-//! logarithm of one more, so that a single failed request beside thousands of answers is seen.
+//! The chart of request outcomes over time.
+//!
+//! The upper panel shows latency, with events as labeled vertical lines. The lower one shows the completed, failed and
+//! late requests per slot. Counts use a logarithmic scale, so that one failure among thousands of successes is visible.
 
 use std::ops::Range;
 
@@ -18,11 +19,11 @@ const TITLE_HEIGHT: i32 = 36;
 const LATENCY_HEIGHT: i32 = 260;
 const GAP: i32 = 24;
 const COUNTS_HEIGHT: i32 = 150;
-/// Labels of events above one another. Lines of events that find no place for their label are drawn without.
+/// The maximum rows of stacked event labels. Events that do not fit are drawn without a label.
 const EVENT_ROWS_MAX: usize = 10;
 const EVENT_CHARS_MAX: usize = 60;
 
-/// A latency of a slot in microseconds, by its name, and how it is drawn.
+/// A latency series' name, its accessor (in microseconds) and its style.
 type Latency = (&'static str, fn(&Slot) -> f64, Pen);
 
 const LATENCIES: [Latency; 3] = [
@@ -34,7 +35,7 @@ const ANSWERED: Pen = Pen { colour: COLOURS[2], width: 2, mark: Mark::Nothing };
 const LATE: Pen = Pen { colour: RGBColor(240, 196, 90), width: 1, mark: Mark::Nothing };
 const FAILED: Pen = Pen { colour: RGBColor(192, 32, 32), width: 1, mark: Mark::Nothing };
 
-/// Draws a time line.
+/// Renders a timeline as SVG.
 pub fn draw(timeline: &Timeline) -> anyhow::Result<String> {
     let slots = &timeline.slots;
     let columns = LEFT + 8..WIDTH - LEGEND_WIDTH;
@@ -59,13 +60,13 @@ pub fn draw(timeline: &Timeline) -> anyhow::Result<String> {
             above.draw_nothing_measured()?;
         }
         let length = slot_length(slots);
-        // A slot's figures are of all of it: a line's point stands in its middle.
+        // A slot's values cover its whole interval, so plot them at its midpoint.
         let points = |of: fn(&Slot) -> f64| slots.iter().map(move |slot| (slot.at_s + length / 2.0, of(slot)));
-        // The highest line first: where they meet, the median is on top.
+        // Draw the maximum first, so that the median is on top where the lines overlap.
         for (_, of, pen) in LATENCIES.into_iter().rev() {
             above.draw_line(points(of).map(|(at, us)| (at, us / 1_000.0)), pen)?;
         }
-        // Failed requests are late as well: theirs are the narrow bars in front of the wide ones.
+        // Failed requests also count as late, so their narrow bars are drawn over the wide ones.
         let bars = |of: fn(&Slot) -> u64, share: f64| {
             slots.iter().map(move |slot| (slot.at_s..slot.at_s + length * share, of(slot) as f64))
         };
@@ -89,7 +90,7 @@ fn draw_legends(on: &Canvas, top: i32, middle: i32) -> anyhow::Result<()> {
     canvas::draw_legend(on, (left, middle), &counts)
 }
 
-/// From the first to the end of the last slot, with all events.
+/// An axis that covers all slots and events.
 fn time_axis(timeline: &Timeline) -> Axis {
     let length = slot_length(&timeline.slots);
     let slots = timeline.slots.iter().flat_map(|slot| [slot.at_s, slot.at_s + length]);
@@ -99,7 +100,7 @@ fn time_axis(timeline: &Timeline) -> Axis {
     Axis::linear("seconds from the start", from, to)
 }
 
-/// Seconds from one slot to the next; 0 if there is no telling.
+/// The length of a slot in seconds, or 0 if there are too few slots to tell.
 fn slot_length(slots: &[Slot]) -> f64 {
     let length = slots.get(1).map_or(0.0, |second| second.at_s - slots[0].at_s);
     if length.is_finite() { length.max(0.0) } else { 0.0 }
@@ -113,17 +114,17 @@ fn counts_name(slots: &[Slot]) -> String {
     }
 }
 
-/// An event's line, and its label above the panels.
+/// The position and text of an event's label.
 #[derive(Debug, PartialEq)]
 struct Label {
     column: i32,
-    /// From the panels upwards; `None` if there is no room for the text.
+    /// The label's row, counted upward from the panels. `None` if the text does not fit.
     row: Option<usize>,
     text: String,
 }
 
-/// Finds a row for each label, which begins right of its line. From right to left: a label goes above all those whose
-/// lines it would cross otherwise, and so above their text too.
+/// Assigns a row to each label, which starts to the right of its event's line. Labels are placed from right to left,
+/// each above all labels whose lines it would otherwise cross, and therefore above their text.
 fn labels(events: &[Event], time: &Axis, columns: &Range<i32>) -> Vec<Label> {
     let width = f64::from(columns.end - columns.start);
     let mut labels: Vec<Label> = Vec::new();

@@ -1,30 +1,27 @@
-//! Whether a bar holds, in words.
+//! Whether a target is met, as shown in a report.
 
 use super::model::{Part, Row};
 use super::table::Cell;
 
-/// What is to be said of a bar or of a part of one.
+/// The status of a target or of one of its parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict<'a> {
-    /// It holds.
     Yes,
-    /// It does not.
     No,
-    /// The figures stand for nothing, for this reason, whatever they are.
+    /// The measurement is invalid for this reason, whatever its value.
     Void(&'a str),
-    /// There are no figures, for this reason.
+    /// Nothing was measured, for this reason.
     NotMeasurable(&'a str),
-    /// The run does not say.
+    /// The JSON file has no status.
     NotJudged,
 }
 
 impl<'a> Verdict<'a> {
-    /// Of a bar. A reason against its figures outweighs them.
+    /// A void or unmeasurable row has that status regardless of its value.
     pub fn of_row(row: &'a Row) -> Self {
         Self::of(row.void.as_deref(), row.not_measurable.as_deref(), row.holds)
     }
 
-    /// Of a part.
     pub fn of_part(part: &'a Part) -> Self {
         Self::of(part.void.as_deref(), None, part.holds)
     }
@@ -39,7 +36,7 @@ impl<'a> Verdict<'a> {
         }
     }
 
-    /// For the last column of a table.
+    /// The cell for the `met` column.
     pub fn cell(&self) -> Cell {
         match self {
             Self::Yes => Cell::Text("yes".to_owned()),

@@ -10,8 +10,8 @@ use stoa_env::{Channel, Peer, Transport, TransportError};
 use super::ZonePlan;
 use super::line::DelayLine;
 
-/// The transport beneath, with the way between zones around each message: the request waits before it is sent, and its answer
-/// before it is handed over.
+/// Wraps a transport, and delays each request to another zone before it is sent, and its response before it is
+/// returned.
 #[derive(Clone)]
 pub struct Delayed<T> {
     inner: T,
@@ -26,10 +26,7 @@ struct Shared {
 }
 
 impl<T: Transport> Delayed<T> {
-    /// Of a process in zone `here`.
-    ///
-    /// # Errors
-    /// If the system gives no thread.
+    /// `here` is the zone of this process. Fails if the timer thread cannot be started.
     pub fn new(inner: T, plan: ZonePlan, here: &str) -> std::io::Result<Self> {
         let (line, here, messages) = (DelayLine::start()?, here.to_owned(), AtomicU64::new(0));
         Ok(Self { inner, shared: Arc::new(Shared { plan, here, line, messages }) })
@@ -40,7 +37,7 @@ impl<T: Transport> Delayed<T> {
         self.shared.plan.delay(&self.shared.here, to.addr, crate::rows::mix(n))
     }
 
-    /// Makes a call with what the delays leave of `limit`.
+    /// Makes a call with the part of `limit` that remains after both delays.
     async fn with_delay<F: Future<Output = Result<Bytes, TransportError>>>(
         &self,
         to: Peer,
@@ -97,14 +94,14 @@ impl<T: Transport> Transport for Delayed<T> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::disallowed_methods)] // delays are in true time
+    #![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
     use std::net::SocketAddr;
     use std::time::Instant;
 
     use super::*;
 
-    /// Answers at once with what it was asked, and counts.
+    /// Returns each request immediately, and counts them.
     #[derive(Clone, Default)]
     struct Mirror(Arc<AtomicU64>);
 

@@ -1,7 +1,7 @@
-//! Waits to some microseconds: a thread of its own sleeps by the kernel's fine timer, which the runtime's timer, with its grain of
-//! a millisecond, cannot.
+//! A timer with microsecond resolution. It sleeps on a dedicated thread, because Tokio's timer resolves only
+//! milliseconds.
 
-#![allow(clippy::disallowed_methods)] // delays are in true time, and only measurements have them
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
 
 use std::collections::BinaryHeap;
 use std::num::NonZeroU64;
@@ -11,13 +11,14 @@ use std::time::{Duration, Instant};
 use rustix::thread::set_current_timer_slack;
 use tokio::sync::oneshot;
 
-/// How late the kernel may wake the thread on purpose, in nanoseconds; 50,000 unless set.
+/// The thread's timer slack in nanoseconds. The kernel's default is 50,000.
 const SLACK_NS: NonZeroU64 = NonZeroU64::new(1_000).expect("it is not 0");
 
-/// After it has ended waits, the thread sleeps for at least so long. To wake for each of thousands a second would take a large part of its core.
+/// The minimum sleep after waking tasks. Waking separately for each of thousands of delays per second would use a large
+/// part of the core.
 const REST: Duration = Duration::from_micros(200);
 
-/// Lets many wait, each for its own time. The thread ends with the last handle.
+/// Serves many concurrent delays from one thread, which exits on drop.
 pub struct DelayLine {
     shared: Arc<Shared>,
 }
@@ -33,7 +34,7 @@ struct State {
     ended: bool,
 }
 
-/// Ordered so that the heap gives the earliest first.
+/// Ordered in reverse, so that the max-heap returns the earliest deadline first.
 struct Waiting {
     due: Instant,
     wake: oneshot::Sender<()>,
@@ -60,10 +61,7 @@ impl PartialEq for Waiting {
 impl Eq for Waiting {}
 
 impl DelayLine {
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// If the system gives none.
+    /// Starts the timer thread.
     pub fn start() -> std::io::Result<Self> {
         let shared = Arc::new(Shared { state: Mutex::default(), changed: Condvar::new() });
         let of_thread = shared.clone();
@@ -71,7 +69,6 @@ impl DelayLine {
         Ok(Self { shared })
     }
 
-    /// Waits.
     pub async fn wait(&self, delay: Duration) {
         let (wake, woken) = oneshot::channel();
         let due = Instant::now() + delay;
@@ -84,7 +81,7 @@ impl DelayLine {
         if first {
             self.shared.changed.notify_one();
         }
-        // The sender is dropped only with the line itself, while nobody can wait on it any more.
+        // The sender is only dropped with the delay line itself, which this call borrows.
         let _line_has_ended = woken.await;
     }
 }
@@ -102,7 +99,7 @@ impl Shared {
     }
 
     fn run(&self) {
-        // Without it delays are 50 us longer: less exact, and nothing else.
+        // If this fails, delays are merely up to 50 µs longer.
         let _refused = set_current_timer_slack(Some(SLACK_NS));
         let (mut state, mut rested) = (self.lock(), Instant::now());
         while !state.ended {

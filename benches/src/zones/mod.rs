@@ -1,15 +1,10 @@
-//! Zones that are apart, on a machine whose kernel cannot delay packets: a delay around [`Transport`](stoa_env::Transport), in the
-//! client and in every node, which run the same code as ever beneath it.
+//! Emulates latency between zones without kernel support for delaying packets.
 //!
-//! | file | duty |
-//! |---|---|
-//! | `plan.rs` | which address is in which zone, and how far zones are apart |
-//! | `line.rs` | waits to some microseconds, which the runtime's timer cannot |
-//! | `delayed.rs` | a transport whose messages to other zones are delayed, each way |
-//! | `node.rs` | `stoa-bench node`: a node over such a transport |
+//! The client and every node wrap their normal [`Transport`](stoa_env::Transport) in a [`DelayedTransport`], which
+//! follows a [`ZonePlan`].
 //!
-//! A delay does not share the line: messages do not wait for each other, and none is lost. What a node costs while it delays,
-//! some microseconds a message, is its own cost in no other run.
+//! There is no shared bandwidth, so messages do not queue behind each other, and none is lost. Delaying costs a node a
+//! few microseconds per message, which it would not pay in production.
 
 mod delayed;
 mod line;

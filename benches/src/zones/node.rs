@@ -1,4 +1,4 @@
-//! `stoa-bench node`: the node of `stoa node`, with the ways between zones around its messages.
+//! `stoa-bench node`: runs the same node as `stoa node`, with emulated latency between zones.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -19,7 +19,6 @@ pub struct BenchNode {
 }
 
 impl BenchNode {
-    /// Runs the node.
     pub fn run(self) -> ExitCode {
         stoa::cli::logged(|| {
             let plan = ZonePlan::load(&self.zones)?;

@@ -1,4 +1,4 @@
-//! Which address is in which zone, and how far zones are apart.
+//! The zone of each node, and the latency between zones.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,19 +8,19 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-/// How long messages between zones take; those within a zone take what the machine takes.
+/// Messages between zones get this additional latency. Messages within a zone get none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ZonePlan {
-    /// One way, in microseconds.
+    /// The one-way latency in microseconds.
     pub one_way_us: u64,
-    /// At most so much more or less, all alike, in microseconds; no more than `one_way_us`.
+    /// The maximum deviation in microseconds, which is uniformly distributed. It must not exceed `one_way_us`.
     pub jitter_us: u64,
     /// The zone of each node's address.
     pub zones: BTreeMap<SocketAddr, String>,
 }
 
 impl ZonePlan {
-    /// Zones that are not apart.
+    /// A plan without any latency.
     pub fn together() -> Self {
         Self { one_way_us: 0, jitter_us: 0, zones: BTreeMap::new() }
     }
@@ -39,12 +39,13 @@ impl ZonePlan {
         Ok(plan)
     }
 
-    /// Writes it for nodes to read.
+    /// Writes the plan to a file for the nodes.
     pub fn save(&self, path: &Path) -> anyhow::Result<()> {
         Ok(std::fs::write(path, serde_json::to_vec(self)?)?)
     }
 
-    /// How long one message from zone `here` to this address takes, by 64 bits of chance; `None` within a zone.
+    /// Returns the delay of one message from zone `here` to `to`, or `None` if it is not delayed. `random` selects the
+    /// jitter.
     pub fn delay(&self, here: &str, to: SocketAddr, chance: u64) -> Option<Duration> {
         let there = self.zones.get(&to)?;
         if there == here || self.one_way_us == 0 {
