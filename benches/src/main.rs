@@ -38,7 +38,6 @@ mod profile;
 mod python;
 mod ranking;
 mod rebuild;
-mod redis;
 mod report;
 mod rows;
 mod sales_day;
@@ -49,8 +48,6 @@ mod start;
 mod store;
 mod store_files;
 mod targets;
-mod training;
-mod widths;
 mod workload;
 mod workloads;
 mod writes;
@@ -73,8 +70,6 @@ struct Bench {
 enum What {
     /// Measure one in-memory partition: reads compared with a plain copy, writes, memory, and reads during writes.
     Store(store::StoreBench),
-    /// Measure reads from a growing in-memory partition to find the best column group width.
-    Widths(widths::WidthsBench),
     /// Run read and write microbenchmarks: timings, and instruction counts against a committed baseline.
     Micro(micro::MicroBench),
     /// Compare the file reader of `stoa load` with DuckDB, without sending rows to a cluster.
@@ -117,8 +112,6 @@ enum What {
     HttpEcho(http::EchoServer),
     /// Compare Python client reads with the Rust client, redis-py and Feast.
     Python(python::PythonBench),
-    /// Compare training sets with a hand-written DuckDB join and Feast, and the archiver with `stoa load`.
-    Training(training::TrainingBench),
     /// Rehearse a sales day on the whole platform, with faults, and check every value that is read.
     #[command(disable_help_flag = true)]
     SalesDay(sales_day::SalesDay),
@@ -147,9 +140,7 @@ enum What {
     /// Run a server with fixed-size responses to measure the limit of a transport.
     #[command(hide = true)]
     Echo(peers::echo::EchoServer),
-    /// Run the same reads against Redis, for comparison with the peak throughput of `cluster`. Requires Redis.
-    Redis(redis::RedisBench),
-    /// Generate reports and charts from a run's JSON file.
+    /// Print the results in a run's JSON file, and generate an HTML report with charts.
     Report(report::ReportCommand),
 }
 
@@ -163,7 +154,6 @@ fn main() -> ExitCode {
     let _not_allowed = stoa::cli::keep_code_in_memory();
     let result = match what {
         What::Store(bench) => bench.run().map(|()| ExitCode::SUCCESS).map_err(anyhow::Error::msg),
-        What::Widths(bench) => bench.run().map(|()| ExitCode::SUCCESS),
         What::Micro(bench) => bench.run(),
         What::Load(bench) => bench.run(),
         What::LoadOnce(once) => once.run(),
@@ -183,7 +173,6 @@ fn main() -> ExitCode {
         What::Http(bench) => bench.run(),
         What::HttpEcho(server) => server.run(),
         What::Python(bench) => bench.run(),
-        What::Training(bench) => bench.run(),
         What::SalesDay(day) => day.run(),
         What::Ranker(ranker) => ranker.run(),
         What::Digests(connect) => sales_day::print_digests(&connect),
@@ -195,7 +184,6 @@ fn main() -> ExitCode {
         What::Depth(bench) => bench.run(),
         What::Node(node) => return node.run(),
         What::Echo(server) => server.run(),
-        What::Redis(bench) => bench.run(),
         What::Report(command) => command.run(),
     };
     result.unwrap_or_else(|error| {

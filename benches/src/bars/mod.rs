@@ -93,9 +93,6 @@ pub struct BarsCommand {
     /// Record profiles with `perf`, and report them for missed targets.
     #[arg(long)]
     profile: bool,
-    /// With P4, also compare a Parquet load with `redis-cli --pipe`. Adds about five minutes.
-    #[arg(long)]
-    bulk_load: bool,
 }
 
 fn parse_id(text: &str) -> Result<String, String> {
@@ -182,13 +179,7 @@ impl BarsCommand {
         }
         let big = Box::pin(self.measure_big(plan, cores, report, &mut why)).await;
         if let Some(big) = &big {
-            let mut writes = judge::p4(big);
-            if self.bulk_load {
-                step("a load from Parquet");
-                let loaded = crate::files::into_cluster(plan.rows(), cores).await;
-                writes.notes.push(loaded.unwrap_or_else(|error| format!("The load from Parquet failed: {error:#}")));
-            }
-            report.rows.push(writes);
+            report.rows.push(judge::p4(big));
             report.runs.extend(big.writes.iter().flat_map(durable::Comparison::runs));
         }
         report.rows.extend(big.as_ref().map(judge::p7));
@@ -333,7 +324,7 @@ mod tests {
 
     #[test]
     fn a_run_at_another_scale_judges_nothing() {
-        let command = BarsCommand { json: None, only: Vec::new(), scale: 0.01, profile: false, bulk_load: false };
+        let command = BarsCommand { json: None, only: Vec::new(), scale: 0.01, profile: false };
         let mut rows = vec![Row { id: "P1".into(), holds: Some(true), ..Row::default() }];
         command.void_by_options(&Cores::of_this_process().unwrap(), &mut rows);
         assert_eq!(rows[0].holds, None);
@@ -344,8 +335,7 @@ mod tests {
     fn what_is_saved_of_a_run_that_goes_on_is_judged_by_its_options_too() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("bars.json");
-        let command =
-            BarsCommand { json: Some(file.clone()), only: Vec::new(), scale: 0.01, profile: false, bulk_load: false };
+        let command = BarsCommand { json: Some(file.clone()), only: Vec::new(), scale: 0.01, profile: false };
         let row = Row { id: "P1".into(), holds: Some(true), ..Row::default() };
         let report = Report { rows: vec![row], ..Report::default() };
         command.save_so_far(&Cores::of_this_process().unwrap(), &report);

@@ -5,7 +5,6 @@
 //! baseline is DuckDB, which reads every value of the same file and discards it.
 
 mod duckdb;
-mod into_cluster;
 mod reading;
 mod sample;
 
@@ -16,7 +15,6 @@ use anyhow::ensure;
 use clap::Args;
 use serde_json::{Value, json};
 
-pub use self::into_cluster::into_cluster;
 pub use self::reading::LoadOnce;
 
 use self::duckdb::DuckDb;

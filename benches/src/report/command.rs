@@ -5,17 +5,13 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::{Report, bars_table, html, pictures, write_file, write_into};
+use super::{Report, bars_table, html, pictures, write_file};
 
 /// Print a run's results against the performance targets and generate reports.
 #[derive(Debug, Args)]
 pub struct ReportCommand {
     /// The JSON file of a run.
     file: PathBuf,
-    /// Insert the results into this Markdown file between `<!-- figures: begin -->` and `<!-- figures: end -->`. Charts
-    /// go to the `benchmarks` directory next to it; other SVG files there are deleted.
-    #[arg(long, value_name = "DOC")]
-    doc: Option<PathBuf>,
     /// Write a self-contained HTML report to this file.
     #[arg(long, value_name = "OUT")]
     html: Option<PathBuf>,
@@ -25,9 +21,6 @@ impl ReportCommand {
     /// Missed targets do not affect the exit status.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let report = Report::load(&self.file)?;
-        if let Some(doc) = &self.doc {
-            write_into(doc, &report)?;
-        }
         if let Some(out) = &self.html {
             write_file(out, html(&report, &pictures(&report)?).as_bytes())?;
         }
@@ -46,10 +39,10 @@ mod tests {
         let file = dir.path().join("run.json");
         Report { day: "2026-11-27".into(), ..Report::default() }.save(&file).unwrap();
         let out = dir.path().join("out.html");
-        let command = ReportCommand { file, doc: None, html: Some(out.clone()) };
+        let command = ReportCommand { file, html: Some(out.clone()) };
         command.run().unwrap();
         assert!(std::fs::read_to_string(out).unwrap().contains("Figures of 2026-11-27"));
-        let missing = ReportCommand { doc: Some(dir.path().join("none.md")), ..command };
-        assert!(format!("{:#}", missing.run().unwrap_err()).contains("none.md"));
+        let missing = ReportCommand { file: dir.path().join("none.json"), ..command };
+        assert!(format!("{:#}", missing.run().unwrap_err()).contains("none.json"));
     }
 }

@@ -150,6 +150,12 @@ mod tests {
 
     use super::*;
 
+    /// One line per row, with the HTML of its cells between pipes.
+    fn text_of(table: Table) -> String {
+        let line = |row: &Vec<Cell>| format!("| {} |\n", Vec::from_iter(row.iter().map(Cell::html)).join(" | "));
+        table.rows.iter().map(line).collect()
+    }
+
     #[test]
     fn bars_show_what_holds_what_does_not_and_what_says_nothing() {
         let row = |id: &str| Row { id: id.into(), title: "reads".into(), ..Row::default() };
@@ -167,10 +173,10 @@ mod tests {
         let void = Row { void: Some("a | b".into()), ..row("P3") };
         let missing = Row { not_measurable: Some("one core".into()), ..row("P4") };
         let report = Report { rows: vec![holds, fails, void, missing], ..Report::default() };
-        let lines: Vec<_> = bars_table(&report).markdown().lines().skip(2).map(str::to_owned).collect();
+        let lines: Vec<_> = text_of(bars_table(&report)).lines().map(str::to_owned).collect();
         assert_eq!(lines[0], "| P1 | reads | 1 x | – | Stoa: 1,230 µs, spread 4.10 % | Redis: 1,230 µs | yes |");
-        assert_eq!(lines[1], "| P2 | reads | not a number | – | – | – | **no** |");
-        assert_eq!(lines[2], "| P3 | reads | – | – | – | – | void: a \\| b |");
+        assert_eq!(lines[1], "| P2 | reads | not a number | – | – | – | <strong>no</strong> |");
+        assert_eq!(lines[2], "| P3 | reads | – | – | – | – | void: a | b |");
         assert_eq!(lines[3], "| P4 | reads | – | – | – | – | not measurable: one core |");
         assert!(bars_table(&report).terminal().contains("NO"));
     }
@@ -180,27 +186,28 @@ mod tests {
         let machine = json!({"zebra_count": 1, "kernel": "6.1", "commit": "abc+", "cpu": "<b>"});
         let options = json!({"seconds": 5, "zipf": null});
         let report = Report { machine, options, took_s: 3_600.0, ..Report::default() };
-        let text = facts_table(&report).markdown();
+        let text = text_of(facts_table(&report));
         let at = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what} in {text}"));
         assert!(
-            at("| commit | abc+ (and changes") < at("| cpu | \\<b> |") && at("| kernel |") < at("| zebra count | 1 |")
+            at("| commit | abc+ (and changes") < at("| cpu | &lt;b&gt; |")
+                && at("| kernel |") < at("| zebra count | 1 |")
         );
         assert!(text.contains("| took | 1 h 0 min 0 s |") && text.contains("| options | seconds 5 |"));
-        assert!(facts_table(&Report::default()).markdown().contains("| took | 0 s |"));
+        assert!(text_of(facts_table(&Report::default())).contains("| took | 0 s |"));
     }
 
     #[test]
     fn a_command_that_measures_several_bars_stands_once() {
         let row = |id: &str, repeat: &str| Row { id: id.into(), repeat: repeat.into(), ..Row::default() };
         let rows = vec![row("P1", "run a"), row("P2", "run b | c"), row("P3", "run a"), row("P4", "")];
-        let text = repeat_table(&Report { rows, ..Report::default() }).markdown();
-        assert!(text.ends_with("| P1, P3 | `run a` |\n| P2 | `run b \\| c` |\n"), "{text}");
+        let text = text_of(repeat_table(&Report { rows, ..Report::default() }));
+        assert!(text.ends_with("| P1, P3 | <code>run a</code> |\n| P2 | <code>run b | c</code> |\n"), "{text}");
     }
 
     #[test]
     fn latencies_of_closed_loops_are_missing_not_zero() {
         let run = Run { name: "peak".into(), answered: 12_345, ..Run::default() };
-        let text = runs_table(&Report { runs: vec![run], ..Report::default() }).markdown();
+        let text = text_of(runs_table(&Report { runs: vec![run], ..Report::default() }));
         assert!(text.contains("| peak | 0 | 0 | – | – | – | 12,345 | 0 | 0 | – | – |"), "{text}");
     }
 }

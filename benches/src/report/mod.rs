@@ -12,7 +12,6 @@ pub mod document;
 pub mod figures;
 pub mod html;
 pub mod model;
-pub mod page;
 pub mod panel;
 pub mod picture;
 pub mod table;
@@ -31,7 +30,6 @@ pub use command::ReportCommand;
 pub use figures::bars_table;
 pub use html::html;
 pub use model::Report;
-pub use page::write_into;
 pub use picture::pictures;
 
 impl Report {

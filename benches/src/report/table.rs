@@ -45,16 +45,6 @@ impl Cell {
         if text.trim().is_empty() { Self::Missing } else { Self::Text(text.to_owned()) }
     }
 
-    /// As Markdown.
-    pub fn markdown(&self) -> String {
-        match self {
-            Self::Text(text) | Self::Number(text) => text::markdown(text),
-            Self::Strong(text) => format!("**{}**", text::markdown(text)),
-            Self::Code(text) => text::markdown_code(text),
-            Self::Missing => "–".to_owned(),
-        }
-    }
-
     pub fn html(&self) -> String {
         match self {
             Self::Text(text) | Self::Number(text) => text::html(text),
@@ -85,21 +75,6 @@ pub struct Table {
 impl Table {
     pub fn new<const N: usize>(head: [&'static str; N], rows: impl IntoIterator<Item = [Cell; N]>) -> Self {
         Self { head: head.to_vec(), rows: rows.into_iter().map(Vec::from).collect() }
-    }
-
-    /// As Markdown, each row a line.
-    pub fn markdown(&self) -> String {
-        let mut out = format!("| {} |\n|", self.head.join(" | "));
-        (0..self.head.len()).for_each(|column| out += if self.is_numeric(column) { "---:|" } else { "---|" });
-        out.push('\n');
-        for row in &self.rows {
-            let cells = row.iter().map(|cell| match cell {
-                Cell::Code(_) => cell.markdown().replace('|', "\\|"),
-                _ => cell.markdown(),
-            });
-            out += &format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "));
-        }
-        out
     }
 
     pub fn html(&self) -> String {
@@ -159,15 +134,6 @@ mod tests {
     }
 
     #[test]
-    fn markdown_escapes_bars_and_aligns_numbers() {
-        assert_eq!(
-            table().markdown(),
-            "| what | value | command |\n|---|---:|---|\n\
-             | a \\| b \\<script> | 1,230 µs | `x \\| y` |\n| **no** | – | – |\n"
-        );
-    }
-
-    #[test]
     fn html_escapes_tags() {
         let html = table().html();
         assert!(html.contains("<td>a | b &lt;script&gt;</td><td class=\"number\">1,230 µs</td><td><code>x | y</code>"));
@@ -183,7 +149,7 @@ mod tests {
     #[test]
     fn a_table_without_rows_is_its_head() {
         let table = Table::new(["a", "b"], []);
-        assert_eq!(table.markdown(), "| a | b |\n|---|---|\n");
+        assert!(table.html().contains("<tr><th>a</th><th>b</th></tr></thead>\n<tbody>\n</tbody>"));
         assert!(table.terminal().contains('a'));
     }
 }

@@ -77,42 +77,6 @@ pub fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ").trim().to_owned()
 }
 
-/// Text that Markdown takes for text, in a table too. A `<` is left alone where it opens no tag, so that bars stay
-/// readable.
-pub fn markdown(text: &str) -> String {
-    let text = one_line(text);
-    let mut out = String::with_capacity(text.len());
-    let mut before = ' ';
-    let mut rest = text.chars().peekable();
-    while let Some(c) = rest.next() {
-        let after = rest.peek().copied().unwrap_or(' ');
-        let escaped = match c {
-            '\\' | '`' | '*' | '[' | ']' | '|' | '~' | '$' => true,
-            '_' => !(before.is_alphanumeric() && after.is_alphanumeric()),
-            '<' => after.is_ascii_alphabetic() || matches!(after, '/' | '!' | '?'),
-            '&' => after.is_ascii_alphanumeric() || after == '#',
-            _ => false,
-        };
-        if escaped {
-            out.push('\\');
-        }
-        out.push(c);
-        before = c;
-    }
-    out
-}
-
-/// Text as it is typed, in Markdown. For a table, each `|` still needs a `\` before it.
-pub fn markdown_code(text: &str) -> String {
-    let text = one_line(text);
-    if text.is_empty() {
-        return text;
-    }
-    let longest = text.split(|c| c != '`').map(str::len).max().unwrap_or_default();
-    let fence = "`".repeat(longest + 1);
-    if longest > 0 { format!("{fence} {text} {fence}") } else { format!("{fence}{text}{fence}") }
-}
-
 /// Escapes text for an HTML element or a quoted attribute.
 pub fn html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
@@ -206,17 +170,6 @@ mod tests {
         assert_eq!(duration(4_325.2), "1 h 12 min 5 s");
         assert_eq!(duration(150.0), "2 min 30 s");
         assert_eq!(duration(f64::NAN), "not a number s");
-    }
-
-    #[test]
-    fn markdown_text_is_text() {
-        assert_eq!(markdown("<= 1.5 x | a_b"), r"<= 1.5 x \| a_b");
-        assert_eq!(markdown("<script>"), r"\<script>");
-        assert_eq!(markdown("<!-- figures: end -->\nnext"), r"\<!-- figures: end --> next");
-        assert_eq!(markdown("*a* _b_ `c` [d](e) &amp; \\"), r"\*a\* \_b\_ \`c\` \[d\](e) \&amp; \\");
-        assert_eq!(markdown_code("a ` b `` c"), "``` a ` b `` c ```");
-        assert_eq!(markdown_code("plain"), "`plain`");
-        assert_eq!(markdown_code("\n"), "");
     }
 
     #[test]

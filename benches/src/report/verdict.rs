@@ -55,17 +55,17 @@ mod tests {
     #[test]
     fn a_reason_against_the_figures_outweighs_them() {
         let void = Row { holds: Some(true), void: Some("wrong values".into()), ..Row::default() };
-        assert_eq!(Verdict::of_row(&void).cell().markdown(), "void: wrong values");
+        assert_eq!(Verdict::of_row(&void).cell().html(), "void: wrong values");
         let missing = Row { not_measurable: Some("one zone".into()), ..Row::default() };
-        assert_eq!(Verdict::of_row(&missing).cell().markdown(), "not measurable: one zone");
+        assert_eq!(Verdict::of_row(&missing).cell().html(), "not measurable: one zone");
     }
 
     #[test]
     fn a_bar_that_does_not_hold_is_not_overlooked() {
         let failing = Row { holds: Some(false), ..Row::default() };
-        assert_eq!(Verdict::of_row(&failing).cell().markdown(), "**no**");
+        assert_eq!(Verdict::of_row(&failing).cell().html(), "<strong>no</strong>");
         let holding = Part { holds: Some(true), ..Part::default() };
-        assert_eq!(Verdict::of_part(&holding).cell().markdown(), "yes");
+        assert_eq!(Verdict::of_part(&holding).cell().html(), "yes");
         assert_eq!(Verdict::of_row(&Row::default()), Verdict::NotJudged);
     }
 }
