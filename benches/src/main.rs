@@ -1,62 +1,41 @@
-//! What Stoa costs, measured. Start reading at [`store`], one partition in memory, in process; or at [`cluster`], reads
-//! through the client from real processes, with [`load`] as the generator of its requests. [`peers`] are what it is measured
-//! beside.
+//! `stoa-bench`: Stoa's benchmarks and load tests. No product code depends on this crate.
 //!
-//! Every figure of [`store`] is printed beside a limit that was measured in the same run, on the same rows.
+//! Each module uses only those below it in this table. Start at [`scenarios::cluster`].
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | [`targets`] | The performance targets P1 to P13 and IDLE |
+//! | [`micro`] | Microbenchmarks: timings and instruction counts |
+//! | [`scenarios`] | The standalone benchmarks, with one module per subcommand |
+//! | [`store`] | One in-memory partition, compared with plain memory copies |
+//! | [`baselines`] | Redis, Valkey, memcached and echo servers |
+//! | [`workload`] | Reads and writes of a cluster, and their verification |
+//! | [`harness`] | Local clusters, their clients, and emulated zone latency |
+//! | [`loadgen`] | Open and closed loops, latency histograms and CPU cost |
+//! | [`report`] | The JSON schema, tables and the HTML report |
+//! | [`host`] | CPU pinning, resource usage and profiles |
+//! | [`data`] | Generated rows and keys |
 
-mod against;
-mod aggregates;
-mod backup;
-mod bars;
-mod catalog;
-mod chains;
-mod changes;
-mod clients;
-mod cluster;
-mod counted;
-mod cpu;
-mod directed;
-mod expressions;
-mod fanout;
-mod federation;
-mod files;
-mod fixture;
-mod health;
-mod http;
-mod ingest;
-mod isolation;
-mod layouts;
-mod load;
-mod machine;
-mod measure;
+mod baselines;
+mod data;
+mod harness;
+mod host;
+mod loadgen;
 mod micro;
-mod peers;
-mod phases;
-mod preload;
-mod process;
-mod profile;
-mod python;
-mod ranking;
-mod rebuild;
 mod report;
-mod rows;
-mod sales_day;
-mod scene;
-mod smoke;
-mod stalls;
-mod start;
+mod scenarios;
 mod store;
-mod store_files;
 mod targets;
 mod workload;
-mod workloads;
-mod writes;
-mod ycsb;
-mod zones;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+
+use crate::scenarios::{
+    against, aggregates, backup, catalog, chains, changes, clients, cluster, fanout, federation, file_load, http,
+    ingest, python, rebuild, sales_day, smoke, start, workloads,
+};
 
 /// Benchmarks of Stoa.
 #[derive(Debug, Parser)]
@@ -73,16 +52,16 @@ enum What {
     /// Run read and write microbenchmarks: timings, and instruction counts against a committed baseline.
     Micro(micro::MicroBench),
     /// Compare the file reader of `stoa load` with DuckDB, without sending rows to a cluster.
-    Load(files::LoadBench),
+    Load(file_load::LoadBench),
     /// Read a file once in a separate process. Used by `load`.
     #[command(hide = true)]
-    LoadOnce(files::LoadOnce),
+    LoadOnce(file_load::LoadOnce),
     /// Measure the time from starting `stoa dev` to the first read.
     Start(start::StartBench),
     /// Load a local cluster and read from it through the client, at a fixed rate or at peak throughput.
     Cluster(cluster::ClusterBench),
     /// Compare durable writes of random keys with Redis, in about a minute. Requires Redis.
-    Writes(bars::WritesBench),
+    Writes(targets::WritesBench),
     /// Measure reads with 1, 3 and 10 nodes per zone.
     Fanout(fanout::FanoutBench),
     /// Connect many clients to a local cluster at once, and measure what each costs a node.
@@ -130,16 +109,16 @@ enum What {
     /// Load-test a view on a running cluster and report the results.
     Against(against::AgainstCommand),
     /// Check performance targets P1 to P13, measuring the comparison systems in the same run.
-    Bars(bars::BarsCommand),
+    Bars(targets::BarsCommand),
     /// Measure a growing partition in a separate process. Used by `bars`.
     #[command(hide = true)]
-    Depth(bars::DepthBench),
+    Depth(targets::DepthBench),
     /// Run a node with emulated cross-zone latency. Used by benchmark clusters.
     #[command(hide = true)]
-    Node(zones::BenchNode),
+    Node(harness::zones::BenchNode),
     /// Run a server with fixed-size responses to measure the limit of a transport.
     #[command(hide = true)]
-    Echo(peers::echo::EchoServer),
+    Echo(baselines::echo::EchoServer),
     /// Print the results in a run's JSON file, and generate an HTML report with charts.
     Report(report::ReportCommand),
 }

@@ -4,9 +4,9 @@ use std::hint::black_box;
 
 use stoa_store::{Command, Outcome, Partition};
 
-use super::subject::{Subject, Work};
+use super::case::{Subject, Work};
 use super::table::{BATCH_ROWS, FEATURES, SMALL_ROWS, Table, apply};
-use crate::rows::Picks;
+use crate::data::rows::Picks;
 
 /// The number of commands applied to an empty partition, so that the cost includes growing the index and column groups.
 const NEW_COMMANDS: u64 = 8;

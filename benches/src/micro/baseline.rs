@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use super::made_with::MadeWith;
+use super::toolchain::MadeWith;
 
 /// The allowed increase, in percent. Counts of one binary repeat to a hundredth of this; smaller changes come from
 /// differences in code layout.

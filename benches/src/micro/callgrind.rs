@@ -17,7 +17,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use tempfile::TempDir;
 
-use super::subject::{Subject, Work, named};
+use super::case::{Subject, Work, named};
 
 /// A pattern that matches the counted function under any symbol mangling.
 const COUNTED: &str = "*stoa_micro_counted*";

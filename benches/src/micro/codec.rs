@@ -14,9 +14,9 @@ use stoa_protocol::read::ReadRequest;
 use stoa_protocol::row_block::parse_answer;
 use stoa_protocol::{ClusterId, MapVersion, RowBatch, RowBatchBuilder, Value};
 
-use super::subject::{Repeat, Subject, Work};
+use super::case::{Repeat, Subject, Work};
 use super::table::{BATCH_ROWS, FEATURES, SMALL_ROWS, Table};
-use crate::rows::{Floats, Picks, value};
+use crate::data::rows::{Floats, Picks, value};
 
 /// Keys per request.
 const KEYS: usize = 100;

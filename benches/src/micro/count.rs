@@ -8,8 +8,8 @@ use clap::Args;
 
 use super::baseline::{Baseline, Change, MORE_PERCENT_MAX};
 use super::callgrind::{Callgrind, valgrind_version};
-use super::made_with::{MadeWith, is_optimised};
-use super::subject::{Subject, all};
+use super::case::{Subject, all};
+use super::toolchain::{MadeWith, is_optimised};
 
 /// The committed baseline.
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.json");

@@ -7,10 +7,10 @@ use stoa_protocol::{FeatureGroup, RowBatchBuilder, Value};
 use stoa_store::{Command, Partition};
 
 use super::apply::assert_applied;
-use super::subject::{Subject, Work};
+use super::case::{Subject, Work};
 use super::table::{BATCH_ROWS, apply, options};
-use crate::aggregates::{add_aggregates, times_of_all_tiles};
-use crate::rows::{Floats, key, value};
+use crate::data::rows::{Floats, key, value};
+use crate::scenarios::aggregates::{add_aggregates, times_of_all_tiles};
 
 const FIELDS: u16 = 8;
 const NOW_US: i64 = 1_800_000_000_000_000;

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use super::subject::{Subject, Work};
+use super::case::{Subject, Work};
 use super::table::{BATCH_ROWS, FEATURES, Table};
 use super::unsynced::Unsynced;
 

@@ -6,20 +6,20 @@
 //!
 //! Start at [`case`], which lists the cases for both commands. The file of each case says what it includes.
 
+mod access;
 mod apply;
 mod baseline;
 mod callgrind;
+mod case;
 mod codec;
 mod count;
 mod events;
 mod log;
-mod made_with;
 mod reads;
-mod rights;
 mod snapshot;
-mod subject;
 mod table;
 mod time;
+mod toolchain;
 mod unsynced;
 mod view;
 

@@ -17,9 +17,9 @@ use std::hint::black_box;
 use stoa_protocol::read::RowStatus;
 use stoa_store::PartitionReader;
 
-use super::subject::{Subject, Work};
+use super::case::{Subject, Work};
 use super::table::{FEATURES, SMALL_ROWS, Table};
-use crate::rows::{Ask, Picks};
+use crate::data::rows::{Ask, Picks};
 
 /// Keys per large read.
 const KEYS: usize = 100;

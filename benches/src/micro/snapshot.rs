@@ -6,7 +6,7 @@ use std::hint::black_box;
 use bytes::Bytes;
 use stoa_store::Partition;
 
-use super::subject::{Repeat, Subject, Work};
+use super::case::{Repeat, Subject, Work};
 use super::table::{FEATURES, SMALL_ROWS, Table, options};
 
 pub fn subjects() -> Vec<Subject> {

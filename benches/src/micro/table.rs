@@ -5,7 +5,7 @@ use std::sync::Arc;
 use stoa_protocol::LogIndex;
 use stoa_store::{Command, LaneOrders, Outcome, Partition, PartitionReader, StoreOptions};
 
-use crate::rows::Floats;
+use crate::data::rows::Floats;
 pub use crate::store::BATCH_ROWS;
 use crate::store::fill;
 

@@ -9,7 +9,7 @@ use anyhow::ensure;
 use clap::Args;
 use criterion::{Criterion, Throughput};
 
-use super::subject::{Subject, Work, all};
+use super::case::{Subject, Work, all};
 
 /// Samples per case: enough for criterion's estimates, and few enough for the slow cases to finish.
 const SAMPLES: usize = 30;

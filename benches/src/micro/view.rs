@@ -20,11 +20,11 @@ use stoa_protocol::{
     Wire,
 };
 
-use super::rights::Stopped;
-use super::subject::{Repeat, Subject, Work};
+use super::access::Stopped;
+use super::case::{Repeat, Subject, Work};
 use super::table::{FEATURES, SMALL_ROWS, Table};
-use crate::expressions::{self, INPUT, INPUT_VALUE};
-use crate::rows::{Ask, value};
+use crate::data::expressions::{self, INPUT, INPUT_VALUE};
+use crate::data::rows::{Ask, value};
 use crate::workload::rows_of;
 
 const KEYS: u64 = 100;

@@ -1,10 +1,10 @@
 //! The content of a report as a sequence of headings, tables, lists and charts. [`super::html`] renders it.
 
-use super::figures;
+use super::chart::Picture;
 use super::model::{Report, Row};
-use super::picture::Picture;
+use super::status::Verdict;
 use super::table::{Cell, Table};
-use super::verdict::Verdict;
+use super::tables;
 
 /// One block of a document.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,25 +29,25 @@ pub struct Point {
 
 /// Builds the report of a run.
 pub fn document<'a>(report: &Report, pictures: &'a [Picture]) -> Vec<Block<'a>> {
-    let mut blocks = vec![Block::Heading(2, title(report)), Block::Table(figures::facts_table(report))];
+    let mut blocks = vec![Block::Heading(2, title(report)), Block::Table(tables::facts_table(report))];
     if !report.rows.is_empty() {
         blocks.push(Block::Heading(3, "Targets".to_owned()));
-        blocks.push(Block::Table(figures::bars_table(report)));
+        blocks.push(Block::Table(tables::bars_table(report)));
         report.rows.iter().for_each(|row| push_details(row, &mut blocks));
     }
     if !report.zones.is_empty() {
         blocks.push(Block::Heading(3, "Zones".to_owned()));
-        blocks.push(Block::Table(figures::zones_table(report)));
+        blocks.push(Block::Table(tables::zones_table(report)));
     }
     if !report.runs.is_empty() {
         blocks.push(Block::Heading(3, "Runs".to_owned()));
-        blocks.push(Block::Table(figures::runs_table(report)));
+        blocks.push(Block::Table(tables::runs_table(report)));
     }
     if !pictures.is_empty() {
         blocks.push(Block::Heading(3, "Charts".to_owned()));
         blocks.extend(pictures.iter().map(Block::Picture));
     }
-    let repeat = figures::repeat_table(report);
+    let repeat = tables::repeat_table(report);
     if !repeat.rows.is_empty() {
         blocks.push(Block::Heading(3, "Reproduce the results".to_owned()));
         blocks.push(Block::Text("Each command measures its targets and their baselines."));
@@ -77,7 +77,7 @@ fn push_details(row: &Row, blocks: &mut Vec<Block<'_>>) {
     }
     blocks.push(Block::Heading(4, format!("{}: {}", row.id, row.title)));
     if row.parts.len() > 1 {
-        blocks.push(Block::Table(figures::parts_table(row)));
+        blocks.push(Block::Table(tables::parts_table(row)));
     }
     if !points.is_empty() {
         blocks.push(Block::Points(points));

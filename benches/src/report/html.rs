@@ -1,8 +1,8 @@
 //! Renders a report as one self-contained HTML file, with inline charts and styles.
 
+use super::chart::Picture;
 use super::document::{Block, document, title};
 use super::model::Report;
-use super::picture::Picture;
 use super::text;
 
 /// Wide tables scroll horizontally within the page.

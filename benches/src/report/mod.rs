@@ -6,18 +6,19 @@
 
 pub mod axis;
 pub mod canvas;
+pub mod chart;
 pub mod command;
 pub mod curves;
 pub mod document;
-pub mod figures;
 pub mod html;
 pub mod model;
 pub mod panel;
-pub mod picture;
+pub mod status;
 pub mod table;
+pub mod tables;
+pub mod targets;
 pub mod text;
 pub mod timeline;
-pub mod verdict;
 
 use std::fs::Permissions;
 use std::io::Write;
@@ -26,11 +27,11 @@ use std::path::Path;
 
 use anyhow::Context;
 
+pub use chart::pictures;
 pub use command::ReportCommand;
-pub use figures::bars_table;
 pub use html::html;
 pub use model::Report;
-pub use picture::pictures;
+pub use tables::bars_table;
 
 impl Report {
     /// Reads a run's JSON file.

@@ -1,0 +1,430 @@
+//! Measurements with latency between zones: the loss of a zone (P2), the time until a write is readable in all zones
+//! (P10), rolling restarts (P11), a slow replica, and read latency between each pair of zones.
+
+#![allow(clippy::disallowed_methods)] // benchmarks use the real clock
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use hdrhistogram::Histogram;
+use stoa::local_cluster::ZONES;
+use stoa_client::{Hedging, ReadOptions};
+use stoa_protocol::NodeId;
+
+use super::large_cluster::{READERS, alone, node_a, shape};
+use super::plan::Plan;
+use crate::baselines::echo::{Echo, Over};
+use crate::harness::fixture::{BenchTransport, Fixture, FixtureOptions};
+use crate::harness::health::wait_until_healthy;
+use crate::host::machine::Cores;
+use crate::host::process::step;
+use crate::loadgen::measure::micros;
+use crate::loadgen::stalls::{Stalls, Watch};
+use crate::loadgen::{
+    Pace, Schedule, Service, Summary, closed_loop, histogram, open_loop, open_loop_until, open_loop_watched,
+};
+use crate::report::model::{Event, Run, Timeline, ZoneRow};
+use crate::workload::dataset::Scene;
+use crate::workload::preload::write_one;
+use crate::workload::writes::versions;
+use crate::workload::{Keys, Reads, Spread};
+
+/// The one-way latency between zones, and its jitter.
+pub const WAY: (Duration, Duration) = (Duration::from_micros(500), Duration::from_micros(50));
+/// The minimum request rate of P2, per second.
+const RATE_MIN: u32 = 5_000;
+/// P11 runs at this fraction of the peak rate, up to the maximum below. It measures failed calls, not capacity.
+const ROLLING_SHARE: f64 = 0.5;
+const ROLLING_RATE_MAX: u32 = 2_000;
+/// The fraction of the peak rate at which zone latency and the slow replica are measured.
+const CALM_SHARE: f64 = 0.1;
+/// How long the load runs before the first restart, and after each round of restarts.
+const LEAD: Duration = Duration::from_secs(3);
+/// The maximum duration of P11.
+const ROLLING_LIMIT: Duration = Duration::from_secs(600);
+/// How long a killed zone stays down in P11.
+const AWAY: Duration = Duration::from_secs(5);
+/// The timeouts for a graceful shutdown, and for the cluster to become healthy again.
+const END_LIMIT: Duration = Duration::from_secs(20);
+const HEALTH_LIMIT: Duration = Duration::from_secs(60);
+/// The slow replica is paused for this long in each second, which affects 5% of requests.
+const STANDS: Duration = Duration::from_millis(50);
+/// The read deadline while measuring the peak rate and zone latency.
+const PATIENT: Duration = Duration::from_secs(1);
+/// The number of small requests from which the round-trip time is measured.
+const PINGS: usize = 200;
+/// The timeout for a write to become readable in a zone.
+const VISIBLE_LIMIT: Duration = Duration::from_secs(5);
+
+pub struct Apart {
+    /// The peak reads per second of all zones together.
+    pub peak: f64,
+    /// The run that P2 evaluates.
+    pub loss: SilentZone,
+    /// The same fault at the lower of two rates: half of the peak, and [`RATE_MIN`]. P2 uses the higher one.
+    pub lower: SilentZone,
+    /// A run at that lower rate in which the zone is killed instead of paused.
+    pub killed: SilentZone,
+    /// P2's load on an echo server with the same message sizes, which shows the limit of the machine.
+    pub echo: anyhow::Result<(Summary, Stalls)>,
+    /// The run that P11 evaluates, or the reason why it did not finish.
+    pub rolling: anyhow::Result<Summary>,
+    /// Machine stalls during P11.
+    pub rolling_stalls: Stalls,
+    /// P11's requests per second.
+    pub rolling_rate: u32,
+    /// The longest time from SIGTERM until a node exited, during P11.
+    pub longest_end: Duration,
+    /// Nanoseconds from a write's acknowledgment until it was readable in every zone. A write that did not appear
+    /// counts as [`VISIBLE_LIMIT`].
+    pub visible: anyhow::Result<Histogram<u64>>,
+    /// The CPU profile of the node in zone a at the peak rate.
+    pub profile: Vec<String>,
+    /// The timelines of the zone losses and of P11.
+    pub timelines: Vec<Timeline>,
+    /// Read latency for each pair of zones.
+    pub zones: Vec<ZoneRow>,
+    /// The runs with a slow replica, with and without hedging.
+    pub slow: Vec<Run>,
+}
+
+/// How a zone fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    /// The process is paused, while its sockets keep accepting data.
+    Silence,
+    /// The process receives SIGKILL.
+    Kill,
+}
+
+/// A run in which a zone fails at the midpoint.
+#[derive(Debug, Clone)]
+pub struct SilentZone {
+    /// Offered requests per second.
+    pub rate: u32,
+    /// The duration of the run.
+    pub time: Duration,
+    /// The time of the failure, since the start of the run.
+    pub at: Duration,
+    pub run: Summary,
+    /// The p99 latency of the requests that were scheduled before the failure.
+    pub calm_p99: Duration,
+    /// Machine stalls during the run.
+    pub stalls: Stalls,
+    how: Loss,
+}
+
+impl SilentZone {
+    fn timeline(&self) -> Timeline {
+        let what = if self.how == Loss::Silence { "is silent" } else { "is killed" };
+        let event = Event { at_s: self.at.as_secs_f64(), what: format!("zone {} {what}", ZONES[0]) };
+        let name = format!("Zone {} {what}, at {} requests/s", ZONES[0], self.rate);
+        Timeline { name, events: vec![event], slots: self.run.slots.clone() }
+    }
+}
+
+/// Starts a cluster with zone latency, and takes all measurements of this module.
+pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Apart> {
+    let options = FixtureOptions::default().apart(WAY.0, WAY.1);
+    Scene::with(options, cores, (shape(), plan.few_rows()), async |fixture, scene| {
+        let patient = spread(scene, ReadOptions { deadline: PATIENT, ..ReadOptions::default() }).await?;
+        let peak = closed_loop(patient.clone(), READERS, plan.repetition() / 5, plan.repetition()).await.rate;
+        let server = fixture.cluster.process_id(node_a(fixture)?)?;
+        let during = closed_loop(patient, READERS, Duration::ZERO, plan.repetition());
+        let profile = plan.profile_under(server, during).await;
+        let spread = spread(scene, ReadOptions::default()).await?;
+        let share = |of: f64| (peak * of).max(1.0) as u32;
+        step("latencies by zone");
+        let zones = by_zone(plan, fixture, scene, share(CALM_SHARE)).await.unwrap_or_else(|error| {
+            step(&format!("failed, and left out: {error:#}"));
+            Vec::new()
+        });
+        step("writes until they are read everywhere");
+        let visible = visible(plan, fixture, scene).await;
+        step("a slow replica, with and without hedging");
+        let mut slow = Vec::new();
+        for hedging in [Hedging::On, Hedging::Off] {
+            match slow_replica(plan, fixture, scene, hedging, share(CALM_SHARE)).await {
+                Ok(run) => slow.push(run),
+                Err(error) => step(&format!("failed, and left out: {error:#}")),
+            }
+        }
+        step("a zone is killed, and one goes silent");
+        let (short, low) = (plan.loss_run() / 3, share(0.5).min(RATE_MIN));
+        let killed = lose_zone((fixture, cores), spread.clone(), low, short, Loss::Kill).await?;
+        let lower = lose_zone((fixture, cores), spread.clone(), low, short, Loss::Silence).await?;
+        let rate = share(0.5).max(RATE_MIN);
+        let loss = lose_zone((fixture, cores), spread.clone(), rate, plan.loss_run(), Loss::Silence).await?;
+        step("the same load on an echo");
+        let echo = on_echo(plan, fixture, scene, cores, rate).await;
+        step("a rolling restart, then the loss of a zone");
+        let rolling_rate = share(ROLLING_SHARE).min(ROLLING_RATE_MAX);
+        let watch = Watch::begin(cores);
+        let rolling = rolling(fixture, spread, rolling_rate, plan.rolling_calls()).await;
+        let rolling_stalls = watch.end();
+        let mut timelines = vec![killed.timeline(), lower.timeline(), loss.timeline()];
+        let longest_end = rolling.as_ref().map_or(Duration::ZERO, |(_, _, longest)| *longest);
+        let rolling = rolling.map(|(run, events, _)| {
+            let name = format!("Rolling restarts and losses of a zone, at {rolling_rate} requests/s");
+            timelines.push(Timeline { name, events, slots: run.slots.clone() });
+            run
+        });
+        Ok(Apart {
+            peak,
+            loss,
+            lower,
+            killed,
+            echo,
+            rolling,
+            rolling_stalls,
+            rolling_rate,
+            longest_end,
+            visible,
+            profile,
+            timelines,
+            zones,
+            slow,
+        })
+    })
+    .await
+}
+
+async fn spread(scene: &Scene, options: ReadOptions) -> anyhow::Result<Arc<Spread>> {
+    let mut all = Vec::new();
+    for zone in 0..ZONES.len() {
+        all.push(scene.reads(zone, Keys::Uniform(scene.rows), options.clone()).await?);
+    }
+    Ok(Arc::new(Spread(all)))
+}
+
+async fn by_zone(plan: Plan, fixture: &Fixture, scene: &Scene, rate: u32) -> anyhow::Result<Vec<ZoneRow>> {
+    let mut rows = Vec::new();
+    for here in ZONES {
+        for there in ZONES {
+            rows.push(zone_row(plan, fixture, scene, rate, (here, there)).await?);
+        }
+    }
+    Ok(rows)
+}
+
+async fn zone_row(
+    plan: Plan,
+    fixture: &Fixture,
+    scene: &Scene,
+    rate: u32,
+    (here, there): (&str, &str),
+) -> anyhow::Result<ZoneRow> {
+    let client = fixture.client_of(here, there).await?;
+    let node = NodeId(fixture.node_in(there)?);
+    let mut pings = histogram();
+    for _ in 0..PINGS {
+        let start = Instant::now();
+        client.fetch_map(node, Duration::from_secs(1)).await?;
+        pings.saturating_record(start.elapsed().as_nanos() as u64);
+    }
+    // Disable hedging, because a hedged request would be served by another zone.
+    let options = ReadOptions { hedging: Hedging::Off, deadline: PATIENT, ..ReadOptions::default() };
+    let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), options).await?);
+    let schedule = Schedule { rate, warm_up: plan.repetition() / 8, measured: plan.repetition() / 4 };
+    let found = open_loop(reads, schedule, Pace::Exact).await;
+    Ok(ZoneRow {
+        client: here.to_owned(),
+        replica: there.to_owned(),
+        round_trip_us: pings.value_at_quantile(0.5) as f64 / 1_000.0,
+        p50_us: micros(found.p50),
+        p99_us: micros(found.p99),
+        p999_us: micros(found.p999),
+    })
+}
+
+/// Writes one row at a time, and polls all zones concurrently until each returns it.
+async fn visible(plan: Plan, fixture: &Fixture, scene: &Scene) -> anyhow::Result<Histogram<u64>> {
+    let versions = versions();
+    let mut found = histogram();
+    let mut readers = Vec::new();
+    for node in fixture.cluster.nodes() {
+        let client = fixture.client_of_node(node).await?;
+        let options = ReadOptions { deadline: Duration::from_secs(1), ..ReadOptions::default() };
+        readers.push(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), options).await?);
+    }
+    for n in 0..plan.visible_writes() as u64 {
+        let id = crate::data::rows::mix(n) % scene.rows;
+        let version = versions.fetch_add(1, std::sync::atomic::Ordering::Relaxed) as i64;
+        write_one(&scene.clients[0], &scene.by_partition, scene.shape, id, version).await?;
+        let acknowledged = Instant::now();
+        let waits = readers.iter().map(|reads| until_seen(reads, id, version, acknowledged));
+        let all = futures_util::future::join_all(waits).await;
+        let slowest = all.into_iter().max().unwrap_or_default();
+        found.saturating_record(slowest.as_nanos() as u64);
+    }
+    Ok(found)
+}
+
+/// Returns the time from a write's acknowledgment until a read returned it, or [`VISIBLE_LIMIT`] on timeout.
+async fn until_seen(reads: &Reads<BenchTransport>, id: u64, version: i64, acknowledged: Instant) -> Duration {
+    while acknowledged.elapsed() < VISIBLE_LIMIT {
+        // A failed read counts as not having seen the write.
+        let seen = reads.get(&[id]).await.ok().and_then(|answer| answer.event_time(0, 0));
+        if seen.is_some_and(|seen| seen >= version) {
+            return acknowledged.elapsed();
+        }
+        // This pause is included in the result. Without it, the high-priority reads would starve replication on the
+        // nodes' shared core.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    VISIBLE_LIMIT
+}
+
+/// Measures reads while the replica in the client's zone is paused periodically, as on an overcommitted machine.
+async fn slow_replica(
+    plan: Plan,
+    fixture: &Fixture,
+    scene: &Scene,
+    hedging: Hedging,
+    rate: u32,
+) -> anyhow::Result<Run> {
+    let options = ReadOptions { hedging, ..ReadOptions::default() };
+    let reads = Arc::new(scene.reads(0, Keys::Uniform(scene.rows), options).await?);
+    let time = plan.repetition() * 2;
+    let schedule = Schedule { rate, warm_up: Duration::from_secs(1), measured: time };
+    let node = node_a(fixture)?;
+    let stalls = async {
+        loop {
+            tokio::time::sleep(Duration::from_secs(1) - STANDS).await;
+            fixture.cluster.pause(node)?;
+            tokio::time::sleep(STANDS).await;
+            fixture.cluster.resume(node)?;
+        }
+        #[allow(unreachable_code)] // determines the result type
+        anyhow::Ok(())
+    };
+    let found = tokio::select! {
+        biased;
+        found = open_loop(reads, schedule, Pace::Exact) => found,
+        failed = stalls => return Err(failed.expect_err("it never ends by itself")),
+    };
+    fixture.cluster.resume(node)?;
+    let on = if hedging == Hedging::On { "hedging on" } else { "hedging off" };
+    Ok(Run {
+        rate: found.rate,
+        rows_per_s: found.rate * scene.shape.rows as f64,
+        p50_us: Some(micros(found.p50)),
+        p99_us: Some(micros(found.p99)),
+        p999_us: Some(micros(found.p999)),
+        answered: found.answered,
+        checked: found.checked,
+        failed: found.failed + found.dropped,
+        void: found.void,
+        ..Run::named(&format!("vectors, a replica stands still {STANDS:?} of each second, {on}"))
+    })
+}
+
+/// Fails the node of zone a at the midpoint of a run, and brings it back afterward.
+async fn lose_zone(
+    (fixture, cores): (&mut Fixture, &Cores),
+    spread: Arc<Spread>,
+    rate: u32,
+    time: Duration,
+    how: Loss,
+) -> anyhow::Result<SilentZone> {
+    let (node, at) = (node_a(fixture)?, time / 2);
+    let schedule = Schedule { rate, warm_up: Duration::ZERO, measured: time };
+    let mut calm = histogram();
+    let (_never, stop) = tokio::sync::watch::channel(false);
+    let load = open_loop_watched(spread, schedule, Pace::Exact, stop, |due, latency, _| {
+        if due < at {
+            calm.saturating_record(latency.as_nanos() as u64);
+        }
+    });
+    let loss = async {
+        tokio::time::sleep(at).await;
+        match how {
+            Loss::Silence => fixture.cluster.pause(node),
+            Loss::Kill => fixture.cluster.kill(&[node]).await,
+        }
+    };
+    let watch = Watch::begin(cores);
+    let (run, lost) = tokio::join!(load, loss);
+    let stalls = watch.end();
+    lost?;
+    match how {
+        Loss::Silence => fixture.cluster.resume(node)?,
+        Loss::Kill => fixture.start_node(node)?,
+    }
+    wait_until_healthy(fixture, HEALTH_LIMIT).await?;
+    let calm_p99 = Duration::from_nanos(calm.value_at_quantile(0.99));
+    Ok(SilentZone { rate, time, at, run, calm_p99, stalls, how })
+}
+
+async fn on_echo(
+    plan: Plan,
+    fixture: &Fixture,
+    scene: &Scene,
+    cores: &Cores,
+    rate: u32,
+) -> anyhow::Result<(Summary, Stalls)> {
+    let (client, counts) = fixture.counted_client_of_node(node_a(fixture)?).await?;
+    let reads = Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?;
+    counts.take();
+    let _its_bytes_are_counted = reads.call(0).await;
+    let bytes = counts.take();
+    anyhow::ensure!(bytes.calls > 0, "the read that tells its bytes has failed");
+    let echo = cores.start_server(Echo::start(Over::Tls, bytes.down)).await?;
+    let calls = Arc::new(echo.calls(bytes.up, READERS).await?);
+    let (watch, schedule) =
+        (Watch::begin(cores), Schedule { rate, warm_up: Duration::ZERO, measured: plan.loss_run() / 2 });
+    Ok((open_loop(calls, schedule, Pace::Exact).await, watch.end()))
+}
+
+/// Restarts each node in turn, waiting for a healthy cluster in between, and then kills and restarts a zone. Repeats
+/// until `calls` requests were scheduled.
+///
+/// Returns the read results, the timeline events and the longest shutdown time.
+async fn rolling(
+    fixture: &mut Fixture,
+    spread: Arc<Spread>,
+    rate: u32,
+    calls: u32,
+) -> anyhow::Result<(Summary, Vec<Event>, Duration)> {
+    let (start, mut longest_end) = (Instant::now(), Duration::ZERO);
+    // The schedule is only an upper limit. The load is stopped when the restarts are done.
+    let (stop, stopped) = tokio::sync::watch::channel(false);
+    let schedule = Schedule { rate, warm_up: Duration::ZERO, measured: ROLLING_LIMIT };
+    let load = open_loop_until(spread, schedule, Pace::Exact, stopped);
+    let restarts = async {
+        let mut events = Vec::new();
+        let mut note = |what: String| events.push(Event { at_s: start.elapsed().as_secs_f64(), what });
+        tokio::time::sleep(LEAD).await;
+        loop {
+            for node in fixture.cluster.nodes() {
+                note(format!("node {node} ends"));
+                let asked = Instant::now();
+                fixture.cluster.terminate(node, END_LIMIT).await?;
+                longest_end = longest_end.max(asked.elapsed());
+                fixture.start_node(node)?;
+                wait_until_healthy(fixture, HEALTH_LIMIT)
+                    .await
+                    .with_context(|| format!("after node {node} restarted"))?;
+            }
+            note(format!("zone {} is killed", ZONES[0]));
+            fixture.cluster.kill_zone(ZONES[0]).await?;
+            tokio::time::sleep(AWAY).await;
+            fixture.start_node(node_a(fixture)?)?;
+            note(format!("zone {} starts", ZONES[0]));
+            wait_until_healthy(fixture, HEALTH_LIMIT).await?;
+            tokio::time::sleep(LEAD).await;
+            if start.elapsed() > ROLLING_LIMIT.min(Duration::from_secs(calls.div_ceil(rate).into())) {
+                break;
+            }
+        }
+        anyhow::Ok(events)
+    };
+    let restarts = async {
+        let events = restarts.await;
+        let _load_has_ended = stop.send(true);
+        events
+    };
+    let (found, events) = tokio::join!(load, restarts);
+    Ok((found, events?, longest_end))
+}
