@@ -42,11 +42,11 @@ use crate::scenarios::{
 #[command(name = "stoa-bench", version)]
 struct Bench {
     #[command(subcommand)]
-    what: What,
+    command: Subcommands,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Subcommands {
     /// Measure one in-memory partition: reads compared with a plain copy, writes, memory, and reads during writes.
     Store(store::StoreBench),
     /// Run read and write microbenchmarks: timings, and instruction counts against a committed baseline.
@@ -109,10 +109,11 @@ enum What {
     /// Load-test a view on a running cluster and report the results.
     Against(against::AgainstCommand),
     /// Check performance targets P1 to P13, measuring the comparison systems in the same run.
-    Bars(targets::BarsCommand),
-    /// Measure a growing partition in a separate process. Used by `bars`.
-    #[command(hide = true)]
-    Depth(targets::DepthBench),
+    #[command(alias = "bars")]
+    Targets(targets::TargetsCommand),
+    /// Measure a growing partition in a separate process. Used by `targets`.
+    #[command(hide = true, alias = "depth")]
+    Growth(targets::GrowthBench),
     /// Run a node with emulated cross-zone latency. Used by benchmark clusters.
     #[command(hide = true)]
     Node(harness::zones::BenchNode),
@@ -128,42 +129,42 @@ static HEAP: stoa::cli::Heap = stoa::cli::Heap;
 
 fn main() -> ExitCode {
     stoa::cli::begin_in_small_pages();
-    let Bench { what } = Bench::parse();
+    let Bench { command } = Bench::parse();
     // As `stoa node` does; and a load that waits for its own code would blame the node.
     let _not_allowed = stoa::cli::keep_code_in_memory();
-    let result = match what {
-        What::Store(bench) => bench.run().map(|()| ExitCode::SUCCESS).map_err(anyhow::Error::msg),
-        What::Micro(bench) => bench.run(),
-        What::Load(bench) => bench.run(),
-        What::LoadOnce(once) => once.run(),
-        What::Start(bench) => bench.run(),
-        What::Cluster(bench) => bench.run(),
-        What::Writes(bench) => bench.run(),
-        What::Fanout(bench) => bench.run(),
-        What::Clients(bench) => bench.run(),
-        What::ClientProcess(process) => process.run(),
-        What::Changes(bench) => bench.run(),
-        What::Federation(bench) => bench.run(),
-        What::Rebuild(bench) => bench.run(),
-        What::Backup(bench) => bench.run(),
-        What::Ingest(bench) => bench.run(),
-        What::Aggregates(bench) => bench.run(),
-        What::Chains(bench) => bench.run(),
-        What::Http(bench) => bench.run(),
-        What::HttpEcho(server) => server.run(),
-        What::Python(bench) => bench.run(),
-        What::SalesDay(day) => day.run(),
-        What::Ranker(ranker) => ranker.run(),
-        What::Digests(connect) => sales_day::print_digests(&connect),
-        What::Catalog(bench) => bench.run(),
-        What::Workloads(command) => command.run(),
-        What::Smoke(command) => command.run(),
-        What::Against(command) => command.run(),
-        What::Bars(bars) => bars.run(),
-        What::Depth(bench) => bench.run(),
-        What::Node(node) => return node.run(),
-        What::Echo(server) => server.run(),
-        What::Report(command) => command.run(),
+    let result = match command {
+        Subcommands::Store(bench) => bench.run().map(|()| ExitCode::SUCCESS).map_err(anyhow::Error::msg),
+        Subcommands::Micro(bench) => bench.run(),
+        Subcommands::Load(bench) => bench.run(),
+        Subcommands::LoadOnce(once) => once.run(),
+        Subcommands::Start(bench) => bench.run(),
+        Subcommands::Cluster(bench) => bench.run(),
+        Subcommands::Writes(bench) => bench.run(),
+        Subcommands::Fanout(bench) => bench.run(),
+        Subcommands::Clients(bench) => bench.run(),
+        Subcommands::ClientProcess(process) => process.run(),
+        Subcommands::Changes(bench) => bench.run(),
+        Subcommands::Federation(bench) => bench.run(),
+        Subcommands::Rebuild(bench) => bench.run(),
+        Subcommands::Backup(bench) => bench.run(),
+        Subcommands::Ingest(bench) => bench.run(),
+        Subcommands::Aggregates(bench) => bench.run(),
+        Subcommands::Chains(bench) => bench.run(),
+        Subcommands::Http(bench) => bench.run(),
+        Subcommands::HttpEcho(server) => server.run(),
+        Subcommands::Python(bench) => bench.run(),
+        Subcommands::SalesDay(day) => day.run(),
+        Subcommands::Ranker(ranker) => ranker.run(),
+        Subcommands::Digests(connect) => sales_day::print_digests(&connect),
+        Subcommands::Catalog(bench) => bench.run(),
+        Subcommands::Workloads(command) => command.run(),
+        Subcommands::Smoke(command) => command.run(),
+        Subcommands::Against(command) => command.run(),
+        Subcommands::Targets(command) => command.run(),
+        Subcommands::Growth(bench) => bench.run(),
+        Subcommands::Node(node) => return node.run(),
+        Subcommands::Echo(server) => server.run(),
+        Subcommands::Report(command) => command.run(),
     };
     result.unwrap_or_else(|error| {
         eprintln!("stoa-bench: {error:#}");

@@ -40,7 +40,7 @@ fn report(file: &Path) -> serde_json::Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_view_is_loaded_with_keys_of_the_command_line_and_the_picture_is_written() {
+async fn a_view_is_loaded_with_keys_of_the_command_line_and_the_chart_is_written() {
     let mut cluster = cluster().await;
     load_shop(&cluster.client("a").await.unwrap(), &demo()).await.unwrap();
     let (json, html) = (cluster.dir().join("run.json"), cluster.dir().join("run.html"));

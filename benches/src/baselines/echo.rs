@@ -90,9 +90,9 @@ impl EchoServer {
     }
 }
 
-fn tell(addr: SocketAddr) {
+fn print_address(addr: SocketAddr) {
     use std::io::Write;
-    let _nobody_reads = writeln!(std::io::stdout(), "{addr}").and_then(|()| std::io::stdout().flush());
+    let _closed_pipe = writeln!(std::io::stdout(), "{addr}").and_then(|()| std::io::stdout().flush());
 }
 
 fn certificate(dir: &Path) -> anyhow::Result<CertificateDer<'static>> {
@@ -103,7 +103,7 @@ async fn serve_quic(tls: rustls::ServerConfig, tail: Bytes) -> anyhow::Result<()
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
     config.transport_config(transport());
     let endpoint = endpoint(Some(config))?;
-    tell(endpoint.local_addr()?);
+    print_address(endpoint.local_addr()?);
     let mut connections = JoinSet::new();
     while let Some(incoming) = endpoint.accept().await {
         let tail = tail.clone();
@@ -129,7 +129,7 @@ async fn serve_quic(tls: rustls::ServerConfig, tail: Bytes) -> anyhow::Result<()
 async fn serve_tls(tls: rustls::ServerConfig, tail: Bytes) -> anyhow::Result<()> {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    tell(listener.local_addr()?);
+    print_address(listener.local_addr()?);
     let mut connections = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
@@ -179,7 +179,7 @@ fn endpoint(config: Option<ServerConfig>) -> anyhow::Result<Endpoint> {
     let (options, socket) = (QuicOptions::default(), std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?);
     for set in [rustix::net::sockopt::set_socket_recv_buffer_size, rustix::net::sockopt::set_socket_send_buffer_size] {
         // The kernel may grant a smaller buffer, as it may for a node.
-        let _less = set(&socket, options.socket_buffer_bytes);
+        let _best_effort = set(&socket, options.socket_buffer_bytes);
     }
     let mut endpoint = EndpointConfig::default();
     endpoint.max_udp_payload_size(options.udp_payload_bytes_max)?;
@@ -199,9 +199,9 @@ impl Echo {
     /// Starts a server on this thread's core that responds with `down` bytes.
     pub async fn start(over: Over, down: usize) -> anyhow::Result<Self> {
         let certs = tempfile::Builder::new().prefix("stoa-bench-echo-").tempdir()?;
-        let made = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
-        std::fs::write(certs.path().join("cert.pem"), made.cert.pem())?;
-        std::fs::write(certs.path().join("key.pem"), made.signing_key.serialize_pem())?;
+        let generated = rcgen::generate_simple_self_signed([NAME.to_owned()])?;
+        std::fs::write(certs.path().join("cert.pem"), generated.cert.pem())?;
+        std::fs::write(certs.path().join("key.pem"), generated.signing_key.serialize_pem())?;
         let name = over.to_possible_value().context("every kind has a name")?;
         let mut process = Command::new(std::env::current_exe()?)
             .args(["echo", "--over", name.get_name(), "--down", &down.max(HEAD).to_string(), "--certs"])
@@ -227,13 +227,13 @@ impl Echo {
         let provider = Arc::new(provider());
         let tls = rustls::ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
         let tls = tls.with_root_certificates(roots).with_no_client_auth();
-        let line = match self.over {
+        let connection = match self.over {
             Over::Quic => {
                 let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
                 config.transport_config(transport());
                 let endpoint = endpoint(None)?;
                 let connection = endpoint.connect_with(config, self.addr, NAME)?.await?;
-                Line::Quic(endpoint, connection)
+                EchoConnection::Quic(endpoint, connection)
             }
             Over::Tls => {
                 let connector = TlsConnector::from(Arc::new(tls));
@@ -242,43 +242,46 @@ impl Echo {
                     let stream = TcpStream::connect(self.addr).await?;
                     stream.set_nodelay(true)?;
                     let stream = connector.connect(ServerName::try_from(NAME)?, stream).await?;
-                    streams.push(Mutex::new(OneByOne { stream, owes: false }));
+                    streams.push(Mutex::new(SerialConnection { stream, has_pending_call: false }));
                 }
-                Line::Tls(streams)
+                EchoConnection::Tls(streams)
             }
         };
-        Ok(EchoCalls { line, up: up.max(HEAD), down: self.down })
+        Ok(EchoCalls { connection, up: up.max(HEAD), down: self.down })
     }
 }
 
-enum Line {
+enum EchoConnection {
     /// The endpoint is kept for as long as its connection.
     Quic(#[allow(dead_code)] Endpoint, Connection),
-    Tls(Vec<Mutex<OneByOne<TlsStream<TcpStream>>>>),
+    Tls(Vec<Mutex<SerialConnection<TlsStream<TcpStream>>>>),
 }
 
 /// A connection that carries one call at a time.
-struct OneByOne<S> {
+struct SerialConnection<S> {
     stream: S,
     /// Whether a response is outstanding. It stays set if a call is canceled, which makes the connection unusable.
-    owes: bool,
+    has_pending_call: bool,
 }
 
-impl<S: AsyncReadExt + AsyncWriteExt + Unpin> OneByOne<S> {
+impl<S: AsyncReadExt + AsyncWriteExt + Unpin> SerialConnection<S> {
     async fn call(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>> {
-        ensure!(!std::mem::replace(&mut self.owes, true), "an earlier call on this connection was given up");
+        ensure!(
+            !std::mem::replace(&mut self.has_pending_call, true),
+            "an earlier call on this connection was given up"
+        );
         self.stream.write_all(&[&(request.len() as u32).to_le_bytes()[..], request].concat()).await?;
         self.stream.flush().await?;
         let mut answer = Vec::new();
         read_message(&mut self.stream, &mut answer).await?;
-        self.owes = false;
+        self.has_pending_call = false;
         Ok(answer)
     }
 }
 
 /// A client of an echo server.
 pub struct EchoCalls {
-    line: Line,
+    connection: EchoConnection,
     up: usize,
     down: usize,
 }
@@ -287,14 +290,14 @@ impl EchoCalls {
     async fn exchange(&self, n: u64) -> anyhow::Result<Outcome> {
         let mut request = vec![3_u8; self.up];
         request[..HEAD].copy_from_slice(&n.to_le_bytes());
-        let answer = match &self.line {
-            Line::Quic(_, connection) => {
+        let answer = match &self.connection {
+            EchoConnection::Quic(_, connection) => {
                 let (mut send, mut recv) = connection.open_bi().await?;
                 send.write_chunk(request.into()).await?;
                 send.finish()?;
                 recv.read_to_end(BYTES_MAX).await?
             }
-            Line::Tls(streams) => {
+            EchoConnection::Tls(streams) => {
                 let free = streams.iter().find_map(|stream| stream.try_lock().ok());
                 let mut stream = match free {
                     Some(stream) => stream,
@@ -335,9 +338,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_answer_to_a_call_that_was_given_up_goes_to_no_other() {
+    async fn the_response_to_a_canceled_call_is_not_returned_to_the_next_call() {
         let (stream, mut echo) = tokio::io::duplex(64);
-        let mut calls = OneByOne { stream, owes: false };
+        let mut calls = SerialConnection { stream, has_pending_call: false };
         echo.write_all(b"\x01\0\0\0a").await.unwrap();
         assert_eq!(calls.call(b"a").await.unwrap(), b"a");
         assert!(calls.call(b"b").now_or_never().is_none());

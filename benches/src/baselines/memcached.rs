@@ -9,9 +9,9 @@ use anyhow::{Context, ensure};
 use tokio::process::{Child, Command};
 
 use super::reads::{CHECK_EVERY, LOAD_ROWS, packed};
-use super::redis::{Pipes, START_LIMIT};
-use super::resp::told;
-use crate::data::rows::Picks;
+use super::redis::{PipelinePool, START_LIMIT};
+use super::resp::first_line;
+use crate::data::rows::RandomIds;
 use crate::loadgen::{Outcome, Service};
 
 /// A memcached process, which is killed on drop.
@@ -60,7 +60,7 @@ impl Memcached {
         rows_per_request: usize,
         connections: usize,
     ) -> anyhow::Result<MemcachedReads> {
-        let pipes = Pipes::to(self.addr, connections, end_of).await?;
+        let pipes = PipelinePool::to(self.addr, connections, end_of).await?;
         for from in (0..rows).step_by(LOAD_ROWS as usize) {
             let put = |out: &mut Vec<u8>| {
                 for id in from..rows.min(from + LOAD_ROWS) {
@@ -70,8 +70,8 @@ impl Memcached {
                 }
                 out.extend_from_slice(b"mn\r\n");
             };
-            let judge = |answer: &[u8]| Ok(told(answer));
-            let answer = pipes.pick().ask(1, put, judge).await?;
+            let check = |answer: &[u8]| Ok(first_line(answer));
+            let answer = pipes.pick().send(1, put, check).await?;
             ensure!(answer == "MN", "memcached answered {answer}");
         }
         Ok(MemcachedReads { pipes, rows, floats, rows_per_request })
@@ -80,7 +80,7 @@ impl Memcached {
 
 /// Reads of uniformly random rows.
 pub struct MemcachedReads {
-    pub pipes: Pipes,
+    pub pipes: PipelinePool,
     rows: u64,
     floats: u16,
     rows_per_request: usize,
@@ -89,14 +89,14 @@ pub struct MemcachedReads {
 impl Service for MemcachedReads {
     async fn call(&self, n: u64) -> Outcome {
         let (count, floats, checked) = (self.rows_per_request, self.floats, n.is_multiple_of(CHECK_EVERY));
-        let ids = || Picks::new(n.wrapping_mul(count as u64), self.rows).take(count);
+        let ids = || RandomIds::new(n.wrapping_mul(count as u64), self.rows).take(count);
         let put = |out: &mut Vec<u8>| {
             out.extend_from_slice(b"get");
             ids().for_each(|id| write!(out, " {id:x}").expect("it goes into memory"));
             out.extend_from_slice(b"\r\n");
         };
         let ids = ids();
-        let judge = move |answer: &[u8]| {
+        let check = move |answer: &[u8]| {
             let mut at = 0;
             for id in ids {
                 match item(answer, at) {
@@ -106,7 +106,7 @@ impl Service for MemcachedReads {
             }
             Ok(Outcome::Answered { checked })
         };
-        self.pipes.pick().ask(1, put, judge).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
+        self.pipes.pick().send(1, put, check).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_ends_behind_its_values_whatever_they_hold() {
+    fn a_response_ends_after_its_values_even_if_they_contain_the_terminator() {
         let answer = b"VALUE a 0 5\r\nEND\r\n\r\nEND\r\n";
         assert_eq!(end_of(answer, 0).unwrap(), Some(answer.len()));
         assert!((0..answer.len()).all(|cut| end_of(&answer[..cut], 0).unwrap().is_none()));

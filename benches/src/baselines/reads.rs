@@ -4,9 +4,9 @@
 use anyhow::{Context, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::redis::{Pipes, Redis};
-use super::resp::{consent, end_of, number, put_command, values};
-use crate::data::rows::{Picks, key_value, value};
+use super::redis::{PipelinePool, Redis};
+use super::resp::{end_of, expect_ok, number, put_command, values};
+use crate::data::rows::{RandomIds, key_value, value};
 use crate::loadgen::{Outcome, Service};
 
 /// Rows per request while loading.
@@ -21,7 +21,7 @@ pub(super) const CHECK_EVERY: u64 = 16;
 
 /// How a row is stored in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum RedisLayout {
     /// All features in one value, 4 bytes each.
     Packed,
     /// A hash with one field per feature.
@@ -30,8 +30,8 @@ pub enum Form {
 
 /// Reads of `rows_per_request` uniformly random rows.
 pub struct RedisReads {
-    pub pipes: Pipes,
-    form: Form,
+    pub pipes: PipelinePool,
+    form: RedisLayout,
     floats: u16,
     fields: Vec<String>,
     rows: u64,
@@ -56,12 +56,12 @@ impl RedisReads {
     /// Loads `rows` rows of `floats` Float32 and opens `connections`.
     pub async fn load(
         redis: &Redis,
-        form: Form,
+        form: RedisLayout,
         (rows, floats): (u64, u16),
         rows_per_request: usize,
         connections: usize,
     ) -> anyhow::Result<Self> {
-        let pipes = Pipes::open(redis, connections).await?;
+        let pipes = PipelinePool::open(redis, connections).await?;
         let fields = fields(floats);
         // Overlap the requests, so that one is encoded while the server processes another.
         let calls = (0..rows).step_by(LOAD_ROWS as usize).map(|from| {
@@ -69,7 +69,7 @@ impl RedisReads {
             async move {
                 let count = (ids.end - ids.start) as usize;
                 let put = |out: &mut Vec<u8>| ids.for_each(|id| put_row(out, form, id, floats, fields));
-                pipes.pick().ask(count, put, move |answers| loaded(answers, form, floats)).await
+                pipes.pick().send(count, put, move |answers| check_load_replies(answers, form, floats)).await
             }
         });
         stream::iter(calls).buffer_unordered(LOAD_CALLS).try_collect::<()>().await?;
@@ -78,14 +78,14 @@ impl RedisReads {
 
     async fn read(&self, n: u64) -> anyhow::Result<Outcome> {
         let count = self.rows_per_request;
-        let ids: Vec<u64> = Picks::new(n.wrapping_mul(count as u64), self.rows).take(count).collect();
+        let ids: Vec<u64> = RandomIds::new(n.wrapping_mul(count as u64), self.rows).take(count).collect();
         let pipe = self.pipes.pick();
         let (form, floats, checked) = (self.form, self.floats, n.is_multiple_of(CHECK_EVERY));
-        let answers = if form == Form::Packed { 1 } else { ids.len() };
+        let answers = if form == RedisLayout::Packed { 1 } else { ids.len() };
         let put = |out: &mut Vec<u8>| put_read(out, form, &ids, &self.fields);
         let ids = ids.clone();
-        let judged = pipe.ask(answers, put, move |answer| judge(answer, form, &ids, floats, checked)).await?;
-        Ok(match judged {
+        let mismatch = pipe.send(answers, put, move |answer| check(answer, form, &ids, floats, checked)).await?;
+        Ok(match mismatch {
             None => Outcome::Answered { checked },
             Some(what) => Outcome::Wrong(format!("request {n}: {what}")),
         })
@@ -99,11 +99,11 @@ impl Service for RedisReads {
 }
 
 /// Appends the command that writes a row.
-pub(super) fn put_row(out: &mut Vec<u8>, form: Form, id: u64, floats: u16, fields: &[String]) {
+pub(super) fn put_row(out: &mut Vec<u8>, form: RedisLayout, id: u64, floats: u16, fields: &[String]) {
     let key = key(id);
     match form {
-        Form::Packed => put_command(out, [&b"SET"[..], &key, &packed(id, floats)].into_iter()),
-        Form::Hash => {
+        RedisLayout::Packed => put_command(out, [&b"SET"[..], &key, &packed(id, floats)].into_iter()),
+        RedisLayout::Hash => {
             let values: Vec<[u8; 4]> = (0..floats).map(|at| value(id, at, VERSION).to_le_bytes()).collect();
             let mut arguments: Vec<&[u8]> = vec![b"HSET", &key];
             for (field, value) in fields.iter().zip(&values) {
@@ -115,13 +115,13 @@ pub(super) fn put_row(out: &mut Vec<u8>, form: Form, id: u64, floats: u16, field
 }
 
 /// Checks the replies to the commands that load rows.
-fn loaded(answers: &[u8], form: Form, floats: u16) -> anyhow::Result<()> {
+fn check_load_replies(answers: &[u8], form: RedisLayout, floats: u16) -> anyhow::Result<()> {
     let mut at = 0;
     while at < answers.len() {
         let end = end_of(answers, at)?.context("answers are whole")?;
         match form {
-            Form::Packed => consent(&answers[at..end])?,
-            Form::Hash => {
+            RedisLayout::Packed => expect_ok(&answers[at..end])?,
+            RedisLayout::Hash => {
                 let set = number(&answers[at..end])?;
                 ensure!(set == i64::from(floats), "{set} of {floats} fields are new: the rows were there already");
             }
@@ -131,15 +131,15 @@ fn loaded(answers: &[u8], form: Form, floats: u16) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn put_read(out: &mut Vec<u8>, form: Form, ids: &[u64], fields: &[String]) {
+fn put_read(out: &mut Vec<u8>, form: RedisLayout, ids: &[u64], fields: &[String]) {
     let keys: Vec<[u8; 8]> = ids.iter().map(|id| key(*id)).collect();
     match form {
-        Form::Packed => {
+        RedisLayout::Packed => {
             let mut arguments: Vec<&[u8]> = vec![b"MGET"];
             arguments.extend(keys.iter().map(|key| &key[..]));
             put_command(out, arguments.into_iter());
         }
-        Form::Hash => {
+        RedisLayout::Hash => {
             for key in &keys {
                 let mut arguments: Vec<&[u8]> = vec![b"HMGET", key];
                 arguments.extend(fields.iter().map(|field| field.as_bytes()));
@@ -153,15 +153,15 @@ fn put_read(out: &mut Vec<u8>, form: Form, ids: &[u64], fields: &[String]) {
 /// always checked, and their contents if `checked` is set.
 ///
 /// Fails if the bytes are not replies to a read.
-fn judge(answers: &[u8], form: Form, ids: &[u64], floats: u16, checked: bool) -> anyhow::Result<Option<String>> {
+fn check(answers: &[u8], form: RedisLayout, ids: &[u64], floats: u16, checked: bool) -> anyhow::Result<Option<String>> {
     let (each, width) =
-        if form == Form::Packed { (ids.len(), usize::from(floats) * 4) } else { (usize::from(floats), 4) };
+        if form == RedisLayout::Packed { (ids.len(), usize::from(floats) * 4) } else { (usize::from(floats), 4) };
     let (mut at, mut seen) = (0, 0);
     while at < answers.len() {
         let end = end_of(answers, at)?.context("answers are whole")?;
         let mut count = 0;
         for found in values(&answers[at..end])? {
-            let (row, feature) = if form == Form::Packed { (count, 0) } else { (seen, count as u16) };
+            let (row, feature) = if form == RedisLayout::Packed { (count, 0) } else { (seen, count as u16) };
             let Some(found) = found.filter(|found| found.len() == width) else {
                 return Ok(Some(format!(
                     "row {} is missing or has another length",
@@ -170,8 +170,8 @@ fn judge(answers: &[u8], form: Form, ids: &[u64], floats: u16, checked: bool) ->
             };
             let id = *ids.get(row).context("there are more answers than rows")?;
             let wanted = || match form {
-                Form::Packed => packed(id, floats),
-                Form::Hash => value(id, feature, VERSION).to_le_bytes().to_vec(),
+                RedisLayout::Packed => packed(id, floats),
+                RedisLayout::Hash => value(id, feature, VERSION).to_le_bytes().to_vec(),
             };
             if checked && *found != wanted()[..] {
                 return Ok(Some(format!("row {id} is not what was written")));
@@ -184,7 +184,7 @@ fn judge(answers: &[u8], form: Form, ids: &[u64], floats: u16, checked: bool) ->
         seen += 1;
         at = end;
     }
-    let answered = if form == Form::Packed { 1 } else { ids.len() };
+    let answered = if form == RedisLayout::Packed { 1 } else { ids.len() };
     Ok((seen != answered).then(|| format!("{seen} answers instead of {answered}")))
 }
 
@@ -198,9 +198,9 @@ mod tests {
         out.extend_from_slice(b"\r\n");
     }
 
-    fn answers(form: Form, ids: &[u64], floats: u16) -> Vec<u8> {
+    fn answers(form: RedisLayout, ids: &[u64], floats: u16) -> Vec<u8> {
         let mut out = Vec::new();
-        if form == Form::Packed {
+        if form == RedisLayout::Packed {
             out.extend_from_slice(format!("*{}\r\n", ids.len()).as_bytes());
             ids.iter().for_each(|id| bulk(&mut out, &packed(*id, floats)));
             return out;
@@ -214,22 +214,22 @@ mod tests {
 
     #[test]
     fn a_wrong_value_a_missing_row_and_one_answer_too_few_are_found() {
-        for form in [Form::Packed, Form::Hash] {
+        for form in [RedisLayout::Packed, RedisLayout::Hash] {
             let ids = [3, 9, 4];
             let right = answers(form, &ids, 5);
-            assert_eq!(judge(&right, form, &ids, 5, true).unwrap(), None);
+            assert_eq!(check(&right, form, &ids, 5, true).unwrap(), None);
             let mut wrong = right.clone();
             let last = wrong.len() - 3;
             wrong[last] ^= 1;
-            let told = judge(&wrong, form, &ids, 5, true).unwrap();
-            assert!(told.is_some_and(|what| what.starts_with("row 4 is not")), "{form:?}");
-            assert_eq!(judge(&wrong, form, &ids, 5, false).unwrap(), None, "unchecked");
-            assert!(judge(&answers(form, &ids[..2], 5), form, &ids, 5, true).unwrap().is_some());
-            assert!(judge(b"-WRONGTYPE\r\n", form, &ids, 5, false).is_err());
+            let mismatch = check(&wrong, form, &ids, 5, true).unwrap();
+            assert!(mismatch.is_some_and(|what| what.starts_with("row 4 is not")), "{form:?}");
+            assert_eq!(check(&wrong, form, &ids, 5, false).unwrap(), None, "unchecked");
+            assert!(check(&answers(form, &ids[..2], 5), form, &ids, 5, true).unwrap().is_some());
+            assert!(check(b"-WRONGTYPE\r\n", form, &ids, 5, false).is_err());
         }
         let missing = b"*2\r\n$-1\r\n$20\r\n01234567890123456789\r\n";
         assert!(
-            judge(missing, Form::Packed, &[1, 2], 5, false)
+            check(missing, RedisLayout::Packed, &[1, 2], 5, false)
                 .unwrap()
                 .is_some_and(|what| what.contains("row 1 is missing"))
         );

@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, oneshot};
 
-use super::resp::{consent, end_of, number, put_command, told};
+use super::resp::{end_of, expect_ok, first_line, number, put_command};
 
 /// The timeout for a server's first reply, and for the replicas to catch up with the primary.
 pub(super) const START_LIMIT: Duration = Duration::from_secs(20);
@@ -58,21 +58,21 @@ impl Redis {
 
     /// Starts the servers on this thread's core, and waits until they respond and the replicas have caught up.
     pub async fn start(durability: Durability) -> anyhow::Result<Self> {
-        Self::start_of(Self::find()?, durability).await
+        Self::start_binary(Self::find()?, durability).await
     }
 
     /// Like [`Self::start`], with another binary that supports the Redis protocol.
-    pub async fn start_of(program: PathBuf, durability: Durability) -> anyhow::Result<Self> {
+    pub async fn start_binary(program: PathBuf, durability: Durability) -> anyhow::Result<Self> {
         let mut redis = Self { servers: Vec::new() };
         let replicas = if let Durability::Replicated(replicas) = durability { replicas } else { 0 };
         for _ in 0..=replicas {
             let server = Server::start(&program, durability, redis.servers.first().map(|primary| primary.addr))?;
             redis.servers.push(server);
-            let started = redis.servers.last().expect("it has just been pushed").first_answer().await;
+            let started = redis.servers.last().expect("it has just been pushed").wait_until_ready().await;
             started.context("redis-server does not answer")?;
         }
         if replicas > 0 {
-            redis.replicas_come_up(replicas).await?;
+            redis.wait_for_replicas(replicas).await?;
         }
         Ok(redis)
     }
@@ -87,20 +87,20 @@ impl Redis {
         self.servers.iter().map(|server| server.process.id().context("redis-server has ended")).collect()
     }
 
-    async fn replicas_come_up(&self, replicas: usize) -> anyhow::Result<()> {
-        let pipe = Pipe::open(self.addr(), end_of).await?;
-        let come_up = async {
+    async fn wait_for_replicas(&self, replicas: usize) -> anyhow::Result<()> {
+        let pipe = Pipeline::open(self.addr(), end_of).await?;
+        let catch_up = async {
             loop {
                 // WAIT needs a preceding write to wait for.
                 let set: [&[u8]; 3] = [b"SET", b"up", b"1"];
-                pipe.ask(1, |out| put_command(out, set.into_iter()), consent).await?;
+                pipe.send(1, |out| put_command(out, set.into_iter()), expect_ok).await?;
                 let wait: [&[u8]; 3] = [b"WAIT", b"2", b"1000"];
-                if pipe.ask(1, |out| put_command(out, wait.into_iter()), number).await? >= replicas as i64 {
+                if pipe.send(1, |out| put_command(out, wait.into_iter()), number).await? >= replicas as i64 {
                     return anyhow::Ok(());
                 }
             }
         };
-        let limited = tokio::time::timeout(START_LIMIT, come_up).await;
+        let limited = tokio::time::timeout(START_LIMIT, catch_up).await;
         limited.with_context(|| format!("{replicas} replicas have not come up within {START_LIMIT:?}"))?
     }
 }
@@ -131,12 +131,12 @@ impl Server {
         Ok(Self { process, addr, _dir: dir })
     }
 
-    async fn first_answer(&self) -> anyhow::Result<()> {
+    async fn wait_until_ready(&self) -> anyhow::Result<()> {
         let answers = async {
             loop {
-                if let Ok(pipe) = Pipe::open(self.addr, end_of).await {
+                if let Ok(pipe) = Pipeline::open(self.addr, end_of).await {
                     let ping: [&[u8]; 1] = [b"PING"];
-                    return pipe.ask(1, |out| put_command(out, ping.into_iter()), consent).await;
+                    return pipe.send(1, |out| put_command(out, ping.into_iter()), expect_ok).await;
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
@@ -146,82 +146,83 @@ impl Server {
 }
 
 /// Receives all replies to one request as a single slice.
-type Judge = Box<dyn FnOnce(anyhow::Result<&[u8]>) + Send>;
+type ReplyHandler = Box<dyn FnOnce(anyhow::Result<&[u8]>) + Send>;
 
 /// Returns the end of the reply that starts at an offset, or `None` if it is incomplete.
 type EndOf = fn(&[u8], usize) -> anyhow::Result<Option<usize>>;
 
-struct Ask {
+struct Request {
     commands: Vec<u8>,
     answers: usize,
-    judge: Judge,
+    check: ReplyHandler,
 }
 
 /// A connection with many requests in flight. It closes on drop.
-pub struct Pipe {
-    asks: mpsc::Sender<Ask>,
+pub struct Pipeline {
+    sender: mpsc::Sender<Request>,
     /// The number of requests without a reply.
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     _driver: JoinSet<()>,
 }
 
-impl Pipe {
+impl Pipeline {
     pub async fn open(addr: SocketAddr, end_of: EndOf) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
-        let (asks, asked) = mpsc::channel(WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
         let mut driver = JoinSet::new();
-        driver.spawn(drive(stream, asked, end_of));
-        Ok(Self { asks, under_way: AtomicUsize::new(0), _driver: driver })
+        driver.spawn(drive(stream, receiver, end_of));
+        Ok(Self { sender, in_flight: AtomicUsize::new(0), _driver: driver })
     }
 
     /// Sends the commands that `put` writes, waits for `answers` replies, and returns the result of `check` on them.
     /// Also fails on a timeout or a closed connection.
-    pub async fn ask<R: Send + 'static>(
+    pub async fn send<R: Send + 'static>(
         &self,
         answers: usize,
         put: impl FnOnce(&mut Vec<u8>),
-        judge: impl FnOnce(&[u8]) -> anyhow::Result<R> + Send + 'static,
+        check: impl FnOnce(&[u8]) -> anyhow::Result<R> + Send + 'static,
     ) -> anyhow::Result<R> {
-        let _counted = UnderWay::of(&self.under_way);
-        let (tell, told) = oneshot::channel();
-        let judge: Judge = Box::new(move |answer| drop(tell.send(answer.and_then(judge))));
+        let _counted = InFlight::of(&self.in_flight);
+        let (send_result, result) = oneshot::channel();
+        let check: ReplyHandler = Box::new(move |answer| drop(send_result.send(answer.and_then(check))));
         let mut commands = Vec::new();
         put(&mut commands);
-        let ask = Ask { commands, answers, judge };
-        if self.asks.send(ask).await.is_err() {
+        let request = Request { commands, answers, check };
+        if self.sender.send(request).await.is_err() {
             bail!("the connection to the peer has ended");
         }
-        let told = tokio::time::timeout(ANSWER_LIMIT, told).await;
-        told.with_context(|| format!("Redis has not answered within {ANSWER_LIMIT:?}"))?
+        let result = tokio::time::timeout(ANSWER_LIMIT, result).await;
+        result
+            .with_context(|| format!("Redis has not answered within {ANSWER_LIMIT:?}"))?
             .context("the connection to the peer has ended")?
     }
 }
 
 /// Counts one request as in flight until it is dropped.
-struct UnderWay<'a>(&'a AtomicUsize);
+struct InFlight<'a>(&'a AtomicUsize);
 
-impl<'a> UnderWay<'a> {
+impl<'a> InFlight<'a> {
     fn of(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(count)
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Several connections to one server.
-pub struct Pipes {
-    pipes: Vec<Pipe>,
+pub struct PipelinePool {
+    pipes: Vec<Pipeline>,
     /// The number of connections that [`Self::pick`] chooses from.
     pub used: AtomicUsize,
 }
 
-impl Pipes {
+impl PipelinePool {
     /// Opens `count` connections to the primary.
     pub async fn open(redis: &Redis, count: usize) -> anyhow::Result<Self> {
         Self::to(redis.addr(), count, end_of).await
@@ -231,41 +232,41 @@ impl Pipes {
     pub async fn to(addr: SocketAddr, count: usize, end_of: EndOf) -> anyhow::Result<Self> {
         let mut pipes = Vec::new();
         for _ in 0..count {
-            pipes.push(Pipe::open(addr, end_of).await?);
+            pipes.push(Pipeline::open(addr, end_of).await?);
         }
         Ok(Self { pipes, used: count.into() })
     }
 
     /// Returns the connection with the fewest requests in flight, because a new request queues behind them.
-    pub fn pick(&self) -> &Pipe {
-        let under_way = |pipe: &&Pipe| pipe.under_way.load(Ordering::Relaxed);
+    pub fn pick(&self) -> &Pipeline {
+        let in_flight = |pipe: &&Pipeline| pipe.in_flight.load(Ordering::Relaxed);
         self.pipes
             .iter()
             .take(self.used.load(Ordering::Relaxed))
-            .min_by_key(under_way)
+            .min_by_key(in_flight)
             .expect("there is one connection at the least")
     }
 }
 
 /// Sends requests and dispatches replies, until the sender is dropped or the connection fails.
-async fn drive(mut stream: TcpStream, mut asked: mpsc::Receiver<Ask>, end_of: EndOf) {
-    let mut waiting: VecDeque<Ask> = VecDeque::new();
-    if let Err(error) = exchange(&mut stream, &mut asked, &mut waiting, end_of).await {
+async fn drive(mut stream: TcpStream, mut receiver: mpsc::Receiver<Request>, end_of: EndOf) {
+    let mut waiting: VecDeque<Request> = VecDeque::new();
+    if let Err(error) = exchange(&mut stream, &mut receiver, &mut waiting, end_of).await {
         let why = format!("{error:#}");
-        asked.close();
-        while let Ok(ask) = asked.try_recv() {
-            waiting.push_back(ask);
+        receiver.close();
+        while let Ok(request) = receiver.try_recv() {
+            waiting.push_back(request);
         }
         waiting
             .into_iter()
-            .for_each(|ask| (ask.judge)(Err(anyhow::anyhow!("the connection to the peer has ended: {why}"))));
+            .for_each(|request| (request.check)(Err(anyhow::anyhow!("the connection to the peer has ended: {why}"))));
     }
 }
 
 async fn exchange(
     stream: &mut TcpStream,
-    asked: &mut mpsc::Receiver<Ask>,
-    waiting: &mut VecDeque<Ask>,
+    receiver: &mut mpsc::Receiver<Request>,
+    waiting: &mut VecDeque<Request>,
     end_of: EndOf,
 ) -> anyhow::Result<()> {
     let (mut input, mut out) = (Input::default(), Vec::new());
@@ -273,15 +274,15 @@ async fn exchange(
     loop {
         tokio::select! {
             biased;
-            count = from.read(input.room()) => input.take(count?, waiting, end_of)?,
-            ask = asked.recv(), if waiting.len() < WAITING_MAX => {
-                let Some(ask) = ask else { return Ok(()) };
-                let mut next = Some(ask);
+            count = from.read(input.free_space()) => input.take(count?, waiting, end_of)?,
+            request = receiver.recv(), if waiting.len() < WAITING_MAX => {
+                let Some(request) = request else { return Ok(()) };
+                let mut next = Some(request);
                 // Combine all queued requests into one write.
-                while let Some(ask) = next {
-                    out.extend_from_slice(&ask.commands);
-                    waiting.push_back(ask);
-                    next = if waiting.len() < WAITING_MAX { asked.try_recv().ok() } else { None };
+                while let Some(request) = next {
+                    out.extend_from_slice(&request.commands);
+                    waiting.push_back(request);
+                    next = if waiting.len() < WAITING_MAX { receiver.try_recv().ok() } else { None };
                 }
                 to.write_all(&out).await?;
                 out.clear();
@@ -299,7 +300,7 @@ struct Input {
 }
 
 impl Input {
-    fn room(&mut self) -> &mut [u8] {
+    fn free_space(&mut self) -> &mut [u8] {
         if self.bytes.len() < self.filled + READ_BYTES {
             self.bytes.resize(self.filled + READ_BYTES, 0);
         }
@@ -307,25 +308,25 @@ impl Input {
     }
 
     /// Accounts for `count` more received bytes, and completes every request whose replies have all arrived.
-    fn take(&mut self, count: usize, waiting: &mut VecDeque<Ask>, end_of: EndOf) -> anyhow::Result<()> {
+    fn take(&mut self, count: usize, waiting: &mut VecDeque<Request>, end_of: EndOf) -> anyhow::Result<()> {
         ensure!(count > 0, "the server has closed it");
         self.filled += count;
         let mut done = 0;
-        while let Some(ask) = waiting.front() {
-            let whole = &self.bytes[..self.filled];
+        while let Some(request) = waiting.front() {
+            let received = &self.bytes[..self.filled];
             let mut end = done;
-            for _ in 0..ask.answers {
-                let Some(next) = end_of(whole, end)? else {
+            for _ in 0..request.answers {
+                let Some(next) = end_of(received, end)? else {
                     self.drop_before(done);
                     return Ok(());
                 };
                 end = next;
             }
-            let ask = waiting.pop_front().expect("it is the first");
-            (ask.judge)(Ok(&whole[done..end]));
+            let request = waiting.pop_front().expect("it is the first");
+            (request.check)(Ok(&received[done..end]));
             done = end;
         }
-        ensure!(done == self.filled, "Redis answers what nobody asked: {}", told(&self.bytes[done..self.filled]));
+        ensure!(done == self.filled, "Redis answers what nobody asked: {}", first_line(&self.bytes[done..self.filled]));
         self.drop_before(done);
         Ok(())
     }

@@ -53,7 +53,7 @@ pub fn end_of(input: &[u8], from: usize) -> anyhow::Result<Option<usize>> {
 pub fn values(answer: &[u8]) -> anyhow::Result<impl Iterator<Item = Option<&[u8]>>> {
     let (kind, count, mut at) = head(answer, 0)?.context("an answer has a head")?;
     if kind != b'*' {
-        bail!("Redis answered {}", told(answer));
+        bail!("Redis answered {}", first_line(answer));
     }
     Ok((0..count).map(move |_| {
         let (_, length, from) = head(answer, at).ok().flatten()?;
@@ -67,20 +67,20 @@ pub fn values(answer: &[u8]) -> anyhow::Result<impl Iterator<Item = Option<&[u8]
 pub fn number(answer: &[u8]) -> anyhow::Result<i64> {
     match head(answer, 0)? {
         Some((b':', number, _)) => Ok(number),
-        _ => bail!("Redis answered {}", told(answer)),
+        _ => bail!("Redis answered {}", first_line(answer)),
     }
 }
 
 /// Fails unless a complete reply is `OK` or `PONG`.
-pub fn consent(answer: &[u8]) -> anyhow::Result<()> {
+pub fn expect_ok(answer: &[u8]) -> anyhow::Result<()> {
     match answer {
         b"+OK\r\n" | b"+PONG\r\n" => Ok(()),
-        _ => bail!("Redis answered {}", told(answer)),
+        _ => bail!("Redis answered {}", first_line(answer)),
     }
 }
 
 /// The first line of a reply, for error messages.
-pub fn told(answer: &[u8]) -> String {
+pub fn first_line(answer: &[u8]) -> String {
     const SHOWN: usize = 120;
     let line = answer.split(|byte| *byte == b'\r').next().unwrap_or_default();
     String::from_utf8_lossy(&line[..line.len().min(SHOWN)]).into_owned()
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_ends_where_all_of_it_is_here_and_no_earlier() {
+    fn a_reply_has_no_end_until_it_is_complete() {
         let answer = b"*3\r\n$3\r\na\r\n\r\n$-1\r\n$0\r\n\r\n";
         for cut in 0..answer.len() {
             assert_eq!(end_of(&answer[..cut], 0).unwrap(), None, "{cut}");
@@ -128,10 +128,10 @@ mod tests {
     }
 
     #[test]
-    fn what_the_server_refuses_is_told_in_its_words() {
+    fn errors_include_the_text_of_the_server() {
         let refused = b"-OOM command not allowed\r\n";
         assert_eq!(end_of(refused, 0).unwrap(), Some(refused.len()));
-        for error in [values(refused).err(), number(refused).err(), consent(refused).err()] {
+        for error in [values(refused).err(), number(refused).err(), expect_ok(refused).err()] {
             assert!(error.is_some_and(|error| error.to_string().contains("OOM command not allowed")));
         }
     }

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use anyhow::{Context, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::reads::{Form, LOAD_CALLS, LOAD_ROWS, fields, key, packed, put_row};
-use super::redis::{Pipes, Redis};
-use super::resp::{consent, end_of, number, put_command};
+use super::reads::{LOAD_CALLS, LOAD_ROWS, RedisLayout, fields, key, packed, put_row};
+use super::redis::{PipelinePool, Redis};
+use super::resp::{end_of, expect_ok, number, put_command};
 use crate::loadgen::{Outcome, Service};
 use crate::workload::Keys;
 
@@ -20,8 +20,8 @@ const WAIT_MS: &str = "10000";
 
 /// Batches of uniformly random rows.
 pub struct RedisWrites {
-    pipes: Pipes,
-    form: Form,
+    pipes: PipelinePool,
+    form: RedisLayout,
     floats: u16,
     fields: Vec<String>,
     rows: u64,
@@ -35,18 +35,18 @@ impl RedisWrites {
     /// Opens `connections` for writes of `batch` rows of `floats` Float32, with row IDs below `rows`.
     pub async fn open(
         redis: &Redis,
-        form: Form,
+        form: RedisLayout,
         (rows, floats): (u64, u16),
         batch: usize,
         connections: usize,
     ) -> anyhow::Result<Self> {
-        let pipes = Pipes::open(redis, connections).await?;
+        let pipes = PipelinePool::open(redis, connections).await?;
         Ok(Self { pipes, form, floats, fields: fields(floats), rows, batch, version: 0.into(), uses_mset: false })
     }
 
     /// Writes all rows once, packed.
     pub async fn load(redis: &Redis, (rows, floats): (u64, u16)) -> anyhow::Result<()> {
-        let writes = Self::open(redis, Form::Packed, (rows, floats), 0, LOAD_CALLS).await?.with_mset();
+        let writes = Self::open(redis, RedisLayout::Packed, (rows, floats), 0, LOAD_CALLS).await?.with_mset();
         let write = |first| writes.write((first..rows.min(first + LOAD_ROWS)).collect());
         let calls = stream::iter((0..rows).step_by(LOAD_ROWS as usize).map(write));
         calls.buffer_unordered(LOAD_CALLS).map_ok(drop).try_collect().await
@@ -54,7 +54,7 @@ impl RedisWrites {
 
     /// Sends one `MSET` of packed rows per batch, instead of a pipeline.
     pub fn with_mset(self) -> Self {
-        Self { uses_mset: true, form: Form::Packed, ..self }
+        Self { uses_mset: true, form: RedisLayout::Packed, ..self }
     }
 
     pub fn starting_at(self, version: u64) -> Self {
@@ -75,7 +75,7 @@ impl RedisWrites {
             put_command(out, wait.into_iter());
         };
         let (form, commands) = (self.form, if self.uses_mset { 1 } else { ids.len() });
-        pipe.ask(commands + 1, put, move |answers| taken(answers, form, commands)).await?;
+        pipe.send(commands + 1, put, move |answers| check_replies(answers, form, commands)).await?;
         Ok(Outcome::Answered { checked: true })
     }
 }
@@ -88,15 +88,15 @@ impl Service for RedisWrites {
 }
 
 /// Checks the replies to the writes, and to the `WAIT` that follows them.
-fn taken(answers: &[u8], form: Form, rows: usize) -> anyhow::Result<()> {
+fn check_replies(answers: &[u8], form: RedisLayout, rows: usize) -> anyhow::Result<()> {
     let mut at = 0;
     for row in 0..=rows {
         let end = end_of(answers, at)?.context("there are fewer answers than rows")?;
         let answer = &answers[at..end];
         match form {
             _ if row == rows => ensure!(number(answer)? >= 1, "no replica has the rows within {WAIT_MS} ms"),
-            Form::Packed => consent(answer)?,
-            Form::Hash => drop(number(answer)?),
+            RedisLayout::Packed => expect_ok(answer)?,
+            RedisLayout::Hash => drop(number(answer)?),
         }
         at = end;
     }
@@ -109,10 +109,10 @@ mod tests {
 
     #[test]
     fn rows_that_were_refused_and_a_wait_without_a_replica_are_no_success() {
-        assert!(taken(b"+OK\r\n+OK\r\n:1\r\n", Form::Packed, 2).is_ok());
-        assert!(taken(b":48\r\n:0\r\n:2\r\n", Form::Hash, 2).is_ok());
+        assert!(check_replies(b"+OK\r\n+OK\r\n:1\r\n", RedisLayout::Packed, 2).is_ok());
+        assert!(check_replies(b":48\r\n:0\r\n:2\r\n", RedisLayout::Hash, 2).is_ok());
         for bad in [&b"+OK\r\n-MISCONF\r\n:1\r\n"[..], b"+OK\r\n+OK\r\n:0\r\n", b"+OK\r\n+OK\r\n"] {
-            assert!(taken(bad, Form::Packed, 2).is_err());
+            assert!(check_replies(bad, RedisLayout::Packed, 2).is_err());
         }
     }
 }

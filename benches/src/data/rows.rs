@@ -11,11 +11,11 @@ use stoa_protocol::{
 use stoa_store::{PartitionReader, SectionSource, read_sections};
 
 /// A feature group of `Float32` features with one integer key.
-pub struct Floats {
+pub struct FloatGroup {
     pub group: FeatureGroup,
 }
 
-impl Floats {
+impl FloatGroup {
     pub fn new(features: usize) -> Self {
         let names: Vec<String> = (0..features).map(|at| format!("f{at}")).collect();
         let features: Vec<_> = names.iter().map(|name| (name.as_str(), FeatureType::Float32)).collect();
@@ -38,25 +38,25 @@ impl Floats {
     }
 
     /// Prepares a read of the first `features` features of these rows.
-    pub fn ask(&self, ids: &[u64], features: usize) -> Ask {
-        self.ask_features(ids, (0..features as u16).collect())
+    pub fn read(&self, ids: &[u64], features: usize) -> PartitionRead {
+        self.read_features(ids, (0..features as u16).collect())
     }
 
     /// Asks for these features of these rows.
-    pub fn ask_features(&self, ids: &[u64], features: Vec<u16>) -> Ask {
+    pub fn read_features(&self, ids: &[u64], features: Vec<u16>) -> PartitionRead {
         let mut keys = KeyBlock::new();
         ids.iter().for_each(|id| keys.push(&key(*id)));
-        Ask { projection: Projection { group: FeatureGroupId(1), schema_version: 1, features }, keys }
+        PartitionRead { projection: Projection { group: FeatureGroupId(1), schema_version: 1, features }, keys }
     }
 }
 
 /// A prepared read of one partition.
-pub struct Ask {
+pub struct PartitionRead {
     pub projection: Projection,
     pub keys: KeyBlock,
 }
 
-impl Ask {
+impl PartitionRead {
     /// Executes the read and encodes the response, as a node does for a single sub-request.
     pub fn answer(&self, reader: &PartitionReader) -> FramedBody {
         self.answer_with(reader, |_| {})
@@ -74,7 +74,7 @@ impl Ask {
     }
 
     /// Executes the read and returns the parsed rows.
-    pub fn read(&self, reader: &PartitionReader) -> Result<SectionRows, String> {
+    pub fn rows(&self, reader: &PartitionReader) -> Result<SectionRows, String> {
         reader.read(&self.projection, &self.keys, LogIndex(0)).map_err(|error| error.to_string())
     }
 
@@ -118,12 +118,12 @@ pub fn mix(x: u64) -> u64 {
 }
 
 /// An endless, deterministic sequence of uniformly random row IDs.
-pub struct Picks {
+pub struct RandomIds {
     state: u64,
     below: u64,
 }
 
-impl Picks {
+impl RandomIds {
     /// The IDs are less than `below`.
     pub fn new(seed: u64, below: u64) -> Self {
         Self { state: seed, below }
@@ -143,7 +143,7 @@ impl Picks {
     }
 }
 
-impl Iterator for Picks {
+impl Iterator for RandomIds {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
@@ -197,10 +197,10 @@ mod tests {
     #[test]
     fn the_most_frequent_number_has_its_share_and_rare_ones_occur() {
         let zipf = Zipf::new(1_000, 0.99);
-        let picks: Vec<u64> = (0..100_000).map(|n| zipf.pick(n)).collect();
+        let random_ids: Vec<u64> = (0..100_000).map(|n| zipf.pick(n)).collect();
         // The sum of i^-0.99 for i from 1 to 1,000 is 7.73, so ID 0 has a probability of 12.9%.
-        let first = picks.iter().filter(|pick| **pick == 0).count();
+        let first = random_ids.iter().filter(|pick| **pick == 0).count();
         assert!((12_000..14_000).contains(&first), "{first} of 100,000");
-        assert!(picks.iter().any(|pick| *pick > 900));
+        assert!(random_ids.iter().any(|pick| *pick > 900));
     }
 }

@@ -12,7 +12,7 @@ const READ_BYTES_MIN: usize = 256;
 
 /// Wraps a transport, and counts its successful calls.
 #[derive(Clone)]
-pub struct Counted<T> {
+pub struct CountingTransport<T> {
     inner: T,
     counts: Arc<Counts>,
 }
@@ -35,7 +35,7 @@ pub struct CallBytes {
     pub calls: u64,
 }
 
-impl<T> Counted<T> {
+impl<T> CountingTransport<T> {
     pub fn new(inner: T) -> Self {
         Self { inner, counts: Arc::default() }
     }
@@ -64,7 +64,7 @@ impl Counts {
     }
 }
 
-impl<T: Transport> Transport for Counted<T> {
+impl<T: Transport> Transport for CountingTransport<T> {
     async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
         let up = request.len();
         self.inner.call(to, channel, request, limit).await.inspect(|answer| self.counts.count_call(up, answer.len()))

@@ -14,16 +14,16 @@ use stoa_client::Client;
 use stoa_env::{Bounds, OsEntropy, Over, QuicOptions, QuicTransport, RealClock};
 use stoa_protocol::message::Caller;
 
-use crate::harness::counting::{Counted, Counts};
-use crate::harness::single_node::Directed;
-use crate::harness::zones::{Delayed, ZonePlan};
+use crate::harness::counting::{CountingTransport, Counts};
+use crate::harness::single_node::SingleNodeTransport;
+use crate::harness::zones::{DelayedTransport, ZonePlan};
 use crate::host::machine::Cores;
 
 /// The timeout for the cluster to start. With a thousand partitions, their elections take most of that time.
 const FORM_LIMIT: Duration = Duration::from_secs(120);
 
 /// The transport of benchmark clients.
-pub type BenchTransport = Counted<Directed<Delayed<QuicTransport>>>;
+pub type BenchTransport = CountingTransport<SingleNodeTransport<DelayedTransport<QuicTransport>>>;
 
 pub type BenchClient = Client<BenchTransport>;
 
@@ -38,7 +38,7 @@ pub struct FixtureOptions {
     /// The number of partitions in the default set.
     pub partitions: u64,
     /// The one-way latency between zones, and its maximum jitter.
-    pub way: (Duration, Duration),
+    pub zone_latency: (Duration, Duration),
     /// Additional YAML lines for each node's configuration.
     pub config: String,
     pub nodes_per_zone: usize,
@@ -55,12 +55,18 @@ impl Default for FixtureOptions {
 impl FixtureOptions {
     /// One node per zone, without zone latency.
     pub fn new(partitions: u64) -> Self {
-        Self { partitions, way: Default::default(), config: String::new(), nodes_per_zone: 1, launch: Vec::new() }
+        Self {
+            partitions,
+            zone_latency: Default::default(),
+            config: String::new(),
+            nodes_per_zone: 1,
+            launch: Vec::new(),
+        }
     }
 
     /// Sets the one-way latency between zones, and its jitter.
-    pub fn apart(self, way: Duration, jitter: Duration) -> Self {
-        Self { way: (way, jitter), ..self }
+    pub fn with_zone_latency(self, zone_latency: Duration, jitter: Duration) -> Self {
+        Self { zone_latency: (zone_latency, jitter), ..self }
     }
 }
 
@@ -84,18 +90,18 @@ impl Fixture {
         let places = ZONES.map(|zone| (zone.to_owned(), Place { launch: launch.clone(), ..Place::default() })).into();
         let mut cluster =
             LocalCluster::prepare(LocalClusterOptions { partitions, nodes_per_zone, places, config, ..base })?;
-        let mut plan = ZonePlan::together();
-        plan.one_way_us = options.way.0.as_micros() as u64;
-        plan.jitter_us = options.way.1.as_micros() as u64;
+        let mut plan = ZonePlan::without_latency();
+        plan.one_way_us = options.zone_latency.0.as_micros() as u64;
+        plan.jitter_us = options.zone_latency.1.as_micros() as u64;
         for node in cluster.nodes() {
             plan.zones.insert(cluster.addr(node)?, cluster.zone(node)?.to_owned());
         }
         let file = cluster.dir().join("zones.json");
         plan.save(&file)?;
         cluster.set_node_args(["--zones".into(), file.into_os_string()]);
-        cores.go_to_servers()?;
+        cores.pin_to_server_core()?;
         let started = cluster.start_all(FORM_LIMIT).await;
-        cores.go_to_load()?;
+        cores.pin_to_load_core()?;
         started?;
         Ok(Self { cluster, over: Over::default(), plan, cores: cores.clone() })
     }
@@ -117,9 +123,9 @@ impl Fixture {
 
     /// Restarts a stopped node on the server core.
     pub fn start_node(&mut self, node: u64) -> anyhow::Result<()> {
-        self.cores.go_to_servers()?;
+        self.cores.pin_to_server_core()?;
         let started = self.cluster.start_node(node);
-        self.cores.go_to_load()?;
+        self.cores.pin_to_load_core()?;
         started
     }
 
@@ -158,7 +164,10 @@ impl Fixture {
         let bounds = Bounds::default();
         let options = QuicOptions { over: self.over, bounds: bounds.clone(), ..QuicOptions::default() };
         let quic = QuicTransport::client_only(self.cluster.client_credentials()?, options)?;
-        let transport = Counted::new(Directed::new(Delayed::new(quic, self.plan.clone(), here)?, only));
+        let transport = CountingTransport::new(SingleNodeTransport::new(
+            DelayedTransport::new(quic, self.plan.clone(), here)?,
+            only,
+        ));
         let counts = transport.counts();
         let caller = Caller { project: self.cluster.options().project.clone(), principal: String::new() };
         let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));

@@ -18,31 +18,31 @@ const BUSY_STATUS_LIMIT: Duration = Duration::from_secs(30);
 /// The polling interval.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The number of entries that a replica may lag behind during writes.
-const BEHIND_MAX: u64 = 64;
+const LAG_ENTRIES_MAX: u64 = 64;
 
 /// How far a replica may lag behind the commit index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Behind {
+pub enum Lag {
     /// No lag, for a cluster without writes.
-    Nothing,
+    Zero,
     /// Up to [`LAG_ENTRIES_MAX`] entries, for a cluster with ongoing writes.
-    ALittle,
+    Small,
 }
 
 /// Like [`wait_until`], with the lag that ongoing writes cause.
 pub async fn wait_until_healthy(fixture: &Fixture, limit: Duration) -> anyhow::Result<()> {
-    wait_until(fixture, Behind::ALittle, limit).await
+    wait_until(fixture, Lag::Small, limit).await
 }
 
 /// Waits until all nodes respond, and all replicas are healthy and within the allowed lag. After `limit`, fails with
 /// the last problem found.
-pub async fn wait_until(fixture: &Fixture, behind: Behind, limit: Duration) -> anyhow::Result<()> {
+pub async fn wait_until(fixture: &Fixture, lag: Lag, limit: Duration) -> anyhow::Result<()> {
     let client = fixture.client("").await;
     let start = Instant::now();
     let mut client = client.ok();
     loop {
         let why = match &client {
-            Some(client) => match trouble(fixture, client, behind).await {
+            Some(client) => match find_problem(fixture, client, lag).await {
                 None => return Ok(()),
                 Some(why) => why,
             },
@@ -93,7 +93,7 @@ impl CommitIndexes {
     }
 }
 
-async fn trouble(fixture: &Fixture, client: &BenchClient, allowed: Behind) -> Option<String> {
+async fn find_problem(fixture: &Fixture, client: &BenchClient, allowed: Lag) -> Option<String> {
     let mut replicas: BTreeMap<PartitionId, Vec<ReplicaStatus>> = BTreeMap::new();
     for node in fixture.cluster.nodes() {
         match client.status(NodeId(node), STATUS_LIMIT).await {
@@ -112,11 +112,11 @@ async fn trouble(fixture: &Fixture, client: &BenchClient, allowed: Behind) -> Op
             }
         }
     }
-    let allowed = if allowed == Behind::Nothing { 0 } else { BEHIND_MAX };
-    replicas.iter().find_map(|(partition, of)| behind(*partition, of, allowed))
+    let allowed = if allowed == Lag::Zero { 0 } else { LAG_ENTRIES_MAX };
+    replicas.iter().find_map(|(partition, of)| describe_lag(*partition, of, allowed))
 }
 
-fn behind(partition: PartitionId, of: &[ReplicaStatus], allowed: u64) -> Option<String> {
+fn describe_lag(partition: PartitionId, of: &[ReplicaStatus], allowed: u64) -> Option<String> {
     let leader = of[0].leader;
     if leader.is_none() || of.iter().any(|replica| replica.leader != leader) {
         return Some(format!("partition {partition} has no leader that all know"));

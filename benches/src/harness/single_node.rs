@@ -8,12 +8,12 @@ use stoa_env::{Channel, Peer, Transport, TransportError};
 
 /// Wraps a transport, and fails calls to any address other than `only`.
 #[derive(Clone)]
-pub struct Directed<T> {
+pub struct SingleNodeTransport<T> {
     inner: T,
     only: Option<SocketAddr>,
 }
 
-impl<T> Directed<T> {
+impl<T> SingleNodeTransport<T> {
     /// If `only` is `None`, all addresses are reachable.
     pub fn new(inner: T, only: Option<SocketAddr>) -> Self {
         Self { inner, only }
@@ -29,7 +29,7 @@ impl<T> Directed<T> {
     }
 }
 
-impl<T: Transport> Transport for Directed<T> {
+impl<T: Transport> Transport for SingleNodeTransport<T> {
     async fn call(&self, to: Peer, channel: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
         self.check(to)?;
         self.inner.call(to, channel, request, limit).await

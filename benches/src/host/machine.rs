@@ -33,25 +33,25 @@ impl Cores {
 
     /// Pins this thread to the first core. Processes and threads that it starts afterward inherit that. Does nothing on
     /// a single-core machine.
-    pub fn go_to_servers(&self) -> anyhow::Result<()> {
-        self.go_to(&self.all[..1])
+    pub fn pin_to_server_core(&self) -> anyhow::Result<()> {
+        self.pin_to(&self.all[..1])
     }
 
     /// Pins this thread to the second core.
-    pub fn go_to_load(&self) -> anyhow::Result<()> {
-        self.go_to(self.all.get(1..2).unwrap_or(&[]))
+    pub fn pin_to_load_core(&self) -> anyhow::Result<()> {
+        self.pin_to(self.all.get(1..2).unwrap_or(&[]))
     }
 
     /// Starts a server on the first core, and then returns this thread to the second.
     pub async fn start_server<S>(&self, start: impl Future<Output = anyhow::Result<S>>) -> anyhow::Result<S> {
-        self.go_to_servers()?;
+        self.pin_to_server_core()?;
         let server = start.await;
-        self.go_to_load()?;
+        self.pin_to_load_core()?;
         server
     }
 
-    fn go_to(&self, cores: &[usize]) -> anyhow::Result<()> {
-        if self.are_apart() {
+    fn pin_to(&self, cores: &[usize]) -> anyhow::Result<()> {
+        if self.has_two_cores() {
             let mut set = CpuSet::new();
             cores.iter().for_each(|core| set.set(*core));
             sched_setaffinity(None, &set)?;
@@ -77,7 +77,7 @@ impl Cores {
     }
 
     /// Whether the servers and the load generator can each have their own core.
-    pub fn are_apart(&self) -> bool {
+    pub fn has_two_cores(&self) -> bool {
         self.all.len() >= 2
     }
 }
@@ -89,7 +89,7 @@ pub fn describe(cores: &Cores) -> Value {
     let model = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     json!({
         "cores": cores.all.len(),
-        "pinned_apart": cores.are_apart(),
+        "pinned_apart": cores.has_two_cores(),
         "cpu": model.map_or("unknown", |(_, name)| name),
         "sys_nice": has_sys_nice(std::process::id()),
         "kernel": kernel.trim(),

@@ -20,9 +20,9 @@ fn program_kib(smaps: &str) -> u64 {
         match line.split_ascii_whitespace().collect::<Vec<_>>()[..] {
             ["Rss:", count, _] => *kib.entry(inode).or_default() += count.parse().unwrap_or(0),
             ["Anonymous:", count, _] => *kib.entry(inode).or_default() -= count.parse().unwrap_or(0),
-            [range, rights, _, _, of, ..] if !range.ends_with(':') => {
+            [range, permissions, _, _, of, ..] if !range.ends_with(':') => {
                 inode = of;
-                programs.extend(rights.contains('x').then_some(inode));
+                programs.extend(permissions.contains('x').then_some(inode));
             }
             _ => {}
         }
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_the_heap_nor_a_mapped_snapshot_nor_a_changed_page_is_the_program() {
+    fn program_size_excludes_the_heap_mapped_snapshots_and_modified_pages() {
         let mappings = [
             ("r--p 0 fe:00 7 /bin/stoa", 1, 0),
             ("r-xp 0 fe:00 7 /bin/stoa", 20, 0),
@@ -43,8 +43,8 @@ mod tests {
             ("rw-p 0 00:00 0", 4_000, 4_000),
             ("r--s 0 fe:00 9 /data/a snapshot", 50_000, 0),
         ];
-        let told =
+        let entry =
             |(of, rss, own)| format!("1000-2000 {of}\nRss: {rss} kB\nAnonymous: {own} kB\nVmFlags: rd ex mr mw me\n");
-        assert_eq!(program_kib(&mappings.map(told).concat()), 321);
+        assert_eq!(program_kib(&mappings.map(entry).concat()), 321);
     }
 }

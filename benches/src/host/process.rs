@@ -40,14 +40,14 @@ pub fn stoa_program(given: Option<&Path>) -> anyhow::Result<PathBuf> {
 }
 
 /// Prints a progress message to standard error, with the seconds since the first one.
-pub fn step(what: &str) {
+pub fn log_progress(what: &str) {
     static BEGAN: OnceLock<BootTime> = OnceLock::new();
     let began = *BEGAN.get_or_init(|| RealClock.boot());
-    let _nobody_reads = writeln!(std::io::stderr(), "{:>6.0} s  {what}", RealClock.boot().since(began).as_secs_f64());
+    let _closed_pipe = writeln!(std::io::stderr(), "{:>6.0} s  {what}", RealClock.boot().since(began).as_secs_f64());
 }
 
 /// Prints a line to standard output, ignoring a closed pipe.
-pub fn say(text: &str) {
+pub fn print_line(text: &str) {
     let mut out = std::io::stdout().lock();
-    let _nobody_reads = writeln!(out, "{text}").and_then(|()| out.flush());
+    let _closed_pipe = writeln!(out, "{text}").and_then(|()| out.flush());
 }

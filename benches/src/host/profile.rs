@@ -12,7 +12,7 @@ const FREQUENCY: &str = "497";
 /// `perf` fails at startup if a thread exits while it attaches, so it is retried.
 const ATTEMPTS: usize = 3;
 /// The timeout of each `perf` command, in addition to the recording time.
-const PATIENCE: Duration = Duration::from_secs(20);
+const EXTRA_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Profiles a process for `time`. Returns its top functions with their percentages, or one line that explains the
 /// failure.
@@ -40,9 +40,9 @@ async fn try_profile(process: u32, time: Duration) -> anyhow::Result<Vec<String>
         .stdout(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let ended = tokio::time::timeout(time + PATIENCE, record).await??;
-    let said = String::from_utf8_lossy(&ended.stderr);
-    let last = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
+    let ended = tokio::time::timeout(time + EXTRA_TIMEOUT, record).await??;
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    let last = stderr.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it said nothing");
     anyhow::ensure!(ended.status.success(), "perf record ended with {}: {last}", ended.status);
     let report = Command::new("perf")
         .args(["report", "-q", "--stdio", "--no-children", "-F", "overhead,symbol", "-i"])
@@ -50,7 +50,7 @@ async fn try_profile(process: u32, time: Duration) -> anyhow::Result<Vec<String>
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let out = tokio::time::timeout(PATIENCE, report).await??;
+    let out = tokio::time::timeout(EXTRA_TIMEOUT, report).await??;
     Ok(functions(&String::from_utf8_lossy(&out.stdout)))
 }
 

@@ -21,7 +21,7 @@ const SPIN: Duration = Duration::from_micros(1_500);
 
 /// The number of overdue requests to start before yielding. A generator that yielded after each one would never catch
 /// up.
-const LATE_AT_ONCE: u64 = 16;
+const OVERDUE_BURST: u64 = 16;
 
 /// The system under test.
 pub trait Service: Send + Sync + 'static {
@@ -43,7 +43,7 @@ pub enum Pace {
 /// Sends requests on schedule, regardless of responses, and then waits for those in flight.
 pub async fn open_loop<S: Service>(service: Arc<S>, schedule: Schedule, pace: Pace) -> Summary {
     let (_never, stop) = watch::channel(false);
-    open_loop_watched(service, schedule, pace, stop, |_, _, _| {}).await
+    open_loop_observed(service, schedule, pace, stop, |_, _, _| {}).await
 }
 
 /// Like [`open_loop`], but stops early when `stop` becomes true. The measured interval ends at that point.
@@ -53,12 +53,12 @@ pub async fn open_loop_until<S: Service>(
     pace: Pace,
     stop: watch::Receiver<bool>,
 ) -> Summary {
-    open_loop_watched(service, schedule, pace, stop, |_, _, _| {}).await
+    open_loop_observed(service, schedule, pace, stop, |_, _, _| {}).await
 }
 
 /// Like [`open_loop_until`], and calls `watch` for every finished request, including those of the warm-up. Its
 /// arguments are the scheduled send time, the latency, and whether the response was complete.
-pub async fn open_loop_watched<S: Service>(
+pub async fn open_loop_observed<S: Service>(
     service: Arc<S>,
     schedule: Schedule,
     pace: Pace,
@@ -66,17 +66,17 @@ pub async fn open_loop_watched<S: Service>(
     mut watch: impl FnMut(Duration, Duration, bool),
 ) -> Summary {
     let mut recorder = Recorder::new();
-    let mut under_way = JoinSet::new();
+    let mut in_flight = JoinSet::new();
     let start = Instant::now();
     for n in 0.. {
         let Some(due) = schedule.due(n).filter(|_| !*stop.borrow()) else { break };
-        if pace != Pace::Exact || start.elapsed() < due || n % LATE_AT_ONCE == 0 {
+        if pace != Pace::Exact || start.elapsed() < due || n % OVERDUE_BURST == 0 {
             wait_until(start + due, pace).await;
         }
-        while let Some(ended) = under_way.try_join_next() {
-            take(&mut recorder, schedule, ended, &mut watch);
+        while let Some(finished) = in_flight.try_join_next() {
+            record_finished(&mut recorder, schedule, finished, &mut watch);
         }
-        if under_way.len() >= IN_FLIGHT_MAX {
+        if in_flight.len() >= IN_FLIGHT_MAX {
             if schedule.is_measured(due) {
                 recorder.record_dropped(due);
             }
@@ -84,18 +84,18 @@ pub async fn open_loop_watched<S: Service>(
             continue;
         }
         let service = service.clone();
-        under_way.spawn(async move {
+        in_flight.spawn(async move {
             let sent = start.elapsed();
             let due = if pace == Pace::FromSend { sent } else { due };
             let outcome = service.call(n).await;
-            Ended { due, sent, done: start.elapsed(), outcome }
+            Finished { due, sent, done: start.elapsed(), outcome }
         });
     }
-    let asked = start.elapsed().saturating_sub(schedule.warm_up).min(schedule.measured);
-    while let Some(ended) = under_way.join_next().await {
-        take(&mut recorder, schedule, ended, &mut watch);
+    let measured = start.elapsed().saturating_sub(schedule.warm_up).min(schedule.measured);
+    while let Some(finished) = in_flight.join_next().await {
+        record_finished(&mut recorder, schedule, finished, &mut watch);
     }
-    recorder.finish(asked)
+    recorder.finish(measured)
 }
 
 /// Runs `callers` tasks that each send their next request when the previous one finishes. Requests that finish during
@@ -145,8 +145,8 @@ async fn run_callers<S: Service>(
         });
     }
     let mut panics = Vec::new();
-    while let Some(ended) = tasks.join_next().await {
-        panics.extend(ended.err());
+    while let Some(finished) = tasks.join_next().await {
+        panics.extend(finished.err());
     }
     let recorder = Arc::into_inner(recorder).expect("all callers have ended");
     let mut recorder = recorder.into_inner().unwrap_or_else(|e| e.into_inner());
@@ -155,28 +155,28 @@ async fn run_callers<S: Service>(
 }
 
 /// A finished request of the open loop. Times are relative to the start of the run.
-struct Ended {
+struct Finished {
     due: Duration,
     sent: Duration,
     done: Duration,
     outcome: Outcome,
 }
 
-fn take(
+fn record_finished(
     recorder: &mut Recorder,
     schedule: Schedule,
-    ended: Result<Ended, tokio::task::JoinError>,
+    finished: Result<Finished, tokio::task::JoinError>,
     watch: &mut impl FnMut(Duration, Duration, bool),
 ) {
-    if let Ok(Ended { due, sent, done, outcome }) = &ended {
+    if let Ok(Finished { due, sent, done, outcome }) = &finished {
         watch(*due, done.saturating_sub(*due), matches!(outcome, Outcome::Answered { .. }));
         recorder.record_sent(sent.saturating_sub(*due));
     }
-    match ended {
+    match finished {
         // A panic in the harness says nothing about the service, so it voids the run.
         Err(error) => recorder.record_wrong(format!("a request's task ended: {error}")),
-        Ok(Ended { due, done, outcome, .. }) if schedule.is_measured(due) => recorder.record(due, done, outcome),
-        Ok(Ended { outcome: Outcome::Wrong(what), .. }) => recorder.record_wrong(what),
+        Ok(Finished { due, done, outcome, .. }) if schedule.is_measured(due) => recorder.record(due, done, outcome),
+        Ok(Finished { outcome: Outcome::Wrong(what), .. }) => recorder.record_wrong(what),
         Ok(_) => {}
     }
 }
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_service_that_has_stopped_is_asked_on_until_requests_are_dropped_and_counted() {
+    async fn the_open_loop_keeps_loading_a_stalled_service_and_counts_dropped_requests() {
         let summary = open_loop(Arc::new(Stopped), schedule(2_000), Pace::Timer).await;
         assert_eq!(summary.failed + summary.dropped, 20_000);
         assert_eq!(summary.dropped, 22_000 - IN_FLIGHT_MAX as u64);

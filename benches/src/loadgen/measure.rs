@@ -11,7 +11,7 @@ use crate::report::model::Side;
 
 /// The results of one repetition.
 #[derive(Debug, Clone)]
-pub struct Measured {
+pub struct Measurement {
     pub summary: Summary,
     /// The combined CPU use of the servers, in cores.
     pub server: f64,
@@ -28,45 +28,45 @@ pub async fn closed<S: Service>(
     callers: usize,
     measured: Duration,
     servers: &[u32],
-) -> anyhow::Result<Measured> {
+) -> anyhow::Result<Measurement> {
     let warm = closed_loop(service.clone(), callers, Duration::ZERO, measured / 5).await;
-    let before = Costs::now(servers)?;
+    let before = CpuUsage::now(servers)?;
     let mut summary = closed_loop(service, callers, Duration::ZERO, measured).await;
     // A wrong value during the warm-up also voids the run.
     if warm.wrong > 0 && summary.void.is_none() {
         summary.void = warm.void;
     }
-    Measured::new(summary, before, servers)
+    Measurement::new(summary, before, servers)
 }
 
 /// Runs an open loop. `servers` are the process IDs whose CPU time is counted.
-pub async fn open<S: Service>(service: Arc<S>, schedule: Schedule, servers: &[u32]) -> anyhow::Result<Measured> {
-    let before = Costs::now(servers)?;
+pub async fn open<S: Service>(service: Arc<S>, schedule: Schedule, servers: &[u32]) -> anyhow::Result<Measurement> {
+    let before = CpuUsage::now(servers)?;
     let summary = open_loop(service, schedule, Pace::Exact).await;
-    Measured::new(summary, before, servers)
+    Measurement::new(summary, before, servers)
 }
 
 /// The CPU time of the servers and of this process at one instant.
 #[derive(Clone, Copy)]
-pub struct Costs {
+pub struct CpuUsage {
     at: Instant,
     servers: Duration,
     client: Duration,
 }
 
-impl Costs {
+impl CpuUsage {
     pub fn now(servers: &[u32]) -> anyhow::Result<Self> {
-        let servers = servers.iter().map(|server| usage::of_process(*server)).sum::<anyhow::Result<Duration>>()?;
-        Ok(Self { at: Instant::now(), servers, client: usage::of_this_process() })
+        let servers = servers.iter().map(|server| usage::cpu_time(*server)).sum::<anyhow::Result<Duration>>()?;
+        Ok(Self { at: Instant::now(), servers, client: usage::own_cpu_time() })
     }
 }
 
-impl Measured {
+impl Measurement {
     /// Combines a summary with the CPU time used since `before`.
-    pub fn new(summary: Summary, before: Costs, servers: &[u32]) -> anyhow::Result<Self> {
+    pub fn new(summary: Summary, before: CpuUsage, servers: &[u32]) -> anyhow::Result<Self> {
         // The last responses arrive slightly after the measured interval. Both the elapsed time and the CPU time
         // include them.
-        let after = Costs::now(servers)?;
+        let after = CpuUsage::now(servers)?;
         let time = after.at - before.at;
         let (server, client) = (after.servers - before.servers, after.client - before.client);
         let share = |cpu: Duration| cpu.as_secs_f64() / time.as_secs_f64();
@@ -88,21 +88,21 @@ impl Measured {
 
 /// The repetitions of one load.
 #[derive(Debug, Clone, Default)]
-pub struct Repetitions(pub Vec<Measured>);
+pub struct Repetitions(pub Vec<Measurement>);
 
 impl Repetitions {
     /// The median and spread of a metric.
-    pub fn figure(&self, of: impl Fn(&Measured) -> f64) -> (f64, f64) {
+    pub fn figure(&self, of: impl Fn(&Measurement) -> f64) -> (f64, f64) {
         median_and_spread(&self.0.iter().map(of).collect::<Vec<_>>())
     }
 
     /// The median of a metric.
-    pub fn median(&self, of: impl Fn(&Measured) -> f64) -> f64 {
+    pub fn median(&self, of: impl Fn(&Measurement) -> f64) -> f64 {
         self.figure(of).0
     }
 
     /// A metric as the numerator or denominator of a ratio.
-    pub fn side(&self, name: &str, unit: &str, of: impl Fn(&Measured) -> f64) -> Side {
+    pub fn side(&self, name: &str, unit: &str, of: impl Fn(&Measurement) -> f64) -> Side {
         let (value, spread) = self.figure(of);
         Side { name: name.to_owned(), value, unit: unit.to_owned(), spread }
     }
@@ -137,12 +137,12 @@ pub mod tests {
     use crate::loadgen::{Outcome, Recorder};
 
     /// A synthetic repetition with these results.
-    pub fn measured(rate: f64, server_us: f64, server: f64, client: f64) -> Measured {
+    pub fn measured(rate: f64, server_us: f64, server: f64, client: f64) -> Measurement {
         let mut summary = Recorder::new().finish(Duration::from_secs(1));
         summary.void = None;
         summary.rate = rate;
         summary.answered = rate as u64;
-        Measured { summary, server, client, server_per_request: Duration::from_secs_f64(server_us / 1e6) }
+        Measurement { summary, server, client, server_per_request: Duration::from_secs_f64(server_us / 1e6) }
     }
 
     /// Three repetitions whose median has these results. The other two are far below and above it.
@@ -152,7 +152,7 @@ pub mod tests {
     }
 
     #[test]
-    fn failures_void_a_peer_and_are_figures_of_our_own() {
+    fn failed_requests_void_a_baseline_but_not_stoa() {
         let mut all = Repetitions(vec![measured(10.0, 1.0, 1.0, 0.5)]);
         assert_eq!((all.void(), all.wrong()), (None, None));
         all.0[0].summary.failed = 3;
@@ -175,7 +175,7 @@ pub mod tests {
     }
 
     #[tokio::test]
-    async fn cpu_of_a_server_is_by_its_requests_and_by_the_time_they_took() {
+    async fn server_cpu_per_request_agrees_with_its_share_of_a_core() {
         // This process is also the server, so both have the same CPU time.
         let found = closed(Arc::new(Busy), 2, Duration::from_millis(500), &[std::process::id()]).await.unwrap();
         let total = found.server_per_request.as_secs_f64() * found.summary.answered as f64;

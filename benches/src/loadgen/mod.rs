@@ -14,9 +14,9 @@ mod schedule;
 mod slots;
 pub mod stalls;
 
-pub use driver::{Pace, Service, closed_loop, closed_loop_drained, open_loop, open_loop_until, open_loop_watched};
+pub use driver::{Pace, Service, closed_loop, closed_loop_drained, open_loop, open_loop_observed, open_loop_until};
 #[cfg(test)]
 pub use recorder::Recorder;
 pub use recorder::{Outcome, Summary, histogram, median_and_spread, wrong_values};
 pub use schedule::Schedule;
-pub use slots::{GOOD, Slots};
+pub use slots::{LATENCY_TARGET, Slots};

@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 use crate::report::model::Slot;
 
 /// A request with a higher latency counts as late.
-pub const GOOD: Duration = Duration::from_millis(10);
+pub const LATENCY_TARGET: Duration = Duration::from_millis(10);
 /// Longer latencies are recorded as this value.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 
@@ -20,10 +20,10 @@ const OPEN_MAX: usize = 300;
 pub struct Slots {
     length: Duration,
     closed: Vec<Slot>,
-    open: VecDeque<Of>,
+    open: VecDeque<OpenSlot>,
 }
 
-struct Of {
+struct OpenSlot {
     latencies: Histogram<u64>,
     answered: u64,
     failed: u64,
@@ -45,13 +45,13 @@ impl Slots {
             }
             let latencies = Histogram::new_with_bounds(1, LATENCY_MAX.as_micros() as u64, 2)
                 .expect("bounds and digits are within what a histogram allows");
-            self.open.push_back(Of { latencies, answered: 0, failed: 0, late: 0 });
+            self.open.push_back(OpenSlot { latencies, answered: 0, failed: 0, late: 0 });
         }
         let slot = &mut self.open[at.saturating_sub(self.closed.len())];
         slot.latencies.saturating_record(latency.as_micros() as u64);
         slot.answered += u64::from(answered);
         slot.failed += u64::from(!answered);
-        slot.late += u64::from(!answered || latency > GOOD);
+        slot.late += u64::from(!answered || latency > LATENCY_TARGET);
     }
 
     pub fn len(&self) -> usize {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_of_a_long_run_keep_their_figures_and_not_their_histograms() {
+    fn old_slots_keep_their_summaries_but_not_their_histograms() {
         let (second, mut slots) = (Duration::from_secs(1), Slots::new(Duration::from_secs(1)));
         let count = OPEN_MAX + 50;
         (0..count).for_each(|at| slots.record(second * at as u32, Duration::from_millis(at as u64), true));

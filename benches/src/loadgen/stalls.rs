@@ -11,18 +11,18 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::host::machine::Cores;
-use crate::loadgen::GOOD;
+use crate::loadgen::LATENCY_TARGET;
 
 /// The sleep interval of a monitor thread. It can miss up to this much of a stall, and costs 0.25% of its core.
-const NAP: Duration = Duration::from_millis(4);
+const SLEEP: Duration = Duration::from_millis(4);
 /// The highest priority. If the process may not use it, a busy core can look like a stall.
 const NICE: i32 = -20;
 
 /// Two sleeping threads, one on the server core and one on the generator's, that record when they wake late.
-pub struct Watch(Vec<Watcher>);
+pub struct StallMonitor(Vec<MonitorThread>);
 
 /// The thread exits when the sender is dropped.
-type Watcher = (Sender<()>, JoinHandle<Vec<Range<Duration>>>);
+type MonitorThread = (Sender<()>, JoinHandle<Vec<Range<Duration>>>);
 
 /// The stalls of a run that exceeded [`LATENCY_TARGET`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -34,25 +34,25 @@ pub struct Stalls {
     pub lost: Duration,
 }
 
-impl Watch {
+impl StallMonitor {
     /// Starts the monitor threads.
     pub fn begin(cores: &Cores) -> Self {
         let start = Instant::now();
-        let watcher = |go_there: fn(&Cores) -> anyhow::Result<()>| {
-            let (cores, (going, gone)) = (cores.clone(), channel());
+        let monitor = |pin: fn(&Cores) -> anyhow::Result<()>| {
+            let (cores, (keep_running, stopped)) = (cores.clone(), channel());
             let watch = move || {
-                let _where_allowed = (go_there(&cores), rustix::process::nice(NICE));
-                oversleep(start, &gone)
+                let _best_effort = (pin(&cores), rustix::process::nice(NICE));
+                record_late_wakeups(start, &stopped)
             };
-            (going, std::thread::spawn(watch))
+            (keep_running, std::thread::spawn(watch))
         };
-        Self([Cores::go_to_servers, Cores::go_to_load].map(watcher).into())
+        Self([Cores::pin_to_server_core, Cores::pin_to_load_core].map(monitor).into())
     }
 
     /// Stops the threads, and returns the stalls that they saw.
     pub fn end(self) -> Stalls {
-        let seen = self.0.into_iter().flat_map(|(going, thread)| {
-            drop(going);
+        let seen = self.0.into_iter().flat_map(|(keep_running, thread)| {
+            drop(keep_running);
             thread.join().expect("it does nothing but sleep")
         });
         Stalls::of(seen.collect())
@@ -60,12 +60,12 @@ impl Watch {
 }
 
 /// Sleeps repeatedly, and returns the interval from the expected to the actual time of each late wakeup.
-fn oversleep(start: Instant, gone: &Receiver<()>) -> Vec<Range<Duration>> {
-    let (mut stalls, mut due) = (Vec::new(), start.elapsed() + NAP);
-    while gone.recv_timeout(NAP) == Err(RecvTimeoutError::Timeout) {
+fn record_late_wakeups(start: Instant, stopped: &Receiver<()>) -> Vec<Range<Duration>> {
+    let (mut stalls, mut due) = (Vec::new(), start.elapsed() + SLEEP);
+    while stopped.recv_timeout(SLEEP) == Err(RecvTimeoutError::Timeout) {
         let woke = start.elapsed();
-        stalls.extend((woke > due + GOOD).then_some(due..woke));
-        due = woke + NAP;
+        stalls.extend((woke > due + LATENCY_TARGET).then_some(due..woke));
+        due = woke + SLEEP;
     }
     stalls
 }
@@ -79,17 +79,17 @@ impl Stalls {
             overlaps
         });
         let lengths = || stalls.iter().map(|stall| stall.end - stall.start);
-        let lost = lengths().map(|length| length.saturating_sub(GOOD)).sum();
+        let lost = lengths().map(|length| length.saturating_sub(LATENCY_TARGET)).sum();
         Self { count: stalls.len(), longest: lengths().max().unwrap_or_default(), lost }
     }
 
     /// Describes the stalls in a sentence, for a run of this duration.
-    pub fn told(&self, run: Duration) -> String {
+    pub fn describe(&self, run: Duration) -> String {
         let Self { count, longest, lost } = *self;
         match count {
-            0 => format!("No machine stall exceeded {GOOD:?}."),
+            0 => format!("No machine stall exceeded {LATENCY_TARGET:?}."),
             _ => format!(
-                "Machine stalls over {GOOD:?}: {count}, the longest {} ms; they made {:.3} % of the calls late.",
+                "Machine stalls over {LATENCY_TARGET:?}: {count}, the longest {} ms; they made {:.3} % of the calls late.",
                 longest.as_millis(),
                 100.0 * lost.div_duration_f64(run)
             ),
@@ -99,9 +99,9 @@ impl Stalls {
 
 /// Measures CPU steal: the time in which a virtual core had work but the hypervisor did not run it, in pauses of any
 /// length.
-pub struct Stolen(Option<[u64; 2]>);
+pub struct CpuSteal(Option<[u64; 2]>);
 
-impl Stolen {
+impl CpuSteal {
     pub fn from_now() -> Self {
         Self(std::fs::read_to_string("/proc/stat").ok().as_deref().and_then(ticks))
     }
@@ -133,10 +133,10 @@ mod tests {
     }
 
     #[test]
-    fn stalls_of_both_cores_at_once_are_one_and_the_end_of_each_makes_no_call_late() {
+    fn overlapping_stalls_merge_and_their_last_10_ms_are_not_lost_time() {
         let ms = Duration::from_millis;
         let stalls = Stalls::of(vec![ms(100)..ms(130), ms(500)..ms(515), ms(110)..ms(150), ms(115)..ms(128)]);
         assert_eq!(stalls, Stalls { count: 2, longest: ms(50), lost: ms(45) });
-        assert!(stalls.told(ms(1_000)).contains("4.500 %"));
+        assert!(stalls.describe(ms(1_000)).contains("4.500 %"));
     }
 }

@@ -22,7 +22,7 @@ use stoa_protocol::{ClusterId, FeatureGroupId, MapVersion, NodeId, PartitionSetI
 use stoa_raft::root::command::Definitions;
 use stoa_raft::root::{RootCommand, RootState};
 
-use super::case::{Repeat, Subject, Work};
+use super::case::{Case, Repeat, Work};
 use super::codec::header;
 use super::table::{FEATURES, SMALL_ROWS, Table};
 use crate::scenarios::catalog::noisy_neighbor::project;
@@ -31,24 +31,24 @@ const KEYS: u64 = 100;
 const HOME: &str = "home";
 const MEMBER: &str = "member";
 /// A project with restricted access and every quota set, none of which is reached.
-const GUARDED: &str = "access: {readers: [ranker], audit_reads: 0.001}, \
+const RESTRICTED: &str = "access: {readers: [ranker], audit_reads: 0.001}, \
     quota: {requests_per_s: 4000000000, rows_per_s: 4000000000, mib_per_s: 4000000000, at_once: 100}";
 
 /// Reads without access control, with it, in a federation member, and with metrics.
-pub fn subjects() -> Vec<Subject> {
+pub fn cases() -> Vec<Case> {
     vec![
-        Subject::new("rights/off", KEYS, |_| reads(None, None, None)).counted(1_000),
-        Subject::new("rights/on", KEYS, |_| reads(Some(gate()), None, None)).counted(1_000),
-        Subject::new("rights/member", KEYS, |_| reads(Some(gate()), None, Some(MEMBER))).counted(1_000),
-        Subject::new("rights/mirror", KEYS, |_| reads(Some(gate()), None, Some(HOME))).counted(1_000),
-        Subject::new("metrics/on", KEYS, |_| reads(Some(gate()), Some(Metrics::default()), None)).counted(1_000),
+        Case::new("rights/off", KEYS, |_| reads(None, None, None)).counted(1_000),
+        Case::new("rights/on", KEYS, |_| reads(Some(gate()), None, None)).counted(1_000),
+        Case::new("rights/member", KEYS, |_| reads(Some(gate()), None, Some(MEMBER))).counted(1_000),
+        Case::new("rights/mirror", KEYS, |_| reads(Some(gate()), None, Some(HOME))).counted(1_000),
+        Case::new("metrics/on", KEYS, |_| reads(Some(gate()), Some(Metrics::default()), None)).counted(1_000),
     ]
 }
 
 /// A clock that never advances, so that every run executes the same instructions.
-pub struct Stopped;
+pub struct FrozenClock;
 
-impl Clock for Stopped {
+impl Clock for FrozenClock {
     fn boot(&self) -> BootTime {
         BootTime(0)
     }
@@ -58,7 +58,7 @@ impl Clock for Stopped {
 }
 
 fn gate() -> Gate {
-    Gate::new(NodeId(1), Arc::new(Stopped))
+    Gate::new(NodeId(1), Arc::new(FrozenClock))
 }
 
 /// Makes the cluster a member that has the project, as a complete mirror unless it is the `primary`.
@@ -99,20 +99,20 @@ fn reads(gate: Option<Gate>, metrics: Option<Metrics>, primary: Option<&str>) ->
         incarnation: 0,
         partitions: vec![],
     });
-    let definitions = parse_definitions("", &project("shop", GUARDED)).expect("they are right");
+    let definitions = parse_definitions("", &project("shop", RESTRICTED)).expect("they are right");
     state.apply(&RootCommand::Define(Definitions { definitions })).expect("they are the first");
     if let Some(primary) = primary {
         join(&mut state, table.floats.group.id, primary);
     }
     let caller = Caller::default().by_view(state.catalog.views().next().expect("it was defined").view.id);
-    let frame: Bytes = encode_frame(&header(), &encode_request(&caller, &table.floats.ask(&ids, FEATURES).request()));
-    let (from, ask) = (PeerIdentity::Client("ranker".into()), table.floats.ask(&ids, FEATURES));
+    let frame: Bytes = encode_frame(&header(), &encode_request(&caller, &table.floats.read(&ids, FEATURES).request()));
+    let (from, prepared) = (PeerIdentity::Client("ranker".into()), table.floats.read(&ids, FEATURES));
     let counters = metrics.as_ref().map(|_| RowCounters::default());
     Box::new(Repeat(move || {
         let (header, body) = decode_frame(black_box(&frame)).expect("it was encoded");
         let read = black_box(ReadBody::decode(&body).expect("it was encoded"));
         let admitted = gate.as_ref().map(|gate| gate.admit(&from, &read, &state).expect("the ranker may"));
-        let answer = ask.answer_with(&table.reader, |answer| {
+        let answer = prepared.answer_with(&table.reader, |answer| {
             if let Some(counters) = &counters {
                 counters.add(answer.count_block().expect("there is one block"));
             }

@@ -4,19 +4,19 @@ use std::hint::black_box;
 
 use stoa_store::{Command, Outcome, Partition};
 
-use super::case::{Subject, Work};
+use super::case::{Case, Work};
 use super::table::{BATCH_ROWS, FEATURES, SMALL_ROWS, Table, apply};
-use crate::data::rows::Picks;
+use crate::data::rows::RandomIds;
 
 /// The number of commands applied to an empty partition, so that the cost includes growing the index and column groups.
 const NEW_COMMANDS: u64 = 8;
 
-pub fn subjects() -> Vec<Subject> {
+pub fn cases() -> Vec<Case> {
     vec![
         // A partition of 8,000 rows takes about 2 MiB.
-        Subject::new("apply/new", NEW_COMMANDS * BATCH_ROWS, |_| New::boxed()).counted(4).at_once(16),
+        Case::new("apply/new", NEW_COMMANDS * BATCH_ROWS, |_| New::boxed()).counted(4).prepare_at_most(16),
         // A command takes 200 KiB.
-        Subject::new("apply/overwrite", BATCH_ROWS, |_| Overwrite::boxed()).counted(32).at_once(64),
+        Case::new("apply/overwrite", BATCH_ROWS, |_| Overwrite::boxed()).counted(32).prepare_at_most(64),
     ]
 }
 
@@ -53,7 +53,7 @@ impl Work for New {
 /// One operation applies a command that overwrites a quarter of the rows.
 struct Overwrite {
     table: Table,
-    picks: Picks,
+    random_ids: RandomIds,
     version: i64,
     commands: Vec<Command>,
 }
@@ -61,7 +61,7 @@ struct Overwrite {
 impl Overwrite {
     fn boxed() -> Box<dyn Work> {
         let table = Table::filled(FEATURES, SMALL_ROWS);
-        Box::new(Self { table, picks: Picks::new(1, SMALL_ROWS), version: 0, commands: Vec::new() })
+        Box::new(Self { table, random_ids: RandomIds::new(1, SMALL_ROWS), version: 0, commands: Vec::new() })
     }
 }
 
@@ -70,7 +70,7 @@ impl Work for Overwrite {
         self.commands.clear();
         for _ in 0..count {
             self.version += 1;
-            let first = self.picks.next().expect("picks never end");
+            let first = self.random_ids.next().expect("picks never end");
             // The row IDs are consecutive, but their keys are spread over the whole index.
             let ids = (first..first + BATCH_ROWS).map(|id| id % SMALL_ROWS);
             self.commands.push(self.table.write(ids, self.version));

@@ -7,17 +7,17 @@ use std::path::Path;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use super::toolchain::MadeWith;
+use super::toolchain::Toolchain;
 
 /// The allowed increase, in percent. Counts of one binary repeat to a hundredth of this; smaller changes come from
 /// differences in code layout.
-pub const MORE_PERCENT_MAX: f64 = 2.0;
+pub const REGRESSION_PERCENT_MAX: f64 = 2.0;
 
 /// The contents of `instructions.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Baseline {
     /// The toolchain that produced the counts.
-    pub made_with: MadeWith,
+    pub made_with: Toolchain,
     /// Instructions per operation, by case name.
     pub instructions: BTreeMap<String, f64>,
 }
@@ -36,13 +36,13 @@ impl Change {
     }
 
     /// Whether the increase exceeds the allowed one.
-    pub fn is_costlier(self) -> bool {
-        self.percent() > MORE_PERCENT_MAX
+    pub fn is_regression(self) -> bool {
+        self.percent() > REGRESSION_PERCENT_MAX
     }
 
     /// Whether the count has dropped so far that the baseline would miss a later regression.
-    pub fn is_cheaper(self) -> bool {
-        self.percent() < -MORE_PERCENT_MAX
+    pub fn is_improvement(self) -> bool {
+        self.percent() < -REGRESSION_PERCENT_MAX
     }
 }
 
@@ -63,22 +63,22 @@ impl Baseline {
     }
 
     /// Lists the reasons why counts of these cases with the toolchain `ours` are not comparable with the baseline.
-    pub fn obstacles(&self, ours: &MadeWith, parts: &[&str]) -> Vec<String> {
+    pub fn incompatibilities(&self, ours: &Toolchain, cases: &[&str]) -> Vec<String> {
         let mut out = self.made_with.differences(ours);
-        let missing = parts.iter().filter(|part| !self.instructions.contains_key(**part));
-        out.extend(missing.map(|part| format!("{part}: the baseline does not have it")));
+        let missing = cases.iter().filter(|case| !self.instructions.contains_key(**case));
+        out.extend(missing.map(|case| format!("{case}: the baseline does not have it")));
         out
     }
 
     /// Lists the cases in the baseline that are no longer counted.
-    pub fn forgotten(&self, parts: &[&str]) -> Vec<String> {
-        let forgotten = self.instructions.keys().filter(|name| !parts.contains(&name.as_str()));
-        forgotten.map(|name| format!("{name}: the baseline has it, and it is not counted any more")).collect()
+    pub fn obsolete_cases(&self, cases: &[&str]) -> Vec<String> {
+        let obsolete_cases = self.instructions.keys().filter(|name| !cases.contains(&name.as_str()));
+        obsolete_cases.map(|name| format!("{name}: the baseline has it, and it is not counted any more")).collect()
     }
 
     /// Compares a count with the baseline. Returns `None` if the baseline lacks the case.
-    pub fn change(&self, part: &str, now: f64) -> Option<Change> {
-        self.instructions.get(part).map(|&before| Change { before, now })
+    pub fn change(&self, case: &str, now: f64) -> Option<Change> {
+        self.instructions.get(case).map(|&before| Change { before, now })
     }
 }
 
@@ -88,33 +88,33 @@ mod tests {
 
     fn baseline() -> Baseline {
         let instructions = [("gather/1x3".to_owned(), 500.0), ("apply/new".to_owned(), 2e6)];
-        Baseline { made_with: MadeWith::here("valgrind-3.19.0"), instructions: instructions.into() }
+        Baseline { made_with: Toolchain::here("valgrind-3.19.0"), instructions: instructions.into() }
     }
 
     #[test]
-    fn over_two_per_cent_more_is_costlier_and_as_much_less_is_cheaper() {
+    fn a_change_over_two_percent_is_a_regression_or_an_improvement() {
         let change = |now| baseline().change("gather/1x3", now).unwrap();
-        assert!(!change(500.0).is_costlier() && !change(500.0).is_cheaper());
-        assert!(!change(510.0).is_costlier());
-        assert!(change(510.5).is_costlier());
-        assert!(change(489.0).is_cheaper() && !change(489.0).is_costlier());
+        assert!(!change(500.0).is_regression() && !change(500.0).is_improvement());
+        assert!(!change(510.0).is_regression());
+        assert!(change(510.5).is_regression());
+        assert!(change(489.0).is_improvement() && !change(489.0).is_regression());
         assert_eq!(baseline().change("gather/2x3", 1.0), None);
     }
 
     #[test]
-    fn another_compiler_and_parts_without_a_cost_are_obstacles() {
+    fn another_compiler_or_a_missing_case_is_incompatible() {
         let ours = baseline().made_with;
-        assert!(baseline().obstacles(&ours, &["apply/new"]).is_empty());
-        let other = MadeWith { rustc: "rustc 1.2.3".into(), ..ours.clone() };
-        assert_eq!(baseline().obstacles(&other, &["apply/new", "apply/old"]).len(), 2);
+        assert!(baseline().incompatibilities(&ours, &["apply/new"]).is_empty());
+        let other = Toolchain { rustc: "rustc 1.2.3".into(), ..ours.clone() };
+        assert_eq!(baseline().incompatibilities(&other, &["apply/new", "apply/old"]).len(), 2);
         assert_eq!(
-            baseline().forgotten(&["apply/new"]),
+            baseline().obsolete_cases(&["apply/new"]),
             ["gather/1x3: the baseline has it, and it is not counted any more"]
         );
     }
 
     #[test]
-    fn a_baseline_comes_back_and_other_files_are_told_apart() {
+    fn a_baseline_round_trips_and_other_files_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("instructions.json");
         assert_eq!(Baseline::read(&path).unwrap(), None);

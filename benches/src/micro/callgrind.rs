@@ -17,7 +17,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use tempfile::TempDir;
 
-use super::case::{Subject, Work, named};
+use super::case::{Case, Work, named};
 
 /// A pattern that matches the counted function under any symbol mangling.
 const COUNTED: &str = "*stoa_micro_counted*";
@@ -55,24 +55,24 @@ impl Callgrind {
     }
 
     /// Returns the total instructions of all counted operations of a case.
-    pub fn count(&self, subject: &Subject) -> anyhow::Result<u64> {
+    pub fn count(&self, case: &Case) -> anyhow::Result<u64> {
         let kept = ENVIRONMENT.iter().filter_map(|name| std::env::var_os(name).map(|value| (name, value)));
         let output = Command::new("valgrind")
             .args(["--tool=callgrind", "--vgdb=no", "--read-inline-info=no"])
             .arg(format!("--toggle-collect={COUNTED}"))
             .arg(format!("--callgrind-out-file={OUT}"))
-            .args([PROGRAM, "micro", "once", subject.name])
+            .args([PROGRAM, "micro", "once", case.name])
             .env_clear()
             .envs(kept)
             .current_dir(self.dir.path())
             .output()
             .context("starting valgrind")?;
-        let said = || String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(output.status.success(), "{} under callgrind: {}\n{}", subject.name, output.status, said());
+        let stderr = || String::from_utf8_lossy(&output.stderr).into_owned();
+        ensure!(output.status.success(), "{} under callgrind: {}\n{}", case.name, output.status, stderr());
         let text = std::fs::read_to_string(self.dir.path().join(OUT));
-        let text = text.with_context(|| format!("reading what callgrind wrote\n{}", said()))?;
-        let total = total(&text).with_context(|| format!("what callgrind wrote of {}", subject.name))?;
-        ensure!(total > 0, "callgrind did not see the function {COUNTED} in {}: nothing was counted", subject.name);
+        let text = text.with_context(|| format!("reading what callgrind wrote\n{}", stderr()))?;
+        let total = total(&text).with_context(|| format!("what callgrind wrote of {}", case.name))?;
+        ensure!(total > 0, "callgrind did not see the function {COUNTED} in {}: nothing was counted", case.name);
         Ok(total)
     }
 }
@@ -98,16 +98,16 @@ impl Once {
     /// Runs the case on a new thread, for which the C library creates a separate arena. Its allocations then do not
     /// depend on what argument parsing left in the heap. Whether a vector grows in place changes some counts by 3%.
     pub fn run(&self) -> anyhow::Result<()> {
-        let subject = named(&self.name).with_context(|| format!("there is no part {:?}", self.name))?;
-        let count = subject.counted.with_context(|| format!("{} is timed, not counted", self.name))?;
-        let part = move || {
-            let mut work = (subject.make)(Path::new("."));
+        let case = named(&self.name).with_context(|| format!("there is no part {:?}", self.name))?;
+        let count = case.counted.with_context(|| format!("{} is timed, not counted", self.name))?;
+        let case = move || {
+            let mut work = (case.make)(Path::new("."));
             work.prepare(count);
             work.run(count);
             work.prepare(count);
             stoa_micro_counted(&mut *work, count);
         };
-        std::thread::spawn(part).join().map_err(|_| anyhow::anyhow!("{} panicked", self.name))
+        std::thread::spawn(case).join().map_err(|_| anyhow::anyhow!("{} panicked", self.name))
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
         totals: 1234567\n";
 
     #[test]
-    fn the_total_stands_at_the_end() {
+    fn the_total_is_read_from_the_last_line() {
         assert_eq!(total(FILE).unwrap(), 1_234_567);
     }
 

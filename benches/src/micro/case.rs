@@ -23,7 +23,7 @@ impl<F: FnMut()> Work for Repeat<F> {
 }
 
 /// One microbenchmark.
-pub struct Subject {
+pub struct Case {
     /// The name, in the form `group/case`.
     pub name: &'static str,
     /// The rows or log entries per operation, for the per-row result.
@@ -32,15 +32,15 @@ pub struct Subject {
     /// disk or memory latency, which instruction counts do not show.
     pub counted: Option<u64>,
     /// The maximum operations to prepare at once. Their memory is held until the next preparation.
-    pub at_once_max: u64,
+    pub prepared_max: u64,
     /// Sets up the operation, given a directory for its files.
     pub make: fn(&Path) -> Box<dyn Work>,
 }
 
-impl Subject {
+impl Case {
     /// A case that is timed but not counted.
     pub const fn new(name: &'static str, rows: u64, make: fn(&Path) -> Box<dyn Work>) -> Self {
-        Self { name, rows, counted: None, at_once_max: u64::MAX, make }
+        Self { name, rows, counted: None, prepared_max: u64::MAX, make }
     }
 
     /// Also counts this many operations under callgrind.
@@ -49,28 +49,28 @@ impl Subject {
     }
 
     /// Limits the number of operations that are prepared at once.
-    pub const fn at_once(self, operations: u64) -> Self {
-        Self { at_once_max: operations, ..self }
+    pub const fn prepare_at_most(self, operations: u64) -> Self {
+        Self { prepared_max: operations, ..self }
     }
 }
 
 /// All cases, in output order.
-pub fn all() -> Vec<Subject> {
+pub fn all() -> Vec<Case> {
     let lists = [
-        reads::subjects(),
-        access::subjects(),
-        view::subjects(),
-        apply::subjects(),
-        events::subjects(),
-        codec::subjects(),
-        log::subjects(),
-        snapshot::subjects(),
+        reads::cases(),
+        access::cases(),
+        view::cases(),
+        apply::cases(),
+        events::cases(),
+        codec::cases(),
+        log::cases(),
+        snapshot::cases(),
     ];
     lists.into_iter().flatten().collect()
 }
 
-pub fn named(name: &str) -> Option<Subject> {
-    all().into_iter().find(|subject| subject.name == name)
+pub fn named(name: &str) -> Option<Case> {
+    all().into_iter().find(|case| case.name == name)
 }
 
 #[cfg(test)]
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_have_a_group_and_a_case() {
-        let mut names: Vec<_> = all().iter().map(|subject| subject.name).collect();
+        let mut names: Vec<_> = all().iter().map(|case| case.name).collect();
         assert!(names.iter().all(|name| name.split('/').count() == 2), "{names:?}");
         names.sort_unstable();
         let count = names.len();
@@ -89,6 +89,6 @@ mod tests {
 
     #[test]
     fn what_is_counted_can_be_prepared_at_once() {
-        assert!(all().iter().all(|subject| subject.counted.is_none_or(|count| count <= subject.at_once_max)));
+        assert!(all().iter().all(|case| case.counted.is_none_or(|count| count <= case.prepared_max)));
     }
 }

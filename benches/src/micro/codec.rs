@@ -14,25 +14,25 @@ use stoa_protocol::read::ReadRequest;
 use stoa_protocol::row_block::parse_answer;
 use stoa_protocol::{ClusterId, MapVersion, RowBatch, RowBatchBuilder, Value};
 
-use super::case::{Repeat, Subject, Work};
+use super::case::{Case, Repeat, Work};
 use super::table::{BATCH_ROWS, FEATURES, SMALL_ROWS, Table};
-use crate::data::rows::{Floats, Picks, value};
+use crate::data::rows::{FloatGroup, RandomIds, value};
 
 /// Keys per request.
 const KEYS: usize = 100;
 
-pub fn subjects() -> Vec<Subject> {
+pub fn cases() -> Vec<Case> {
     let keys = KEYS as u64;
     vec![
-        Subject::new("codec/request-encode", keys, |_| request_encode()).counted(2_048),
-        Subject::new("codec/request-decode", keys, |_| request_decode()).counted(2_048),
-        Subject::new("codec/answer-parse", keys, |_| answer_parse()).counted(2_048),
-        Subject::new("codec/batch-encode", BATCH_ROWS, |_| batch_encode()).counted(16),
-        Subject::new("codec/batch-decode", BATCH_ROWS, |_| batch_decode()).counted(128),
-        Subject::new("codec/frame-encode", 1, |_| frame_encode(Vec::new())).counted(2_048),
-        Subject::new("codec/frame-decode", 1, |_| frame_decode(&[])).counted(2_048),
-        Subject::new("codec/answer-frame-encode", 1, |_| frame_encode(answer())).counted(512),
-        Subject::new("codec/answer-frame-decode", 1, |_| frame_decode(&answer())).counted(512),
+        Case::new("codec/request-encode", keys, |_| request_encode()).counted(2_048),
+        Case::new("codec/request-decode", keys, |_| request_decode()).counted(2_048),
+        Case::new("codec/answer-parse", keys, |_| answer_parse()).counted(2_048),
+        Case::new("codec/batch-encode", BATCH_ROWS, |_| batch_encode()).counted(16),
+        Case::new("codec/batch-decode", BATCH_ROWS, |_| batch_decode()).counted(128),
+        Case::new("codec/frame-encode", 1, |_| frame_encode(Vec::new())).counted(2_048),
+        Case::new("codec/frame-decode", 1, |_| frame_decode(&[])).counted(2_048),
+        Case::new("codec/answer-frame-encode", 1, |_| frame_encode(answer())).counted(512),
+        Case::new("codec/answer-frame-decode", 1, |_| frame_decode(&answer())).counted(512),
     ]
 }
 
@@ -44,26 +44,26 @@ fn caller() -> Caller {
     Caller { project: "shop".into(), principal: String::new() }
 }
 
-fn request(floats: &Floats) -> ReadRequest {
-    let ids = Picks::new(1, SMALL_ROWS).distinct(KEYS);
-    floats.ask(&ids, FEATURES).request()
+fn request(floats: &FloatGroup) -> ReadRequest {
+    let ids = RandomIds::new(1, SMALL_ROWS).distinct(KEYS);
+    floats.read(&ids, FEATURES).request()
 }
 
 /// A response body as the store writes it.
 fn answer() -> Vec<u8> {
     let table = Table::filled(FEATURES, SMALL_ROWS);
-    table.floats.ask(&Picks::new(1, SMALL_ROWS).distinct(KEYS), FEATURES).answer(&table.reader).into_body()
+    table.floats.read(&RandomIds::new(1, SMALL_ROWS).distinct(KEYS), FEATURES).answer(&table.reader).into_body()
 }
 
 fn request_encode() -> Box<dyn Work> {
-    let (caller, request) = (caller(), request(&Floats::new(FEATURES)));
+    let (caller, request) = (caller(), request(&FloatGroup::new(FEATURES)));
     repeat(move || {
         black_box(encode_request(black_box(&caller), black_box(&request)));
     })
 }
 
 fn request_decode() -> Box<dyn Work> {
-    let bytes = encode_request(&caller(), &request(&Floats::new(FEATURES)));
+    let bytes = encode_request(&caller(), &request(&FloatGroup::new(FEATURES)));
     repeat(move || {
         let request = decode_request::<ReadRequest>(black_box(&bytes));
         black_box(request.expect("what was encoded can be decoded"));
@@ -80,7 +80,7 @@ fn answer_parse() -> Box<dyn Work> {
 
 /// Builds a batch from values, row by row, as a writer does.
 fn batch_encode() -> Box<dyn Work> {
-    let floats = Floats::new(FEATURES);
+    let floats = FloatGroup::new(FEATURES);
     let features: Vec<u16> = (0..FEATURES as u16).collect();
     let keys = floats.batch(0..BATCH_ROWS, 0);
     let values = |id| features.iter().map(move |&at| Value::Float32(value(id, at, 0))).collect();
@@ -95,7 +95,7 @@ fn batch_encode() -> Box<dyn Work> {
 }
 
 fn batch_decode() -> Box<dyn Work> {
-    let bytes = Floats::new(FEATURES).batch(0..BATCH_ROWS, 0).bytes().clone();
+    let bytes = FloatGroup::new(FEATURES).batch(0..BATCH_ROWS, 0).bytes().clone();
     repeat(move || {
         black_box(RowBatch::parse(black_box(bytes.clone())).expect("what was encoded can be parsed"));
     })

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::baseline::{Baseline, Change, MORE_PERCENT_MAX};
+use super::baseline::{Baseline, Change, REGRESSION_PERCENT_MAX};
 use super::callgrind::{Callgrind, valgrind_version};
-use super::case::{Subject, all};
-use super::toolchain::{MadeWith, is_optimised};
+use super::case::{Case, all};
+use super::toolchain::{Toolchain, is_optimized};
 
 /// The committed baseline.
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.json");
@@ -31,14 +31,14 @@ pub struct Count {
 }
 
 /// Why no comparison was possible.
-enum NoVerdict {
+enum CountError {
     /// The counts are not comparable. The message says what differs and what to do.
     Incomparable(String),
     NoValgrind,
     Failed(anyhow::Error),
 }
 
-impl From<anyhow::Error> for NoVerdict {
+impl From<anyhow::Error> for CountError {
     fn from(error: anyhow::Error) -> Self {
         Self::Failed(error)
     }
@@ -48,83 +48,83 @@ impl Count {
     /// Prints the results. The command's help lists the exit statuses.
     pub fn run(&self) -> ExitCode {
         let (status, message) = match self.try_run() {
-            Ok(costlier) if costlier.is_empty() => return ExitCode::SUCCESS,
-            Ok(costlier) => (1, verdict(&costlier)),
-            Err(NoVerdict::Incomparable(why)) => (3, why),
-            Err(NoVerdict::NoValgrind) => (
+            Ok(regressions) if regressions.is_empty() => return ExitCode::SUCCESS,
+            Ok(regressions) => (1, describe_regressions(&regressions)),
+            Err(CountError::Incomparable(why)) => (3, why),
+            Err(CountError::NoValgrind) => (
                 4,
                 "valgrind is not installed, and it is what counts: apt-get install valgrind, or your system's package of \
                  that name"
                     .into(),
             ),
-            Err(NoVerdict::Failed(error)) => (5, format!("{error:#}")),
+            Err(CountError::Failed(error)) => (5, format!("{error:#}")),
         };
         eprintln!("stoa-bench: {message}");
         ExitCode::from(status)
     }
 
-    fn try_run(&self) -> Result<BTreeMap<&'static str, Change>, NoVerdict> {
-        if !is_optimised() {
+    fn try_run(&self) -> Result<BTreeMap<&'static str, Change>, CountError> {
+        if !is_optimized() {
             let why = "instructions of a build without optimisation say nothing: cargo run --release -p stoa-bench -- \
                        micro count";
-            return Err(NoVerdict::Incomparable(why.into()));
+            return Err(CountError::Incomparable(why.into()));
         }
-        let version = valgrind_version()?.ok_or(NoVerdict::NoValgrind)?;
-        let made_with = MadeWith::here(&version);
-        let subjects = self.subjects()?;
-        let baseline = if self.update { None } else { Some(self.comparable(&made_with, &subjects)?) };
+        let version = valgrind_version()?.ok_or(CountError::NoValgrind)?;
+        let made_with = Toolchain::here(&version);
+        let cases = self.cases()?;
+        let baseline = if self.update { None } else { Some(self.comparable(&made_with, &cases)?) };
         let callgrind = Callgrind::new()?;
         println!("{:<26}{:>14}{:>12}{:>14}{:>10}", "instructions", "an operation", "a row", "baseline", "change");
         let mut instructions = BTreeMap::new();
         let mut changes = BTreeMap::new();
-        for (subject, operations) in &subjects {
-            let now = per_operation(callgrind.count(subject)?, *operations);
-            let change = baseline.as_ref().and_then(|baseline| baseline.change(subject.name, now));
-            println!("{}", line(subject, now, change));
-            instructions.insert(subject.name.to_owned(), now);
-            changes.extend(change.map(|change| (subject.name, change)));
+        for (case, operations) in &cases {
+            let now = per_operation(callgrind.count(case)?, *operations);
+            let change = baseline.as_ref().and_then(|baseline| baseline.change(case.name, now));
+            println!("{}", line(case, now, change));
+            instructions.insert(case.name.to_owned(), now);
+            changes.extend(change.map(|change| (case.name, change)));
         }
         if self.update {
             Baseline { made_with, instructions }.write(&self.baseline)?;
             println!("written to {}: commit it with the reason for what changed", self.baseline.display());
         }
-        if changes.values().any(|change| change.is_cheaper()) {
+        if changes.values().any(|change| change.is_improvement()) {
             println!("some cost less: micro count --update keeps that from being lost again unseen");
         }
-        changes.retain(|_, change| change.is_costlier());
+        changes.retain(|_, change| change.is_regression());
         Ok(changes)
     }
 
-    fn subjects(&self) -> Result<Vec<(Subject, u64)>, NoVerdict> {
+    fn cases(&self) -> Result<Vec<(Case, u64)>, CountError> {
         let filter = self.filter.as_deref().unwrap_or_default();
-        let wanted = all().into_iter().filter(|subject| subject.name.contains(filter));
-        let subjects: Vec<_> = wanted.filter_map(|subject| subject.counted.map(|count| (subject, count))).collect();
-        if subjects.is_empty() {
-            return Err(NoVerdict::Failed(anyhow::anyhow!("no part that is counted has {filter:?} in its name")));
+        let wanted = all().into_iter().filter(|case| case.name.contains(filter));
+        let cases: Vec<_> = wanted.filter_map(|case| case.counted.map(|count| (case, count))).collect();
+        if cases.is_empty() {
+            return Err(CountError::Failed(anyhow::anyhow!("no part that is counted has {filter:?} in its name")));
         }
-        Ok(subjects)
+        Ok(cases)
     }
 
     /// Loads the baseline, and checks that counts of these cases are comparable with it.
-    fn comparable(&self, ours: &MadeWith, subjects: &[(Subject, u64)]) -> Result<Baseline, NoVerdict> {
+    fn comparable(&self, ours: &Toolchain, cases: &[(Case, u64)]) -> Result<Baseline, CountError> {
         let path = self.baseline.display();
         let Some(baseline) = Baseline::read(&self.baseline)? else {
             let why = format!("there is no baseline at {path}: micro count --update writes one");
-            return Err(NoVerdict::Incomparable(why));
+            return Err(CountError::Incomparable(why));
         };
-        let names: Vec<_> = subjects.iter().map(|(subject, _)| subject.name).collect();
-        let mut obstacles = baseline.obstacles(ours, &names);
+        let names: Vec<_> = cases.iter().map(|(case, _)| case.name).collect();
+        let mut incompatibilities = baseline.incompatibilities(ours, &names);
         if self.filter.is_none() {
-            obstacles.extend(baseline.forgotten(&names));
+            incompatibilities.extend(baseline.obsolete_cases(&names));
         }
-        if obstacles.is_empty() {
+        if incompatibilities.is_empty() {
             return Ok(baseline);
         }
-        Err(NoVerdict::Incomparable(format!(
+        Err(CountError::Incomparable(format!(
             "counts of this build do not compare with {path}:\n  {}\nnothing was counted. Use what the baseline was made \
              with; or check out the commit whose cost is the measure, run micro count --update there, and compare with \
              what that wrote",
-            obstacles.join("\n  ")
+            incompatibilities.join("\n  ")
         )))
     }
 }
@@ -134,15 +134,15 @@ fn per_operation(total: u64, operations: u64) -> f64 {
     (total as f64 / operations as f64 * 10.0).round() / 10.0
 }
 
-fn line(subject: &Subject, now: f64, change: Option<Change>) -> String {
-    let (name, each) = (subject.name, now / subject.rows as f64);
+fn line(case: &Case, now: f64, change: Option<Change>) -> String {
+    let (name, each) = (case.name, now / case.rows as f64);
     let compared = change.map(|change| format!("{:>14.1}{:>+9.2}%", change.before, change.percent()));
     format!("{name:<26}{now:>14.1}{each:>12.1}{}", compared.unwrap_or_default())
 }
 
-fn verdict(costlier: &BTreeMap<&'static str, Change>) -> String {
-    let mut out = format!("over {MORE_PERCENT_MAX} % more instructions than the baseline:");
-    for (name, change) in costlier {
+fn describe_regressions(regressions: &BTreeMap<&'static str, Change>) -> String {
+    let mut out = format!("over {REGRESSION_PERCENT_MAX} % more instructions than the baseline:");
+    for (name, change) in regressions {
         out += &format!("\n  {name:<26}{:>14.1} -> {:<14.1}{:>+8.2} %", change.before, change.now, change.percent());
     }
     out + "\nIf that is the price of something wanted, micro count --update accepts it; say what for in the commit"
@@ -155,19 +155,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_verdict_names_each_part_that_costs_more() {
+    fn the_message_names_each_regression() {
         let change = |now| Change { before: 1_000.0, now };
-        let text = verdict(&[("gather/1x3", change(1_030.0)), ("apply/new", change(1_100.0))].into());
+        let text = describe_regressions(&[("gather/1x3", change(1_030.0)), ("apply/new", change(1_100.0))].into());
         assert_eq!(text.lines().count(), 4);
         assert!(text.contains("gather/1x3") && text.contains("+3.00 %") && text.contains("+10.00 %"), "{text}");
     }
 
     #[test]
-    fn the_committed_baseline_has_each_part_that_is_counted_and_no_other() {
+    fn the_committed_baseline_has_exactly_the_counted_cases() {
         let baseline = Baseline::read(Path::new(BASELINE)).unwrap().expect("benches/instructions.json is committed");
-        let subjects = all();
-        let names: Vec<_> = subjects.iter().filter(|s| s.counted.is_some()).map(|s| s.name).collect();
-        assert!(baseline.obstacles(&baseline.made_with, &names).is_empty());
-        assert!(baseline.forgotten(&names).is_empty());
+        let cases = all();
+        let names: Vec<_> = cases.iter().filter(|s| s.counted.is_some()).map(|s| s.name).collect();
+        assert!(baseline.incompatibilities(&baseline.made_with, &names).is_empty());
+        assert!(baseline.obsolete_cases(&names).is_empty());
     }
 }

@@ -7,17 +7,17 @@ use stoa_protocol::{FeatureGroup, RowBatchBuilder, Value};
 use stoa_store::{Command, Partition};
 
 use super::apply::assert_applied;
-use super::case::{Subject, Work};
+use super::case::{Case, Work};
 use super::table::{BATCH_ROWS, apply, options};
-use crate::data::rows::{Floats, key, value};
+use crate::data::rows::{FloatGroup, key, value};
 use crate::scenarios::aggregates::{add_aggregates, times_of_all_tiles};
 
 const FIELDS: u16 = 8;
 const NOW_US: i64 = 1_800_000_000_000_000;
 
 /// One operation is a batch with one event for each key.
-pub fn subjects() -> Vec<Subject> {
-    vec![Subject::new("apply/events", BATCH_ROWS, |_| Events::boxed()).counted(8).at_once(64)]
+pub fn cases() -> Vec<Case> {
+    vec![Case::new("apply/events", BATCH_ROWS, |_| Events::boxed()).counted(8).prepare_at_most(64)]
 }
 
 struct Events {
@@ -29,7 +29,7 @@ struct Events {
 
 impl Events {
     fn boxed() -> Box<dyn Work> {
-        let (mut group, (mut partition, _)) = (Floats::new(FIELDS.into()).group, Partition::new(options()));
+        let (mut group, (mut partition, _)) = (FloatGroup::new(FIELDS.into()).group, Partition::new(options()));
         group.ttl = add_aggregates(&mut group.features).expect("the aggregates are valid");
         apply(&mut partition, &Command::Define(group.clone()));
         let mut events = Self { group, partition, offset: 0, commands: Vec::new() };

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use super::case::{Subject, Work};
+use super::case::{Case, Work};
 use super::table::{BATCH_ROWS, FEATURES, Table};
 use super::unsynced::Unsynced;
 
@@ -26,14 +26,14 @@ const TOGETHER: u64 = 64;
 const PURGE_ENTRIES: u64 = 512;
 
 /// Single and concurrent appends of one row or one batch, with and without fsync.
-pub fn subjects() -> Vec<Subject> {
+pub fn cases() -> Vec<Case> {
     vec![
-        Subject::new("log/row-synced", 1, |dir| synced(dir, 1, 1)),
-        Subject::new("log/row-unsynced", 1, |dir| unsynced(dir, 1, 1)).at_once(PURGE_ENTRIES),
-        Subject::new("log/64-rows-synced", TOGETHER, |dir| synced(dir, 1, TOGETHER)),
-        Subject::new("log/64-rows-unsynced", TOGETHER, |dir| unsynced(dir, 1, TOGETHER)).at_once(PURGE_ENTRIES),
-        Subject::new("log/batch-synced", BATCH_ROWS, |dir| synced(dir, BATCH_ROWS, 1)),
-        Subject::new("log/batch-unsynced", BATCH_ROWS, |dir| unsynced(dir, BATCH_ROWS, 1)).at_once(PURGE_ENTRIES),
+        Case::new("log/row-synced", 1, |dir| synced(dir, 1, 1)),
+        Case::new("log/row-unsynced", 1, |dir| unsynced(dir, 1, 1)).prepare_at_most(PURGE_ENTRIES),
+        Case::new("log/64-rows-synced", TOGETHER, |dir| synced(dir, 1, TOGETHER)),
+        Case::new("log/64-rows-unsynced", TOGETHER, |dir| unsynced(dir, 1, TOGETHER)).prepare_at_most(PURGE_ENTRIES),
+        Case::new("log/batch-synced", BATCH_ROWS, |dir| synced(dir, BATCH_ROWS, 1)),
+        Case::new("log/batch-unsynced", BATCH_ROWS, |dir| unsynced(dir, BATCH_ROWS, 1)).prepare_at_most(PURGE_ENTRIES),
     ]
 }
 

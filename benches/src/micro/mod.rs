@@ -31,11 +31,11 @@ use clap::{Args, Subcommand};
 #[derive(Debug, Args)]
 pub struct MicroBench {
     #[command(subcommand)]
-    what: What,
+    command: Subcommands,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum Subcommands {
     /// Time each benchmark with criterion and compare with the previous run.
     Time(time::Time),
     /// Count instructions on the hot paths with callgrind and compare with the baseline.
@@ -47,10 +47,10 @@ enum What {
 
 impl MicroBench {
     pub fn run(&self) -> anyhow::Result<ExitCode> {
-        match &self.what {
-            What::Time(time) => time.run().map(|()| ExitCode::SUCCESS),
-            What::Count(count) => Ok(count.run()),
-            What::Once(once) => once.run().map(|()| ExitCode::SUCCESS),
+        match &self.command {
+            Subcommands::Time(time) => time.run().map(|()| ExitCode::SUCCESS),
+            Subcommands::Count(count) => Ok(count.run()),
+            Subcommands::Once(once) => once.run().map(|()| ExitCode::SUCCESS),
         }
     }
 }

@@ -17,9 +17,9 @@ use std::hint::black_box;
 use stoa_protocol::read::RowStatus;
 use stoa_store::PartitionReader;
 
-use super::case::{Subject, Work};
+use super::case::{Case, Work};
 use super::table::{FEATURES, SMALL_ROWS, Table};
-use crate::data::rows::{Ask, Picks};
+use crate::data::rows::{PartitionRead, RandomIds};
 
 /// Keys per large read.
 const KEYS: usize = 100;
@@ -37,22 +37,20 @@ const SMALL_READS: usize = 64;
 /// The same for the large tables. They cover a million rows, so none is still cached when it is read again.
 const LARGE_READS: usize = 10_000;
 
-pub fn subjects() -> Vec<Subject> {
+pub fn cases() -> Vec<Case> {
     vec![
-        Subject::new("probe/hit-in-cache", KEYS as u64, |_| hits(&Table::filled(FEATURES, SMALL_ROWS), SMALL_READS))
+        Case::new("probe/hit-in-cache", KEYS as u64, |_| hits(&Table::filled(FEATURES, SMALL_ROWS), SMALL_READS))
             .counted(512),
-        Subject::new("probe/miss-in-cache", KEYS as u64, |_| misses(&Table::filled(FEATURES, SMALL_ROWS), SMALL_READS))
+        Case::new("probe/miss-in-cache", KEYS as u64, |_| misses(&Table::filled(FEATURES, SMALL_ROWS), SMALL_READS))
             .counted(512),
-        Subject::new("probe/hit-in-memory", KEYS as u64, |_| hits(&large(), LARGE_READS)),
-        Subject::new("probe/miss-in-memory", KEYS as u64, |_| misses(&large(), LARGE_READS)),
-        Subject::new("gather/1x3", 1, |_| gather(1, 3)).counted(2_048),
-        Subject::new("gather/1x48", 1, |_| gather(1, FEATURES)).counted(2_048),
-        Subject::new("gather/100x3", KEYS as u64, |_| gather(KEYS, 3)).counted(512),
-        Subject::new("gather/100x48", KEYS as u64, |_| gather(KEYS, FEATURES)).counted(512),
-        Subject::new("lanes/20-of-500-in-schema-order", KEYS as u64, |_| {
-            viewed(&Table::filled(WIDE_FEATURES, WIDE_ROWS))
-        }),
-        Subject::new("lanes/20-of-500-by-view", KEYS as u64, |_| {
+        Case::new("probe/hit-in-memory", KEYS as u64, |_| hits(&large(), LARGE_READS)),
+        Case::new("probe/miss-in-memory", KEYS as u64, |_| misses(&large(), LARGE_READS)),
+        Case::new("gather/1x3", 1, |_| gather(1, 3)).counted(2_048),
+        Case::new("gather/1x48", 1, |_| gather(1, FEATURES)).counted(2_048),
+        Case::new("gather/100x3", KEYS as u64, |_| gather(KEYS, 3)).counted(512),
+        Case::new("gather/100x48", KEYS as u64, |_| gather(KEYS, FEATURES)).counted(512),
+        Case::new("lanes/20-of-500-in-schema-order", KEYS as u64, |_| viewed(&Table::filled(WIDE_FEATURES, WIDE_ROWS))),
+        Case::new("lanes/20-of-500-by-view", KEYS as u64, |_| {
             viewed(&Table::filled_for(&[view()], WIDE_FEATURES, WIDE_ROWS))
         }),
     ]
@@ -61,47 +59,47 @@ pub fn subjects() -> Vec<Subject> {
 /// Prepared reads of one partition, which are repeated round-robin.
 struct Reads {
     reader: PartitionReader,
-    asks: Vec<Ask>,
+    prepared_reads: Vec<PartitionRead>,
     next: usize,
 }
 
 impl Work for Reads {
     fn run(&mut self, count: u64) {
         for _ in 0..count {
-            black_box(black_box(&self.asks[self.next]).answer(&self.reader));
-            self.next = if self.next + 1 == self.asks.len() { 0 } else { self.next + 1 };
+            black_box(black_box(&self.prepared_reads[self.next]).answer(&self.reader));
+            self.next = if self.next + 1 == self.prepared_reads.len() { 0 } else { self.next + 1 };
         }
     }
 }
 
 impl Reads {
-    fn boxed(table: &Table, asks: Vec<Ask>, status: RowStatus) -> Box<dyn Work> {
+    fn boxed(table: &Table, prepared_reads: Vec<PartitionRead>, status: RowStatus) -> Box<dyn Work> {
         let reader = table.reader.clone();
-        for ask in &asks {
-            let rows = ask.read(&reader).expect("a read of the benchmark is answered");
+        for prepared in &prepared_reads {
+            let rows = prepared.rows(&reader).expect("a read of the benchmark is answered");
             let all_are = (0..rows.rows()).all(|row| rows.status(row) == status);
             assert!(all_are, "a key of the benchmark is not {status:?}");
         }
-        Box::new(Self { reader, asks, next: 0 })
+        Box::new(Self { reader, prepared_reads, next: 0 })
     }
 }
 
 fn hits(table: &Table, reads: usize) -> Box<dyn Work> {
-    Reads::boxed(table, asks(table, KEYS, 0, reads), RowStatus::Found)
+    Reads::boxed(table, prepared_reads(table, KEYS, 0, reads), RowStatus::Found)
 }
 
 /// Reads of keys that were never written.
 fn misses(table: &Table, reads: usize) -> Box<dyn Work> {
-    let mut picks = Picks::new(1, 1 << 40);
+    let mut random_ids = RandomIds::new(1, 1 << 40);
     let beyond = table.reader.rows();
-    let mut ids = || -> Vec<u64> { picks.distinct(KEYS).iter().map(|id| beyond + id).collect() };
-    let asks = (0..reads).map(|_| table.floats.ask(&ids(), 0)).collect();
-    Reads::boxed(table, asks, RowStatus::NotFound)
+    let mut ids = || -> Vec<u64> { random_ids.distinct(KEYS).iter().map(|id| beyond + id).collect() };
+    let prepared_reads = (0..reads).map(|_| table.floats.read(&ids(), 0)).collect();
+    Reads::boxed(table, prepared_reads, RowStatus::NotFound)
 }
 
 fn gather(keys: usize, features: usize) -> Box<dyn Work> {
     let table = Table::filled(FEATURES, SMALL_ROWS);
-    Reads::boxed(&table, asks(&table, keys, features, SMALL_READS), RowStatus::Found)
+    Reads::boxed(&table, prepared_reads(&table, keys, features, SMALL_READS), RowStatus::Found)
 }
 
 /// The features that the view reads from the wide feature group.
@@ -111,14 +109,14 @@ fn view() -> Vec<u16> {
 
 /// Reads of the view's features.
 fn viewed(table: &Table) -> Box<dyn Work> {
-    let mut asks = asks(table, KEYS, 0, LARGE_READS);
-    asks.iter_mut().for_each(|ask| ask.projection.features = view());
-    Reads::boxed(table, asks, RowStatus::Found)
+    let mut prepared_reads = prepared_reads(table, KEYS, 0, LARGE_READS);
+    prepared_reads.iter_mut().for_each(|prepared| prepared.projection.features = view());
+    Reads::boxed(table, prepared_reads, RowStatus::Found)
 }
 
-fn asks(table: &Table, keys: usize, features: usize, count: usize) -> Vec<Ask> {
-    let mut picks = Picks::new(1, table.reader.rows());
-    (0..count).map(|_| table.floats.ask(&picks.distinct(keys), features)).collect()
+fn prepared_reads(table: &Table, keys: usize, features: usize, count: usize) -> Vec<PartitionRead> {
+    let mut random_ids = RandomIds::new(1, table.reader.rows());
+    (0..count).map(|_| table.floats.read(&random_ids.distinct(keys), features)).collect()
 }
 
 fn large() -> Table {

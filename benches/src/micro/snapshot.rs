@@ -6,14 +6,14 @@ use std::hint::black_box;
 use bytes::Bytes;
 use stoa_store::Partition;
 
-use super::case::{Repeat, Subject, Work};
+use super::case::{Case, Repeat, Work};
 use super::table::{FEATURES, SMALL_ROWS, Table, options};
 
-pub fn subjects() -> Vec<Subject> {
+pub fn cases() -> Vec<Case> {
     vec![
-        Subject::new("snapshot/make", SMALL_ROWS, |_| make()),
+        Case::new("snapshot/make", SMALL_ROWS, |_| make()),
         // A restored partition takes about 1 MiB.
-        Subject::new("snapshot/restore", SMALL_ROWS, |_| Restore::boxed()).at_once(32),
+        Case::new("snapshot/restore", SMALL_ROWS, |_| Restore::boxed()).prepare_at_most(32),
     ]
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use stoa_protocol::LogIndex;
 use stoa_store::{Command, LaneOrders, Outcome, Partition, PartitionReader, StoreOptions};
 
-use crate::data::rows::Floats;
+use crate::data::rows::FloatGroup;
 pub use crate::store::BATCH_ROWS;
 use crate::store::fill;
 
@@ -16,7 +16,7 @@ pub const SMALL_ROWS: u64 = 4_096;
 
 /// A partition with one feature group.
 pub struct Table {
-    pub floats: Floats,
+    pub floats: FloatGroup,
     pub partition: Partition,
     pub reader: PartitionReader,
 }
@@ -28,7 +28,7 @@ impl Table {
 
     /// An empty table with custom store options.
     fn with(options: StoreOptions, features: usize) -> Self {
-        let floats = Floats::new(features);
+        let floats = FloatGroup::new(features);
         let (mut partition, reader) = Partition::new(options);
         partition.apply(LogIndex(1), &Command::Define(floats.group.clone()));
         Self { floats, partition, reader }
@@ -41,7 +41,7 @@ impl Table {
 
     /// Like [`Self::filled`], with the columns ordered for views that read these features.
     pub fn filled_for(views: &[Vec<u16>], features: usize, rows: u64) -> Self {
-        let group = Floats::new(features).group.id;
+        let group = FloatGroup::new(features).group.id;
         let lane_orders = Arc::new(LaneOrders::by_views(views.iter().map(|view| (group, view.clone()))));
         Self::with(StoreOptions { lane_orders, ..options() }, features).fill(rows)
     }

@@ -9,7 +9,7 @@ use anyhow::ensure;
 use clap::Args;
 use criterion::{Criterion, Throughput};
 
-use super::case::{Subject, Work, all};
+use super::case::{Case, Work, all};
 
 /// Samples per case: enough for criterion's estimates, and few enough for the slow cases to finish.
 const SAMPLES: usize = 30;
@@ -32,20 +32,20 @@ impl Time {
     /// Criterion prints the results and the change since the previous run.
     pub fn run(&self) -> anyhow::Result<()> {
         let filter = self.filter.as_deref().unwrap_or_default();
-        let subjects: Vec<_> = all().into_iter().filter(|subject| subject.name.contains(filter)).collect();
-        ensure!(!subjects.is_empty(), "no part has {filter:?} in its name");
+        let cases: Vec<_> = all().into_iter().filter(|case| case.name.contains(filter)).collect();
+        ensure!(!cases.is_empty(), "no part has {filter:?} in its name");
         let dir = self.dir.clone().unwrap_or_else(std::env::temp_dir);
         let mut criterion = Criterion::default()
             .without_plots()
             .sample_size(SAMPLES)
             .warm_up_time(Duration::from_secs(1))
             .measurement_time(Duration::from_secs(self.seconds));
-        for subject in &subjects {
-            let mut work = (subject.make)(&dir);
-            let (group, case) = subject.name.split_once('/').expect("a name has a group and a case");
+        for case in &cases {
+            let mut work = (case.make)(&dir);
+            let (group, name) = case.name.split_once('/').expect("a name has a group and a case");
             let mut group = criterion.benchmark_group(group);
-            group.throughput(Throughput::Elements(subject.rows));
-            group.bench_function(case, |bencher| bencher.iter_custom(|count| spent(subject, &mut *work, count)));
+            group.throughput(Throughput::Elements(case.rows));
+            group.bench_function(name, |bencher| bencher.iter_custom(|count| spent(case, &mut *work, count)));
             group.finish();
         }
         Ok(())
@@ -53,11 +53,11 @@ impl Time {
 }
 
 /// Returns the time of `count` operations, excluding their preparation.
-fn spent(subject: &Subject, work: &mut dyn Work, count: u64) -> Duration {
+fn spent(case: &Case, work: &mut dyn Work, count: u64) -> Duration {
     let mut spent = Duration::ZERO;
     let mut left = count;
     while left > 0 {
-        let now = left.min(subject.at_once_max);
+        let now = left.min(case.prepared_max);
         work.prepare(now);
         let start = Instant::now();
         work.run(now);

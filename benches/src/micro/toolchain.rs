@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Counts are comparable only if all of these fields are equal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MadeWith {
+pub struct Toolchain {
     /// The compiler version.
     pub rustc: String,
     /// The flags for all crates.
@@ -21,7 +21,7 @@ pub struct MadeWith {
     pub valgrind: String,
 }
 
-impl MadeWith {
+impl Toolchain {
     /// Describes this binary and machine, with the given valgrind version.
     pub fn here(valgrind: &str) -> Self {
         Self {
@@ -50,7 +50,7 @@ impl MadeWith {
 }
 
 /// Whether this is a fully optimized build. Counts of other builds are meaningless.
-pub fn is_optimised() -> bool {
+pub fn is_optimized() -> bool {
     env!("STOA_BENCH_OPT_LEVEL") == "3" && !cfg!(debug_assertions)
 }
 
@@ -83,10 +83,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_differs_is_named_with_both_sides() {
-        let ours = MadeWith::here("valgrind-3.19.0");
+    fn differences_show_both_values() {
+        let ours = Toolchain::here("valgrind-3.19.0");
         assert!(ours.differences(&ours).is_empty());
-        let theirs = MadeWith { rustc: "rustc 1.2.3".into(), valgrind: "valgrind-3.0.0".into(), ..ours.clone() };
+        let theirs = Toolchain { rustc: "rustc 1.2.3".into(), valgrind: "valgrind-3.0.0".into(), ..ours.clone() };
         let lines = theirs.differences(&ours);
         assert_eq!(lines.len(), 2);
         assert!(lines[0].contains("rustc 1.2.3") && lines[0].contains(&ours.rustc), "{lines:?}");

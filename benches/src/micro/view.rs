@@ -20,31 +20,31 @@ use stoa_protocol::{
     Wire,
 };
 
-use super::access::Stopped;
-use super::case::{Repeat, Subject, Work};
+use super::access::FrozenClock;
+use super::case::{Case, Repeat, Work};
 use super::table::{FEATURES, SMALL_ROWS, Table};
 use crate::data::expressions::{self, INPUT, INPUT_VALUE};
-use crate::data::rows::{Ask, value};
+use crate::data::rows::{PartitionRead, value};
 use crate::workload::rows_of;
 
 const KEYS: u64 = 100;
 const RESPONSE_BIT: u16 = 0x8000;
 
 /// The read without and with expressions.
-pub fn subjects() -> Vec<Subject> {
+pub fn cases() -> Vec<Case> {
     vec![
-        Subject::new("view/plain", KEYS, |_| reads(None)).counted(512),
-        Subject::new("view/ten-expressions", KEYS, |_| reads(Some(&expressions::ten()))).counted(512),
+        Case::new("view/plain", KEYS, |_| reads(None)).counted(512),
+        Case::new("view/ten-expressions", KEYS, |_| reads(Some(&expressions::ten()))).counted(512),
     ]
 }
 
 /// A node in the caller's thread that gathers the same rows for every read.
 #[derive(Clone)]
-struct InProcess(Arc<Mutex<(ClusterMap, Table, Ask)>>);
+struct InProcess(Arc<Mutex<(ClusterMap, Table, PartitionRead)>>);
 
 impl Transport for InProcess {
     async fn call(&self, _: Peer, _: Channel, request: Bytes, _: Duration) -> Result<Bytes, TransportError> {
-        let (map, table, ask) = &*self.0.lock().expect("no call panics");
+        let (map, table, prepared) = &*self.0.lock().expect("no call panics");
         let (request, _) = decode_frame(&request).expect("the client encoded it");
         let header = FrameHeader {
             kind: request.kind | RESPONSE_BIT,
@@ -54,7 +54,7 @@ impl Transport for InProcess {
             ..request
         };
         Ok(match request.kind {
-            kind if kind == Kind::Read as u16 => seal_frame(&header, ask.answer(&table.reader)),
+            kind if kind == Kind::Read as u16 => seal_frame(&header, prepared.answer(&table.reader)),
             kind if kind == Kind::Map as u16 => encode_frame(&header, &map.to_bytes()),
             _ => encode_frame(&header, &[]),
         })
@@ -63,11 +63,11 @@ impl Transport for InProcess {
 
 fn reads(on_demand: Option<&OnDemand>) -> Box<dyn Work> {
     let (table, ids) = (Table::filled(FEATURES, SMALL_ROWS), Vec::from_iter((0..KEYS).map(|at| at * 37)));
-    let (group, ask) = (table.floats.group.clone(), table.floats.ask(&ids, FEATURES));
+    let (group, prepared) = (table.floats.group.clone(), table.floats.read(&ids, FEATURES));
     let map = map_of(&group);
-    let (seeds, node) = (vec![map.nodes[0].addr], InProcess(Arc::new(Mutex::new((map, table, ask)))));
+    let (seeds, node) = (vec![map.nodes[0].addr], InProcess(Arc::new(Mutex::new((map, table, prepared)))));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime starts");
-    let client = Client::with(node, seeds, "a", Caller::default(), Arc::new(Stopped), Arc::new(OsEntropy));
+    let client = Client::with(node, seeds, "a", Caller::default(), Arc::new(FrozenClock), Arc::new(OsEntropy));
     let client = runtime.block_on(client).expect("the node responds");
     let view = client.view_with(&view_of(group), on_demand).expect("the view is valid");
 

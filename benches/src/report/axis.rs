@@ -51,8 +51,8 @@ pub struct Axis {
 impl Axis {
     /// A linear axis from `from` to `to`.
     pub fn linear(name: &str, from: f64, to: f64) -> Self {
-        let tame = |value: f64| if value.is_nan() { 0.0 } else { value.clamp(-LINEAR_MAX, LINEAR_MAX) };
-        let (start, mut end) = (tame(from), tame(to));
+        let clamp = |value: f64| if value.is_nan() { 0.0 } else { value.clamp(-LINEAR_MAX, LINEAR_MAX) };
+        let (start, mut end) = (clamp(from), clamp(to));
         // A narrower range would produce identical labels.
         if end - start < 1e-6 * start.abs().max(1.0) {
             end = start + 1.0;
@@ -70,22 +70,22 @@ impl Axis {
     /// A logarithmic axis that covers the positive `values`.
     pub fn log(name: &str, values: impl Iterator<Item = f64>) -> Self {
         let values = values.filter(|value| *value > 0.0).map(|value| value.clamp(LOG_MIN, LOG_MAX));
-        let (least, greatest) = ends(values).unwrap_or((1.0, 10.0));
+        let (min, max) = min_max(values).unwrap_or((1.0, 10.0));
         let steps: Vec<f64> = (-6..=9).flat_map(steps_of).collect();
-        let first = steps.iter().rposition(|step| *step <= least * (1.0 + 1e-9)).unwrap_or(0);
-        let last = steps.iter().position(|step| *step >= greatest * (1.0 - 1e-9)).unwrap_or(steps.len() - 1);
+        let first = steps.iter().rposition(|step| *step <= min * (1.0 + 1e-9)).unwrap_or(0);
+        let last = steps.iter().position(|step| *step >= max * (1.0 - 1e-9)).unwrap_or(steps.len() - 1);
         // If the range is a single step, extend it by one step in each direction.
         let (first, last) =
             if first < last { (first, last) } else { (first.saturating_sub(1), (last + 1).min(steps.len() - 1)) };
-        Self::new(name, Scale::Log, (steps[first], steps[last]), labelled(&steps[first..=last]))
+        Self::new(name, Scale::Log, (steps[first], steps[last]), label_steps(&steps[first..=last]))
     }
 
     /// A logarithmic axis from 0 to the largest of `values`.
     pub fn counts(name: &str, values: impl Iterator<Item = u64>) -> Self {
-        let greatest = values.max().unwrap_or_default().max(1) as f64;
+        let max = values.max().unwrap_or_default().max(1) as f64;
         let steps: Vec<f64> = (0..=20).flat_map(steps_of).collect();
-        let last = steps.iter().position(|step| *step >= greatest).unwrap_or(steps.len() - 1);
-        let mut ticks = labelled(&steps[..=last]);
+        let last = steps.iter().position(|step| *step >= max).unwrap_or(steps.len() - 1);
+        let mut ticks = label_steps(&steps[..=last]);
         ticks.insert(0, (0.0, "0".to_owned()));
         Self::new(name, Scale::LogFromZero, (0.0, steps[last]), ticks)
     }
@@ -119,16 +119,16 @@ fn step_above(value: f64) -> f64 {
 }
 
 /// Returns the minimum and maximum, ignoring NaN.
-fn ends(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
+fn min_max(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
     let values = values.filter(|value| !value.is_nan());
-    values.fold(None, |ends, value| match ends {
+    values.fold(None, |min_max, value| match min_max {
         None => Some((value, value)),
-        Some((least, greatest)) => Some((value.min(least), value.max(greatest))),
+        Some((min, max)) => Some((value.min(min), value.max(max))),
     })
 }
 
 /// Labels the ascending `steps`. If there are more than [`LABELS_MAX`], only the powers of ten are kept.
-fn labelled(steps: &[f64]) -> Vec<(f64, String)> {
+fn label_steps(steps: &[f64]) -> Vec<(f64, String)> {
     let is_power = |value: f64| (value.log10() - value.log10().round()).abs() < 1e-9;
     let few = steps.len() <= LABELS_MAX;
     let label = |value: f64| match value {
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_has_no_place_on_a_logarithm_and_one_where_it_is_counted() {
+    fn zero_has_a_position_on_a_count_axis_but_not_on_a_log_axis() {
         assert_eq!(Axis::log("y", [0.0, 1.0].into_iter()).place(0.0), None);
         assert_eq!(Axis::counts("n", [5].into_iter()).place(0.0), Some(0.0));
         assert_eq!(Axis::linear("x", 0.0, 1.0).place(f64::NAN), None);

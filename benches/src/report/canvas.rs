@@ -7,7 +7,7 @@ use plotters::style::text_anchor::{HPos, Pos, VPos};
 use super::text;
 
 /// A colorblind-safe palette for a white background (Okabe and Ito, "Color Universal Design", 2008).
-pub const COLOURS: [RGBColor; 6] = [
+pub const COLORS: [RGBColor; 6] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
     RGBColor(0, 158, 115),
@@ -16,9 +16,9 @@ pub const COLOURS: [RGBColor; 6] = [
     RGBColor(86, 180, 233),
 ];
 /// The color of text.
-pub const INK: RGBColor = RGBColor(40, 40, 40);
+pub const TEXT_COLOR: RGBColor = RGBColor(40, 40, 40);
 /// The color of secondary elements, such as axes and event markers.
-pub const GREY: RGBColor = RGBColor(130, 130, 130);
+pub const GRAY: RGBColor = RGBColor(130, 130, 130);
 /// The height of a line of text, in pixels.
 pub const LINE_HEIGHT: i32 = 16;
 /// The approximate character width of [`draw_text`], in pixels. The exact width depends on the viewer's fonts.
@@ -54,7 +54,7 @@ pub enum Anchor {
 }
 
 pub fn font(size: f64) -> TextStyle<'static> {
-    ("sans-serif", size * FONT_FACTOR).into_font().color(&INK)
+    ("sans-serif", size * FONT_FACTOR).into_font().color(&TEXT_COLOR)
 }
 
 pub fn label_font() -> TextStyle<'static> {
@@ -91,7 +91,7 @@ pub enum Mark {
 /// The style of a line.
 #[derive(Debug, Clone, Copy)]
 pub struct Pen {
-    pub colour: RGBColor,
+    pub color: RGBColor,
     /// The stroke width in pixels.
     pub width: u32,
     pub mark: Mark,
@@ -99,29 +99,29 @@ pub struct Pen {
 
 /// Draws a line through `points`. A single point is drawn as a marker.
 pub fn draw_line(canvas: &Canvas, points: &[(i32, i32)], pen: Pen) -> anyhow::Result<()> {
-    let style = pen.colour.stroke_width(pen.width);
+    let style = pen.color.stroke_width(pen.width);
     match points {
         [] => return Ok(()),
         // Without a marker, a single point would be invisible.
-        [only] if pen.mark == Mark::Nothing => canvas.draw(&Circle::new(*only, pen.width, pen.colour.filled()))?,
+        [only] if pen.mark == Mark::Nothing => canvas.draw(&Circle::new(*only, pen.width, pen.color.filled()))?,
         [_] => {}
         _ => canvas.draw(&PathElement::new(points.to_vec(), style))?,
     }
     for at in points {
         match pen.mark {
             Mark::Nothing => break,
-            Mark::Circle => canvas.draw(&Circle::new(*at, 3, pen.colour.filled()))?,
-            Mark::Triangle => canvas.draw(&TriangleMarker::new(*at, 5, pen.colour.filled()))?,
-            Mark::Cross => canvas.draw(&Cross::new(*at, 4, pen.colour.stroke_width(2)))?,
+            Mark::Circle => canvas.draw(&Circle::new(*at, 3, pen.color.filled()))?,
+            Mark::Triangle => canvas.draw(&TriangleMarker::new(*at, 5, pen.color.filled()))?,
+            Mark::Cross => canvas.draw(&Cross::new(*at, 4, pen.color.stroke_width(2)))?,
         }
     }
     Ok(())
 }
 
 /// Draws a filled rectangle between two corners. It is at least two pixels wide, so that it stays visible.
-pub fn draw_bar(canvas: &Canvas, from: (i32, i32), to: (i32, i32), colour: RGBColor) -> anyhow::Result<()> {
+pub fn draw_bar(canvas: &Canvas, from: (i32, i32), to: (i32, i32), color: RGBColor) -> anyhow::Result<()> {
     let to = (to.0.max(from.0 + 2), to.1);
-    Ok(canvas.draw(&Rectangle::new([from, to], colour.filled()))?)
+    Ok(canvas.draw(&Rectangle::new([from, to], color.filled()))?)
 }
 
 /// One entry of a legend.
@@ -150,7 +150,7 @@ pub fn draw_legend(canvas: &Canvas, (left, top): (i32, i32), entries: &[Entry]) 
                     draw_line(canvas, &[(left + 12, y)], *pen)?;
                 }
             }
-            Sample::Bar => draw_bar(canvas, (left + 8, y - 5), (left + 16, y + 5), pen.colour)?,
+            Sample::Bar => draw_bar(canvas, (left + 8, y - 5), (left + 16, y + 5), pen.color)?,
         }
         for line in text::wrapped(text, LEGEND_CHARS_MAX, LEGEND_LINES_MAX) {
             draw_text(canvas, &line, (left + 32, y), Anchor::Start)?;
@@ -166,9 +166,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_of_others_is_text() {
+    fn external_text_is_escaped() {
         let entry = Entry {
-            pen: Pen { colour: INK, width: 1, mark: Mark::Cross },
+            pen: Pen { color: TEXT_COLOR, width: 1, mark: Mark::Cross },
             sample: Sample::Line,
             text: "</svg>\u{0}\u{1b}".into(),
         };
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ground_is_white() {
+    fn the_background_is_white() {
         let svg = draw((300, 200), |_| Ok(())).unwrap();
         assert!(svg.contains("<rect x=\"0\" y=\"0\" width=\"300\" height=\"200\""), "{svg}");
         assert!(svg.contains("fill=\"#FFFFFF\""), "{svg}");

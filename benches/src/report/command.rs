@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use super::{Report, bars_table, html, pictures, write_file};
+use super::{Report, charts, html, targets_table, write_file};
 
 /// Print a run's results against the performance targets and generate reports.
 #[derive(Debug, Args)]
@@ -22,9 +22,9 @@ impl ReportCommand {
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let report = Report::load(&self.file)?;
         if let Some(out) = &self.html {
-            write_file(out, html(&report, &pictures(&report)?).as_bytes())?;
+            write_file(out, html(&report, &charts(&report)?).as_bytes())?;
         }
-        println!("{}", bars_table(&report).terminal());
+        println!("{}", targets_table(&report).terminal());
         Ok(ExitCode::SUCCESS)
     }
 }

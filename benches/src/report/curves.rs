@@ -4,7 +4,7 @@
 //! bends back.
 
 use super::axis::Axis;
-use super::canvas::{self, COLOURS, Entry, INK, Mark, Pen, Sample};
+use super::canvas::{self, COLORS, Entry, Mark, Pen, Sample, TEXT_COLOR};
 use super::model::{Curve, CurvePoint};
 use super::panel::{BELOW, Below, LEFT, Panel};
 
@@ -22,7 +22,7 @@ const QUANTILES: [Quantile; 3] = [
 ];
 
 /// The maximum number of systems in one chart. Each needs its own color.
-pub const CURVES_MAX: usize = COLOURS.len();
+pub const CURVES_MAX: usize = COLORS.len();
 
 /// Renders the curves of at most [`CURVES_MAX`] systems as SVG.
 pub fn draw(title: &str, curves: &[Curve]) -> anyhow::Result<String> {
@@ -39,10 +39,10 @@ pub fn draw(title: &str, curves: &[Curve]) -> anyhow::Result<String> {
         if points().next().is_none() {
             panel.draw_nothing_measured()?;
         }
-        for (curve, colour) in curves.iter().zip(COLOURS) {
+        for (curve, color) in curves.iter().zip(COLORS) {
             for (_, of, mark) in QUANTILES {
                 let points = curve.points.iter().map(|point| (point.answered, of(point) / 1_000.0));
-                panel.draw_line(points, Pen { colour, width: 2, mark })?;
+                panel.draw_line(points, Pen { color, width: 2, mark })?;
             }
         }
         canvas::draw_legend(on, (SIZE.0 - LEGEND_WIDTH + 14, TOP), &legend(curves))
@@ -51,13 +51,13 @@ pub fn draw(title: &str, curves: &[Curve]) -> anyhow::Result<String> {
 
 /// Lists the systems by color, and then the percentiles by marker.
 fn legend(curves: &[Curve]) -> Vec<Entry> {
-    let systems = curves.iter().zip(COLOURS).map(|(curve, colour)| Entry {
-        pen: Pen { colour, width: 3, mark: Mark::Nothing },
+    let systems = curves.iter().zip(COLORS).map(|(curve, color)| Entry {
+        pen: Pen { color, width: 3, mark: Mark::Nothing },
         sample: Sample::Line,
         text: curve.name.clone(),
     });
     let quantiles = QUANTILES.into_iter().map(|(name, _, mark)| Entry {
-        pen: Pen { colour: INK, width: 1, mark },
+        pen: Pen { color: TEXT_COLOR, width: 1, mark },
         sample: Sample::Line,
         text: name.to_owned(),
     });

@@ -1,8 +1,8 @@
 //! The content of a report as a sequence of headings, tables, lists and charts. [`super::html`] renders it.
 
-use super::chart::Picture;
+use super::chart::Chart;
 use super::model::{Report, Row};
-use super::status::Verdict;
+use super::status::Status;
 use super::table::{Cell, Table};
 use super::tables;
 
@@ -16,7 +16,7 @@ pub enum Block<'a> {
     /// A bullet list with details of a target.
     Points(Vec<Point>),
     Table(Table),
-    Picture(&'a Picture),
+    Chart(&'a Chart),
 }
 
 /// One item of a bullet list.
@@ -28,11 +28,11 @@ pub struct Point {
 }
 
 /// Builds the report of a run.
-pub fn document<'a>(report: &Report, pictures: &'a [Picture]) -> Vec<Block<'a>> {
-    let mut blocks = vec![Block::Heading(2, title(report)), Block::Table(tables::facts_table(report))];
+pub fn document<'a>(report: &Report, charts: &'a [Chart]) -> Vec<Block<'a>> {
+    let mut blocks = vec![Block::Heading(2, title(report)), Block::Table(tables::properties_table(report))];
     if !report.rows.is_empty() {
         blocks.push(Block::Heading(3, "Targets".to_owned()));
-        blocks.push(Block::Table(tables::bars_table(report)));
+        blocks.push(Block::Table(tables::targets_table(report)));
         report.rows.iter().for_each(|row| push_details(row, &mut blocks));
     }
     if !report.zones.is_empty() {
@@ -43,11 +43,11 @@ pub fn document<'a>(report: &Report, pictures: &'a [Picture]) -> Vec<Block<'a>> 
         blocks.push(Block::Heading(3, "Runs".to_owned()));
         blocks.push(Block::Table(tables::runs_table(report)));
     }
-    if !pictures.is_empty() {
+    if !charts.is_empty() {
         blocks.push(Block::Heading(3, "Charts".to_owned()));
-        blocks.extend(pictures.iter().map(Block::Picture));
+        blocks.extend(charts.iter().map(Block::Chart));
     }
-    let repeat = tables::repeat_table(report);
+    let repeat = tables::commands_table(report);
     if !repeat.rows.is_empty() {
         blocks.push(Block::Heading(3, "Reproduce the results".to_owned()));
         blocks.push(Block::Text("Each command measures its targets and their baselines."));
@@ -67,7 +67,7 @@ pub fn title(report: &Report) -> String {
 /// notes.
 fn push_details(row: &Row, blocks: &mut Vec<Block<'_>>) {
     let mut points = Vec::new();
-    if Verdict::of_row(row) == Verdict::No {
+    if Status::of_row(row) == Status::No {
         let bounds = row.bound_by.iter().map(|name| Point { label: "profile", cell: Cell::Code(name.clone()) });
         points.extend(bounds);
     }
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_has_details_if_there_is_more_to_say() {
+    fn a_target_has_a_section_if_it_has_parts_notes_or_a_profile() {
         let row = |id: &str| Row { id: id.into(), title: "reads".into(), ..Row::default() };
         let bound_by = vec!["memcpy".to_owned()];
         let rows = vec![
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_report_is_its_facts() {
+    fn an_empty_report_has_only_its_title() {
         assert_eq!(headings(&Report::default()), ["Figures"]);
     }
 }

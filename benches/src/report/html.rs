@@ -1,6 +1,6 @@
 //! Renders a report as one self-contained HTML file, with inline charts and styles.
 
-use super::chart::Picture;
+use super::chart::Chart;
 use super::document::{Block, document, title};
 use super::model::Report;
 use super::text;
@@ -21,7 +21,7 @@ figcaption { color: #777; font-size: 14px; }
 svg { height: auto; max-width: 100%; }
 ";
 
-pub fn html(report: &Report, pictures: &[Picture]) -> String {
+pub fn html(report: &Report, charts: &[Chart]) -> String {
     let title = text::html(&format!("Stoa: {}", title(report)));
     // Defense in depth: if a name escaped its quoting, the policy would still block scripts and external loads.
     let policy = "default-src 'none'; style-src 'unsafe-inline'";
@@ -31,7 +31,7 @@ pub fn html(report: &Report, pictures: &[Picture]) -> String {
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <title>{title}</title>\n<style>{STYLE}</style>\n</head>\n<body>\n"
     );
-    for block in document(report, pictures) {
+    for block in document(report, charts) {
         match block {
             // The report's title, at level 2, becomes the page's `h1`.
             Block::Heading(level, text) => {
@@ -45,7 +45,7 @@ pub fn html(report: &Report, pictures: &[Picture]) -> String {
                 out += "</ul>\n";
             }
             Block::Table(table) => out += &table.html(),
-            Block::Picture(Picture { title, svg, .. }) => {
+            Block::Chart(Chart { title, svg, .. }) => {
                 out += &format!("<figure>\n{svg}<figcaption>{}</figcaption>\n</figure>\n", text::html(title));
             }
         }
@@ -58,8 +58,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::report::charts;
     use crate::report::model::{Curve, Event, Part, Row, Run, Side, Timeline, ZoneRow};
-    use crate::report::pictures;
 
     const NAME: &str = "<script>alert('x')</script>";
 
@@ -102,17 +102,17 @@ mod tests {
     }
 
     #[test]
-    fn a_view_called_script_is_text() {
+    fn script_tags_in_names_are_escaped() {
         let report = named();
-        let html = html(&report, &pictures(&report).unwrap());
+        let html = html(&report, &charts(&report).unwrap());
         assert!(!html.to_lowercase().contains("<script"), "{html}");
         assert!(html.contains("&lt;script&gt;alert(&#39;x&#39;)&lt;/script&gt;"));
     }
 
     #[test]
-    fn the_file_needs_nothing_beside_it() {
+    fn the_page_is_self_contained() {
         let report = named();
-        let html = html(&report, &pictures(&report).unwrap());
+        let html = html(&report, &charts(&report).unwrap());
         let without_names = html.replace("xmlns=\"http://www.w3.org/2000/svg\"", "");
         for loads in ["http:", "https:", "src=", "href=", "url(", "@import"] {
             assert!(!without_names.contains(loads), "{loads} in {html}");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn verdicts_are_those_of_the_page() {
+    fn the_page_shows_the_status_of_each_target() {
         let row = |id: &str| Row { id: id.into(), ..Row::default() };
         let rows = vec![
             Row { holds: Some(true), ..row("P1") },

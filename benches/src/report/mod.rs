@@ -27,11 +27,11 @@ use std::path::Path;
 
 use anyhow::Context;
 
-pub use chart::pictures;
+pub use chart::charts;
 pub use command::ReportCommand;
 pub use html::html;
 pub use model::Report;
-pub use tables::bars_table;
+pub use tables::targets_table;
 
 impl Report {
     /// Reads a run's JSON file.
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_that_is_no_number_is_told_at_once_and_the_rest_is_kept() {
+    fn saving_nan_fails_but_keeps_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run.json");
         let points = vec![CurvePoint { p50_us: f64::NAN, ..CurvePoint::default() }];

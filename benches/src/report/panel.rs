@@ -60,7 +60,7 @@ impl<'a, 'b> Panel<'a, 'b> {
         chart
             .configure_mesh()
             .bold_line_style(GRID)
-            .axis_style(canvas::GREY)
+            .axis_style(canvas::GRAY)
             .label_style(canvas::label_font())
             .set_all_tick_mark_size(TICK)
             .x_desc(&self.x.name)
@@ -94,11 +94,11 @@ impl<'a, 'b> Panel<'a, 'b> {
     }
 
     /// Draws a bar for each horizontal range whose height is positive.
-    pub fn draw_bars(&self, bars: impl Iterator<Item = (Range<f64>, f64)>, colour: RGBColor) -> anyhow::Result<()> {
+    pub fn draw_bars(&self, bars: impl Iterator<Item = (Range<f64>, f64)>, color: RGBColor) -> anyhow::Result<()> {
         for (range, y) in bars.filter(|(_, y)| *y > 0.0) {
             if let (Some(from), Some(to), Some(line)) = (self.column(range.start), self.column(range.end), self.line(y))
             {
-                canvas::draw_bar(self.canvas, (from, line), (to, self.lines.end), colour)?;
+                canvas::draw_bar(self.canvas, (from, line), (to, self.lines.end), color)?;
             }
         }
         Ok(())
@@ -146,16 +146,16 @@ impl ValueFormatter<f64> for Ticks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::canvas::{COLOURS, draw};
+    use crate::report::canvas::{COLORS, draw};
 
     #[test]
-    fn what_is_beyond_an_axis_stands_at_its_end_and_zero_has_no_bar() {
+    fn values_outside_an_axis_are_clamped_and_zero_has_no_bar() {
         let svg = draw((400, 300), |on| {
             let axes = (Axis::linear("x, s", 0.0, 10.0), Axis::counts("y", [10].into_iter()));
             let panel = Panel::new(on, axes, (LEFT..390, 10..250), Below::Labels)?;
             assert_eq!([panel.column(-5.0), panel.column(50.0), panel.column(f64::NAN)], [Some(LEFT), Some(390), None]);
             assert_eq!([panel.line(0.0), panel.line(1e9), panel.line(-1.0)], [Some(250), Some(10), None]);
-            panel.draw_bars([(0.0..1.0, 0.0), (2.0..2.0, 5.0), (f64::NAN..1.0, 5.0)].into_iter(), COLOURS[0])
+            panel.draw_bars([(0.0..1.0, 0.0), (2.0..2.0, 5.0), (f64::NAN..1.0, 5.0)].into_iter(), COLORS[0])
         });
         let svg = svg.unwrap();
         assert!(svg.contains("x, s") && svg.contains(">\n10\n<"), "{svg}");

@@ -5,7 +5,7 @@ use super::table::Cell;
 
 /// The status of a target or of one of its parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict<'a> {
+pub enum Status<'a> {
     Yes,
     No,
     /// The measurement is invalid for this reason, whatever its value.
@@ -13,10 +13,10 @@ pub enum Verdict<'a> {
     /// Nothing was measured, for this reason.
     NotMeasurable(&'a str),
     /// The JSON file has no status.
-    NotJudged,
+    Unknown,
 }
 
-impl<'a> Verdict<'a> {
+impl<'a> Status<'a> {
     /// A void or unmeasurable row has that status regardless of its value.
     pub fn of_row(row: &'a Row) -> Self {
         Self::of(row.void.as_deref(), row.not_measurable.as_deref(), row.holds)
@@ -32,7 +32,7 @@ impl<'a> Verdict<'a> {
             (None, Some(why), _) => Self::NotMeasurable(why),
             (None, None, Some(true)) => Self::Yes,
             (None, None, Some(false)) => Self::No,
-            (None, None, None) => Self::NotJudged,
+            (None, None, None) => Self::Unknown,
         }
     }
 
@@ -43,7 +43,7 @@ impl<'a> Verdict<'a> {
             Self::No => Cell::Strong("no".to_owned()),
             Self::Void(why) => Cell::Text(format!("void: {why}")),
             Self::NotMeasurable(why) => Cell::Text(format!("not measurable: {why}")),
-            Self::NotJudged => Cell::Text("not judged".to_owned()),
+            Self::Unknown => Cell::Text("not judged".to_owned()),
         }
     }
 }
@@ -53,19 +53,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_against_the_figures_outweighs_them() {
+    fn void_and_unmeasurable_take_precedence_over_the_value() {
         let void = Row { holds: Some(true), void: Some("wrong values".into()), ..Row::default() };
-        assert_eq!(Verdict::of_row(&void).cell().html(), "void: wrong values");
+        assert_eq!(Status::of_row(&void).cell().html(), "void: wrong values");
         let missing = Row { not_measurable: Some("one zone".into()), ..Row::default() };
-        assert_eq!(Verdict::of_row(&missing).cell().html(), "not measurable: one zone");
+        assert_eq!(Status::of_row(&missing).cell().html(), "not measurable: one zone");
     }
 
     #[test]
-    fn a_bar_that_does_not_hold_is_not_overlooked() {
+    fn a_missed_target_is_emphasized() {
         let failing = Row { holds: Some(false), ..Row::default() };
-        assert_eq!(Verdict::of_row(&failing).cell().html(), "<strong>no</strong>");
+        assert_eq!(Status::of_row(&failing).cell().html(), "<strong>no</strong>");
         let holding = Part { holds: Some(true), ..Part::default() };
-        assert_eq!(Verdict::of_part(&holding).cell().html(), "yes");
-        assert_eq!(Verdict::of_row(&Row::default()), Verdict::NotJudged);
+        assert_eq!(Status::of_part(&holding).cell().html(), "yes");
+        assert_eq!(Status::of_row(&Row::default()), Status::Unknown);
     }
 }

@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_rows_is_its_head() {
+    fn an_empty_table_still_has_its_header() {
         let table = Table::new(["a", "b"], []);
         assert!(table.html().contains("<tr><th>a</th><th>b</th></tr></thead>\n<tbody>\n</tbody>"));
         assert!(table.terminal().contains('a'));

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::model::{Part, Report, Row, Run, Side, ZoneRow};
-use super::status::Verdict;
+use super::status::Status;
 use super::table::{Cell, Table};
 use super::text;
 
@@ -11,7 +11,7 @@ use super::text;
 const MACHINE_FIRST: [&str; 4] = ["commit", "cpu", "cores", "kernel"];
 
 /// Describes the run: its command, date, duration, machine and options.
-pub fn facts_table(report: &Report) -> Table {
+pub fn properties_table(report: &Report) -> Table {
     let mut rows = vec![
         [Cell::Text("run".to_owned()), Cell::text(&report.run)],
         [Cell::Text("day".to_owned()), Cell::text(&report.day)],
@@ -41,7 +41,7 @@ fn words(value: &Value) -> String {
 }
 
 /// One row per target, showing its worst part.
-pub fn bars_table(report: &Report) -> Table {
+pub fn targets_table(report: &Report) -> Table {
     let row = |row: &Row| {
         [
             Cell::text(&row.id),
@@ -50,7 +50,7 @@ pub fn bars_table(report: &Report) -> Table {
             Cell::text(&row.bar),
             side(row.ours.as_ref()),
             side(row.peer.as_ref()),
-            Verdict::of_row(row).cell(),
+            Status::of_row(row).cell(),
         ]
     };
     Table::new(["id", "measurement", "value", "target", "measured", "baseline", "met"], report.rows.iter().map(row))
@@ -65,7 +65,7 @@ pub fn parts_table(row: &Row) -> Table {
             Cell::text(&part.bar),
             side(part.ours.as_ref()),
             side(part.peer.as_ref()),
-            Verdict::of_part(part).cell(),
+            Status::of_part(part).cell(),
         ]
     };
     Table::new(["part", "value", "target", "measured", "baseline", "met"], row.parts.iter().map(part))
@@ -132,7 +132,7 @@ pub fn runs_table(report: &Report) -> Table {
 }
 
 /// The distinct commands that reproduce the results, each with the targets that it measures.
-pub fn repeat_table(report: &Report) -> Table {
+pub fn commands_table(report: &Report) -> Table {
     let mut commands: Vec<(&str, Vec<&str>)> = Vec::new();
     for row in report.rows.iter().filter(|row| !row.repeat.trim().is_empty()) {
         match commands.iter_mut().find(|(command, _)| *command == row.repeat) {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_show_what_holds_what_does_not_and_what_says_nothing() {
+    fn the_targets_table_shows_met_missed_void_and_unmeasurable_rows() {
         let row = |id: &str| Row { id: id.into(), title: "reads".into(), ..Row::default() };
         let ours = Side { name: "Stoa".into(), value: 1_234.0, unit: "µs".into(), spread: 0.041 };
         let peer = Side { spread: 0.0, name: "Redis".into(), ..ours.clone() };
@@ -173,34 +173,34 @@ mod tests {
         let void = Row { void: Some("a | b".into()), ..row("P3") };
         let missing = Row { not_measurable: Some("one core".into()), ..row("P4") };
         let report = Report { rows: vec![holds, fails, void, missing], ..Report::default() };
-        let lines: Vec<_> = text_of(bars_table(&report)).lines().map(str::to_owned).collect();
+        let lines: Vec<_> = text_of(targets_table(&report)).lines().map(str::to_owned).collect();
         assert_eq!(lines[0], "| P1 | reads | 1 x | – | Stoa: 1,230 µs, spread 4.10 % | Redis: 1,230 µs | yes |");
         assert_eq!(lines[1], "| P2 | reads | not a number | – | – | – | <strong>no</strong> |");
         assert_eq!(lines[2], "| P3 | reads | – | – | – | – | void: a | b |");
         assert_eq!(lines[3], "| P4 | reads | – | – | – | – | not measurable: one core |");
-        assert!(bars_table(&report).terminal().contains("NO"));
+        assert!(targets_table(&report).terminal().contains("NO"));
     }
 
     #[test]
-    fn facts_of_any_machine_are_listed() {
+    fn all_machine_properties_are_listed() {
         let machine = json!({"zebra_count": 1, "kernel": "6.1", "commit": "abc+", "cpu": "<b>"});
         let options = json!({"seconds": 5, "zipf": null});
         let report = Report { machine, options, took_s: 3_600.0, ..Report::default() };
-        let text = text_of(facts_table(&report));
+        let text = text_of(properties_table(&report));
         let at = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what} in {text}"));
         assert!(
             at("| commit | abc+ (and changes") < at("| cpu | &lt;b&gt; |")
                 && at("| kernel |") < at("| zebra count | 1 |")
         );
         assert!(text.contains("| took | 1 h 0 min 0 s |") && text.contains("| options | seconds 5 |"));
-        assert!(text_of(facts_table(&Report::default())).contains("| took | 0 s |"));
+        assert!(text_of(properties_table(&Report::default())).contains("| took | 0 s |"));
     }
 
     #[test]
-    fn a_command_that_measures_several_bars_stands_once() {
+    fn a_command_that_measures_several_targets_is_listed_once() {
         let row = |id: &str, repeat: &str| Row { id: id.into(), repeat: repeat.into(), ..Row::default() };
         let rows = vec![row("P1", "run a"), row("P2", "run b | c"), row("P3", "run a"), row("P4", "")];
-        let text = text_of(repeat_table(&Report { rows, ..Report::default() }));
+        let text = text_of(commands_table(&Report { rows, ..Report::default() }));
         assert!(text.ends_with("| P1, P3 | <code>run a</code> |\n| P2 | <code>run b | c</code> |\n"), "{text}");
     }
 

@@ -29,12 +29,12 @@ pub fn count(value: u64) -> String {
 }
 
 /// Percentages between this and 100 keep more digits, so that 99.97% is not shown as 100%.
-const NEARLY_ALL: f64 = 99.0;
+const PRECISE_PERCENT_MIN: f64 = 99.0;
 
 /// Formats a number with its unit. Percentages just below 100 are truncated, not rounded, to four decimals.
 pub fn figure(value: f64, unit: &str) -> String {
     let unit = one_line(unit);
-    if unit == "%" && value > NEARLY_ALL && value < 100.0 {
+    if unit == "%" && value > PRECISE_PERCENT_MIN && value < 100.0 {
         return format!("{} %", (value * 1e4).floor() / 1e4);
     }
     if unit.is_empty() { number(value) } else { format!("{} {unit}", number(value)) }
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_share_a_little_below_all_is_not_all() {
+    fn a_percentage_just_below_100_is_not_rounded_up() {
         assert_eq!(figure(99.999_99, "%"), "99.9999 %");
         assert_eq!(figure(99.97, "%"), "99.97 %");
         assert_eq!(figure(100.0, "%"), "100 %");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_in_units_of_people() {
+    fn long_durations_use_hours_and_minutes() {
         assert_eq!(duration(8.25), "8.25 s");
         assert_eq!(duration(4_325.2), "1 h 12 min 5 s");
         assert_eq!(duration(150.0), "2 min 30 s");
@@ -173,17 +173,17 @@ mod tests {
     }
 
     #[test]
-    fn html_text_is_text() {
+    fn html_special_characters_are_escaped() {
         assert_eq!(html("<script a='b'>\"&"), "&lt;script a=&#39;b&#39;&gt;&quot;&amp;");
     }
 
     #[test]
-    fn what_steers_a_terminal_is_a_space() {
+    fn control_characters_become_spaces() {
         assert_eq!(one_line("a\u{1b}[31mb\r\nc\0"), "a [31mb  c");
     }
 
     #[test]
-    fn what_is_cut_off_shows() {
+    fn truncated_text_ends_in_an_ellipsis() {
         assert_eq!(shortened("zürich north", 7), "zürich…");
         assert_eq!(shortened("short", 5), "short");
     }

@@ -8,7 +8,9 @@ use std::ops::Range;
 use plotters::style::RGBColor;
 
 use super::axis::Axis;
-use super::canvas::{self, Anchor, CHAR_WIDTH, COLOURS, Canvas, Entry, GREY, INK, LINE_HEIGHT, Mark, Pen, Sample};
+use super::canvas::{
+    self, Anchor, CHAR_WIDTH, COLORS, Canvas, Entry, GRAY, LINE_HEIGHT, Mark, Pen, Sample, TEXT_COLOR,
+};
 use super::model::{Event, Slot, Timeline};
 use super::panel::{BELOW, Below, LEFT, Panel};
 use super::text;
@@ -27,13 +29,13 @@ const EVENT_CHARS_MAX: usize = 60;
 type Latency = (&'static str, fn(&Slot) -> f64, Pen);
 
 const LATENCIES: [Latency; 3] = [
-    ("p50", |slot| slot.p50_us, Pen { colour: COLOURS[0], width: 2, mark: Mark::Nothing }),
-    ("p99", |slot| slot.p99_us, Pen { colour: COLOURS[3], width: 2, mark: Mark::Nothing }),
-    ("max", |slot| slot.max_us, Pen { colour: INK, width: 1, mark: Mark::Nothing }),
+    ("p50", |slot| slot.p50_us, Pen { color: COLORS[0], width: 2, mark: Mark::Nothing }),
+    ("p99", |slot| slot.p99_us, Pen { color: COLORS[3], width: 2, mark: Mark::Nothing }),
+    ("max", |slot| slot.max_us, Pen { color: TEXT_COLOR, width: 1, mark: Mark::Nothing }),
 ];
-const ANSWERED: Pen = Pen { colour: COLOURS[2], width: 2, mark: Mark::Nothing };
-const LATE: Pen = Pen { colour: RGBColor(240, 196, 90), width: 1, mark: Mark::Nothing };
-const FAILED: Pen = Pen { colour: RGBColor(192, 32, 32), width: 1, mark: Mark::Nothing };
+const ANSWERED: Pen = Pen { color: COLORS[2], width: 2, mark: Mark::Nothing };
+const LATE: Pen = Pen { color: RGBColor(240, 196, 90), width: 1, mark: Mark::Nothing };
+const FAILED: Pen = Pen { color: RGBColor(192, 32, 32), width: 1, mark: Mark::Nothing };
 
 /// Renders a timeline as SVG.
 pub fn draw(timeline: &Timeline) -> anyhow::Result<String> {
@@ -70,8 +72,8 @@ pub fn draw(timeline: &Timeline) -> anyhow::Result<String> {
         let bars = |of: fn(&Slot) -> u64, share: f64| {
             slots.iter().map(move |slot| (slot.at_s..slot.at_s + length * share, of(slot) as f64))
         };
-        below.draw_bars(bars(|slot| slot.late, 0.9), LATE.colour)?;
-        below.draw_bars(bars(|slot| slot.failed, 0.45), FAILED.colour)?;
+        below.draw_bars(bars(|slot| slot.late, 0.9), LATE.color)?;
+        below.draw_bars(bars(|slot| slot.failed, 0.45), FAILED.color)?;
         below.draw_line(points(|slot| slot.answered as f64), ANSWERED)?;
         draw_legends(on, top, middle)
     })
@@ -153,7 +155,7 @@ fn draw_events(on: &Canvas, labels: &[Label], top: i32, bottom: i32) -> anyhow::
             canvas::draw_text(on, &label.text, (label.column + 5, from), Anchor::Start)?;
             from -= LINE_HEIGHT / 2 - 2;
         }
-        let pen = Pen { colour: GREY, width: 1, mark: Mark::Nothing };
+        let pen = Pen { color: GRAY, width: 1, mark: Mark::Nothing };
         canvas::draw_line(on, &[(label.column, from), (label.column, bottom)], pen)?;
     }
     Ok(())

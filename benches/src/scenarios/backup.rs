@@ -23,12 +23,12 @@ use stoa_protocol::read::ReadLevel;
 
 use crate::data::rows::{mix, value};
 use crate::harness::fixture::{Fixture, FixtureOptions, default_partitions};
-use crate::harness::health::{Behind, wait_until};
+use crate::harness::health::{Lag, wait_until};
 use crate::host::machine::{self, Cores, Place};
-use crate::host::process::{interruptible, step, stoa_program};
+use crate::host::process::{interruptible, log_progress, stoa_program};
 use crate::host::usage;
 use crate::report::targets::{Target, print_targets};
-use crate::workload::dataset::{Scene, quiet};
+use crate::workload::dataset::{Dataset, wait_for_idle};
 use crate::workload::isolation::{Isolation, isolate, reads_of};
 use crate::workload::phases::{Phases, read_options};
 use crate::workload::{KEY, Keys, NAME, PROJECT, Reads, Shape, VERSION};
@@ -106,8 +106,8 @@ impl Run<'_> {
         let cluster =
             FixtureOptions { config, ..self.options.isolation.cluster(self.options.partitions, &self.cores)? };
         if self.options.isolation.alone {
-            let measure = async |fixture: &mut Fixture, _: &Scene| self.back_up_isolated(fixture).await;
-            return Scene::with(cluster, &self.cores, (SHAPE, self.options.rows), measure).await;
+            let measure = async |fixture: &mut Fixture, _: &Dataset| self.back_up_isolated(fixture).await;
+            return Dataset::with(cluster, &self.cores, (SHAPE, self.options.rows), measure).await;
         }
         let ([load, full, incremental], source) =
             Fixture::with(cluster.clone(), &self.cores, async |fixture| self.back_up(fixture).await).await?;
@@ -218,14 +218,14 @@ impl Run<'_> {
         write_parquet(&self.dir.join("rows.parquet"), &ids.collect::<Vec<_>>(), version)?;
         let (group, at) = (format!("{PROJECT}/{name}@1"), format!("--at={version}"));
         let load = self.stoa(fixture, &["load", &group, "rows.parquet", &at]).await?;
-        wait_until(fixture, Behind::Nothing, WAIT_LIMIT).await.context("after the load")?;
-        quiet(&fixture.processes()?).await?;
+        wait_until(fixture, Lag::Zero, WAIT_LIMIT).await.context("after the load")?;
+        wait_for_idle(&fixture.processes()?).await?;
         Ok(load)
     }
 
     /// Runs a command in the reader's zone.
     async fn stoa(&self, fixture: &Fixture, args: &[&str]) -> anyhow::Result<Finished> {
-        step(&format!("stoa {}", args.join(" ")));
+        log_progress(&format!("stoa {}", args.join(" ")));
         let mut command = tokio::process::Command::new("nice");
         command.args(["-n", "19"]).arg(&self.program).args(args).args(["--json", "--zone=a"]);
         command.args(fixture.cluster.seeds().iter().map(|seed| format!("--seeds={seed}")));
@@ -276,7 +276,7 @@ fn write_parquet(path: &Path, ids: &[u64], version: i64) -> anyhow::Result<()> {
 
 /// Compares every value and event time with what was loaded last.
 async fn check_restored(fixture: &Fixture, rows: u64) -> anyhow::Result<()> {
-    step("checking the restored rows");
+    log_progress("checking the restored rows");
     let options = ReadOptions {
         level: ReadLevel::Linearizable { by: Default::default() },
         deadline: WAIT_LIMIT,

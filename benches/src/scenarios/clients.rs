@@ -18,10 +18,10 @@ use stoa_env::{Clock, Credentials, RealClock, RealTransport};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 
-use crate::data::rows::Picks;
+use crate::data::rows::RandomIds;
 use crate::harness::fixture::default_partitions;
 use crate::host::memory::resident_bytes;
-use crate::host::process::{interruptible, say, step, stoa_program};
+use crate::host::process::{interruptible, log_progress, print_line, stoa_program};
 use crate::host::usage;
 use crate::workload::preload::{self, RowsByPartition};
 use crate::workload::{Keys, PROJECT, Reads, Shape, VERSION};
@@ -32,7 +32,7 @@ const ROWS: u64 = 1_000;
 const FILES_PER_CLIENT: usize = 6;
 const CLIENTS_PER_PROCESS_MAX: usize = 1_000;
 /// The clients that connect or read at the same moment.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// The time for clients to connect to the other zones and to close their seed connections.
 const SETTLE: Duration = Duration::from_secs(7);
 /// One keepalive interval of an idle connection.
@@ -78,14 +78,14 @@ impl ClientsBench {
             let mut child = ClientProcess { seeds: cluster.seeds(), certs: cluster.certs(), first, end }.spawn()?;
             failures.extend(round(&mut child).await?);
             children.push(child);
-            step(&format!("{end} clients started, {} failures", failures.len()));
+            log_progress(&format!("{end} clients started, {} failures", failures.len()));
         }
         tokio::time::sleep(SETTLE).await;
         let processes = Vec::from_iter(children.iter().filter_map(Child::id));
         let (with, own) = tokio::try_join!(Usage::while_idle(&nodes), Usage::while_idle(&processes))?;
         for node in cluster.nodes() {
             let open = connections(cluster.http(node)?).await?;
-            say(&format!("connections at node {node}: {open}"));
+            print_line(&format!("connections at node {node}: {open}"));
             failures.extend((open < count).then(|| format!("node {node} has only {open} connections")));
         }
         for child in &mut children {
@@ -94,8 +94,8 @@ impl ClientsBench {
         let added = Usage { kib: with.kib - without.kib, cpu_us_per_s: with.cpu_us_per_s - without.cpu_us_per_s };
         added.print("each node, per idle client", count * nodes.len());
         own.print("each idle client", count);
-        say(&format!("clients: {count}\nfailures: {}", failures.len()));
-        failures.iter().take(10).for_each(|failure| say(failure));
+        print_line(&format!("clients: {count}\nfailures: {}", failures.len()));
+        failures.iter().take(10).for_each(|failure| print_line(failure));
         Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }
@@ -131,7 +131,7 @@ struct Usage {
 
 impl Usage {
     async fn while_idle(processes: &[u32]) -> anyhow::Result<Self> {
-        let cpu = || processes.iter().map(|id| usage::of_process(*id)).sum::<anyhow::Result<Duration>>();
+        let cpu = || processes.iter().map(|id| usage::cpu_time(*id)).sum::<anyhow::Result<Duration>>();
         let before = cpu()?;
         tokio::time::sleep(IDLE).await;
         let bytes = processes.iter().map(|id| resident_bytes(*id)).sum::<anyhow::Result<u64>>()?;
@@ -140,7 +140,7 @@ impl Usage {
 
     fn print(&self, name: &str, shares: usize) {
         let (kib, cpu) = (self.kib / shares as f64, self.cpu_us_per_s / shares as f64);
-        say(&format!("{name}: {kib:.1} KiB of memory, {cpu:.1} us of CPU per second"));
+        print_line(&format!("{name}: {kib:.1} KiB of memory, {cpu:.1} us of CPU per second"));
     }
 }
 
@@ -166,8 +166,8 @@ impl ClientProcess {
                 self.read(*number, client).await.err().map(|error| format!("client {number}: {error:#}"))
             });
             let failures: Vec<_> =
-                runtime.block_on(reads.buffer_unordered(AT_ONCE).filter_map(std::future::ready).collect());
-            say(&serde_json::to_string(&failures)?);
+                runtime.block_on(reads.buffer_unordered(CONCURRENCY).filter_map(std::future::ready).collect());
+            print_line(&serde_json::to_string(&failures)?);
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -183,7 +183,7 @@ impl ClientProcess {
                 client.insert(Reads::new(&connected, SHAPE, Keys::Uniform(ROWS), options).await?)
             }
         };
-        let ids = Vec::from_iter(Picks::new(number as u64, ROWS).take(SHAPE.rows));
+        let ids = Vec::from_iter(RandomIds::new(number as u64, ROWS).take(SHAPE.rows));
         let answer = reads.get(&ids).await.map_err(|error| anyhow!("{error}"))?;
         SHAPE.compare(&ids, &answer).map_err(anyhow::Error::msg)
     }

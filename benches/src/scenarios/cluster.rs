@@ -23,11 +23,11 @@ use crate::harness::fixture::{BenchClient, Fixture, FixtureOptions, default_part
 use crate::harness::health::CommitIndexes;
 use crate::host::machine::{self, Cores};
 use crate::host::process::interruptible;
-use crate::loadgen::measure::{Costs, Measured, Repetitions, closed, micros, open};
+use crate::loadgen::measure::{CpuUsage, Measurement, Repetitions, closed, micros, open};
 use crate::loadgen::{Schedule, closed_loop_drained};
-use crate::workload::dataset::{Scene, parse_time};
+use crate::workload::dataset::{Dataset, parse_time};
 use crate::workload::writes::{Ledger, OPTIONS, Writes};
-use crate::workload::{Keys, Reads, Spread, Workload};
+use crate::workload::{Keys, Reads, RoundRobin, Workload};
 
 /// Measures reads from a cluster of local processes.
 #[derive(Debug, Args)]
@@ -126,9 +126,9 @@ impl ClusterBench {
 
     /// The second value has the metrics that apply only to writes.
     async fn measure(&self, cores: &Cores) -> anyhow::Result<(Repetitions, Value)> {
-        let options = FixtureOptions::new(self.partitions).apart(self.one_way, self.jitter);
+        let options = FixtureOptions::new(self.partitions).with_zone_latency(self.one_way, self.jitter);
         let shape = self.workload.shape(usize::from(self.batch));
-        Scene::with(options, cores, (shape, self.rows), async |fixture, scene| {
+        Dataset::with(options, cores, (shape, self.rows), async |fixture, dataset| {
             let zone = ZONES.iter().position(|zone| *zone == self.zone).expect("it was looked for");
             let keys = match self.zipf {
                 Some(theta) => Keys::Zipf(Zipf::new(self.rows, theta)),
@@ -143,13 +143,13 @@ impl ClusterBench {
                 clients.push(fixture.client(&self.zone).await?);
             }
             if let Some(batch) = self.write {
-                return self.write(fixture, &clients, Ledger::new(scene, keys, batch.into())).await;
+                return self.write(fixture, &clients, Ledger::new(dataset, keys, batch.into())).await;
             }
             for client in clients {
-                let plain = Reads::new(&client, scene.shape, keys, options.clone()).await?;
+                let plain = Reads::new(&client, dataset.shape, keys, options.clone()).await?;
                 reads.push(if self.expressions { plain.with_expressions(&client).await? } else { plain });
             }
-            let reads = Arc::new(Spread(reads));
+            let reads = Arc::new(RoundRobin(reads));
             let server = fixture.cluster.process_id(fixture.node_in(ZONES[zone])?)?;
             let measured = Duration::from_secs(self.seconds);
             let mut all = Vec::new();
@@ -180,14 +180,18 @@ impl ClusterBench {
         anyhow::ensure!(warm_up.wrong == 0, "{}", warm_up.void.unwrap_or_default());
         let indexes = CommitIndexes::read(fixture, &clients[0]).await?;
         for _ in 0..self.repetitions {
-            let before = Costs::now(&nodes)?;
-            all.0.push(Measured::new(closed_loop_drained(writes.clone(), callers.into(), time).await, before, &nodes)?);
+            let before = CpuUsage::now(&nodes)?;
+            all.0.push(Measurement::new(
+                closed_loop_drained(writes.clone(), callers.into(), time).await,
+                before,
+                &nodes,
+            )?);
         }
         let entries = CommitIndexes::read(fixture, &clients[0]).await?.entries_since(&indexes);
         let acknowledged: u64 = all.0.iter().map(|one| one.summary.answered).sum();
         let figures = json!({
             "rows_per_s": all.median(|one| one.summary.rate) * f64::from(batch),
-            "server_us_per_row": all.median(Measured::server_us) / f64::from(batch),
+            "server_us_per_row": all.median(Measurement::server_us) / f64::from(batch),
             "raft_entries_per_write": entries as f64 / acknowledged as f64,
             "verified_rows": writes.ledger.verify(&clients[0]).await?,
         });
@@ -195,11 +199,11 @@ impl ClusterBench {
     }
 
     fn report(&self, all: &Repetitions, cores: &Cores) -> Value {
-        let figure = |of: fn(&Measured) -> f64| {
+        let figure = |of: fn(&Measurement) -> f64| {
             let (median, spread) = all.figure(of);
             json!({"median": median, "spread": spread})
         };
-        let sum = |of: fn(&Measured) -> u64| all.0.iter().map(of).sum::<u64>();
+        let sum = |of: fn(&Measurement) -> u64| all.0.iter().map(of).sum::<u64>();
         let latencies = json!({
             "p50": figure(|m| micros(m.summary.p50)),
             "p99": figure(|m| micros(m.summary.p99)),
@@ -218,7 +222,7 @@ impl ClusterBench {
                 "over": format!("{:?}", self.over).to_lowercase(), "clients": self.clients, "write": self.write, "optimised": !cfg!(debug_assertions),
             },
             "requests_per_s": figure(|m| m.summary.rate),
-            "server_us_per_request": figure(Measured::server_us),
+            "server_us_per_request": figure(Measurement::server_us),
             "server_share_of_core": figure(|m| m.server),
             "client_share_of_core": figure(|m| m.client),
             // A closed loop sends nothing while it waits, so its latencies would be misleading.

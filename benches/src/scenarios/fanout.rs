@@ -15,13 +15,13 @@ use stoa_client::{Hedging, ReadOptions};
 
 use crate::harness::fixture::{Fixture, FixtureOptions};
 use crate::host::machine::{self, Cores, Place};
-use crate::host::process::{interruptible, say, step};
+use crate::host::process::{interruptible, log_progress, print_line};
 use crate::loadgen::Schedule;
 use crate::loadgen::measure::{closed, open};
 use crate::report::model::{Report, Run};
 use crate::report::tables::runs_table;
 use crate::scenarios::workloads::{CALLERS, peak_and_latency};
-use crate::workload::dataset::Scene;
+use crate::workload::dataset::Dataset;
 use crate::workload::phases::read_options;
 use crate::workload::{Keys, Workload};
 
@@ -65,7 +65,7 @@ impl FanoutBench {
             runs: runtime.block_on(interruptible(async { Ok(self.measure(&cores).await) }))?,
             ..Report::default()
         };
-        say(&runs_table(&report).terminal());
+        print_line(&runs_table(&report).terminal());
         self.json.iter().try_for_each(|file| report.save(file))?;
         Ok(if report.runs.iter().any(|run| run.void.is_some()) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
@@ -76,17 +76,17 @@ impl FanoutBench {
         for &nodes in &self.nodes {
             let partitions = BootstrapConfig::for_nodes(ZONES.len() * usize::from(nodes)).partitions as u64;
             let name = format!("fan-out, {nodes} per zone, {partitions} partitions, latency at {}/s", self.rate);
-            step(&name);
+            log_progress(&name);
             let config = "placement: {split_by_size: false}\n".to_owned();
             let options = FixtureOptions { nodes_per_zone: nodes.into(), config, ..FixtureOptions::new(partitions) };
-            let read = async |fixture: &mut Fixture, scene: &Scene| self.read(&name, fixture, scene, cores).await;
-            let run = Scene::with(options, cores, (Workload::Vectors.shape(0), self.rows), read).await;
+            let read = async |fixture: &mut Fixture, dataset: &Dataset| self.read(&name, fixture, dataset, cores).await;
+            let run = Dataset::with(options, cores, (Workload::Vectors.shape(0), self.rows), read).await;
             runs.push(run.unwrap_or_else(|error| Run { void: Some(format!("{error:#}")), ..Run::named(&name) }));
         }
         runs
     }
 
-    async fn read(&self, name: &str, fixture: &Fixture, scene: &Scene, cores: &Cores) -> anyhow::Result<Run> {
+    async fn read(&self, name: &str, fixture: &Fixture, dataset: &Dataset, cores: &Cores) -> anyhow::Result<Run> {
         let mut serving = Vec::new();
         for node in fixture.cluster.nodes() {
             let process = fixture.cluster.process_id(node)?;
@@ -97,7 +97,7 @@ impl FanoutBench {
         }
         // Hedged requests would go to nodes whose CPU time is not counted.
         let options = ReadOptions { hedging: Hedging::Off, ..read_options() };
-        let reads = Arc::new(scene.reads(0, Keys::Uniform(self.rows), options).await?.decoded());
+        let reads = Arc::new(dataset.reads(0, Keys::Uniform(self.rows), options).await?.decoded());
         let time = Duration::from_secs(self.seconds);
         let peak = closed(reads.clone(), CALLERS, time, &serving).await?;
         let schedule = Schedule { rate: self.rate, warm_up: Duration::ZERO, measured: time };
@@ -109,6 +109,6 @@ impl FanoutBench {
             ("node_us_per_read_at_fixed_rate", paced.server_us()),
         ];
         let more = more.into_iter().filter(|(_, value)| value.is_finite()).map(|(name, value)| (name.into(), value));
-        Ok(Run { more: more.collect(), ..peak_and_latency(name, &peak.summary, &paced.summary, scene.shape.rows) })
+        Ok(Run { more: more.collect(), ..peak_and_latency(name, &peak.summary, &paced.summary, dataset.shape.rows) })
     }
 }

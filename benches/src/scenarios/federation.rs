@@ -28,10 +28,10 @@ use tokio::sync::mpsc;
 
 use crate::harness::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
 use crate::host::machine::{self, Cores, Place};
-use crate::host::process::{interruptible, say, step};
+use crate::host::process::{interruptible, log_progress, print_line};
 use crate::loadgen::{Outcome, Pace, Schedule, Service, open_loop};
-use crate::scenarios::workloads::reason;
-use crate::workload::dataset::Scene;
+use crate::scenarios::workloads::void_reason;
+use crate::workload::dataset::Dataset;
 use crate::workload::preload::{RowsByPartition, write_one};
 use crate::workload::writes::Writes;
 use crate::workload::{Keys, PROJECT, Reads, Shape, VERSION, rows_of};
@@ -70,40 +70,40 @@ impl FederationBench {
     /// Prints the results as JSON.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let (cores, options) = (Cores::of_this_process()?, FixtureOptions::default);
-        let work = Scene::with(options(), &cores, (SHAPE, self.rows), async |source, scene| {
+        let work = Dataset::with(options(), &cores, (SHAPE, self.rows), async |source, dataset| {
             Box::pin(Fixture::with(options(), &cores, async |mirror| {
-                let measure = async |home: &mut Fixture| self.measure([home, source, mirror], scene, &cores).await;
+                let measure = async |home: &mut Fixture| self.measure([home, source, mirror], dataset, &cores).await;
                 Box::pin(Fixture::with(options(), &cores, measure)).await
             }))
             .await
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        say(&format!("{:#}", runtime.block_on(interruptible(work))?));
+        print_line(&format!("{:#}", runtime.block_on(interruptible(work))?));
         Ok(ExitCode::SUCCESS)
     }
 
-    async fn measure(&self, clusters: [&Fixture; 3], scene: &Scene, cores: &Cores) -> anyhow::Result<Value> {
+    async fn measure(&self, clusters: [&Fixture; 3], dataset: &Dataset, cores: &Cores) -> anyhow::Result<Value> {
         for cluster in clusters {
             cluster.processes()?.into_iter().try_for_each(|node| cores.place(node, Place::All))?;
         }
         let [home, source, mirror] = clusters;
-        step("joining");
+        log_progress("joining");
         for (member, name) in [(source, SOURCE), (mirror, MIRROR)] {
             Join::plan(joining(home, "home").await?, joining(member, name).await?).await?.apply().await?;
         }
         let (home, target) = (admin(home).await?, mirror.client(ZONES[0]).await?);
         synchronize(&home).await?;
-        step("first copy");
+        log_progress("first copy");
         let copy_s = first_copy(&home, &target).await?.as_secs_f64();
         let reader = Reader::open(&target).await?;
         reader.verify(0..self.rows).await.context("after the first copy")?;
-        step("mirror lag");
-        let lag = self.lag(scene, &reader).await?;
-        step("revocations");
+        log_progress("mirror lag");
+        let lag = self.lag(dataset, &reader).await?;
+        log_progress("revocations");
         let revocations = self.revoke(&home, [source, mirror]).await?;
-        step("promotion");
+        log_progress("promotion");
         let first_unused = self.rows + (self.seconds + 1) * u64::from(MARKERS_PER_S);
-        let pause = promote(&home, scene, &target, first_unused).await?;
+        let pause = promote(&home, dataset, &target, first_unused).await?;
         Ok(json!({
             "machine": machine::describe(cores),
             "optimized": !cfg!(debug_assertions),
@@ -114,9 +114,9 @@ impl FederationBench {
         }))
     }
 
-    async fn lag(&self, scene: &Scene, mirror: &Reader) -> anyhow::Result<Value> {
-        let (client, rows) = (scene.clients[0].clone(), scene.by_partition.clone());
-        let writes = Writes::uniform(&client, scene, BATCH_ROWS as usize).await?;
+    async fn lag(&self, dataset: &Dataset, mirror: &Reader) -> anyhow::Result<Value> {
+        let (client, rows) = (dataset.clients[0].clone(), dataset.by_partition.clone());
+        let writes = Writes::uniform(&client, dataset, BATCH_ROWS as usize).await?;
         let (acknowledged, markers) = mpsc::channel(self.seconds as usize * MARKERS_PER_S as usize);
         let marking = Markers { client, rows, first: self.rows, acknowledged };
         let measured = Duration::from_secs(self.seconds);
@@ -128,7 +128,7 @@ impl FederationBench {
             mirror.await_markers(markers)
         );
         let lags = lags?;
-        if let Some(why) = reason(&written).or(reason(&marked)) {
+        if let Some(why) = void_reason(&written).or(void_reason(&marked)) {
             bail!("writing to the source: {why}");
         }
         let mut figures = percentiles(lags);
@@ -202,12 +202,12 @@ async fn first_copy(home: &Admin, target: &BenchClient) -> anyhow::Result<Durati
 }
 
 /// The longest interval between the acknowledgements of a writer that adds rows from `first` on while the project moves.
-async fn promote(home: &Admin, scene: &Scene, target: &BenchClient, first: u64) -> anyhow::Result<Duration> {
+async fn promote(home: &Admin, dataset: &Dataset, target: &BenchClient, first: u64) -> anyhow::Result<Duration> {
     let target_rows = RowsByPartition::of(target, ROWS_MIN).await?;
     let (start, next) = (Instant::now(), Cell::new(first));
     let write = async {
         let (mut last, mut longest) = (start, Duration::ZERO);
-        while write_one(&scene.clients[0], &scene.by_partition, SHAPE, next.get(), VERSION).await.is_ok() {
+        while write_one(&dataset.clients[0], &dataset.by_partition, SHAPE, next.get(), VERSION).await.is_ok() {
             ensure!(start.elapsed() < LIMIT, "the source still accepts writes");
             (longest, last) = (longest.max(last.elapsed()), Instant::now());
             next.set(next.get() + 1);

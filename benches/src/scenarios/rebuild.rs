@@ -15,11 +15,11 @@ use stoa_protocol::message::ReplicaStatus;
 use stoa_protocol::{NodeId, ROOT_PARTITION};
 
 use crate::harness::fixture::{Fixture, FixtureOptions, default_partitions};
-use crate::harness::health::{Behind, leaders, wait_until};
+use crate::harness::health::{Lag, leaders, wait_until};
 use crate::host::machine::{self, Cores, Place};
 use crate::host::process::interruptible;
 use crate::report::targets::{Target, print_targets};
-use crate::workload::dataset::Scene;
+use crate::workload::dataset::Dataset;
 use crate::workload::isolation::{Isolation, isolate, reads_of};
 use crate::workload::phases::{PHASE_LIMIT, Phases, read_options};
 use crate::workload::{Keys, Shape};
@@ -66,15 +66,15 @@ impl RebuildBench {
         let limit = self.transfer_mib_per_s.map(|mib| format!(", transfer_mib_per_s: {mib}")).unwrap_or_default();
         let config = format!("placement: {{split_by_size: false{limit}}}\n");
         let options = FixtureOptions { config, ..self.isolation.cluster(self.partitions, &cores)? };
-        let measured = Scene::with(options, &cores, (SHAPE, self.rows), async |fixture, scene| {
-            self.measure(fixture, scene, &cores).await
+        let measured = Dataset::with(options, &cores, (SHAPE, self.rows), async |fixture, dataset| {
+            self.measure(fixture, dataset, &cores).await
         });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let is_met = runtime.block_on(interruptible(measured))?;
         Ok(if is_met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    async fn measure(&self, fixture: &mut Fixture, scene: &Scene, cores: &Cores) -> anyhow::Result<bool> {
+    async fn measure(&self, fixture: &mut Fixture, dataset: &Dataset, cores: &Cores) -> anyhow::Result<bool> {
         let place = if self.all_cores { Place::All } else { Place::First };
         let source = fixture.node_in("b")?;
         let pin = |fixture: &Fixture| match self.isolation.alone {
@@ -87,7 +87,7 @@ impl RebuildBench {
             let reads = reads_of(fixture, source, SHAPE, self.rows).await?;
             Phases::start_isolated(reads, fixture.cluster.process_id(source)?, self.rate, idle).await?
         } else {
-            let reads = |zone| scene.reads(zone, Keys::Uniform(self.rows), read_options());
+            let reads = |zone| dataset.reads(zone, Keys::Uniform(self.rows), read_options());
             Phases::start([("rebuilt zone", reads(0).await?), ("other zone", reads(1).await?)], self.rate, idle).await
         };
 
@@ -96,25 +96,25 @@ impl RebuildBench {
         std::fs::remove_dir_all(fixture.cluster.data_dir(node))?;
         fixture.start_node(node)?;
         pin(fixture)?;
-        let started = until(scene, node, START_LIMIT, |replicas| !replicas.is_empty());
+        let started = until(dataset, node, START_LIMIT, |replicas| !replicas.is_empty());
         phases.during("waiting", started).await.context("the rebuild did not start")?;
         pin(fixture)?;
         let start = Instant::now();
-        let rebuilt = until(scene, node, PHASE_LIMIT, |replicas| {
+        let rebuilt = until(dataset, node, PHASE_LIMIT, |replicas| {
             replicas.iter().filter(|of| of.trouble.is_empty()).map(|of| of.rows).sum::<u64>() >= self.rows
         });
-        let during = async { tokio::join!(rebuilt, leaders(fixture, &scene.clients[2])) };
+        let during = async { tokio::join!(rebuilt, leaders(fixture, &dataset.clients[2])) };
         let (rebuilt, leaders) = phases.during("during", during).await;
         rebuilt.context("the rebuild did not finish")?;
         let led = leaders.iter().filter(|(id, leader)| **id != ROOT_PARTITION && leader.0 == source).count();
         ensure!(led > 0 || !self.isolation.alone, "the isolated node led no partition, so it sent no snapshot");
         let seconds = start.elapsed().as_secs_f64();
         phases.during("after", tokio::time::sleep(idle)).await;
-        wait_until(fixture, Behind::Nothing, START_LIMIT).await?;
+        wait_until(fixture, Lag::Zero, START_LIMIT).await?;
 
         phases.print();
-        let (rate, load_rate) = (self.rows as f64 / seconds, scene.load_rate());
-        println!("load     {load_rate:.0} rows/s ({:.1} s)", scene.load_time.as_secs_f64());
+        let (rate, load_rate) = (self.rows as f64 / seconds, dataset.load_rate());
+        println!("load     {load_rate:.0} rows/s ({:.1} s)", dataset.load_time.as_secs_f64());
         println!("rebuild  {rate:.0} rows/s ({seconds:.1} s), {:.2} x the load rate", rate / load_rate);
         println!("source   zone b led {led} of {} partitions", self.partitions);
         let ratio_max = if self.isolation.alone { ISOLATED_RATIO_MAX } else { RATIO_MAX };
@@ -128,7 +128,7 @@ impl RebuildBench {
 
 /// Waits for a condition on the data replicas of a node.
 async fn until(
-    scene: &Scene,
+    dataset: &Dataset,
     node: u64,
     limit: Duration,
     holds: impl Fn(&[ReplicaStatus]) -> bool,
@@ -136,7 +136,7 @@ async fn until(
     let start = Instant::now();
     while start.elapsed() < limit {
         tokio::time::sleep(POLL).await;
-        if let Ok(mut status) = scene.clients[2].status(NodeId(node), CALL_LIMIT).await {
+        if let Ok(mut status) = dataset.clients[2].status(NodeId(node), CALL_LIMIT).await {
             status.replicas.retain(|replica| replica.partition != ROOT_PARTITION);
             if holds(&status.replicas) {
                 return Ok(());

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use clap::Args;
 
 use crate::baselines::echo::{Echo, Over};
-use crate::baselines::reads::{Form, RedisReads};
+use crate::baselines::reads::{RedisLayout, RedisReads};
 use crate::baselines::redis::{Durability, Redis};
 use crate::baselines::writes::RedisWrites;
 use crate::harness::fixture::default_partitions;
@@ -16,7 +16,7 @@ use crate::host::machine::Cores;
 use crate::host::process::interruptible;
 use crate::loadgen::{Service, closed_loop};
 use crate::scenarios::file_load::LoadBench;
-use crate::scenarios::workloads::{self, Sizes, reason};
+use crate::scenarios::workloads::{self, Sizes, void_reason};
 use crate::store::StoreBench;
 
 /// The number of rows in each cluster and in Redis.
@@ -68,26 +68,27 @@ async fn smoke(cores: &Cores, without_redis: bool) -> anyhow::Result<()> {
     for over in [Over::Quic, Over::Tls] {
         let echo = Echo::start(over, ECHO_BYTES.1).await?;
         let calls = echo.calls(ECHO_BYTES.0, CALLERS).await?;
-        asked(&format!("echo over {over:?}"), calls).await?;
+        check_service(&format!("echo over {over:?}"), calls).await?;
     }
     if without_redis {
         println!("Redis is left out");
         return Ok(());
     }
     Redis::find()?;
-    for (name, form) in [("MGET", Form::Packed), ("HMGET", Form::Hash)] {
+    for (name, form) in [("MGET", RedisLayout::Packed), ("HMGET", RedisLayout::Hash)] {
         // Each layout stores a different type under the same keys, so it needs a new server.
         let fresh = Redis::start(Durability::Memory).await?;
-        asked(&format!("Redis {name}"), RedisReads::load(&fresh, form, (ROWS, 48), 100, 4).await?).await?;
+        check_service(&format!("Redis {name}"), RedisReads::load(&fresh, form, (ROWS, 48), 100, 4).await?).await?;
     }
     let replicated = Redis::start(Durability::Replicated(2)).await?;
-    asked("Redis SET, durable", RedisWrites::open(&replicated, Form::Packed, (ROWS, 48), 100, 4).await?).await
+    check_service("Redis SET, durable", RedisWrites::open(&replicated, RedisLayout::Packed, (ROWS, 48), 100, 4).await?)
+        .await
 }
 
-async fn asked<S: Service>(name: &str, service: S) -> anyhow::Result<()> {
-    let found = closed_loop(Arc::new(service), CALLERS, Duration::ZERO, TIME).await;
-    println!("{name}: {} answers, {} compared, {} failed", found.answered, found.checked, found.failed);
-    match reason(&found) {
+async fn check_service<S: Service>(name: &str, service: S) -> anyhow::Result<()> {
+    let summary = closed_loop(Arc::new(service), CALLERS, Duration::ZERO, TIME).await;
+    println!("{name}: {} answers, {} compared, {} failed", summary.answered, summary.checked, summary.failed);
+    match void_reason(&summary) {
         Some(why) => anyhow::bail!("{name}: {why}"),
         None => Ok(()),
     }

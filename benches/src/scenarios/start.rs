@@ -19,7 +19,7 @@ use crate::host::process::stoa_program;
 use crate::loadgen::median_and_spread;
 
 /// The target time from startup to the first response.
-const BAR: Duration = Duration::from_secs(3);
+const TARGET: Duration = Duration::from_secs(3);
 
 /// Options of `stoa-bench start`.
 #[derive(Debug, Args)]
@@ -46,20 +46,20 @@ impl StartBench {
             again.push(to_first_read(&program, dir.path(), false)?.as_secs_f64());
         }
         let ((first, first_spread), (again, again_spread)) = (median_and_spread(&first), median_and_spread(&again));
-        let holds = first.max(again) <= BAR.as_secs_f64();
+        let holds = first.max(again) <= TARGET.as_secs_f64();
         if self.json {
-            let found = json!({
-                "machine": machine::describe(&Cores::of_this_process()?), "bar_seconds": BAR.as_secs(), "holds": holds,
+            let result = json!({
+                "machine": machine::describe(&Cores::of_this_process()?), "bar_seconds": TARGET.as_secs(), "holds": holds,
                 "new": { "seconds": first, "spread": first_spread }, "again": { "seconds": again, "spread": again_spread },
             });
-            println!("{}", serde_json::to_string_pretty(&found)?);
+            println!("{}", serde_json::to_string_pretty(&result)?);
         } else {
             println!(
                 "`stoa dev` in an empty directory, then apply, load and get: {first:.2} s (spread {:.0} %)",
                 first_spread * 100.0
             );
             println!("`stoa dev` on its data, then get: {again:.2} s (spread {:.0} %)", again_spread * 100.0);
-            println!("bar: {} s, which {}", BAR.as_secs(), if holds { "holds" } else { "is missed" });
+            println!("bar: {} s, which {}", TARGET.as_secs(), if holds { "holds" } else { "is missed" });
         }
         Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
@@ -80,10 +80,10 @@ impl Drop for Dev {
 fn to_first_read(program: &Path, dir: &Path, is_new: bool) -> anyhow::Result<Duration> {
     let start = RealClock.boot();
     let mut dev = Dev(command(program, dir, &["dev"]).stdout(Stdio::piped()).spawn()?);
-    let said = dev.0.stdout.take().context("its output is piped")?;
+    let stdout = dev.0.stdout.take().context("its output is piped")?;
     // It prints its first line once it serves requests.
-    let spoken = BufReader::new(said).lines().next().context("`stoa dev` ended")??;
-    ensure!(spoken.starts_with("Three nodes"), "`stoa dev` says {spoken:?}");
+    let first_line = BufReader::new(stdout).lines().next().context("`stoa dev` ended")??;
+    ensure!(first_line.starts_with("Three nodes"), "`stoa dev` says {first_line:?}");
     if is_new {
         run(program, dir, &["apply", "-f", "stoa-data/example/shop.yaml"])?;
         run(program, dir, &["load", "shop/products@1", "stoa-data/example/products.csv"])?;

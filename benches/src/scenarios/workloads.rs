@@ -15,12 +15,12 @@ use stoa_client::ReadOptions;
 use crate::data::rows::Zipf;
 use crate::harness::fixture::{BenchTransport, Fixture, FixtureOptions, default_partitions};
 use crate::host::machine::{self, Cores};
-use crate::host::process::{interruptible, on_thread, say};
-use crate::loadgen::measure::{Measured, closed, micros, open};
+use crate::host::process::{interruptible, on_thread, print_line};
+use crate::loadgen::measure::{Measurement, closed, micros, open};
 use crate::loadgen::{Pace, Schedule, Service, Summary, closed_loop_drained, open_loop};
 use crate::report::model::{Report, Run};
 use crate::report::tables::runs_table;
-use crate::workload::dataset::{Scene, parse_time};
+use crate::workload::dataset::{Dataset, parse_time};
 use crate::workload::ranking::Ranking;
 use crate::workload::writes::{Ledger, OPTIONS, Writes};
 use crate::workload::ycsb::{self, Ycsb};
@@ -94,7 +94,7 @@ impl WorkloadsCommand {
         if let Some(file) = &self.json {
             report.save(file)?;
         }
-        say(&runs_table(&report).terminal());
+        print_line(&runs_table(&report).terminal());
         let void = report.runs.iter().any(|run| run.void.is_some());
         Ok(if void { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
@@ -102,46 +102,47 @@ impl WorkloadsCommand {
 
 /// Measures every workload.
 pub async fn measure(sizes: Sizes, cores: &Cores) -> anyhow::Result<Vec<Run>> {
-    let options = || FixtureOptions::new(sizes.partitions).apart(sizes.one_way, sizes.one_way / 10);
+    let options = || FixtureOptions::new(sizes.partitions).with_zone_latency(sizes.one_way, sizes.one_way / 10);
     let rows = sizes.rows;
     let vectors = (Workload::Vectors.shape(0), sizes.narrow_rows.unwrap_or(rows));
-    let mut runs = Scene::with(options(), cores, vectors, async |f, scene| narrow(sizes, f, scene).await).await?;
+    let mut runs = Dataset::with(options(), cores, vectors, async |f, dataset| narrow(sizes, f, dataset).await).await?;
     for (workload, rows) in [(Workload::Wide, rows / WIDE_DIVISOR), (Workload::Embeddings, rows)] {
         let shape = workload.shape(0);
-        let run = Scene::with(options(), cores, (shape, rows), async |fixture, scene| {
+        let run = Dataset::with(options(), cores, (shape, rows), async |fixture, dataset| {
             let name = format!("{workload:?}").to_lowercase();
-            reads(sizes, fixture, scene, &name, shape, Keys::Uniform(scene.rows)).await
+            reads(sizes, fixture, dataset, &name, shape, Keys::Uniform(dataset.rows)).await
         });
         runs.push(run.await?);
     }
-    let ycsb = Scene::with(options(), cores, (ycsb::SHAPE, rows), async |f, scene| ycsb_all(sizes, f, scene).await);
+    let ycsb =
+        Dataset::with(options(), cores, (ycsb::SHAPE, rows), async |f, dataset| ycsb_all(sizes, f, dataset).await);
     runs.extend(ycsb.await?);
     let ranking = Fixture::with(options(), cores, async |fixture| {
         let client = fixture.client(ZONES[0]).await?;
         let options = ReadOptions { deadline: DEADLINE, ..ReadOptions::default() };
         let ranking = Arc::new(Ranking::load(&client, None, options).await?);
-        both(sizes, fixture, "ranking", ranking, crate::workload::ranking::PRODUCTS).await
+        measure_service(sizes, fixture, "ranking", ranking, crate::workload::ranking::PRODUCTS).await
     });
     runs.push(ranking.await?);
     Ok(runs)
 }
 
 /// Runs the workloads whose rows have 48 features.
-async fn narrow(sizes: Sizes, fixture: &Fixture, scene: &Scene) -> anyhow::Result<Vec<Run>> {
-    let (uniform, mut runs) = (Keys::Uniform(scene.rows), Vec::new());
-    let zipf = Keys::Zipf(Zipf::new(scene.rows, ycsb::THETA));
-    runs.push(reads(sizes, fixture, scene, "vectors", scene.shape, uniform).await?);
-    runs.push(reads(sizes, fixture, scene, "vectors, Zipf keys", scene.shape, zipf).await?);
-    runs.push(reads(sizes, fixture, scene, "point", Workload::Point.shape(0), uniform).await?);
+async fn narrow(sizes: Sizes, fixture: &Fixture, dataset: &Dataset) -> anyhow::Result<Vec<Run>> {
+    let (uniform, mut runs) = (Keys::Uniform(dataset.rows), Vec::new());
+    let zipf = Keys::Zipf(Zipf::new(dataset.rows, ycsb::THETA));
+    runs.push(reads(sizes, fixture, dataset, "vectors", dataset.shape, uniform).await?);
+    runs.push(reads(sizes, fixture, dataset, "vectors, Zipf keys", dataset.shape, zipf).await?);
+    runs.push(reads(sizes, fixture, dataset, "point", Workload::Point.shape(0), uniform).await?);
     for batch in BATCHES {
         let shape = Workload::Batch.shape(batch);
-        runs.push(reads(sizes, fixture, scene, &format!("batch of {batch}"), shape, uniform).await?);
+        runs.push(reads(sizes, fixture, dataset, &format!("batch of {batch}"), shape, uniform).await?);
     }
     let time = Duration::from_secs(sizes.seconds);
-    let writes = Writes::uniform(&fixture.client(ZONES[0]).await?, scene, WRITE_ROWS).await?;
+    let writes = Writes::uniform(&fixture.client(ZONES[0]).await?, dataset, WRITE_ROWS).await?;
     let ingest = closed_loop_drained(writes.clone(), WRITERS, time).await;
     runs.push(run_of(&format!("ingest, batches of {WRITE_ROWS}"), &ingest, WRITE_ROWS, Loop::Closed));
-    let service = Arc::new(service(scene, scene.shape, uniform).await?);
+    let service = Arc::new(service(dataset, dataset.shape, uniform).await?);
     let schedule = Schedule { rate: 200, warm_up: time / 5, measured: time };
     let ingest = closed_loop_drained(writes.clone(), WRITERS, schedule.warm_up + time);
     let ingest = on_thread(async move {
@@ -150,42 +151,43 @@ async fn narrow(sizes: Sizes, fixture: &Fixture, scene: &Scene) -> anyhow::Resul
         Ok(ingest.await)
     });
     let (read, written) = tokio::join!(open_loop(service, schedule, Pace::Timer), ingest);
-    writes.ledger.verify(&scene.clients[0]).await?;
-    runs.push(run_of("vectors beside full ingest", &read, scene.shape.rows, Loop::Open));
+    writes.ledger.verify(&dataset.clients[0]).await?;
+    runs.push(run_of("vectors beside full ingest", &read, dataset.shape.rows, Loop::Open));
     runs.push(run_of("ingest beside vectors", &written?, WRITE_ROWS, Loop::Closed));
     Ok(runs)
 }
 
-async fn service(scene: &Scene, shape: Shape, keys: Keys) -> anyhow::Result<Reads<BenchTransport>> {
+async fn service(dataset: &Dataset, shape: Shape, keys: Keys) -> anyhow::Result<Reads<BenchTransport>> {
     let options = ReadOptions { deadline: DEADLINE, ..ReadOptions::default() };
-    Reads::new(&scene.clients[0], shape, keys, options).await.map(Reads::decoded)
+    Reads::new(&dataset.clients[0], shape, keys, options).await.map(Reads::decoded)
 }
 
 async fn reads(
     sizes: Sizes,
     fixture: &Fixture,
-    scene: &Scene,
+    dataset: &Dataset,
     name: &str,
     shape: Shape,
     keys: Keys,
 ) -> anyhow::Result<Run> {
-    both(sizes, fixture, name, Arc::new(service(scene, shape, keys).await?), shape.rows).await
+    measure_service(sizes, fixture, name, Arc::new(service(dataset, shape, keys).await?), shape.rows).await
 }
 
-async fn ycsb_all(sizes: Sizes, fixture: &Fixture, scene: &Scene) -> anyhow::Result<Vec<Run>> {
-    let (keys, mut runs) = (Keys::Zipf(Zipf::new(scene.rows, ycsb::THETA)), Vec::new());
+async fn ycsb_all(sizes: Sizes, fixture: &Fixture, dataset: &Dataset) -> anyhow::Result<Vec<Run>> {
+    let (keys, mut runs) = (Keys::Zipf(Zipf::new(dataset.rows, ycsb::THETA)), Vec::new());
     for (name, read_percent) in YCSB {
-        let writes = Writes::new(&scene.clients[..1], Ledger::new(scene, keys, 1), OPTIONS).await?;
-        let service = Ycsb { reads: service(scene, scene.shape, keys).await?, writes: writes.clone(), read_percent };
+        let writes = Writes::new(&dataset.clients[..1], Ledger::new(dataset, keys, 1), OPTIONS).await?;
+        let service =
+            Ycsb { reads: service(dataset, dataset.shape, keys).await?, writes: writes.clone(), read_percent };
         let name = format!("YCSB {name}, {read_percent} % reads");
-        runs.push(both(sizes, fixture, &name, Arc::new(service), 1).await?);
-        writes.ledger.verify(&scene.clients[0]).await?;
+        runs.push(measure_service(sizes, fixture, &name, Arc::new(service), 1).await?);
+        writes.ledger.verify(&dataset.clients[0]).await?;
     }
     Ok(runs)
 }
 
 /// Measures the peak rate with a closed loop, and latency at half of that rate with an open loop.
-async fn both<S: Service>(
+async fn measure_service<S: Service>(
     sizes: Sizes,
     fixture: &Fixture,
     name: &str,
@@ -194,10 +196,10 @@ async fn both<S: Service>(
 ) -> anyhow::Result<Run> {
     let time = Duration::from_secs(sizes.seconds);
     let server = fixture.cluster.process_id(fixture.node_in(ZONES[0])?)?;
-    let peak: Measured = closed(service.clone(), CALLERS, time, &[server]).await?;
+    let peak: Measurement = closed(service.clone(), CALLERS, time, &[server]).await?;
     let rate = ((peak.summary.rate / 2.0) as u32).clamp(1, sizes.rate_max.unwrap_or(u32::MAX));
-    let calm = open(service, Schedule { rate, warm_up: time / 5, measured: time }, &[server]).await?;
-    let mut run = peak_and_latency(name, &peak.summary, &calm.summary, rows);
+    let paced = open(service, Schedule { rate, warm_up: time / 5, measured: time }, &[server]).await?;
+    let mut run = peak_and_latency(name, &peak.summary, &paced.summary, rows);
     run.more.insert("nearest_node_us_per_request".to_owned(), peak.server_us());
     run.more.insert("nearest_node_share_of_core".to_owned(), peak.server);
     run.more.insert("client_share_of_core".to_owned(), peak.client);
@@ -207,7 +209,7 @@ async fn both<S: Service>(
 /// The throughput of a closed loop with the latency of an open one.
 pub fn peak_and_latency(name: &str, peak: &Summary, paced: &Summary, rows: usize) -> Run {
     let run = run_of(name, paced, rows, Loop::Open);
-    Run { rate: peak.rate, rows_per_s: peak.rate * rows as f64, void: run.void.or(reason(peak)), ..run }
+    Run { rate: peak.rate, rows_per_s: peak.rate * rows as f64, void: run.void.or(void_reason(peak)), ..run }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -228,13 +230,13 @@ fn run_of(name: &str, summary: &Summary, rows: usize, of_loop: Loop) -> Run {
         answered: summary.answered,
         checked: summary.checked,
         failed: summary.failed + summary.dropped,
-        void: reason(summary),
+        void: void_reason(summary),
         ..Run::named(name)
     }
 }
 
 /// Returns the reason why a result is invalid. Without injected faults, any failed request makes it so.
-pub fn reason(summary: &Summary) -> Option<String> {
+pub fn void_reason(summary: &Summary) -> Option<String> {
     let failures = summary.failed + summary.dropped;
     let why = || format!("{failures} failed: {}", summary.first_failure.as_deref().unwrap_or("never sent"));
     summary.void.clone().or_else(|| (failures > 0).then(why))

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use memmap2::{MmapMut, MmapOptions};
 
-use crate::data::rows::Picks;
+use crate::data::rows::RandomIds;
 use crate::store::{FEATURES, READ_ROWS};
 
 /// The size of a cache line.
@@ -36,24 +36,24 @@ pub const LAYOUTS: [Layout; 3] = [
 
 /// How the cache lines of a read's rows are prefetched before the first row is copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Near {
+pub enum Prefetch {
     /// Load one byte of each line, which brings it into L1.
     Touched,
     /// Issue an L2 prefetch instruction, as the store does. Targets other than x86_64 load a byte instead.
-    Asked,
+    Hinted,
 }
 
-impl Near {
+impl Prefetch {
     /// Prefetches all cache lines of a row.
     #[inline(always)]
-    fn bring(self, row: &[u8]) -> u8 {
+    fn row(self, row: &[u8]) -> u8 {
         let lines = row.iter().step_by(LINE_BYTES);
         let last = row.last().expect("a row has bytes");
         match self {
             Self::Touched => lines.fold(*last, |sum, byte| sum.wrapping_add(*byte)),
-            Self::Asked => {
-                lines.for_each(ask);
-                ask(last);
+            Self::Hinted => {
+                lines.for_each(prefetch_line);
+                prefetch_line(last);
                 0
             }
         }
@@ -63,7 +63,7 @@ impl Near {
 /// Prefetches the cache line of a byte into L2. The standard library has no safe prefetch.
 #[inline(always)]
 #[allow(unsafe_code)]
-fn ask(byte: &u8) {
+fn prefetch_line(byte: &u8) {
     #[cfg(target_arch = "x86_64")]
     {
         use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
@@ -93,24 +93,24 @@ impl Layout {
     }
 
     /// Allocates plain arrays for `rows` rows and the first `columns` columns.
-    pub fn plain(&self, rows: u64, columns: usize) -> std::io::Result<Plain> {
+    pub fn plain(&self, rows: u64, columns: usize) -> std::io::Result<PlainArrays> {
         let count = (columns * VALUE_BYTES).div_ceil(self.bare_bytes);
         let arrays: Result<Vec<_>, _> = (0..count).map(|_| memory(rows as usize * self.bare_bytes)).collect();
-        Ok(Plain { arrays: arrays?, rows, row_bytes: self.bare_bytes })
+        Ok(PlainArrays { arrays: arrays?, rows, row_bytes: self.bare_bytes })
     }
 }
 
 /// Column data without an index, validity bits or reader synchronization.
-pub struct Plain {
+pub struct PlainArrays {
     arrays: Vec<MmapMut>,
     rows: u64,
     /// The bytes per row in each array.
     row_bytes: usize,
 }
 
-impl Plain {
+impl PlainArrays {
     /// Touches every page, as [`touch_pages`](super::touch_pages) does for a partition.
-    pub fn visit(&self) {
+    pub fn touch_pages(&self) {
         let page = rustix::param::page_size();
         let sum = |array: &MmapMut| array.iter().step_by(page).fold(0_u8, |sum, byte| sum.wrapping_add(*byte));
         black_box(self.arrays.iter().map(sum).fold(0, u8::wrapping_add));
@@ -118,20 +118,20 @@ impl Plain {
 
     /// Returns the nanoseconds per row of `reads` copies of the first `columns` columns of 100 random rows. All rows of
     /// a read are prefetched before the first is copied, so that their cache misses overlap.
-    pub fn time(&self, columns: usize, near: Near, reads: u64, seed: u64) -> f64 {
+    pub fn time(&self, columns: usize, prefetch: Prefetch, reads: u64, seed: u64) -> f64 {
         let row_bytes = self.row_bytes;
         // The bytes per row to copy from each array.
         let bytes = |array: usize| (columns * VALUE_BYTES - array * row_bytes).min(row_bytes);
         let arrays: Vec<(&[u8], usize)> =
             (0..(columns * VALUE_BYTES).div_ceil(row_bytes)).map(|at| (&self.arrays[at][..], bytes(at))).collect();
         let mut out = vec![0_u8; READ_ROWS * columns * VALUE_BYTES];
-        let picks = Picks::new(seed, self.rows).take(reads as usize * READ_ROWS);
-        let places: Vec<usize> = picks.map(|row| row as usize * row_bytes).collect();
+        let random_ids = RandomIds::new(seed, self.rows).take(reads as usize * READ_ROWS);
+        let places: Vec<usize> = random_ids.map(|row| row as usize * row_bytes).collect();
         let start = Instant::now();
         for read in places.chunks(READ_ROWS) {
             for &(array, bytes) in &arrays {
                 let touched =
-                    read.iter().fold(0_u8, |sum, &from| sum.wrapping_add(near.bring(&array[from..][..bytes])));
+                    read.iter().fold(0_u8, |sum, &from| sum.wrapping_add(prefetch.row(&array[from..][..bytes])));
                 black_box(touched);
             }
             for (to, &from) in out.chunks_exact_mut(columns * VALUE_BYTES).zip(read) {

@@ -37,11 +37,11 @@ use stoa_protocol::LogIndex;
 use stoa_protocol::read::RowStatus;
 use stoa_store::{Command, Outcome, Partition, PartitionReader, StoreOptions};
 
-use crate::data::rows::{Ask, Floats, Picks, value};
+use crate::data::rows::{FloatGroup, PartitionRead, RandomIds, value};
 use crate::host::machine::Cores;
 use crate::loadgen::histogram;
-use crate::store::layouts::{LAYOUTS, Layout, Near, Plain};
-use crate::store::snapshots::StoreFiles;
+use crate::store::layouts::{LAYOUTS, Layout, PlainArrays, Prefetch};
+use crate::store::snapshots::SnapshotResults;
 
 /// Features per row.
 pub const FEATURES: usize = 48;
@@ -87,11 +87,11 @@ struct Figures {
     /// Nanoseconds per row from plain arrays and from the store, by layout and number of features.
     gather: Vec<[(f64, f64); WIDTHS.len()]>,
     copy: f64,
-    copy_asked: f64,
+    copy_prefetched: f64,
     copy_large: f64,
     small: f64,
     large: f64,
-    files: StoreFiles,
+    files: SnapshotResults,
     p99: ReadP99,
 }
 
@@ -115,7 +115,7 @@ impl Figures {
 impl StoreBench {
     /// Prints the results.
     pub fn run(&self) -> Result<(), String> {
-        let floats = Floats::new(FEATURES);
+        let floats = FloatGroup::new(FEATURES);
         let text = |error: std::io::Error| error.to_string();
         let (own, others) = LAYOUTS.split_last().expect("there is the store's own");
         let mut gather = Vec::new();
@@ -134,40 +134,41 @@ impl StoreBench {
             // Average over the whole growth, because the number of index segment splits varies from step to step.
             seconds += tenth as f64 / fill(&floats, &mut partition, tenth * at..tenth * (at + 1), 1);
             if at >= 7 {
-                bytes_per_row = bytes_per_row.max(bytes_a_row(&partition));
+                bytes_per_row = bytes_per_row.max(memory_per_row(&partition));
             }
         }
         let all = self.of_rows(tenth * 10);
         let apply_new = all.rows as f64 / seconds;
         let apply_over = fill(&floats, &mut partition, 0..tenth, 1);
         let plain = own.plain(all.rows, FEATURES).map_err(text)?;
-        let (figures, copy_asked) = all.gather_and_copy(&floats, &reader, &plain, all.rows)?;
+        let (figures, copy_prefetched) = all.gather_and_copy(&floats, &reader, &plain, all.rows)?;
         drop(plain);
         let copy = figures[WIDTHS.len() - 1].0;
         gather.push(figures);
-        let files = StoreFiles::measure(&floats, &mut partition, all.rows).map_err(|error| format!("{error:#}"))?;
+        let files =
+            SnapshotResults::measure(&floats, &mut partition, all.rows).map_err(|error| format!("{error:#}"))?;
         let cores = Cores::of_this_process().map_err(|error| error.to_string())?;
         let p99 = all.read_p99(&floats, &mut partition, &reader, &cores)?;
         for at in 10..20 {
             fill(&floats, &mut partition, tenth * at..tenth * (at + 1), 1);
             if at < 16 {
-                bytes_per_row = bytes_per_row.max(bytes_a_row(&partition));
+                bytes_per_row = bytes_per_row.max(memory_per_row(&partition));
             }
         }
         let twice = self.of_rows(tenth * 20);
         let plain = own.plain(twice.rows, FEATURES).map_err(text)?;
-        let visit_all = || {
-            visit(&floats, &small_reader, tenth);
-            visit(&floats, &reader, twice.rows);
-            plain.visit();
+        let touch_all = || {
+            touch_pages(&floats, &small_reader, tenth);
+            touch_pages(&floats, &reader, twice.rows);
+            plain.touch_pages();
         };
-        let [small, large, copy_large] = in_turn(
+        let [small, large, copy_large] = interleave(
             self.repetitions,
-            visit_all,
+            touch_all,
             [
                 &mut |seed| self.of_rows(tenth).time(&floats, &small_reader, FEATURES, seed),
                 &mut |seed| twice.time(&floats, &reader, FEATURES, seed),
-                &mut |seed| Ok(plain.time(FEATURES, Near::Touched, self.reads, seed)),
+                &mut |seed| Ok(plain.time(FEATURES, Prefetch::Touched, self.reads, seed)),
             ],
         )?;
         let figures = Figures {
@@ -176,7 +177,7 @@ impl StoreBench {
             bytes_per_row,
             gather,
             copy,
-            copy_asked,
+            copy_prefetched,
             copy_large,
             small,
             large,
@@ -190,7 +191,7 @@ impl StoreBench {
         Ok(())
     }
 
-    fn partition(&self, floats: &Floats, layout: &Layout) -> (Partition, PartitionReader) {
+    fn partition(&self, floats: &FloatGroup, layout: &Layout) -> (Partition, PartitionReader) {
         let options = StoreOptions { index_seed: 7, lane_bytes_max: layout.lane_bytes, ..StoreOptions::default() };
         let (mut partition, reader) = Partition::new(options);
         partition.apply(LogIndex(1), &Command::Define(floats.group.clone()));
@@ -201,35 +202,35 @@ impl StoreBench {
         Self { rows, reads: self.reads, repetitions: self.repetitions, json: self.json }
     }
 
-    fn asks(&self, floats: &Floats, width: usize, seed: u64) -> Vec<(Vec<u64>, Ask)> {
-        let mut picks = Picks::new(seed, self.rows);
-        let ask = |_| {
-            let ids = picks.distinct(READ_ROWS);
-            let ask = floats.ask(&ids, width);
-            (ids, ask)
+    fn prepared_reads(&self, floats: &FloatGroup, width: usize, seed: u64) -> Vec<(Vec<u64>, PartitionRead)> {
+        let mut random_ids = RandomIds::new(seed, self.rows);
+        let read = |_| {
+            let ids = random_ids.distinct(READ_ROWS);
+            let read = floats.read(&ids, width);
+            (ids, read)
         };
-        (0..self.reads).map(ask).collect()
+        (0..self.reads).map(read).collect()
     }
 
     /// Returns the nanoseconds per row from the arrays and from the partition for each number of features, and those of
     /// a prefetched copy of whole rows. The partition's rows must be in version 1.
     fn gather_and_copy(
         &self,
-        floats: &Floats,
+        floats: &FloatGroup,
         reader: &PartitionReader,
-        plain: &Plain,
+        plain: &PlainArrays,
         rows: u64,
     ) -> Result<([(f64, f64); WIDTHS.len()], f64), String> {
-        let visit_both = || {
-            visit(floats, reader, rows);
-            plain.visit();
+        let touch_both = || {
+            touch_pages(floats, reader, rows);
+            plain.touch_pages();
         };
         let [w0, w1, w2] = WIDTHS;
-        let bare = |width| move |seed| Ok(plain.time(width, Near::Touched, self.reads, seed));
+        let bare = |width| move |seed| Ok(plain.time(width, Prefetch::Touched, self.reads, seed));
         let whole = |width| move |seed| self.time(floats, reader, width, seed);
-        let [b0, b1, b2, g0, g1, g2, asked] = in_turn(
+        let [b0, b1, b2, g0, g1, g2, prefetched] = interleave(
             self.repetitions,
-            visit_both,
+            touch_both,
             [
                 &mut bare(w0),
                 &mut bare(w1),
@@ -237,54 +238,54 @@ impl StoreBench {
                 &mut whole(w0),
                 &mut whole(w1),
                 &mut whole(w2),
-                &mut |seed| Ok(plain.time(FEATURES, Near::Asked, self.reads, seed)),
+                &mut |seed| Ok(plain.time(FEATURES, Prefetch::Hinted, self.reads, seed)),
             ],
         )?;
-        Ok(([(b0, g0), (b1, g1), (b2, g2)], asked))
+        Ok(([(b0, g0), (b1, g1), (b2, g2)], prefetched))
     }
 
     /// Returns the nanoseconds per row of reads of `width` features, and verifies some of them.
-    pub fn time(&self, floats: &Floats, reader: &PartitionReader, width: usize, seed: u64) -> Result<f64, String> {
-        time_reads(reader, &self.asks(floats, width, seed))
+    pub fn time(&self, floats: &FloatGroup, reader: &PartitionReader, width: usize, seed: u64) -> Result<f64, String> {
+        time_reads(reader, &self.prepared_reads(floats, width, seed))
     }
 
     /// Measures read latency without and with concurrent writes, alternating in each repetition. Reads run on the
     /// second core. This thread applies the writes on the first core, and stays pinned there afterward.
     pub fn read_p99(
         &self,
-        floats: &Floats,
+        floats: &FloatGroup,
         partition: &mut Partition,
         reader: &PartitionReader,
         cores: &Cores,
     ) -> Result<ReadP99, String> {
         // Build the batches first, so that building them does not count as apply time.
-        let mut picks = Picks::new(3 << 50, self.rows);
+        let mut random_ids = RandomIds::new(3 << 50, self.rows);
         let batches: Vec<_> =
-            (0..BATCHES).map(|_| floats.batch(picks.distinct(BATCH_ROWS as usize).into_iter(), 2)).collect();
-        let (mut alone, mut beside) = (histogram(), histogram());
+            (0..BATCHES).map(|_| floats.batch(random_ids.distinct(BATCH_ROWS as usize).into_iter(), 2)).collect();
+        let (mut alone, mut with_writes) = (histogram(), histogram());
         let (mut applied, mut spent) = (0, Duration::ZERO);
         for repetition in 0..self.repetitions {
-            visit(floats, reader, self.rows);
-            let mut turns = [(&mut alone, false), (&mut beside, true)];
+            touch_pages(floats, reader, self.rows);
+            let mut runs = [(&mut alone, false), (&mut with_writes, true)];
             // Alternate the order, because the first run benefits from the caches that `touch_pages` has filled.
-            turns.rotate_left(repetition as usize % 2);
-            for (times, writes) in turns {
+            runs.rotate_left(repetition as usize % 2);
+            for (times, writes) in runs {
                 let seed = (repetition * 2 + u64::from(writes)) << 40 | 1 << 39;
                 let done = AtomicBool::new(false);
-                let asks = self.asks(floats, FEATURES, seed);
+                let prepared_reads = self.prepared_reads(floats, FEATURES, seed);
                 std::thread::scope(|scope| {
                     let reads = scope.spawn(|| {
-                        let to_load = cores.go_to_load().map_err(|error| error.to_string());
-                        for (_, ask) in &asks {
+                        let to_load = cores.pin_to_load_core().map_err(|error| error.to_string());
+                        for (_, read) in &prepared_reads {
                             let start = Instant::now();
-                            black_box(ask.answer(reader));
+                            black_box(read.answer(reader));
                             times.saturating_record(start.elapsed().as_nanos() as u64);
                         }
                         done.store(true, Ordering::Relaxed);
                         // Whether or not writes are still running, each row must be entirely in one version.
-                        to_load.and_then(|()| check_some(reader, &asks))
+                        to_load.and_then(|()| check_some(reader, &prepared_reads))
                     });
-                    cores.go_to_servers().map_err(|error| error.to_string())?;
+                    cores.pin_to_server_core().map_err(|error| error.to_string())?;
                     let start = Instant::now();
                     while writes && !done.load(Ordering::Relaxed) && !reads.is_finished() {
                         let batch = batches[applied % batches.len()].clone();
@@ -301,7 +302,7 @@ impl StoreBench {
         }
         let of = |times: &hdrhistogram::Histogram<u64>| times.value_at_quantile(0.99) as f64 / 1_000.0;
         let applied_rows_per_s = (applied * BATCH_ROWS as usize) as f64 / spent.as_secs_f64();
-        Ok(ReadP99 { alone: of(&alone), writes: of(&beside), applied_rows_per_s })
+        Ok(ReadP99 { alone: of(&alone), writes: of(&with_writes), applied_rows_per_s })
     }
 
     fn to_json(&self, figures: &Figures) -> serde_json::Value {
@@ -323,9 +324,9 @@ impl StoreBench {
             "raw_bytes_per_row": RAW_BYTES,
             "gather_ns_per_row": gather,
             "copy_ns_per_row": figures.copy,
-            "copy_asked_ns_per_row": figures.copy_asked,
+            "copy_asked_ns_per_row": figures.copy_prefetched,
             "gather_to_copy": figures.whole() / figures.copy,
-            "gather_to_copy_asked": figures.whole() / figures.copy_asked,
+            "gather_to_copy_asked": figures.whole() / figures.copy_prefetched,
             "small_rows": self.rows / 10,
             "small_gather_ns_per_row": figures.small,
             "large_rows": self.rows / 10 * 20,
@@ -334,8 +335,8 @@ impl StoreBench {
             "cost_ratio": cost_ratio,
             "cost_ratio_20m_to_1m": (self.rows == MILLIONS_10).then_some(cost_ratio),
             "restart_ms": figures.files.restart.as_secs_f64() * 1e3,
-            "thaw_ms": figures.files.thaw.as_secs_f64() * 1e3,
-            "snapshot_bytes": figures.files.whole,
+            "thaw_ms": figures.files.hydration.as_secs_f64() * 1e3,
+            "snapshot_bytes": figures.files.full,
             "snapshot_bytes_unchanged": figures.files.unchanged,
             "snapshot_bytes_after_1_percent": figures.files.after_one_percent,
             "read_us_p99_idle": figures.p99.alone,
@@ -363,8 +364,8 @@ impl StoreBench {
         }
         out +=
             &format!("touched copy        {copy:>10.1} ns a row: a whole read costs {:.2} x\n", figures.whole() / copy);
-        let asked = figures.copy_asked;
-        out += &format!("copy that asks      {asked:>10.1} ns a row: {:.2} x\n", figures.whole() / asked);
+        let prefetched = figures.copy_prefetched;
+        out += &format!("copy that asks      {prefetched:>10.1} ns a row: {:.2} x\n", figures.whole() / prefetched);
         let (tenth, twice) = (self.rows / 10, self.rows / 10 * 20);
         out += &format!(
             "growth              {large:>10.1} ns a row of {twice} rows, {small:.1} of {tenth}: {:.2} x; copy {:.1}\n",
@@ -375,11 +376,11 @@ impl StoreBench {
         out += &format!(
             "restart             {:>10.1} ms until 1,000 random keys were right; all rows in memory {:.0} ms later\n",
             files.restart.as_secs_f64() * 1e3,
-            files.thaw.as_secs_f64() * 1e3
+            files.hydration.as_secs_f64() * 1e3
         );
         out += &format!(
             "snapshot            {:>10} bytes; {} of another one at once, {} after 1 % of the rows were updated\n",
-            files.whole, files.unchanged, files.after_one_percent
+            files.full, files.unchanged, files.after_one_percent
         );
         out += &format!(
             "p99 of a read       {:>10.1} us alone, {:.1} us beside writes of {:.0} rows/s: {:.2} x",
@@ -397,14 +398,14 @@ pub type Timing<'a> = &'a mut dyn FnMut(u64) -> Result<f64, String>;
 
 /// Runs each timing `repetitions` times in rotating order, and returns their medians or the first error. `touch_pages`
 /// runs before each repetition.
-pub fn in_turn<const N: usize>(
+pub fn interleave<const N: usize>(
     repetitions: u64,
-    visit: impl Fn(),
+    touch_pages: impl Fn(),
     timings: [Timing<'_>; N],
 ) -> Result<[f64; N], String> {
     let mut times = [const { Vec::new() }; N];
     for repetition in 0..repetitions {
-        visit();
+        touch_pages();
         for at in 0..N {
             let which = (at + repetition as usize) % N;
             times[which].push(timings[which]((repetition * N as u64 + at as u64) << 40)?);
@@ -418,25 +419,25 @@ pub fn in_turn<const N: usize>(
 /// A hypervisor may reclaim guest memory that was not touched for a few seconds. Each 4 KiB page then returns through a
 /// fault that takes microseconds and that a prefetch does not trigger. Touching all compared memory at the same time
 /// removes the effect of which was filled first.
-pub fn visit(floats: &Floats, reader: &PartitionReader, rows: u64) {
+pub fn touch_pages(floats: &FloatGroup, reader: &PartitionReader, rows: u64) {
     // A column group is at most 512 bytes wide, so a page holds at least this many rows.
     const ROWS_OF_A_PAGE: usize = 8;
     let mut ids = (0..rows).step_by(ROWS_OF_A_PAGE).peekable();
     while ids.peek().is_some() {
         let ids: Vec<u64> = ids.by_ref().take(READ_ROWS).collect();
-        black_box(floats.ask(&ids, floats.features()).answer(reader));
+        black_box(floats.read(&ids, floats.features()).answer(reader));
     }
 }
 
 /// The partition's total memory divided by its rows.
-pub fn bytes_a_row(partition: &Partition) -> f64 {
+pub fn memory_per_row(partition: &Partition) -> f64 {
     let memory = partition.memory();
     memory.total as f64 / memory.rows as f64
 }
 
 /// Writes rows in the given version, in batches of the maximum size. Returns rows per second, excluding the time to
 /// build the batches. Panics if a write is rejected, which valid generated rows never are.
-pub fn fill(floats: &Floats, partition: &mut Partition, rows: std::ops::Range<u64>, version: i64) -> f64 {
+pub fn fill(floats: &FloatGroup, partition: &mut Partition, rows: std::ops::Range<u64>, version: i64) -> f64 {
     let (count, mut spent) = (rows.end - rows.start, Duration::ZERO);
     let at_once = BATCH_ROWS.min(BATCH_VALUES_MAX / floats.features() as u64);
     for first in rows.clone().step_by(at_once as usize) {
@@ -452,24 +453,24 @@ pub fn fill(floats: &Floats, partition: &mut Partition, rows: std::ops::Range<u6
 }
 
 /// Returns the nanoseconds per row of these 100-row reads, and verifies some of them.
-pub fn time_reads(reader: &PartitionReader, asks: &[(Vec<u64>, Ask)]) -> Result<f64, String> {
+pub fn time_reads(reader: &PartitionReader, prepared_reads: &[(Vec<u64>, PartitionRead)]) -> Result<f64, String> {
     let start = Instant::now();
-    for (_, ask) in asks {
-        black_box(ask.answer(reader));
+    for (_, read) in prepared_reads {
+        black_box(read.answer(reader));
     }
-    let time = start.elapsed().as_nanos() as f64 / (asks.len() * READ_ROWS) as f64;
-    check_some(reader, asks)?;
+    let time = start.elapsed().as_nanos() as f64 / (prepared_reads.len() * READ_ROWS) as f64;
+    check_some(reader, prepared_reads)?;
     Ok(time)
 }
 
 /// Verifies the first two reads.
-fn check_some(reader: &PartitionReader, asks: &[(Vec<u64>, Ask)]) -> Result<(), String> {
-    asks.iter().take(2).try_for_each(|(ids, ask)| check(reader, ids, ask))
+fn check_some(reader: &PartitionReader, prepared_reads: &[(Vec<u64>, PartitionRead)]) -> Result<(), String> {
+    prepared_reads.iter().take(2).try_for_each(|(ids, read)| check(reader, ids, read))
 }
 
 /// Verifies one read. Each row's event time is its version, which must be 1 or 2.
-fn check(reader: &PartitionReader, ids: &[u64], ask: &Ask) -> Result<(), String> {
-    let answer = ask.read(reader)?;
+fn check(reader: &PartitionReader, ids: &[u64], read: &PartitionRead) -> Result<(), String> {
+    let answer = read.rows(reader)?;
     for (row, &id) in ids.iter().enumerate() {
         if answer.status(row) != RowStatus::Found {
             return Err(format!("row {id} was written and is not found"));
@@ -478,7 +479,7 @@ fn check(reader: &PartitionReader, ids: &[u64], ask: &Ask) -> Result<(), String>
         if !(1..=2).contains(&version) {
             return Err(format!("row {id} was never written in version {version}"));
         }
-        for (column, &feature) in ask.projection.features.iter().enumerate() {
+        for (column, &feature) in read.projection.features.iter().enumerate() {
             let wanted = value(id, feature, version).to_le_bytes();
             if answer.value(column, row) != Some(&wanted[..]) {
                 return Err(format!("feature {feature} of row {id} is not what was written"));
@@ -498,7 +499,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timings_are_taken_in_turn_by_numbers_of_their_own_and_a_burst_does_not_move_a_median() {
+    fn timings_are_interleaved_with_unique_seeds_and_medians_ignore_a_burst() {
         let order = std::cell::RefCell::new(Vec::new());
         let note = |which: usize, number: u64, time: f64| {
             order.borrow_mut().push((which, number));
@@ -506,7 +507,7 @@ mod tests {
         };
         let mut calls = 0;
         let visits = std::cell::Cell::new(0);
-        let [first, second] = in_turn(
+        let [first, second] = interleave(
             5,
             || visits.set(visits.get() + 1),
             [&mut |number| note(0, number, 1.0), &mut |number| {

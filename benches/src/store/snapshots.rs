@@ -10,7 +10,7 @@ use stoa_env::{Disk, RealDisk};
 use stoa_protocol::LogIndex;
 use stoa_store::{Command, Partition, PartitionReader, SnapshotBase, SnapshotPart, StoreOptions};
 
-use crate::data::rows::{Floats, Picks, value};
+use crate::data::rows::{FloatGroup, RandomIds, value};
 use crate::store::{BATCH_ROWS, FEATURES, READ_ROWS};
 
 /// The number of keys that must be verified for a restart to count as complete.
@@ -19,9 +19,9 @@ const KEYS: usize = 1_000;
 const PIECE_ROWS: usize = 500;
 
 #[derive(Debug, Clone, Copy)]
-pub struct StoreFiles {
+pub struct SnapshotResults {
     /// The bytes of a full snapshot.
-    pub whole: u64,
+    pub full: u64,
     /// The bytes that a second snapshot wrote when nothing had changed.
     pub unchanged: u64,
     /// The bytes that a second snapshot wrote after a random 1% of the rows were updated.
@@ -29,19 +29,19 @@ pub struct StoreFiles {
     /// The time from files in the page cache to 1,000 verified random keys.
     pub restart: Duration,
     /// The time to hydrate all rows afterward.
-    pub thaw: Duration,
+    pub hydration: Duration,
 }
 
-impl StoreFiles {
+impl SnapshotResults {
     /// The partition must have the rows `0..rows` in version 1, and still has them afterward.
-    pub fn measure(floats: &Floats, partition: &mut Partition, rows: u64) -> anyhow::Result<Self> {
+    pub fn measure(floats: &FloatGroup, partition: &mut Partition, rows: u64) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let (mut names, mut whole, mut ends) = (Vec::new(), 0, Vec::new());
+        let (mut names, mut full, mut ends) = (Vec::new(), 0, Vec::new());
         for part in partition.snapshot_with_deltas(None) {
             let Some(chunk) = part?.into_chunk() else { continue };
             names.push(PathBuf::from(names.len().to_string()));
             std::fs::write(dir.path().join(names.last().expect("it was just added")), &chunk)?;
-            whole += chunk.len() as u64;
+            full += chunk.len() as u64;
             if names.len() == 1 {
                 ends.push(chunk.clone());
             }
@@ -60,18 +60,18 @@ impl StoreFiles {
             Ok(bytes)
         };
         let unchanged = over(partition)?;
-        let (restart, thaw) = restart(dir.path(), &names, partition, floats, rows)?;
+        let (restart, hydration) = restart(dir.path(), &names, partition, floats, rows)?;
         let mut left = rows / 100;
-        let mut picks = Picks::new(rows, rows);
+        let mut random_ids = RandomIds::new(rows, rows);
         while left > 0 {
-            let ids = picks.distinct(BATCH_ROWS.min(left) as usize);
+            let ids = random_ids.distinct(BATCH_ROWS.min(left) as usize);
             left -= ids.len() as u64;
             let batch = floats.batch(ids.into_iter(), 1);
             let index = LogIndex(partition.applied().0 + 1);
             partition.apply(index, &Command::Write { stamp_us: 1, step: None, batch });
         }
         let after_one_percent = over(partition)?;
-        Ok(Self { whole, unchanged, after_one_percent, restart, thaw })
+        Ok(Self { full, unchanged, after_one_percent, restart, hydration })
     }
 }
 
@@ -80,7 +80,7 @@ fn restart(
     dir: &std::path::Path,
     names: &[PathBuf],
     saved: &Partition,
-    floats: &Floats,
+    floats: &FloatGroup,
     rows: u64,
 ) -> anyhow::Result<(Duration, Duration)> {
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -97,23 +97,23 @@ fn restart(
     let mapped = std::thread::scope(|scope| scope.spawn(move || runtime.block_on(map)).join());
     let chunks: Vec<Bytes> = mapped.map_err(|_| anyhow::anyhow!("the mapping thread panicked"))??;
     let (mut restored, reader) = Partition::restore(StoreOptions::default(), chunks)?;
-    let ids: Vec<u64> = Picks::new(7, rows).take(KEYS).collect();
+    let ids: Vec<u64> = RandomIds::new(7, rows).take(KEYS).collect();
     for ids in ids.chunks(READ_ROWS) {
         check(floats, &reader, ids)?;
     }
     let restart = start.elapsed();
     let start = Instant::now();
     while restored.thaw(PIECE_ROWS)? {}
-    let thaw = start.elapsed();
+    let hydration = start.elapsed();
     anyhow::ensure!(restored.digest() == saved.digest(), "what was restored is not what was saved");
-    Ok((restart, thaw))
+    Ok((restart, hydration))
 }
 
-fn check(floats: &Floats, reader: &PartitionReader, ids: &[u64]) -> anyhow::Result<()> {
-    let ask = floats.ask(ids, FEATURES);
-    let answer = ask.read(reader).map_err(anyhow::Error::msg)?;
+fn check(floats: &FloatGroup, reader: &PartitionReader, ids: &[u64]) -> anyhow::Result<()> {
+    let read = floats.read(ids, FEATURES);
+    let answer = read.rows(reader).map_err(anyhow::Error::msg)?;
     for (row, &id) in ids.iter().enumerate() {
-        for (column, &feature) in ask.projection.features.iter().enumerate() {
+        for (column, &feature) in read.projection.features.iter().enumerate() {
             let wanted = value(id, feature, 1).to_le_bytes();
             anyhow::ensure!(
                 answer.value(column, row) == Some(&wanted[..]),

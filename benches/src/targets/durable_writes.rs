@@ -13,22 +13,22 @@ use clap::{Args, value_parser};
 use serde_json::json;
 use stoa::local_cluster::ZONES;
 
-use super::evaluate::client_was_the_limit;
+use super::evaluate::client_was_bottleneck;
 use super::large_cluster::shape;
-use super::results::{Bar, ratio, row, void_if};
-use crate::baselines::reads::Form;
+use super::results::{Bound, ratio, row, void_if};
+use crate::baselines::reads::RedisLayout;
 use crate::baselines::redis::{Durability, Redis};
 use crate::baselines::writes::RedisWrites;
 use crate::harness::fixture::{BenchClient, Fixture, FixtureOptions, default_partitions};
 use crate::harness::health::CommitIndexes;
 use crate::host::machine::{self, Cores};
-use crate::host::process::{interruptible, say, step};
-use crate::loadgen::measure::{Costs, Measured, Repetitions};
+use crate::host::process::{interruptible, log_progress, print_line};
+use crate::loadgen::measure::{CpuUsage, Measurement, Repetitions};
 use crate::loadgen::{Service, closed_loop_drained};
 use crate::report::model::{Part, Report, Run, Side};
 use crate::report::tables::parts_table;
 use crate::workload::Keys;
-use crate::workload::dataset::{Scene, quiet_for};
+use crate::workload::dataset::{Dataset, wait_for_idle_sampled};
 use crate::workload::writes::{BufferedWrites, Ledger, OPTIONS, Writes};
 
 pub const TITLE: &str = "durable writes of random keys, 48 Float32 per row";
@@ -72,12 +72,12 @@ impl WritesBench {
         let (cores, start) = (Cores::of_this_process()?, Instant::now());
         Redis::find()?;
         let (time, repetitions) = (Duration::from_secs(self.seconds), self.repetitions.into());
-        let compare = async |fixture: &mut Fixture, scene: &Scene| {
-            Setup { fixture, scene, keys: self.rows, time, repetitions }.compare(&cores).await
+        let compare = async |fixture: &mut Fixture, dataset: &Dataset| {
+            Setup { fixture, dataset, keys: self.rows, time, repetitions }.compare(&cores).await
         };
-        let work = Scene::with(FixtureOptions::new(self.partitions), &cores, (shape(), self.rows), compare);
+        let work = Dataset::with(FixtureOptions::new(self.partitions), &cores, (shape(), self.rows), compare);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let found = runtime.block_on(interruptible(work))?;
+        let result = runtime.block_on(interruptible(work))?;
         let report = Report {
             run: "writes".to_owned(),
             machine: machine::describe(&cores),
@@ -87,14 +87,14 @@ impl WritesBench {
             }),
             day: machine::today(),
             took_s: start.elapsed().as_secs_f64(),
-            rows: vec![row("P4", TITLE, "", found.parts())],
-            runs: found.runs(),
+            rows: vec![row("P4", TITLE, "", result.parts())],
+            runs: result.runs(),
             ..Report::default()
         };
-        say(&format!("machine  {}\noptions  {}\n{}", report.machine, report.options, found.notes().join("\n")));
-        say(&parts_table(&report.rows[0]).terminal());
+        print_line(&format!("machine  {}\noptions  {}\n{}", report.machine, report.options, result.notes().join("\n")));
+        print_line(&parts_table(&report.rows[0]).terminal());
         self.json.iter().try_for_each(|file| report.save(file))?;
-        let has_failed = found.0.iter().any(|series| series.rounds.void().is_some());
+        let has_failed = result.0.iter().any(|series| series.rounds.void().is_some());
         Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
 }
@@ -161,8 +161,8 @@ impl Comparison {
     pub fn parts(&self) -> Vec<Part> {
         let part = |(batch, writer, minimum)| {
             let (ours, redis) = (self.series(batch, writer), self.series(batch, Writer::RedisSet));
-            let void = ours.rounds.wrong().or(redis.rounds.void()).or(client_was_the_limit(&redis.rounds));
-            let target = (Bar::AtLeast, minimum, "x Redis SET, appendfsync always, WAIT 1");
+            let void = ours.rounds.wrong().or(redis.rounds.void()).or(client_was_bottleneck(&redis.rounds));
+            let target = (Bound::AtLeast, minimum, "x Redis SET, appendfsync always, WAIT 1");
             void_if(ratio(&ours.name(), ours.rate("Stoa"), redis.rate("Redis SET"), target), void)
         };
         TARGETS.map(part).into()
@@ -223,7 +223,7 @@ impl Comparison {
 /// A loaded cluster, and the size of the comparison.
 pub struct Setup<'a> {
     pub fixture: &'a Fixture,
-    pub scene: &'a Scene,
+    pub dataset: &'a Dataset,
     /// Both systems overwrite random rows among the first this many.
     pub keys: u64,
     /// How long each writer runs in each repetition.
@@ -234,18 +234,18 @@ pub struct Setup<'a> {
 impl Setup<'_> {
     pub async fn compare(&self, cores: &Cores) -> anyhow::Result<Comparison> {
         let clients = self.connect().await?;
-        step("loading durable Redis");
+        log_progress("loading durable Redis");
         let redis = cores.start_server(Redis::start(Durability::Replicated(2))).await?;
-        RedisWrites::load(&redis, (self.keys, self.scene.shape.floats)).await?;
-        quiet_for(&redis.process_ids()?, IDLE).await?;
+        RedisWrites::load(&redis, (self.keys, self.dataset.shape.floats)).await?;
+        wait_for_idle_sampled(&redis.process_ids()?, IDLE).await?;
         let (mut all, mut first_version) = (Comparison::empty(), 0);
         for repetition in 1..=self.repetitions {
-            step(&format!("durable writes, repetition {repetition}"));
+            log_progress(&format!("durable writes, repetition {repetition}"));
             for series in &mut all.0 {
                 let round = match series.writer {
                     Writer::RedisSet | Writer::RedisMset => self.write_redis(&redis, series, first_version).await,
                     _ => {
-                        first_version = self.scene.versions.load(Ordering::Relaxed);
+                        first_version = self.dataset.versions.load(Ordering::Relaxed);
                         self.write_stoa(&clients, series).await
                     }
                 };
@@ -256,20 +256,20 @@ impl Setup<'_> {
     }
 
     /// Writes the sequence of keys that Stoa has just written.
-    async fn write_redis(&self, redis: &Redis, series: &Series, first_version: u64) -> anyhow::Result<Measured> {
-        let rows = (self.keys, self.scene.shape.floats);
-        let writes = RedisWrites::open(redis, Form::Packed, rows, series.batch, series.callers).await?;
+    async fn write_redis(&self, redis: &Redis, series: &Series, first_version: u64) -> anyhow::Result<Measurement> {
+        let rows = (self.keys, self.dataset.shape.floats);
+        let writes = RedisWrites::open(redis, RedisLayout::Packed, rows, series.batch, series.callers).await?;
         let writes = if series.writer == Writer::RedisMset { writes.with_mset() } else { writes };
         let writes = Arc::new(writes.starting_at(first_version));
         self.round(writes, series.callers, &redis.process_ids()?, async { Ok(()) }).await
     }
 
-    async fn write_stoa(&self, clients: &[BenchClient], series: &mut Series) -> anyhow::Result<Measured> {
-        let (client, nodes) = (&self.scene.clients[0], self.fixture.processes()?);
+    async fn write_stoa(&self, clients: &[BenchClient], series: &mut Series) -> anyhow::Result<Measurement> {
+        let (client, nodes) = (&self.dataset.clients[0], self.fixture.processes()?);
         let clients = &clients[..if series.writer == Writer::IndependentClients { series.callers } else { 1 }];
         let (ledger, before) = (self.ledger(series.batch), CommitIndexes::read(self.fixture, client).await?);
         let (round, verified_rows) = if series.writer == Writer::Buffered {
-            let writes = BufferedWrites::new(self.scene, ledger).await?;
+            let writes = BufferedWrites::new(self.dataset, ledger).await?;
             let round = self.round(writes.clone(), 1, &nodes, async { Ok(writes.writer.flush().await?) }).await?;
             (round, writes.ledger.verify(client).await?)
         } else {
@@ -287,14 +287,14 @@ impl Setup<'_> {
         let mut clients = Vec::new();
         while CASES.iter().any(|(_, callers, _)| clients.len() < *callers) {
             let client = self.fixture.client(ZONES[0]).await?;
-            Writes::uniform(&client, self.scene, WARM_UP_ROWS).await?.call(0).await;
+            Writes::uniform(&client, self.dataset, WARM_UP_ROWS).await?.call(0).await;
             clients.push(client);
         }
         Ok(clients)
     }
 
     fn ledger(&self, batch: usize) -> Ledger {
-        Ledger::new(self.scene, Keys::Uniform(self.keys), batch)
+        Ledger::new(self.dataset, Keys::Uniform(self.keys), batch)
     }
 
     /// Time counts until the last acknowledgment, and server CPU until the servers are idle again.
@@ -304,14 +304,14 @@ impl Setup<'_> {
         callers: usize,
         servers: &[u32],
         flush: impl Future<Output = anyhow::Result<()>>,
-    ) -> anyhow::Result<Measured> {
-        let (start, before) = (Instant::now(), Costs::now(servers)?);
+    ) -> anyhow::Result<Measurement> {
+        let (start, before) = (Instant::now(), CpuUsage::now(servers)?);
         let mut summary = closed_loop_drained(service, callers, self.time).await;
         flush.await?;
         summary.rate = summary.answered as f64 / start.elapsed().as_secs_f64();
-        let round = Measured::new(summary.clone(), before, servers)?;
-        quiet_for(servers, IDLE).await?;
-        Ok(Measured { server_per_request: Measured::new(summary, before, servers)?.server_per_request, ..round })
+        let round = Measurement::new(summary.clone(), before, servers)?;
+        wait_for_idle_sampled(servers, IDLE).await?;
+        Ok(Measurement { server_per_request: Measurement::new(summary, before, servers)?.server_per_request, ..round })
     }
 }
 

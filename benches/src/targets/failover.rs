@@ -15,12 +15,12 @@ use stoa_protocol::PartitionId;
 
 use super::large_cluster::shape;
 use super::plan::Plan;
-use crate::data::rows::Picks;
+use crate::data::rows::RandomIds;
 use crate::harness::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
 use crate::harness::health::{leaders, wait_until_healthy};
 use crate::host::machine::Cores;
 use crate::host::profile::profile;
-use crate::workload::dataset::Scene;
+use crate::workload::dataset::Dataset;
 use crate::workload::preload::RowsByPartition;
 use crate::workload::writes::versions;
 use crate::workload::{Keys, Reads, Shape};
@@ -42,17 +42,17 @@ const READ_ROWS: usize = 20;
 
 /// How a node fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum How {
+pub enum NodeFault {
     /// The process receives SIGKILL.
     Kill,
     /// The process is paused, while its sockets keep accepting data.
-    Silence,
+    Pause,
 }
 
 /// One node failure.
 #[derive(Debug, Clone, Copy)]
-pub struct Loss {
-    pub how: How,
+pub struct Failover {
+    pub fault: NodeFault,
     /// The number of partitions that the node led.
     pub led: usize,
     /// The time until every partition had acknowledged a write.
@@ -60,8 +60,8 @@ pub struct Loss {
 }
 
 #[derive(Debug, Default)]
-pub struct Kills {
-    pub losses: Vec<Loss>,
+pub struct FailoverResults {
+    pub failovers: Vec<Failover>,
     /// The number of local reads in the surviving zones.
     pub reads: u64,
     /// The number of those that were incomplete, wrong or failed.
@@ -74,70 +74,72 @@ pub struct Kills {
     pub profile: Vec<String>,
 }
 
-pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Kills> {
-    let rows = (shape(), plan.few_rows());
-    Scene::with(FixtureOptions::new(PARTITIONS), cores, rows, async |fixture, scene| {
-        let (mut kills, versions) = (Kills::default(), versions());
-        for n in 0..plan.kills() {
-            let how = if n % 2 == 0 { How::Kill } else { How::Silence };
-            one(fixture, scene, how, &versions, &mut kills).await.with_context(|| format!("kill {n}"))?;
+pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<FailoverResults> {
+    let rows = (shape(), plan.small_rows());
+    Dataset::with(FixtureOptions::new(PARTITIONS), cores, rows, async |fixture, dataset| {
+        let (mut results, versions) = (FailoverResults::default(), versions());
+        for n in 0..plan.failovers() {
+            let fault = if n % 2 == 0 { NodeFault::Kill } else { NodeFault::Pause };
+            fail_node(fixture, dataset, fault, &versions, &mut results).await.with_context(|| format!("kill {n}"))?;
         }
         if plan.profiles {
-            kills.profile = profile_of_loss(fixture, scene, &versions).await.context("the loss for the profile")?;
+            results.profile =
+                profile_failover(fixture, dataset, &versions).await.context("the loss for the profile")?;
         }
-        Ok(kills)
+        Ok(results)
     })
     .await
 }
 
-async fn profile_of_loss(
+async fn profile_failover(
     fixture: &mut Fixture,
-    scene: &Scene,
+    dataset: &Dataset,
     versions: &Arc<AtomicU64>,
 ) -> anyhow::Result<Vec<String>> {
-    let (node, _) = find_leader(fixture, scene).await?;
-    let stays = (fixture.zone_index(node)? + 1) % ZONES.len();
-    let stayer = fixture.cluster.nodes().into_iter().find(|node| fixture.zone_index(*node).ok() == Some(stays));
-    let process = fixture.cluster.process_id(stayer.context("no node is left")?)?;
+    let (node, _) = find_leader(fixture, dataset).await?;
+    let surviving_zone = (fixture.zone_index(node)? + 1) % ZONES.len();
+    let survivor =
+        fixture.cluster.nodes().into_iter().find(|node| fixture.zone_index(*node).ok() == Some(surviving_zone));
+    let process = fixture.cluster.process_id(survivor.context("no node is left")?)?;
     let lost = Instant::now();
     fixture.cluster.kill(&[node]).await?;
-    let writes = all_writable(&scene.clients[stays], &scene.by_partition, scene, versions, lost);
+    let writes = all_writable(&dataset.clients[surviving_zone], &dataset.by_partition, dataset, versions, lost);
     let (profile, writable) = tokio::join!(profile(process, PROFILED), writes);
     writable?;
     Ok(profile)
 }
 
-async fn one(
+async fn fail_node(
     fixture: &mut Fixture,
-    scene: &Scene,
-    how: How,
+    dataset: &Dataset,
+    fault: NodeFault,
     versions: &Arc<AtomicU64>,
-    kills: &mut Kills,
+    results: &mut FailoverResults,
 ) -> anyhow::Result<()> {
-    let (node, led) = find_leader(fixture, scene).await?;
-    let reading = Reading::start(fixture, scene, node).await?;
+    let (node, led) = find_leader(fixture, dataset).await?;
+    let readers = BackgroundReaders::start(fixture, dataset, node).await?;
     let lost = Instant::now();
-    match how {
-        How::Kill => fixture.cluster.kill(&[node]).await?,
-        How::Silence => fixture.cluster.pause(node)?,
+    match fault {
+        NodeFault::Kill => fixture.cluster.kill(&[node]).await?,
+        NodeFault::Pause => fixture.cluster.pause(node)?,
     }
-    let away = fixture.zone_index(node)?;
-    let client = &scene.clients[(away + 1) % ZONES.len()];
-    let writable = all_writable(client, &scene.by_partition, scene, versions, lost).await;
-    reading.finish(kills).await;
-    match how {
-        How::Kill => fixture.start_node(node)?,
-        How::Silence => fixture.cluster.resume(node)?,
+    let failed_zone = fixture.zone_index(node)?;
+    let client = &dataset.clients[(failed_zone + 1) % ZONES.len()];
+    let writable = all_writable(client, &dataset.by_partition, dataset, versions, lost).await;
+    readers.finish(results).await;
+    match fault {
+        NodeFault::Kill => fixture.start_node(node)?,
+        NodeFault::Pause => fixture.cluster.resume(node)?,
     }
     wait_until_healthy(fixture, LIMIT).await?;
-    kills.losses.push(Loss { how, led, writable: writable.unwrap_or(WRITABLE_LIMIT) });
+    results.failovers.push(Failover { fault, led, writable: writable.unwrap_or(WRITABLE_LIMIT) });
     Ok(())
 }
 
-async fn find_leader(fixture: &Fixture, scene: &Scene) -> anyhow::Result<(u64, usize)> {
+async fn find_leader(fixture: &Fixture, dataset: &Dataset) -> anyhow::Result<(u64, usize)> {
     let start = Instant::now();
     loop {
-        let leaders = leaders(fixture, &scene.clients[0]).await;
+        let leaders = leaders(fixture, &dataset.clients[0]).await;
         let led = |node: u64| leaders.values().filter(|leader| leader.0 == node).count();
         let most = fixture.cluster.nodes().into_iter().map(|node| (node, led(node))).max_by_key(|(_, led)| *led);
         if let Some((node, led)) = most.filter(|(_, led)| *led >= LED_MIN) {
@@ -152,14 +154,14 @@ async fn find_leader(fixture: &Fixture, scene: &Scene) -> anyhow::Result<(u64, u
 pub async fn all_writable(
     client: &BenchClient,
     rows: &Arc<RowsByPartition>,
-    scene: &Scene,
+    dataset: &Dataset,
     versions: &Arc<AtomicU64>,
     since: Instant,
 ) -> anyhow::Result<Duration> {
     let mut writes = JoinSet::new();
     for (partition, ids) in rows.parts() {
         let version = versions.fetch_add(1, Ordering::Relaxed) as i64;
-        let batch = rows.batch(scene.shape, ids[..1].iter().copied(), version);
+        let batch = rows.batch(dataset.shape, ids[..1].iter().copied(), version);
         let (client, partition): (BenchClient, PartitionId) = (client.clone(), *partition);
         writes.spawn(async move {
             let options = WriteOptions { deadline: WRITABLE_LIMIT, step: None, on_lost_answer: OnLostAnswer::Resend };
@@ -175,30 +177,30 @@ pub async fn all_writable(
 }
 
 /// Background readers in the surviving zones.
-struct Reading {
+struct BackgroundReaders {
     stop: Arc<AtomicBool>,
-    tasks: JoinSet<Kills>,
+    tasks: JoinSet<FailoverResults>,
 }
 
-impl Reading {
-    async fn start(fixture: &Fixture, scene: &Scene, without: u64) -> anyhow::Result<Self> {
+impl BackgroundReaders {
+    async fn start(fixture: &Fixture, dataset: &Dataset, without: u64) -> anyhow::Result<Self> {
         let (stop, mut tasks) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
         for zone in (0..ZONES.len()).filter(|zone| Some(*zone) != fixture.zone_index(without).ok()) {
-            let reads = scene.reads(zone, Keys::Uniform(scene.rows), ReadOptions::default()).await?;
-            tasks.spawn(read_until(reads, scene.shape, scene.rows, stop.clone()));
+            let reads = dataset.reads(zone, Keys::Uniform(dataset.rows), ReadOptions::default()).await?;
+            tasks.spawn(read_until(reads, dataset.shape, dataset.rows, stop.clone()));
         }
         Ok(Self { stop, tasks })
     }
 
-    async fn finish(mut self, into: &mut Kills) {
+    async fn finish(mut self, into: &mut FailoverResults) {
         self.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.tasks.join_next().await {
             match ended {
-                Ok(found) => {
-                    into.reads += found.reads;
-                    into.reads_failed += found.reads_failed;
-                    into.age_max = into.age_max.max(found.age_max);
-                    into.first_failure = into.first_failure.take().or(found.first_failure);
+                Ok(result) => {
+                    into.reads += result.reads;
+                    into.reads_failed += result.reads_failed;
+                    into.age_max = into.age_max.max(result.age_max);
+                    into.first_failure = into.first_failure.take().or(result.first_failure);
                 }
                 Err(error) => {
                     into.reads_failed += 1;
@@ -209,24 +211,24 @@ impl Reading {
     }
 }
 
-async fn read_until(reads: Reads<BenchTransport>, shape: Shape, rows: u64, stop: Arc<AtomicBool>) -> Kills {
-    let mut found = Kills::default();
+async fn read_until(reads: Reads<BenchTransport>, shape: Shape, rows: u64, stop: Arc<AtomicBool>) -> FailoverResults {
+    let mut result = FailoverResults::default();
     while !stop.load(Ordering::Relaxed) {
-        let ids: Vec<u64> = Picks::new(found.reads * READ_ROWS as u64, rows).take(READ_ROWS).collect();
-        found.reads += 1;
+        let ids: Vec<u64> = RandomIds::new(result.reads * READ_ROWS as u64, rows).take(READ_ROWS).collect();
+        result.reads += 1;
         let failure = match reads.get(&ids).await {
             Ok(answer) if !answer.is_complete() => Some("incomplete".to_owned()),
             Ok(answer) => {
-                found.age_max = found.age_max.max(answer.age_max().unwrap_or_default());
+                result.age_max = result.age_max.max(answer.age_max().unwrap_or_default());
                 shape.compare(&ids, &answer).err()
             }
             Err(error) => Some(error.to_string()),
         };
         if let Some(why) = failure {
-            found.reads_failed += 1;
-            found.first_failure.get_or_insert(why);
+            result.reads_failed += 1;
+            result.first_failure.get_or_insert(why);
         }
         tokio::time::sleep(READ_PAUSE).await;
     }
-    found
+    result
 }

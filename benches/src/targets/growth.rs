@@ -13,11 +13,11 @@ use stoa_protocol::LogIndex;
 use stoa_store::{Command, Partition, PartitionReader, StoreOptions};
 
 use super::plan::Plan;
-use crate::data::rows::{Floats, Picks};
+use crate::data::rows::{FloatGroup, RandomIds};
 use crate::host::machine::{Cores, Place};
 use crate::host::profile::profile;
-use crate::store::layouts::{Layout, Near};
-use crate::store::{FEATURES, StoreBench, fill, in_turn, visit};
+use crate::store::layouts::{Layout, Prefetch};
+use crate::store::{FEATURES, StoreBench, fill, interleave, touch_pages};
 
 /// The percentage of rows that are rewritten during the snapshot at each size.
 const WRITTEN_PERCENT: u64 = 5;
@@ -36,7 +36,7 @@ const BYTES_AT: std::ops::RangeInclusive<u64> = 8..=16;
 
 /// Measures one partition as it grows, and prints JSON.
 #[derive(Debug, Args)]
-pub struct DepthBench {
+pub struct GrowthBench {
     /// Final number of rows.
     #[arg(long, default_value_t = 20_000_000, value_parser = clap::value_parser!(u64).range(200_000..=100_000_000))]
     rows: u64,
@@ -47,7 +47,7 @@ pub struct DepthBench {
 
 /// The results that the child process prints as JSON.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Depth {
+pub struct GrowthResults {
     /// (rows, bytes per row) at each size: the peak resident memory during a snapshot with concurrent writes, minus
     /// that of the empty partition.
     pub bytes: Vec<(u64, f64)>,
@@ -60,60 +60,60 @@ pub struct Depth {
     pub large: (u64, f64, f64),
     /// Nanoseconds per row copied at the large size with L2 prefetches, as in the store. The other copies touch each
     /// cache line instead.
-    pub large_copy_asked: f64,
+    pub large_copy_prefetched: f64,
     /// The p99 latency of a 100-row read without writes, in microseconds.
     pub p99_alone_us: f64,
     /// The same while another thread applies writes continuously.
     pub p99_writes_us: f64,
     /// Rows applied per second during those reads.
-    pub applied_beside_reads: f64,
+    pub applied_during_reads: f64,
     /// New rows applied per second, without reads.
     pub apply_rows_per_s: f64,
     /// The CPU profile of reads at the large size.
     pub reads_profile: Vec<String>,
 }
 
-impl DepthBench {
+impl GrowthBench {
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         println!("{}", serde_json::to_string(&self.measure()?)?);
         Ok(ExitCode::SUCCESS)
     }
 
-    fn measure(&self) -> anyhow::Result<Depth> {
-        let (floats, cores, part) = (Floats::new(FEATURES), Cores::of_this_process()?, self.rows / PARTS);
+    fn measure(&self) -> anyhow::Result<GrowthResults> {
+        let (floats, cores, part) = (FloatGroup::new(FEATURES), Cores::of_this_process()?, self.rows / PARTS);
         let new = || {
             let (mut partition, reader) = Partition::new(StoreOptions { index_seed: 7, ..StoreOptions::default() });
             partition.apply(LogIndex(1), &Command::Define(floats.group.clone()));
             (partition, reader)
         };
         let (mut partition, reader) = new();
-        let (before, mut found) = (resident_bytes()?, Depth::default());
+        let (before, mut result) = (resident_bytes()?, GrowthResults::default());
         for at in 1..=PARTS {
             let (from, rows) = ((at - 1) * part, at * part);
             fill(&floats, &mut partition, from..rows, 1);
             if BYTES_AT.contains(&at) {
-                found.accounted.push((rows, partition.memory().total as f64 / rows as f64));
+                result.accounted.push((rows, partition.memory().total as f64 / rows as f64));
                 let most = snapshot_under_writes(&floats, &mut partition, rows)?;
-                found.bytes.push((rows, most.saturating_sub(before) as f64 / rows as f64));
+                result.bytes.push((rows, most.saturating_sub(before) as f64 / rows as f64));
             }
         }
         // Use a second partition for the small size, so that reads of both sizes can be interleaved.
         let (mut small, small_reader) = new();
-        found.apply_rows_per_s = fill(&floats, &mut small, 0..part, 1);
+        result.apply_rows_per_s = fill(&floats, &mut small, 0..part, 1);
         let (small, large) = (bench(part), bench(PARTS * part));
-        time(&floats, (&small, &small_reader), (&large, &reader), &mut found)?;
+        time(&floats, (&small, &small_reader), (&large, &reader), &mut result)?;
         if self.profile {
-            found.reads_profile = profile_of_reads(&floats, &reader, &large)?;
+            result.reads_profile = profile_of_reads(&floats, &reader, &large)?;
         }
         let p99 = large.read_p99(&floats, &mut partition, &reader, &cores).map_err(anyhow::Error::msg)?;
-        (found.p99_alone_us, found.p99_writes_us) = (p99.alone, p99.writes);
-        found.applied_beside_reads = p99.applied_rows_per_s;
-        Ok(found)
+        (result.p99_alone_us, result.p99_writes_us) = (p99.alone, p99.writes);
+        result.applied_during_reads = p99.applied_rows_per_s;
+        Ok(result)
     }
 }
 
 /// Reads on this thread while another thread profiles the process.
-fn profile_of_reads(floats: &Floats, reader: &PartitionReader, bench: &StoreBench) -> anyhow::Result<Vec<String>> {
+fn profile_of_reads(floats: &FloatGroup, reader: &PartitionReader, bench: &StoreBench) -> anyhow::Result<Vec<String>> {
     std::thread::scope(|scope| {
         let profile = scope.spawn(|| -> anyhow::Result<Vec<String>> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -134,49 +134,49 @@ fn bench(rows: u64) -> StoreBench {
 
 /// Interleaves reads of both partitions with copies from arrays of the same sizes.
 fn time(
-    floats: &Floats,
+    floats: &FloatGroup,
     small: (&StoreBench, &PartitionReader),
     large: (&StoreBench, &PartitionReader),
-    found: &mut Depth,
+    result: &mut GrowthResults,
 ) -> anyhow::Result<()> {
     let layout = Layout::of_rows(FEATURES);
     let arrays = [layout.plain(small.0.rows, FEATURES)?, layout.plain(large.0.rows, FEATURES)?];
-    let visit_all = || {
+    let touch_all = || {
         for (bench, reader) in [small, large] {
-            visit(floats, reader, bench.rows);
+            touch_pages(floats, reader, bench.rows);
         }
-        arrays.iter().for_each(|array| array.visit());
+        arrays.iter().for_each(|array| array.touch_pages());
     };
     let read = |(bench, reader): (&StoreBench, &PartitionReader), seed| bench.time(floats, reader, FEATURES, seed);
-    let copy = |at: usize, near, seed| arrays[at].time(FEATURES, near, READS, seed);
-    let [read_small, copy_small, read_large, copy_large, copy_asked] = in_turn(
+    let copy = |at: usize, prefetch, seed| arrays[at].time(FEATURES, prefetch, READS, seed);
+    let [read_small, copy_small, read_large, copy_large, copy_prefetched] = interleave(
         REPETITIONS,
-        visit_all,
+        touch_all,
         [
             &mut |seed| read(small, seed),
-            &mut |seed| Ok(copy(0, Near::Touched, seed)),
+            &mut |seed| Ok(copy(0, Prefetch::Touched, seed)),
             &mut |seed| read(large, seed),
-            &mut |seed| Ok(copy(1, Near::Touched, seed)),
-            &mut |seed| Ok(copy(1, Near::Asked, seed)),
+            &mut |seed| Ok(copy(1, Prefetch::Touched, seed)),
+            &mut |seed| Ok(copy(1, Prefetch::Hinted, seed)),
         ],
     )
     .map_err(anyhow::Error::msg)?;
-    found.small = (small.0.rows, read_small, copy_small);
-    found.large = (large.0.rows, read_large, copy_large);
-    found.large_copy_asked = copy_asked;
+    result.small = (small.0.rows, read_small, copy_small);
+    result.large = (large.0.rows, read_large, copy_large);
+    result.large_copy_prefetched = copy_prefetched;
     Ok(())
 }
 
 /// Takes a snapshot and rewrites rows between its chunks. Returns the peak resident bytes of the process.
-fn snapshot_under_writes(floats: &Floats, partition: &mut Partition, rows: u64) -> anyhow::Result<u64> {
+fn snapshot_under_writes(floats: &FloatGroup, partition: &mut Partition, rows: u64) -> anyhow::Result<u64> {
     let snapshot = partition.snapshot();
     let mut left = (rows * WRITTEN_PERCENT / 100).next_multiple_of(BATCH_ROWS as u64);
-    let mut picks = Picks::new(rows, rows);
+    let mut random_ids = RandomIds::new(rows, rows);
     let mut most = resident_bytes()?;
     for chunk in snapshot {
         drop(chunk);
         // Keep the version, so that later reads still verify. Each row is reallocated regardless.
-        let ids = picks.distinct(BATCH_ROWS);
+        let ids = random_ids.distinct(BATCH_ROWS);
         let batch = floats.batch(ids.into_iter(), 1);
         let index = LogIndex(partition.applied().0 + 1);
         partition.apply(index, &Command::Write { stamp_us: 1, step: None, batch });
@@ -198,12 +198,12 @@ fn resident_bytes() -> anyhow::Result<u64> {
 }
 
 /// Runs the measurement in a child process.
-pub async fn run_apart(plan: Plan, cores: &Cores) -> anyhow::Result<Depth> {
+pub async fn run_in_child(plan: Plan, cores: &Cores) -> anyhow::Result<GrowthResults> {
     // The child inherits this process's CPU affinity.
     cores.place(std::process::id(), Place::All)?;
     let mut command = tokio::process::Command::new(std::env::current_exe()?);
-    command.args(["depth", "--rows", &plan.depth_rows().to_string()]).args(plan.profiles.then_some("--profile"));
+    command.args(["growth", "--rows", &plan.growth_rows().to_string()]).args(plan.profiles.then_some("--profile"));
     let out = command.kill_on_drop(true).output().await?;
-    anyhow::ensure!(out.status.success(), "stoa-bench depth: {}", String::from_utf8_lossy(&out.stderr));
+    anyhow::ensure!(out.status.success(), "stoa-bench growth: {}", String::from_utf8_lossy(&out.stderr));
     Ok(serde_json::from_slice(&out.stdout)?)
 }

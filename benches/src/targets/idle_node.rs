@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::evaluate::repeat;
-use super::idle_partitions::{FEW, SETTLE};
+use super::evaluate::repeat_command;
+use super::idle_partitions::{FEW_PARTITIONS, SETTLE};
 use super::plan::Plan;
-use super::results::{Bar, part, row};
+use super::results::{Bound, part, row};
 use crate::harness::fixture::{Fixture, FixtureOptions};
 use crate::host::machine::{Cores, Place};
 use crate::host::memory::{program_bytes, resident_bytes};
@@ -22,7 +22,7 @@ pub const TITLE: &str = "an idle node with 64 partitions";
 const PARTITIONS: u64 = 64;
 
 /// A cluster without rows or requests.
-pub struct Idle {
+pub struct IdleCluster {
     fixture: Fixture,
     since: Instant,
     /// The highest CPU use of a node, as a fraction of a core.
@@ -33,15 +33,15 @@ pub struct Idle {
     bytes: f64,
 }
 
-impl Idle {
+impl IdleCluster {
     /// Starts both clusters and measures CPU use.
     pub async fn begin(plan: Plan, cores: &Cores) -> anyhow::Result<Self> {
-        let few = Fixture::start(FixtureOptions::new(FEW), cores).await?;
+        let few = Fixture::start(FixtureOptions::new(FEW_PARTITIONS), cores).await?;
         let fixture = Fixture::start(FixtureOptions::new(PARTITIONS), cores).await?;
         sleep(SETTLE).await;
         let bytes = mean(&fixture, resident_bytes)?;
         let cpu_of =
-            || fixture.processes()?.into_iter().map(usage::of_process).collect::<anyhow::Result<Vec<Duration>>>();
+            || fixture.processes()?.into_iter().map(usage::cpu_time).collect::<anyhow::Result<Vec<Duration>>>();
         let (since, before) = (Instant::now(), cpu_of()?);
         sleep(plan.idle().0).await;
         let most = cpu_of()?.into_iter().zip(before).map(|(after, before)| after - before).max().unwrap_or_default();
@@ -62,18 +62,18 @@ impl Idle {
         self.few.cluster.stop().await;
         self.fixture.cluster.stop().await;
         let [each, with_program] =
-            [last - few - of_program, last - few].map(|bytes| bytes / (PARTITIONS - FEW) as f64 / 1024.0);
+            [last - few - of_program, last - few].map(|bytes| bytes / (PARTITIONS - FEW_PARTITIONS) as f64 / 1024.0);
         let parts = vec![
-            part("CPU of a node", self.core * 100.0, "%", (Bar::Below, 1.0, "% of a core")),
-            part("memory of a partition", each, "KiB", (Bar::Below, 100.0, "KiB")),
+            part("CPU of a node", self.core * 100.0, "%", (Bound::Below, 1.0, "% of a core")),
+            part("memory of a partition", each, "KiB", (Bound::Below, 100.0, "KiB")),
         ];
         let [few, first, last] = [few, self.bytes, last].map(|bytes| bytes / f64::from(1 << 20));
         let minutes = self.since.elapsed().as_secs() / 60;
         let note = format!(
-            "A node has {first:.1} MiB resident at first and {last:.1} after {minutes} minutes; one with {FEW} partitions has {few:.1} then. \
+            "A node has {first:.1} MiB resident at first and {last:.1} after {minutes} minutes; one with {FEW_PARTITIONS} partitions has {few:.1} then. \
              Pages of the program are left out of the difference; with them it is {with_program:.1} KiB a partition."
         );
-        Ok(Row { notes: vec![note], ..row("IDLE", TITLE, &repeat("IDLE"), parts) })
+        Ok(Row { notes: vec![note], ..row("IDLE", TITLE, &repeat_command("IDLE"), parts) })
     }
 }
 

@@ -17,7 +17,7 @@ use crate::host::memory::resident_bytes;
 use crate::host::profile::profile;
 use crate::host::usage;
 use crate::loadgen::histogram;
-use crate::workload::dataset::Scene;
+use crate::workload::dataset::Dataset;
 use crate::workload::preload::write_one;
 use crate::workload::writes::versions;
 
@@ -32,10 +32,10 @@ const FORM_LIMIT: Duration = Duration::from_secs(60);
 /// How long an idle node is profiled.
 const PROFILED: Duration = Duration::from_secs(5);
 /// The number of partitions in the baseline cluster for memory.
-pub const FEW: u64 = 4;
+pub const FEW_PARTITIONS: u64 = 4;
 
 #[derive(Debug)]
-pub struct Quiet {
+pub struct IdlePartitionResults {
     pub partitions: u64,
     /// The highest CPU use of a node, as a fraction of a core.
     pub core: f64,
@@ -51,22 +51,22 @@ pub struct Quiet {
     pub profile: Vec<String>,
 }
 
-pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
-    let (partitions, time) = plan.quiet();
-    let rows = (shape(), plan.few_rows());
-    let few = Scene::with_nothing(FixtureOptions::new(FEW), cores, rows, async |fixture, _| {
+pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<IdlePartitionResults> {
+    let (partitions, time) = plan.idle_partitions();
+    let rows = (shape(), plan.small_rows());
+    let few = Dataset::with_empty(FixtureOptions::new(FEW_PARTITIONS), cores, rows, async |fixture, _| {
         tokio::time::sleep(SETTLE).await;
         resident_bytes(fixture.cluster.process_id(node_a(fixture)?)?)
     })
     .await?;
     // Do not require a healthy cluster. If this many Raft groups fail to form, the results should show it.
-    Scene::with_nothing(FixtureOptions::new(partitions), cores, rows, async |fixture, scene| {
+    Dataset::with_empty(FixtureOptions::new(partitions), cores, rows, async |fixture, dataset| {
         let _measured_anyway = wait_until_healthy(fixture, FORM_LIMIT).await;
-        scene.wait_until_quiet(fixture).await?;
+        dataset.wait_until_idle(fixture).await?;
         tokio::time::sleep(SETTLE).await;
         let node = node_a(fixture)?;
         let processes = fixture.processes()?;
-        let cpu_of = || processes.iter().map(|id| usage::of_process(*id)).collect::<anyhow::Result<Vec<_>>>();
+        let cpu_of = || processes.iter().map(|id| usage::cpu_time(*id)).collect::<anyhow::Result<Vec<_>>>();
         let before = cpu_of()?;
         tokio::time::sleep(time).await;
         let after = cpu_of()?;
@@ -76,13 +76,13 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
         let mut first = histogram();
         let versions = versions();
         let writing = Instant::now();
-        for (_, ids) in scene.by_partition.parts().iter().take(FIRST_WRITES) {
+        for (_, ids) in dataset.by_partition.parts().iter().take(FIRST_WRITES) {
             if writing.elapsed() > FIRST_WRITES_LIMIT {
                 break;
             }
             let start = Instant::now();
             let version = versions.fetch_add(1, std::sync::atomic::Ordering::Relaxed) as i64;
-            let write = write_one(&scene.clients[0], &scene.by_partition, scene.shape, ids[0].into(), version);
+            let write = write_one(&dataset.clients[0], &dataset.by_partition, dataset.shape, ids[0].into(), version);
             // A failed write counts with the time that it took to fail.
             let _not_taken = write.await;
             first.saturating_record(start.elapsed().as_nanos() as u64);
@@ -90,13 +90,13 @@ pub async fn measure(plan: Plan, cores: &Cores) -> anyhow::Result<Quiet> {
         tokio::time::sleep(SETTLE).await;
         let lost = Instant::now();
         fixture.cluster.kill(&[node]).await?;
-        let client = &scene.clients[1 % ZONES.len()];
-        let writable = all_writable(client, &scene.by_partition, scene, &versions, lost).await;
-        Ok(Quiet {
+        let client = &dataset.clients[1 % ZONES.len()];
+        let writable = all_writable(client, &dataset.by_partition, dataset, &versions, lost).await;
+        Ok(IdlePartitionResults {
             partitions,
             core: most.as_secs_f64() / time.as_secs_f64(),
             bytes,
-            few: FEW,
+            few: FEW_PARTITIONS,
             profile,
             first_write_p99: Duration::from_nanos(first.value_at_quantile(0.99)),
             writable: writable.unwrap_or(WRITABLE_LIMIT),

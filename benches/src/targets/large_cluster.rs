@@ -17,12 +17,12 @@ use crate::harness::fixture::{BenchTransport, Fixture};
 use crate::harness::health::wait_until_healthy;
 use crate::host::machine::{Cores, Place};
 use crate::host::memory::resident_bytes;
-use crate::host::process::{on_thread, step};
+use crate::host::process::{log_progress, on_thread};
 use crate::host::usage;
 use crate::loadgen::measure::closed;
-use crate::loadgen::stalls::{Stalls, Watch};
+use crate::loadgen::stalls::{StallMonitor, Stalls};
 use crate::loadgen::{Pace, Schedule, Summary, closed_loop, open_loop};
-use crate::workload::dataset::Scene;
+use crate::workload::dataset::Dataset;
 use crate::workload::preload::load;
 use crate::workload::writes::Writes;
 use crate::workload::{Keys, Reads, Shape, Workload};
@@ -41,7 +41,7 @@ const P5_PERCENT: f64 = 25.0;
 /// A prime above any number of rows, so that multiplying by it permutes them.
 const SHUFFLE_PRIME: u64 = 2_654_435_761;
 
-pub struct Big {
+pub struct LargeClusterResults {
     /// Rows per second of the initial load.
     pub load_rate: f64,
     /// Partitions after the writes, which may cause splits.
@@ -57,11 +57,11 @@ pub struct Big {
     /// The CPU profile of the node in zone a during 1,000-row writes.
     pub writes_profile: Vec<String>,
     /// Open-loop reads, without and with concurrent writes.
-    pub beside: (Summary, Summary),
+    pub with_writes: (Summary, Summary),
     /// Those writes, and their offered rate per second.
-    pub beside_writes: (Summary, u32),
+    pub concurrent_writes: (Summary, u32),
     /// Machine stalls during both runs, and the duration of the runs.
-    pub beside_stalls: (Stalls, Duration),
+    pub p5_stalls: (Stalls, Duration),
     /// The restarts of a killed node, with a warm page cache and with an empty one.
     pub restarts: Vec<anyhow::Result<Restart>>,
 }
@@ -72,76 +72,82 @@ pub fn shape() -> Shape {
 }
 
 /// The read options for measuring one node: no hedging, and a generous deadline.
-pub fn alone() -> ReadOptions {
+pub fn single_node_options() -> ReadOptions {
     ReadOptions { deadline: DEADLINE, hedging: Hedging::Off, ..ReadOptions::default() }
 }
 
 /// Measures P4, P5 and P7. The comparison with Redis may fail; P5 then scales its writes to the sustained rate.
-pub async fn measure(plan: Plan, cores: &Cores, fixture: &mut Fixture, scene: &Scene) -> anyhow::Result<Big> {
+pub async fn measure(
+    plan: Plan,
+    cores: &Cores,
+    fixture: &mut Fixture,
+    dataset: &Dataset,
+) -> anyhow::Result<LargeClusterResults> {
     fixture.processes()?.into_iter().try_for_each(|node| cores.place(node, Place::First))?;
     let node = node_a(fixture)?;
     let server = fixture.cluster.process_id(node)?;
     let client = fixture.client_of_node(node).await?;
-    let reads = Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), alone()).await?);
+    let reads = Arc::new(Reads::new(&client, dataset.shape, Keys::Uniform(dataset.rows), single_node_options()).await?);
     let loaded_bytes = resident_bytes(server)?;
     let peak = closed(reads.clone(), READERS, plan.repetition(), &[server]).await?.summary.rate;
     let (keys, time, repetitions) = (plan.hash_rows(), plan.repetition() * 3 / 4, plan.repetitions());
-    let writes = Setup { fixture, scene, keys, time, repetitions }.compare(cores).await;
-    step(&writes.as_ref().map_or_else(|error| format!("failed: {error:#}"), |all| all.notes().join("\n")));
-    let service = Writes::uniform(&fixture.client(ZONES[0]).await?, scene, WRITE_ROWS).await?;
+    let writes = Setup { fixture, dataset, keys, time, repetitions }.compare(cores).await;
+    log_progress(&writes.as_ref().map_or_else(|error| format!("failed: {error:#}"), |all| all.notes().join("\n")));
+    let service = Writes::uniform(&fixture.client(ZONES[0]).await?, dataset, WRITE_ROWS).await?;
     let during = closed_loop(service.clone(), WRITERS, Duration::ZERO, plan.repetition());
     let writes_profile = plan.profile_under(server, during).await;
-    step("rewriting all rows twice");
-    let (sustained, amplification) = sustain(fixture, scene).await?;
-    let node_bytes_per_row = [loaded_bytes, resident_bytes(server)?].map(|bytes| bytes as f64 / scene.rows as f64);
-    step("reads during writes");
+    log_progress("rewriting all rows twice");
+    let (sustained, amplification) = sustain(fixture, dataset).await?;
+    let node_bytes_per_row = [loaded_bytes, resident_bytes(server)?].map(|bytes| bytes as f64 / dataset.rows as f64);
+    log_progress("reads during writes");
     // Snapshots of the earlier writes must not slow the baseline.
-    scene.wait_until_quiet(fixture).await?;
-    let partitions = scene.clients[0].map().set(scene.by_partition.group.set).map_or(0, |set| set.partitions.len());
+    dataset.wait_until_idle(fixture).await?;
+    let partitions = dataset.clients[0].map().set(dataset.by_partition.group.set).map_or(0, |set| set.partitions.len());
     let peaks = (peak, writes.as_ref().map_or(sustained, Comparison::peak_rows_per_s) / WRITE_ROWS as f64);
-    let (watch, start) = (Watch::begin(cores), Instant::now());
-    let (beside, beside_writes) = beside_writes(plan, cores.clone(), &reads, service.clone(), peaks).await?;
-    let beside_stalls = (watch.end(), start.elapsed());
-    service.ledger.verify(&scene.clients[0]).await?;
-    step("restarting a node");
-    let warm = measure_restart(plan, fixture, scene, PageCache::Warm).await;
-    step("restarting a node without its page cache");
+    let (watch, start) = (StallMonitor::begin(cores), Instant::now());
+    let (with_writes, concurrent_writes) =
+        concurrent_writes(plan, cores.clone(), &reads, service.clone(), peaks).await?;
+    let p5_stalls = (watch.end(), start.elapsed());
+    service.ledger.verify(&dataset.clients[0]).await?;
+    log_progress("restarting a node");
+    let warm = measure_restart(plan, fixture, dataset, PageCache::Warm).await;
+    log_progress("restarting a node without its page cache");
     let dropped = match wait_until_healthy(fixture, HEALTH_LIMIT).await {
-        Ok(()) => measure_restart(plan, fixture, scene, PageCache::Dropped).await,
+        Ok(()) => measure_restart(plan, fixture, dataset, PageCache::Dropped).await,
         Err(error) => Err(error),
     };
-    Ok(Big {
-        load_rate: scene.load_rate(),
+    Ok(LargeClusterResults {
+        load_rate: dataset.load_rate(),
         partitions,
         node_bytes_per_row,
         writes,
         writes_profile,
         amplification,
         sustained,
-        beside,
-        beside_writes,
-        beside_stalls,
+        with_writes,
+        concurrent_writes,
+        p5_stalls,
         restarts: vec![warm, dropped],
     })
 }
 
 /// Returns rows per second and write amplification, over enough writes that every partition merges its snapshots.
-async fn sustain(fixture: &Fixture, scene: &Scene) -> anyhow::Result<(f64, f64)> {
-    let (nodes, rows) = (fixture.processes()?, &scene.by_partition);
+async fn sustain(fixture: &Fixture, dataset: &Dataset) -> anyhow::Result<(f64, f64)> {
+    let (nodes, rows) = (fixture.processes()?, &dataset.by_partition);
     let (start, before) = (Instant::now(), usage::bytes_written(&nodes)?);
     for _ in 0..2 {
-        let version = scene.versions.fetch_add(1, Ordering::Relaxed) as i64;
+        let version = dataset.versions.fetch_add(1, Ordering::Relaxed) as i64;
         // Each batch spans all partitions, and the order differs from that of the rows in memory.
-        let shuffled = |at: u64| at * SHUFFLE_PRIME % scene.rows;
-        let batch = |first| (first..scene.rows).take(WRITE_ROWS).map(shuffled);
-        load(&scene.clients[0], scene.shape, (0..scene.rows).step_by(WRITE_ROWS).map(batch), version).await?;
+        let shuffled = |at: u64| at * SHUFFLE_PRIME % dataset.rows;
+        let batch = |first| (first..dataset.rows).take(WRITE_ROWS).map(shuffled);
+        load(&dataset.clients[0], dataset.shape, (0..dataset.rows).step_by(WRITE_ROWS).map(batch), version).await?;
     }
-    let (written, count) = (usage::bytes_written(&nodes)? - before, 2.0 * scene.rows as f64);
-    let row_bytes = rows.batch(scene.shape, 0..1_000, 0).bytes().len() as f64 / 1_000.0;
+    let (written, count) = (usage::bytes_written(&nodes)? - before, 2.0 * dataset.rows as f64);
+    let row_bytes = rows.batch(dataset.shape, 0..1_000, 0).bytes().len() as f64 / 1_000.0;
     Ok((count / start.elapsed().as_secs_f64(), written as f64 / nodes.len() as f64 / (count * row_bytes)))
 }
 
-async fn beside_writes(
+async fn concurrent_writes(
     plan: Plan,
     cores: Cores,
     reads: &Arc<Reads<BenchTransport>>,
@@ -151,15 +157,15 @@ async fn beside_writes(
     let time = plan.repetition() * 2;
     let rate = |of: f64| (of * P5_PERCENT / 100.0).max(1.0) as u32;
     let schedule = |rate| Schedule { rate, warm_up: time / 5, measured: time };
-    let alone = open_loop(reads.clone(), schedule(rate(peak)), Pace::Exact).await;
+    let without_writes = open_loop(reads.clone(), schedule(rate(peak)), Pace::Exact).await;
     let writing = open_loop(writes, schedule(rate(written)), Pace::Timer);
     let writing = on_thread(async move {
         // The reader busy-waits on the other core.
-        cores.go_to_servers()?;
+        cores.pin_to_server_core()?;
         Ok(writing.await)
     });
-    let (beside, writes) = tokio::join!(open_loop(reads.clone(), schedule(rate(peak)), Pace::Exact), writing);
-    Ok(((alone, beside), (writes?, rate(written))))
+    let (with_writes, writes) = tokio::join!(open_loop(reads.clone(), schedule(rate(peak)), Pace::Exact), writing);
+    Ok(((without_writes, with_writes), (writes?, rate(written))))
 }
 
 /// The node in the first zone, which single-node measurements use.

@@ -44,20 +44,20 @@ use serde_json::json;
 
 use crate::harness::fixture::{Fixture, FixtureOptions};
 use crate::host::machine::{self, Cores};
-use crate::host::process::{interruptible, say, step};
-use crate::loadgen::stalls::Stolen;
+use crate::host::process::{interruptible, log_progress, print_line};
+use crate::loadgen::stalls::CpuSteal;
 use crate::loadgen::wrong_values;
 use crate::report::model::{Report, Row};
-use crate::report::tables::bars_table;
+use crate::report::tables::targets_table;
 use crate::scenarios::fanout::FanoutBench;
 use crate::scenarios::workloads;
-use crate::workload::dataset::Scene;
+use crate::workload::dataset::Dataset;
 pub use durable_writes::WritesBench;
-pub use growth::DepthBench;
+pub use growth::GrowthBench;
 use plan::Plan;
 
 /// The ID and title of each target, in report order.
-const BARS: [(&str, &str); 14] = [
+const TARGETS: [(&str, &str); 14] = [
     ("P1", reads::TITLE),
     ("P2", "read latency with zone delay; one zone stops responding halfway"),
     ("P3", "memory per row of 48 Float32 in one partition, during writes and a snapshot"),
@@ -79,7 +79,7 @@ const OTHERS: [&str; 2] = ["FANOUT", "WORKLOADS"];
 
 /// Measure P1 to P13 and compare them with their performance targets.
 #[derive(Debug, Args)]
-pub struct BarsCommand {
+pub struct TargetsCommand {
     /// Write the results to this JSON file.
     #[arg(long)]
     json: Option<PathBuf>,
@@ -96,7 +96,7 @@ pub struct BarsCommand {
 
 fn parse_id(text: &str) -> Result<String, String> {
     let id = text.to_uppercase();
-    let known: Vec<&str> = BARS.iter().map(|(id, _)| *id).chain(OTHERS).collect();
+    let known: Vec<&str> = TARGETS.iter().map(|(id, _)| *id).chain(OTHERS).collect();
     if known.contains(&id.as_str()) { Ok(id) } else { Err(format!("there are {}", known.join(", "))) }
 }
 
@@ -105,11 +105,11 @@ fn parse_scale(text: &str) -> Result<f64, String> {
     if scale > 0.0 && scale <= 1.0 { Ok(scale) } else { Err("it must be above 0 and at most 1".to_owned()) }
 }
 
-impl BarsCommand {
+impl TargetsCommand {
     /// The exit status says whether everything ran and all values were correct, not whether the targets were met.
     #[allow(clippy::disallowed_methods)] // benchmarks use the real clock
     pub fn run(&self) -> anyhow::Result<ExitCode> {
-        let (cores, start, stolen) = (Cores::of_this_process()?, Instant::now(), Stolen::from_now());
+        let (cores, start, steal) = (Cores::of_this_process()?, Instant::now(), CpuSteal::from_now());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let mut report = Report {
             run: "bars".to_owned(),
@@ -126,16 +126,16 @@ impl BarsCommand {
             self.measure(&cores, &mut report).await;
             Ok(())
         }))?;
-        report.rows.sort_by_key(|row| BARS.iter().position(|(id, _)| *id == row.id));
+        report.rows.sort_by_key(|row| TARGETS.iter().position(|(id, _)| *id == row.id));
         self.void_by_options(&cores, &mut report.rows);
-        report.machine["taken_by_the_host"] = format!("{:.1} % CPU steal", stolen.percent()).into();
+        report.machine["taken_by_the_host"] = format!("{:.1} % CPU steal", steal.percent()).into();
         report.took_s = start.elapsed().as_secs_f64();
         if let Some(file) = &self.json {
             report.save(file)?;
         }
-        say(&bars_table(&report).terminal());
+        print_line(&targets_table(&report).terminal());
         if let Some((count, first)) = wrong_values() {
-            say(&format!("{count} values were wrong; the first: {first}"));
+            print_line(&format!("{count} values were wrong; the first: {first}"));
         }
         let broken = wrong_values().is_some() || report.rows.iter().any(|row| row.parts.is_empty());
         Ok(if broken { ExitCode::FAILURE } else { ExitCode::SUCCESS })
@@ -148,140 +148,147 @@ impl BarsCommand {
     async fn measure(&self, cores: &Cores, report: &mut Report) {
         let (plan, mut why, mut idle) = (Plan { scale: self.scale, profiles: self.profile }, String::new(), None);
         if self.wants(&["IDLE"]) {
-            step(idle_node::TITLE);
-            idle = self.keep(report, &["IDLE"], idle_node::Idle::begin(plan, cores).await, &mut why);
+            log_progress(idle_node::TITLE);
+            idle = self.ok_or_void(report, &["IDLE"], idle_node::IdleCluster::begin(plan, cores).await, &mut why);
         }
         if self.wants(&["P12"]) {
-            step(partitions::TITLE);
-            let row = self.keep(report, &["P12"], partitions::measure(plan, cores).await, &mut why);
+            log_progress(partitions::TITLE);
+            let row = self.ok_or_void(report, &["P12"], partitions::measure(plan, cores).await, &mut why);
             report.rows.extend(row);
         }
         if self.wants(&["P13"]) {
-            step(overload::TITLE);
-            let row = self.keep(report, &["P13"], overload::measure(plan, cores).await, &mut why);
+            log_progress(overload::TITLE);
+            let row = self.ok_or_void(report, &["P13"], overload::measure(plan, cores).await, &mut why);
             report.rows.extend(row);
         }
-        self.save_so_far(cores, report);
+        self.save_partial(cores, report);
         self.measure_to_p11(plan, cores, report).await;
         if let Some(idle) = idle {
-            step("the memory of the idle node");
-            let row = self.keep(report, &["IDLE"], idle.end(plan).await, &mut why);
+            log_progress("the memory of the idle node");
+            let row = self.ok_or_void(report, &["IDLE"], idle.end(plan).await, &mut why);
             report.rows.extend(row);
         }
     }
 
     async fn measure_to_p11(&self, plan: Plan, cores: &Cores, report: &mut Report) {
-        let (mut depth, mut why) = (None, "it was not asked for".to_owned());
+        let (mut growth, mut why) = (None, "it was not asked for".to_owned());
         if self.wants(&["P3", "P5", "P9"]) {
-            step(&format!("one partition in memory, up to {} rows", plan.depth_rows()));
-            depth = self.keep(report, &["P3", "P9"], growth::run_apart(plan, cores).await, &mut why);
+            log_progress(&format!("one partition in memory, up to {} rows", plan.growth_rows()));
+            growth = self.ok_or_void(report, &["P3", "P9"], growth::run_in_child(plan, cores).await, &mut why);
         }
-        let big = Box::pin(self.measure_big(plan, cores, report, &mut why)).await;
-        if let Some(big) = &big {
-            report.rows.push(evaluate::p4(big));
-            report.runs.extend(big.writes.iter().flat_map(durable_writes::Comparison::runs));
+        let large = Box::pin(self.measure_large_cluster(plan, cores, report, &mut why)).await;
+        if let Some(large) = &large {
+            report.rows.push(evaluate::p4(large));
+            report.runs.extend(large.writes.iter().flat_map(durable_writes::Comparison::runs));
         }
-        report.rows.extend(big.as_ref().map(evaluate::p7));
-        if let Some(depth) = &depth {
-            report
-                .rows
-                .extend([evaluate::p3(depth, big.as_ref().map(|big| big.node_bytes_per_row)), evaluate::p9(depth)]);
+        report.rows.extend(large.as_ref().map(evaluate::p7));
+        if let Some(growth) = &growth {
+            report.rows.extend([
+                evaluate::p3(growth, large.as_ref().map(|large| large.node_bytes_per_row)),
+                evaluate::p9(growth),
+            ]);
         }
         if self.wants(&["P5"]) {
-            report.rows.push(evaluate::p5(depth.as_ref(), big.as_ref(), &why));
+            report.rows.push(evaluate::p5(growth.as_ref(), large.as_ref(), &why));
         }
-        self.save_so_far(cores, report);
+        self.save_partial(cores, report);
         if self.wants(&["P2", "P10", "P11"]) {
-            step("zones that are apart");
-            if let Some(apart) =
-                self.keep(report, &["P2", "P10", "P11"], multi_zone::measure(plan, cores).await, &mut why)
+            log_progress("zones that are apart");
+            if let Some(multi_zone) =
+                self.ok_or_void(report, &["P2", "P10", "P11"], multi_zone::measure(plan, cores).await, &mut why)
             {
-                report.rows.extend([evaluate::p2(&apart), evaluate::p10(&apart), evaluate::p11(&apart)]);
-                report.timelines.extend(apart.timelines);
-                report.zones.extend(apart.zones);
-                report.runs.extend(apart.slow);
+                report.rows.extend([evaluate::p2(&multi_zone), evaluate::p10(&multi_zone), evaluate::p11(&multi_zone)]);
+                report.timelines.extend(multi_zone.timelines);
+                report.zones.extend(multi_zone.zones);
+                report.runs.extend(multi_zone.slow);
             }
         }
-        self.save_so_far(cores, report);
+        self.save_partial(cores, report);
         if self.wants(&["P6"]) {
-            step(&format!("{} losses of a node", plan.kills()));
-            let kills = self.keep(report, &["P6"], failover::measure(plan, cores).await, &mut why);
+            log_progress(&format!("{} losses of a node", plan.failovers()));
+            let kills = self.ok_or_void(report, &["P6"], failover::measure(plan, cores).await, &mut why);
             report.rows.extend(kills.map(|kills| evaluate::p6(&kills)));
         }
-        self.save_so_far(cores, report);
+        self.save_partial(cores, report);
         if self.wants(&["P8"]) {
-            step(&format!("{} quiet partitions", plan.quiet().0));
-            let quiet = self.keep(report, &["P8"], idle_partitions::measure(plan, cores).await, &mut why);
+            log_progress(&format!("{} quiet partitions", plan.idle_partitions().0));
+            let quiet = self.ok_or_void(report, &["P8"], idle_partitions::measure(plan, cores).await, &mut why);
             report.rows.extend(quiet.map(|quiet| evaluate::p8(&quiet)));
         }
-        self.save_so_far(cores, report);
+        self.save_partial(cores, report);
         if self.wants(&["FANOUT"]) {
             report.runs.extend(Box::pin(FanoutBench::new(plan.hash_rows(), plan.repetition()).measure(cores)).await);
         }
-        self.save_so_far(cores, report);
+        self.save_partial(cores, report);
         if self.wants(&["WORKLOADS"]) {
-            step("every workload");
+            log_progress("every workload");
             match workloads::measure(plan.workloads(), cores).await {
                 Ok(runs) => report.runs.extend(runs),
-                Err(error) => step(&format!("failed: {error:#}")),
+                Err(error) => log_progress(&format!("failed: {error:#}")),
             }
         }
     }
 
     /// P1, P4, P5 and P7 share one loaded cluster.
-    async fn measure_big(
+    async fn measure_large_cluster(
         &self,
         plan: Plan,
         cores: &Cores,
         report: &mut Report,
         why: &mut String,
-    ) -> Option<large_cluster::Big> {
+    ) -> Option<large_cluster::LargeClusterResults> {
         let ids = ["P1", "P4", "P7"];
         if !self.wants(&ids) && !self.wants(&["P5"]) {
             return None;
         }
-        step(&format!("loading {} rows", plan.rows()));
+        log_progress(&format!("loading {} rows", plan.rows()));
         let mut pending = &ids[..];
-        let measure = async |fixture: &mut Fixture, scene: &Scene| {
+        let measure = async |fixture: &mut Fixture, dataset: &Dataset| {
             if self.wants(&["P1"]) {
-                let measured = reads::measure(plan, cores, fixture, scene).await;
-                if let Some((row, curves)) = self.keep(report, &["P1"], measured, why) {
+                let measured = reads::measure(plan, cores, fixture, dataset).await;
+                if let Some((row, curves)) = self.ok_or_void(report, &["P1"], measured, why) {
                     report.rows.push(row);
                     report.curves.extend(curves);
                 }
-                self.save_so_far(cores, report);
+                self.save_partial(cores, report);
             }
             pending = &ids[1..];
             match self.wants(&["P4", "P5", "P7"]) {
-                true => large_cluster::measure(plan, cores, fixture, scene).await.map(Some),
+                true => large_cluster::measure(plan, cores, fixture, dataset).await.map(Some),
                 false => Ok(None),
             }
         };
         let measured =
-            Scene::with(FixtureOptions::default(), cores, (large_cluster::shape(), plan.rows()), measure).await;
-        self.keep(report, pending, measured, why).flatten()
+            Dataset::with(FixtureOptions::default(), cores, (large_cluster::shape(), plan.rows()), measure).await;
+        self.ok_or_void(report, pending, measured, why).flatten()
     }
 
     /// Saves the partial results, so that an interrupted run keeps them. Rows are voided by the same rules as in a
     /// complete run.
-    fn save_so_far(&self, cores: &Cores, report: &Report) {
+    fn save_partial(&self, cores: &Cores, report: &Report) {
         let Some(file) = &self.json else { return };
-        let mut so_far = report.clone();
-        self.void_by_options(cores, &mut so_far.rows);
-        if let Err(error) = so_far.save(file) {
-            step(&format!("the figures could not be written: {error:#}"));
+        let mut partial = report.clone();
+        self.void_by_options(cores, &mut partial.rows);
+        if let Err(error) = partial.save(file) {
+            log_progress(&format!("the figures could not be written: {error:#}"));
         }
     }
 
     /// Returns a successful measurement. On failure, adds void rows for `ids` and stores the error in `why`.
-    fn keep<T>(&self, report: &mut Report, ids: &[&str], measured: anyhow::Result<T>, why: &mut String) -> Option<T> {
+    fn ok_or_void<T>(
+        &self,
+        report: &mut Report,
+        ids: &[&str],
+        measured: anyhow::Result<T>,
+        why: &mut String,
+    ) -> Option<T> {
         let error = match measured {
             Ok(measured) => return Some(measured),
             Err(error) => format!("{error:#}"),
         };
-        step(&format!("failed: {error}"));
+        log_progress(&format!("failed: {error}"));
         error.clone_into(why);
-        for (id, title) in BARS.iter().filter(|(id, _)| ids.contains(id) && self.wants(&[id])) {
+        for (id, title) in TARGETS.iter().filter(|(id, _)| ids.contains(id) && self.wants(&[id])) {
             report.rows.push(results::void_row(id, title, &error));
         }
         None
@@ -296,7 +303,7 @@ impl BarsCommand {
         if cfg!(debug_assertions) {
             why.push("the program is not optimised: run it with --release".to_owned());
         }
-        if !cores.are_apart() {
+        if !cores.has_two_cores() {
             why.push("servers and load share the only core".to_owned());
         }
         if machine::temporary_files_are_in_memory() {
@@ -325,16 +332,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_known_in_either_case_and_others_are_told_which_there_are() {
-        let ids: BTreeSet<&str> = BARS.iter().map(|(id, _)| *id).collect();
+    fn ids_are_case_insensitive_and_the_error_lists_the_valid_ones() {
+        let ids: BTreeSet<&str> = TARGETS.iter().map(|(id, _)| *id).collect();
         assert_eq!(ids.len(), 14);
         assert_eq!(parse_id("p4"), Ok("P4".to_owned()));
         assert!(parse_id("P14").is_err_and(|why| why.contains("P11")));
     }
 
     #[test]
-    fn a_run_at_another_scale_judges_nothing() {
-        let command = BarsCommand { json: None, only: Vec::new(), scale: 0.01, profile: false };
+    fn a_scaled_down_run_is_void() {
+        let command = TargetsCommand { json: None, only: Vec::new(), scale: 0.01, profile: false };
         let mut rows = vec![Row { id: "P1".into(), holds: Some(true), ..Row::default() }];
         command.void_by_options(&Cores::of_this_process().unwrap(), &mut rows);
         assert_eq!(rows[0].holds, None);
@@ -342,13 +349,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_of_a_run_that_goes_on_is_judged_by_its_options_too() {
+    fn partial_results_are_also_voided_by_the_options() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("bars.json");
-        let command = BarsCommand { json: Some(file.clone()), only: Vec::new(), scale: 0.01, profile: false };
+        let command = TargetsCommand { json: Some(file.clone()), only: Vec::new(), scale: 0.01, profile: false };
         let row = Row { id: "P1".into(), holds: Some(true), ..Row::default() };
         let report = Report { rows: vec![row], ..Report::default() };
-        command.save_so_far(&Cores::of_this_process().unwrap(), &report);
+        command.save_partial(&Cores::of_this_process().unwrap(), &report);
         assert_eq!(Report::load(&file).unwrap().rows[0].holds, None);
         assert_eq!(report.rows[0].holds, Some(true), "the run itself goes on with what it has");
     }

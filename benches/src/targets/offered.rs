@@ -7,10 +7,10 @@ use hdrhistogram::Histogram;
 use crate::loadgen::histogram;
 
 /// The maximum number of requests to start before responses are processed again.
-const AT_ONCE_MAX: u64 = 2_048;
+const BURST_MAX: u64 = 2_048;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Fate {
+pub enum Disposition {
     Answered,
     Refused,
     Failed,
@@ -22,7 +22,7 @@ pub enum Fate {
 pub struct Offered {
     times: [Histogram<u64>; 4],
     rate: f64,
-    begun: u64,
+    started: u64,
     /// The number of successful responses that arrived before the end of the run.
     in_time: u64,
     pub took: Duration,
@@ -35,7 +35,7 @@ impl Offered {
         Self {
             times: std::array::from_fn(|_| histogram()),
             rate,
-            begun: 0,
+            started: 0,
             in_time: 0,
             took,
             last_lost: Duration::ZERO,
@@ -44,21 +44,21 @@ impl Offered {
 
     /// Returns the index and scheduled send time of each request that should start now.
     pub fn due(&mut self, now: Duration) -> impl Iterator<Item = (usize, Duration)> + use<> {
-        let (end, rate) = (((now.as_secs_f64() * self.rate) as u64).min(self.begun + AT_ONCE_MAX), self.rate);
-        let numbers = std::mem::replace(&mut self.begun, end)..end;
+        let (end, rate) = (((now.as_secs_f64() * self.rate) as u64).min(self.started + BURST_MAX), self.rate);
+        let numbers = std::mem::replace(&mut self.started, end)..end;
         numbers.map(move |n| (n as usize, Duration::from_nanos((n as f64 * 1e9 / rate) as u64)))
     }
 
-    pub fn note(&mut self, (due, done, fate): (Duration, Duration, Fate)) {
-        self.times[fate as usize].saturating_record(done.saturating_sub(due).as_nanos() as u64);
-        self.in_time += u64::from(fate == Fate::Answered && done <= self.took);
-        if fate != Fate::Answered {
+    pub fn record(&mut self, (due, done, disposition): (Duration, Duration, Disposition)) {
+        self.times[disposition as usize].saturating_record(done.saturating_sub(due).as_nanos() as u64);
+        self.in_time += u64::from(disposition == Disposition::Answered && done <= self.took);
+        if disposition != Disposition::Answered {
             self.last_lost = self.last_lost.max(due);
         }
     }
 
-    pub fn rate(&self, fate: Fate) -> f64 {
-        self.times[fate as usize].len() as f64 / self.took.as_secs_f64()
+    pub fn rate(&self, disposition: Disposition) -> f64 {
+        self.times[disposition as usize].len() as f64 / self.took.as_secs_f64()
     }
 
     /// Successful responses per second. As in the peak measurement, responses after the end do not count.
@@ -67,12 +67,15 @@ impl Offered {
     }
 
     /// Requests sent per second.
-    pub fn made(&self) -> f64 {
-        [Fate::Answered, Fate::Refused, Fate::Failed].into_iter().map(|fate| self.rate(fate)).sum()
+    pub fn sent(&self) -> f64 {
+        [Disposition::Answered, Disposition::Refused, Disposition::Failed]
+            .into_iter()
+            .map(|disposition| self.rate(disposition))
+            .sum()
     }
 
-    pub fn ms(&self, fate: Fate, quantile: f64) -> f64 {
-        self.times[fate as usize].value_at_quantile(quantile) as f64 / 1e6
+    pub fn ms(&self, disposition: Disposition, quantile: f64) -> f64 {
+        self.times[disposition as usize].value_at_quantile(quantile) as f64 / 1e6
     }
 }
 
@@ -81,12 +84,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_after_the_end_is_no_goodput_and_what_never_left_is_no_load() {
+    fn goodput_excludes_late_responses_and_load_excludes_unsent_requests() {
         let (mut offered, at) = (Offered::new(10.0, Duration::from_secs(1)), Duration::from_millis);
-        for (done, fate) in [(990, Fate::Answered), (1_010, Fate::Answered), (990, Fate::Refused), (990, Fate::Unsent)]
-        {
-            offered.note((at(980), at(done), fate));
+        for (done, disposition) in [
+            (990, Disposition::Answered),
+            (1_010, Disposition::Answered),
+            (990, Disposition::Refused),
+            (990, Disposition::Unsent),
+        ] {
+            offered.record((at(980), at(done), disposition));
         }
-        assert_eq!((offered.goodput(), offered.made()), (1.0, 3.0));
+        assert_eq!((offered.goodput(), offered.sent()), (1.0, 3.0));
     }
 }

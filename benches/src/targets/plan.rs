@@ -16,8 +16,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    fn scaled(self, of: u64, least: u64) -> u64 {
-        ((of as f64 * self.scale).round() as u64).max(least)
+    fn scaled(self, of: u64, minimum: u64) -> u64 {
+        ((of as f64 * self.scale).round() as u64).max(minimum)
     }
 
     /// Runs `record` only if profiles were requested.
@@ -36,7 +36,7 @@ impl Plan {
     }
 
     /// The number of rows for P2, P6, P8, P10, P11 and the wide workloads.
-    pub fn few_rows(self) -> u64 {
+    pub fn small_rows(self) -> u64 {
         self.scaled(200_000, 5_000)
     }
 
@@ -47,7 +47,7 @@ impl Plan {
     }
 
     /// The final number of rows for P3, P9 and the in-process half of P5.
-    pub fn depth_rows(self) -> u64 {
+    pub fn growth_rows(self) -> u64 {
         self.scaled(20_000_000, 400_000)
     }
 
@@ -71,12 +71,12 @@ impl Plan {
     }
 
     /// The number of node failures in P6.
-    pub fn kills(self) -> usize {
+    pub fn failovers(self) -> usize {
         self.scaled(20, 2) as usize
     }
 
     /// The number of partitions in P8, and how long they are left idle.
-    pub fn quiet(self) -> (u64, Duration) {
+    pub fn idle_partitions(self) -> (u64, Duration) {
         (self.scaled(1_000, 30), Duration::from_secs(self.scaled(60, 3)))
     }
 
@@ -88,7 +88,7 @@ impl Plan {
     /// The sizes of the workloads that have no target.
     pub fn workloads(self) -> Sizes {
         Sizes {
-            rows: self.few_rows(),
+            rows: self.small_rows(),
             seconds: 1,
             narrow_rows: Some(self.hash_rows()),
             partitions: default_partitions(),

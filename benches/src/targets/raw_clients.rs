@@ -21,7 +21,7 @@ use stoa_env::transport::tcp::messages::{FRAME, Head, Messages, PING, RESET};
 use stoa_protocol::frame::glance;
 use stoa_protocol::message::KIND_ERROR;
 
-use super::offered::{Fate, Offered};
+use super::offered::{Disposition, Offered};
 
 const CONNECTIONS: usize = 4;
 /// The maximum in-flight calls that a node allows per connection.
@@ -32,7 +32,7 @@ const READ_BYTES: usize = 256 << 10;
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// The requests to send, and the criteria for their responses.
-pub struct Asked {
+pub struct RawRequests {
     /// Encoded requests, sent round-robin.
     pub frames: Vec<Bytes>,
     /// The size of the values alone. A complete response is larger.
@@ -41,25 +41,25 @@ pub struct Asked {
     pub deadline: Duration,
 }
 
-impl Asked {
-    fn fate(&self, answer: &[u8], took: Duration) -> Fate {
+impl RawRequests {
+    fn disposition(&self, answer: &[u8], took: Duration) -> Disposition {
         match glance(answer) {
-            _ if took > self.deadline => Fate::Failed,
-            Some(header) if header.kind == KIND_ERROR => Fate::Refused,
-            Some(_) if answer.len() > self.values_bytes => Fate::Answered,
-            _ => Fate::Failed,
+            _ if took > self.deadline => Disposition::Failed,
+            Some(header) if header.kind == KIND_ERROR => Disposition::Refused,
+            Some(_) if answer.len() > self.values_bytes => Disposition::Answered,
+            _ => Disposition::Failed,
         }
     }
 }
 
-pub struct Crowd {
-    asked: Asked,
+pub struct RawClients {
+    requests: RawRequests,
     connections: Vec<Connection>,
 }
 
-impl Crowd {
+impl RawClients {
     /// Connects with the certificates of a local cluster.
-    pub fn connect(node: SocketAddr, certs: &Path, asked: Asked) -> anyhow::Result<Self> {
+    pub fn connect(node: SocketAddr, certs: &Path, requests: RawRequests) -> anyhow::Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(certs.join("ca.pem"))?)?;
         let chain = vec![CertificateDer::from_pem_file(certs.join("client-app.pem"))?];
@@ -70,31 +70,31 @@ impl Crowd {
         tls.alpn_protocols = vec![b"stoa/1/client".to_vec()];
         let tls = Arc::new(tls);
         let connections = (0..CONNECTIONS).map(|_| Connection::open(node, tls.clone()));
-        Ok(Self { asked, connections: connections.collect::<anyhow::Result<_>>()? })
+        Ok(Self { requests, connections: connections.collect::<anyhow::Result<_>>()? })
     }
 
     /// Runs an open loop, and blocks the thread until the last call has finished.
     pub fn offer(&mut self, rate: f64, time: Duration) -> anyhow::Result<Offered> {
-        let Self { asked, connections } = self;
-        let (mut found, mut buffer, start) = (Offered::new(rate, time), vec![0; READ_BYTES], Instant::now());
+        let Self { requests, connections } = self;
+        let (mut result, mut buffer, start) = (Offered::new(rate, time), vec![0; READ_BYTES], Instant::now());
         while let now = start.elapsed()
-            && (now < time || connections.iter().any(Connection::waits))
+            && (now < time || connections.iter().any(Connection::has_calls_in_flight))
         {
             ensure!(now < time + LIMIT, "the node has left calls open for {LIMIT:?}");
-            for (n, due) in (now < time).then(|| found.due(now)).into_iter().flatten() {
-                if !connections[n % CONNECTIONS].ask(&asked.frames[n % asked.frames.len()], due) {
-                    found.note((due, now, Fate::Unsent));
+            for (n, due) in (now < time).then(|| result.due(now)).into_iter().flatten() {
+                if !connections[n % CONNECTIONS].enqueue(&requests.frames[n % requests.frames.len()], due) {
+                    result.record((due, now, Disposition::Unsent));
                 }
             }
             for connection in connections.iter_mut() {
                 connection.send()?;
                 connection.receive(&mut buffer, |due, answer| {
                     let done = start.elapsed();
-                    found.note((due, done, asked.fate(answer, done.saturating_sub(due))));
+                    result.record((due, done, requests.disposition(answer, done.saturating_sub(due))));
                 })?;
             }
         }
-        Ok(found)
+        Ok(result)
     }
 }
 
@@ -122,12 +122,12 @@ impl Connection {
         Ok(Self { socket, tls, unsent: Vec::new(), messages: Messages::default(), due, free })
     }
 
-    fn waits(&self) -> bool {
+    fn has_calls_in_flight(&self) -> bool {
         self.free.len() < self.due.len()
     }
 
     /// Queues a request. Returns false if all call IDs are in use.
-    fn ask(&mut self, frame: &[u8], due: Duration) -> bool {
+    fn enqueue(&mut self, frame: &[u8], due: Duration) -> bool {
         let Some(call) = self.free.pop() else { return false };
         self.due[usize::from(call)] = due;
         self.unsent.extend_from_slice(&Head { bytes: frame.len() as u32, call, kind: FRAME }.encode());
@@ -181,9 +181,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_whole_answer_in_time_counts_as_one() {
-        let asked = Asked { frames: Vec::new(), values_bytes: 1_000, deadline: Duration::from_millis(50) };
-        let fate = |kind, bytes, ms| {
+    fn only_a_complete_response_within_the_deadline_succeeds() {
+        let requests = RawRequests { frames: Vec::new(), values_bytes: 1_000, deadline: Duration::from_millis(50) };
+        let disposition = |kind, bytes, ms| {
             let header = FrameHeader {
                 kind,
                 request_id: 1,
@@ -191,11 +191,17 @@ mod tests {
                 map_version: stoa_protocol::MapVersion(1),
                 remaining_us: 0,
             };
-            asked.fate(&encode_frame(&header, &vec![0; bytes]), Duration::from_millis(ms))
+            requests.disposition(&encode_frame(&header, &vec![0; bytes]), Duration::from_millis(ms))
         };
         let read = Kind::Read as u16;
-        assert_eq!([fate(read, 1_000, 50), fate(KIND_ERROR, 10, 50)], [Fate::Answered, Fate::Refused]);
-        assert_eq!([fate(read, 1_000, 51), fate(KIND_ERROR, 10, 51), fate(read, 10, 1)], [Fate::Failed; 3]);
-        assert_eq!(asked.fate(&[0; 8], Duration::ZERO), Fate::Failed, "the code of a reset");
+        assert_eq!(
+            [disposition(read, 1_000, 50), disposition(KIND_ERROR, 10, 50)],
+            [Disposition::Answered, Disposition::Refused]
+        );
+        assert_eq!(
+            [disposition(read, 1_000, 51), disposition(KIND_ERROR, 10, 51), disposition(read, 10, 1)],
+            [Disposition::Failed; 3]
+        );
+        assert_eq!(requests.disposition(&[0; 8], Duration::ZERO), Disposition::Failed, "the code of a reset");
     }
 }

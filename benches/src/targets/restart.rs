@@ -12,12 +12,12 @@ use stoa_env::JoinSet;
 
 use super::large_cluster::{WRITE_ROWS, WRITERS, node_a};
 use super::plan::Plan;
-use crate::data::rows::Picks;
+use crate::data::rows::RandomIds;
 use crate::harness::fixture::{BenchTransport, Fixture};
 use crate::host::profile::profile;
 use crate::host::usage;
 use crate::loadgen::{Pace, Schedule, Summary, closed_loop, open_loop};
-use crate::workload::dataset::Scene;
+use crate::workload::dataset::Dataset;
 use crate::workload::writes::{Ledger, OPTIONS, Writes};
 use crate::workload::{Keys, Reads};
 
@@ -28,9 +28,9 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 /// The deadline of one attempt to read them.
 const ATTEMPT: Duration = Duration::from_millis(500);
 /// The measurement is aborted after this long.
-pub const GIVE_UP: Duration = Duration::from_secs(30);
+pub const RECOVERY_LIMIT: Duration = Duration::from_secs(30);
 /// How long to wait for latency to recover once the keys are correct.
-pub const FAST_LIMIT: Duration = Duration::from_secs(10);
+pub const LATENCY_RECOVERY_LIMIT: Duration = Duration::from_secs(10);
 /// How long the node is profiled after its start.
 const PROFILED: Duration = Duration::from_secs(4);
 /// The requests per second and the duration of each latency measurement.
@@ -51,11 +51,11 @@ pub enum PageCache {
 #[derive(Debug, Clone)]
 pub struct Restart {
     /// The time until the keys were correct and at most one second stale, or the last error on timeout.
-    pub right: Result<Duration, String>,
+    pub correct: Result<Duration, String>,
     /// The time until p99 was at most twice that before the restart, or `None` on timeout.
-    pub fast: Option<Duration>,
+    pub latency_recovered: Option<Duration>,
     /// The bytes that the node read from disk until the keys were correct.
-    pub from_device: u64,
+    pub disk_read_bytes: u64,
     /// The node's CPU time until then.
     pub cpu: Duration,
     /// Reads before the restart, under the same write load.
@@ -68,24 +68,24 @@ pub struct Restart {
 pub async fn measure_restart(
     plan: Plan,
     fixture: &mut Fixture,
-    scene: &Scene,
+    dataset: &Dataset,
     cache: PageCache,
 ) -> anyhow::Result<Restart> {
     let node = node_a(fixture)?;
-    let reads = reads_of(fixture, scene, node).await?;
+    let reads = reads_of(fixture, dataset, node).await?;
     if cache == PageCache::Warm {
         let dir = fixture.cluster.data_dir(node);
         tokio::task::spawn_blocking(move || read_files(&dir)).await?.context("warming the page cache")?;
     }
     // Without resending, all writers would wait for the killed node, and it would restart without load.
     let options = WriterOptions { on_lost_answer: OnLostAnswer::Resend, ..OPTIONS };
-    let ledger = Ledger::new(scene, Keys::Uniform(scene.rows), WRITE_ROWS);
-    let writes = Writes::new(&scene.clients[..1], ledger, options).await?;
-    let mut under_way = JoinSet::new();
-    let time = plan.repetition() * 2 + GIVE_UP + FAST_LIMIT;
-    under_way.spawn(closed_loop(writes, WRITERS, Duration::ZERO, time));
+    let ledger = Ledger::new(dataset, Keys::Uniform(dataset.rows), WRITE_ROWS);
+    let writes = Writes::new(&dataset.clients[..1], ledger, options).await?;
+    let mut in_flight = JoinSet::new();
+    let time = plan.repetition() * 2 + RECOVERY_LIMIT + LATENCY_RECOVERY_LIMIT;
+    in_flight.spawn(closed_loop(writes, WRITERS, Duration::ZERO, time));
     tokio::time::sleep(plan.repetition()).await;
-    let before = watch(&reads).await;
+    let before = measure_latency(&reads).await;
     fixture.cluster.kill(&[node]).await?;
     if cache == PageCache::Dropped {
         drop_page_cache()?;
@@ -93,34 +93,34 @@ pub async fn measure_restart(
     let start = Instant::now();
     fixture.start_node(node)?;
     let process = fixture.cluster.process_id(node)?;
-    let right =
-        async { (until_right(&reads, scene, start).await, usage::bytes_read(process), usage::of_process(process)) };
-    let ((right, from_device, cpu), profile) = tokio::join!(right, plan.profile(profile(process, PROFILED)));
-    let fast = match &right {
-        Ok(_) => until_fast(&reads, before.p99, start).await,
+    let correct =
+        async { (until_correct(&reads, dataset, start).await, usage::bytes_read(process), usage::cpu_time(process)) };
+    let ((correct, disk_read_bytes, cpu), profile) = tokio::join!(correct, plan.profile(profile(process, PROFILED)));
+    let latency_recovered = match &correct {
+        Ok(_) => until_latency_recovers(&reads, before.p99, start).await,
         Err(_) => None,
     };
-    drop(under_way);
+    drop(in_flight);
     // If the node has exited, the read error is more informative than the missing process statistics.
-    let (from_device, cpu) = if right.is_ok() { (from_device?, cpu?) } else { Default::default() };
-    Ok(Restart { right, fast, from_device, cpu, before, profile })
+    let (disk_read_bytes, cpu) = if correct.is_ok() { (disk_read_bytes?, cpu?) } else { Default::default() };
+    Ok(Restart { correct, latency_recovered, disk_read_bytes, cpu, before, profile })
 }
 
-async fn reads_of(fixture: &Fixture, scene: &Scene, node: u64) -> anyhow::Result<Arc<Reads<BenchTransport>>> {
+async fn reads_of(fixture: &Fixture, dataset: &Dataset, node: u64) -> anyhow::Result<Arc<Reads<BenchTransport>>> {
     let client = fixture.client_of_node(node).await?;
     let options = ReadOptions { deadline: ATTEMPT, ..ReadOptions::default() }.at_most_behind(AGE_MAX);
-    Ok(Arc::new(Reads::new(&client, scene.shape, Keys::Uniform(scene.rows), options).await?))
+    Ok(Arc::new(Reads::new(&client, dataset.shape, Keys::Uniform(dataset.rows), options).await?))
 }
 
 /// Polls with a client that predates the restart, as a service would. A new client would have to fetch the view from
 /// the metadata group, and this one can reach only one node.
-async fn until_right(reads: &Reads<BenchTransport>, scene: &Scene, start: Instant) -> Result<Duration, String> {
-    let ids: Vec<u64> = Picks::new(start.elapsed().as_nanos() as u64, scene.rows).take(KEYS).collect();
+async fn until_correct(reads: &Reads<BenchTransport>, dataset: &Dataset, start: Instant) -> Result<Duration, String> {
+    let ids: Vec<u64> = RandomIds::new(start.elapsed().as_nanos() as u64, dataset.rows).take(KEYS).collect();
     let mut last = "nothing was asked yet".to_owned();
-    while start.elapsed() < GIVE_UP {
+    while start.elapsed() < RECOVERY_LIMIT {
         match reads.get(&ids).await {
-            Ok(answer) if !answer.is_complete() || answer.is_stale() => last = lacks(&answer),
-            Ok(answer) => match scene.shape.compare(&ids, &answer) {
+            Ok(answer) if !answer.is_complete() || answer.is_stale() => last = describe_gaps(&answer),
+            Ok(answer) => match dataset.shape.compare(&ids, &answer) {
                 Ok(()) => return Ok(start.elapsed()),
                 Err(what) => last = what,
             },
@@ -131,11 +131,15 @@ async fn until_right(reads: &Reads<BenchTransport>, scene: &Scene, start: Instan
     Err(last)
 }
 
-async fn until_fast(reads: &Arc<Reads<BenchTransport>>, before: Duration, start: Instant) -> Option<Duration> {
+async fn until_latency_recovers(
+    reads: &Arc<Reads<BenchTransport>>,
+    before: Duration,
+    start: Instant,
+) -> Option<Duration> {
     let watched = Instant::now();
-    while watched.elapsed() < FAST_LIMIT {
-        let found = watch(reads).await;
-        if found.p99 <= before * 2 && found.failed + found.dropped == 0 {
+    while watched.elapsed() < LATENCY_RECOVERY_LIMIT {
+        let result = measure_latency(reads).await;
+        if result.p99 <= before * 2 && result.failed + result.dropped == 0 {
             return Some(start.elapsed());
         }
     }
@@ -143,13 +147,13 @@ async fn until_fast(reads: &Arc<Reads<BenchTransport>>, before: Duration, start:
 }
 
 /// Measures read latency with a short open loop.
-async fn watch(reads: &Arc<Reads<BenchTransport>>) -> Summary {
+async fn measure_latency(reads: &Arc<Reads<BenchTransport>>) -> Summary {
     let schedule = Schedule { rate: RATE, warm_up: Duration::ZERO, measured: WINDOW };
     open_loop(reads.clone(), schedule, Pace::Exact).await
 }
 
 /// Describes the missing and stale rows of a response.
-fn lacks(answer: &ViewAnswer) -> String {
+fn describe_gaps(answer: &ViewAnswer) -> String {
     let rows = || 0..answer.rows();
     let unanswered = rows().filter(|row| answer.schema_version(*row, 0).is_none()).count();
     let fresh = rows().filter(|row| answer.age(*row, 0).is_some_and(|age| age <= AGE_MAX)).count();

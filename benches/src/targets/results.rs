@@ -4,7 +4,7 @@ use crate::report::model::{Part, Row, Side};
 
 /// How a value is compared with its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bar {
+pub enum Bound {
     AtMost,
     Below,
     AtLeast,
@@ -16,11 +16,11 @@ pub fn side(name: &str, value: f64, unit: &str) -> Side {
 }
 
 /// Compares a value with its limit. `of` is the text that follows the limit, such as `x a QUIC echo`.
-pub fn part(name: &str, value: f64, unit: &str, (bar, limit, of): (Bar, f64, &str)) -> Part {
+pub fn part(name: &str, value: f64, unit: &str, (bar, limit, of): (Bound, f64, &str)) -> Part {
     let (sign, within) = match bar {
-        Bar::AtMost => ("<=", value <= limit),
-        Bar::Below => ("<", value < limit),
-        Bar::AtLeast => (">=", value >= limit),
+        Bound::AtMost => ("<=", value <= limit),
+        Bound::Below => ("<", value < limit),
+        Bound::AtLeast => (">=", value >= limit),
     };
     // A value that is not finite was not measured.
     let holds = (value.is_finite()).then_some(within);
@@ -40,7 +40,7 @@ pub fn part(name: &str, value: f64, unit: &str, (bar, limit, of): (Bar, f64, &st
 }
 
 /// Compares the ratio of two measurements with its limit.
-pub fn ratio(name: &str, ours: Side, peer: Side, bar: (Bar, f64, &str)) -> Part {
+pub fn ratio(name: &str, ours: Side, peer: Side, bar: (Bound, f64, &str)) -> Part {
     Part { ours: Some(ours.clone()), peer: Some(peer.clone()), ..part(name, ours.value / peer.value, "x", bar) }
 }
 
@@ -63,13 +63,13 @@ pub fn row(id: &str, title: &str, repeat: &str, parts: Vec<Part>) -> Row {
         let over = if part.value == part.limit { 1.0 } else { over };
         (part.holds == Some(false), if over.is_finite() { over } else { f64::MAX })
     };
-    let judged = parts.iter().filter(|part| part.holds.is_some());
+    let evaluated = parts.iter().filter(|part| part.holds.is_some());
     let by_distance = |a: &&Part, b: &&Part| {
         let (a, b) = (distance(a), distance(b));
         a.0.cmp(&b.0).then(a.1.total_cmp(&b.1))
     };
     let measured = parts.iter().any(|part| part.holds.is_some());
-    let worst = judged.max_by(by_distance).or(parts.first()).cloned().unwrap_or_default();
+    let worst = evaluated.max_by(by_distance).or(parts.first()).cloned().unwrap_or_default();
     let failed = parts.iter().any(|part| part.holds == Some(false));
     let void = parts.iter().find_map(|part| part.void.as_ref().map(|why| format!("{}: {why}", part.name)));
     Row {
@@ -100,12 +100,12 @@ mod tests {
     use super::*;
 
     fn at_most(name: &str, value: f64) -> Part {
-        part(name, value, "x", (Bar::AtMost, 2.0, "x"))
+        part(name, value, "x", (Bound::AtMost, 2.0, "x"))
     }
 
     #[test]
     fn the_worst_part_is_the_rows_value_and_one_that_fails_fails_the_row() {
-        let fast = part("rate", 9.0, "x", (Bar::AtLeast, 3.0, "x"));
+        let fast = part("rate", 9.0, "x", (Bound::AtLeast, 3.0, "x"));
         let all = row("P1", "reads", "", vec![at_most("a", 1.0), at_most("b", 5.0), fast.clone()]);
         assert_eq!((all.value, all.holds, all.bar.as_str()), (Some(5.0), Some(false), "<= 2 x"));
         let all = row("P1", "reads", "", vec![at_most("a", 1.0), fast]);
@@ -123,16 +123,16 @@ mod tests {
 
     #[test]
     fn a_part_that_fails_is_the_rows_value_before_one_that_holds_at_its_limit() {
-        let none = part("failed", 0.0, "reads", (Bar::AtMost, 0.0, "failed"));
-        let slow = part("longest", 1.6, "s", (Bar::AtMost, 1.5, "s"));
+        let none = part("failed", 0.0, "reads", (Bound::AtMost, 0.0, "failed"));
+        let slow = part("longest", 1.6, "s", (Bound::AtMost, 1.5, "s"));
         let all = row("P6", "", "", vec![none, slow]);
         assert_eq!((all.value, all.unit.as_str(), all.holds), (Some(1.6), "s", Some(false)));
-        assert_eq!(part("p", 1.0, "ms", (Bar::Below, 1.0, "ms")).holds, Some(false));
+        assert_eq!(part("p", 1.0, "ms", (Bound::Below, 1.0, "ms")).holds, Some(false));
     }
 
     #[test]
-    fn a_ratio_to_nothing_is_void_and_no_success() {
-        let all = ratio("r", side("Stoa", 1.0, "us"), side("echo", 0.0, "us"), (Bar::AtLeast, 3.0, "x"));
+    fn a_ratio_with_a_zero_denominator_is_void() {
+        let all = ratio("r", side("Stoa", 1.0, "us"), side("echo", 0.0, "us"), (Bound::AtLeast, 3.0, "x"));
         assert_eq!(all.holds, None);
         assert!(all.void.is_some());
         assert_eq!(row("P1", "", "", vec![all]).holds, None);

@@ -8,9 +8,9 @@ use anyhow::{Context, ensure};
 use stoa::local_cluster::ZONES;
 use stoa_client::ReadOptions;
 
-use crate::data::rows::Picks;
+use crate::data::rows::RandomIds;
 use crate::harness::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
-use crate::harness::health::{Behind, wait_until};
+use crate::harness::health::{Lag, wait_until};
 use crate::host::machine::{Cores, Place};
 use crate::host::usage;
 use crate::workload::preload::{RowsByPartition, load};
@@ -20,17 +20,17 @@ use crate::workload::{Keys, Reads, Shape, VERSION};
 /// The timeout for all zones to have the loaded rows.
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 /// The number of rows that are verified in each zone after the load.
-const LOOKED_FOR: usize = 1_000;
+const VERIFIED_ROWS: usize = 1_000;
 /// After writes, CPU use is sampled up to this many times, until it falls below `IDLE_CORE_SHARE`.
 // An unoptimized node may never get that idle, and its results are void anyway.
-const QUIET_LOOKS: usize = if cfg!(debug_assertions) { 2 } else { 40 };
-const QUIET_LOOK: Duration = Duration::from_secs(1);
-const QUIET_SHARE: f64 = 0.1;
+const IDLE_SAMPLES_MAX: usize = if cfg!(debug_assertions) { 2 } else { 40 };
+const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_CORE_SHARE: f64 = 0.1;
 /// The deadline of reads that are not measured.
-const PATIENT: Duration = Duration::from_secs(10);
+const READ_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The rows of a benchmark in a running cluster, with clients to access them.
-pub struct Scene {
+pub struct Dataset {
     pub shape: Shape,
     /// The number of rows.
     pub rows: u64,
@@ -43,44 +43,44 @@ pub struct Scene {
     pub load_time: Duration,
 }
 
-impl Scene {
+impl Dataset {
     /// Starts a cluster, loads the rows, waits until it is healthy and idle, and runs `measure`. The nodes use all
     /// cores during the load.
     pub async fn with<R>(
         options: FixtureOptions,
         cores: &Cores,
         (shape, rows): (Shape, u64),
-        measure: impl AsyncFnOnce(&mut Fixture, &Scene) -> anyhow::Result<R>,
+        measure: impl AsyncFnOnce(&mut Fixture, &Dataset) -> anyhow::Result<R>,
     ) -> anyhow::Result<R> {
         let measure = async |fixture: &mut Fixture| {
-            let mut scene = Self::open(fixture, shape, rows).await?;
-            scene.load(fixture, cores).await?;
-            wait_until(fixture, Behind::Nothing, SETTLE_LIMIT).await.context("after the load")?;
-            scene.wait_until_quiet(fixture).await?;
-            scene.settle().await?;
-            measure(fixture, &scene).await
+            let mut dataset = Self::open(fixture, shape, rows).await?;
+            dataset.load(fixture, cores).await?;
+            wait_until(fixture, Lag::Zero, SETTLE_LIMIT).await.context("after the load")?;
+            dataset.wait_until_idle(fixture).await?;
+            dataset.settle().await?;
+            measure(fixture, &dataset).await
         };
         Fixture::with(options, cores, measure).await
     }
 
     /// Like [`Self::with`], but loads no rows and does not wait for a healthy cluster.
-    pub async fn with_nothing<R>(
+    pub async fn with_empty<R>(
         options: FixtureOptions,
         cores: &Cores,
         (shape, rows): (Shape, u64),
-        measure: impl AsyncFnOnce(&mut Fixture, &Scene) -> anyhow::Result<R>,
+        measure: impl AsyncFnOnce(&mut Fixture, &Dataset) -> anyhow::Result<R>,
     ) -> anyhow::Result<R> {
         let measure = async |fixture: &mut Fixture| {
-            let scene = Self::open(fixture, shape, rows).await?;
-            measure(fixture, &scene).await
+            let dataset = Self::open(fixture, shape, rows).await?;
+            measure(fixture, &dataset).await
         };
         Fixture::with(options, cores, measure).await
     }
 
     /// Waits, for a limited time, until the nodes have finished the background work of earlier writes, such as
     /// snapshots.
-    pub async fn wait_until_quiet(&self, fixture: &Fixture) -> anyhow::Result<()> {
-        quiet(&fixture.processes()?).await
+    pub async fn wait_until_idle(&self, fixture: &Fixture) -> anyhow::Result<()> {
+        wait_for_idle(&fixture.processes()?).await
     }
 
     /// Connects the clients and applies the definitions.
@@ -113,8 +113,8 @@ impl Scene {
     #[allow(clippy::disallowed_methods)] // benchmarks use the real clock
     async fn settle(&self) -> anyhow::Result<()> {
         let start = Instant::now();
-        let options = ReadOptions { deadline: PATIENT, ..ReadOptions::default() };
-        let ids: Vec<u64> = Picks::new(11, self.rows).take(LOOKED_FOR).collect();
+        let options = ReadOptions { deadline: READ_DEADLINE, ..ReadOptions::default() };
+        let ids: Vec<u64> = RandomIds::new(11, self.rows).take(VERIFIED_ROWS).collect();
         for (zone, name) in ZONES.iter().enumerate() {
             let reads = self.reads(zone, Keys::Uniform(self.rows), options.clone()).await?;
             loop {
@@ -136,16 +136,16 @@ impl Scene {
 }
 
 /// Waits, for a limited time, until these processes are nearly idle.
-pub async fn quiet(nodes: &[u32]) -> anyhow::Result<()> {
-    quiet_for(nodes, QUIET_LOOK).await
+pub async fn wait_for_idle(nodes: &[u32]) -> anyhow::Result<()> {
+    wait_for_idle_sampled(nodes, IDLE_SAMPLE_INTERVAL).await
 }
 
 /// Like [`wait_for_idle`], with a custom sampling interval.
-pub async fn quiet_for(nodes: &[u32], interval: Duration) -> anyhow::Result<()> {
+pub async fn wait_for_idle_sampled(nodes: &[u32], interval: Duration) -> anyhow::Result<()> {
     // A larger cluster uses more CPU when idle.
-    let share = QUIET_SHARE * nodes.len().div_ceil(ZONES.len()).isqrt() as f64;
-    let all = || nodes.iter().map(|node| usage::of_process(*node)).sum::<anyhow::Result<Duration>>();
-    for _ in 0..QUIET_LOOKS {
+    let share = IDLE_CORE_SHARE * nodes.len().div_ceil(ZONES.len()).isqrt() as f64;
+    let all = || nodes.iter().map(|node| usage::cpu_time(*node)).sum::<anyhow::Result<Duration>>();
+    for _ in 0..IDLE_SAMPLES_MAX {
         let before = all()?;
         tokio::time::sleep(interval).await;
         if all()? - before <= interval.mul_f64(share) {
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_units_and_bad_ones_are_told_what_would_be_right() {
+    fn durations_need_a_unit_and_the_error_shows_examples() {
         assert_eq!(parse_time("500us"), Ok(Duration::from_micros(500)));
         assert_eq!(parse_time("0.5ms"), Ok(Duration::from_micros(500)));
         assert_eq!(parse_time("1s"), Ok(Duration::from_secs(1)));

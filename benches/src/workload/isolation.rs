@@ -29,7 +29,7 @@ impl Isolation {
     /// The options of the cluster. Fails if this machine cannot isolate a node.
     pub fn cluster(&self, partitions: u64, cores: &Cores) -> anyhow::Result<FixtureOptions> {
         if self.alone {
-            ensure!(cores.are_apart(), "--alone needs two cores");
+            ensure!(cores.has_two_cores(), "--alone needs two cores");
             RealTime::enter()?;
         }
         let mut options = FixtureOptions::new(partitions);

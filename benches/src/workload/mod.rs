@@ -26,7 +26,7 @@ use stoa_protocol::catalog::{
 use stoa_protocol::{FeatureType, KeyType, Value};
 
 use crate::data::expressions::{self, INPUT, INPUT_VALUE};
-use crate::data::rows::{Picks, Zipf, key_value, value};
+use crate::data::rows::{RandomIds, Zipf, key_value, value};
 use crate::harness::fixture::BenchTransport;
 use crate::loadgen::{Outcome, Service};
 
@@ -231,9 +231,9 @@ pub struct Reads<T: Transport> {
 }
 
 /// Distributes reads over several clients.
-pub struct Spread(pub Vec<Reads<BenchTransport>>);
+pub struct RoundRobin(pub Vec<Reads<BenchTransport>>);
 
-impl Service for Spread {
+impl Service for RoundRobin {
     async fn call(&self, n: u64) -> Outcome {
         self.0[n as usize % self.0.len()].call(n).await
     }
@@ -263,7 +263,7 @@ impl Keys {
     /// The row IDs of request `n`, which are the same in every run.
     fn of(&self, n: u64, count: usize) -> Vec<u64> {
         match self {
-            Self::Uniform(rows) => Picks::new(n.wrapping_mul(count as u64), *rows).take(count).collect(),
+            Self::Uniform(rows) => RandomIds::new(n.wrapping_mul(count as u64), *rows).take(count).collect(),
             Self::Zipf(zipf) => (0..count as u64).map(|at| zipf.pick(n.wrapping_mul(count as u64) + at)).collect(),
         }
     }
@@ -349,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_planted_wrong_value_and_a_missing_one_are_found_with_their_places() {
+    fn wrong_and_missing_values_are_reported_with_their_positions() {
         let shape = Workload::Vectors.shape(0);
         let mut got: Vec<Option<f32>> = shape.floats_of(7, VERSION).map(Some).collect();
         assert_eq!(compare_row(7, &got, shape.floats_of(7, VERSION)), Ok(()));

@@ -63,7 +63,7 @@ impl Phases {
 
     /// The CPU time of the isolated node, and how long the reader has waited for its core.
     fn usage(&self) -> Option<[Duration; 2]> {
-        Some([usage::of_process(self.isolated.as_ref()?.0).ok()?, run_queue_wait()?])
+        Some([usage::cpu_time(self.isolated.as_ref()?.0).ok()?, run_queue_wait()?])
     }
 
     /// Reads until `phase` ends. The clients' schedules are staggered evenly.

@@ -37,11 +37,11 @@ impl Ranking<BenchTransport> {
 
 impl<T: Transport> Service for Ranking<T> {
     async fn call(&self, n: u64) -> Outcome {
-        let mut chance = mix(n);
+        let mut random = mix(n);
         let request = self.truth.request(
             || {
-                chance = mix(chance);
-                chance
+                random = mix(random);
+                random
             },
             PRODUCTS,
         );

@@ -13,7 +13,7 @@ use stoa_client::{BufferOptions, GroupWriter, OnLostAnswer, ReadLevel, ReadOptio
 
 use crate::harness::fixture::{BenchClient, BenchTransport};
 use crate::loadgen::{Outcome, Service};
-use crate::workload::dataset::Scene;
+use crate::workload::dataset::Dataset;
 use crate::workload::{Keys, Reads, Shape, VERSION};
 
 /// The defaults with a longer deadline, so that a slow write lowers the result instead of failing.
@@ -40,9 +40,9 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    pub fn new(scene: &Scene, keys: Keys, batch: usize) -> Self {
-        let shape = Shape { rows: batch, ..scene.shape };
-        Self { shape, keys, versions: scene.versions.clone(), written: Mutex::default() }
+    pub fn new(dataset: &Dataset, keys: Keys, batch: usize) -> Self {
+        let shape = Shape { rows: batch, ..dataset.shape };
+        Self { shape, keys, versions: dataset.versions.clone(), written: Mutex::default() }
     }
 
     /// Reads back a sample of the writes, including the last, and returns the number of rows verified.
@@ -107,8 +107,8 @@ impl Writes {
     }
 
     /// Batches of uniformly random rows, through one client.
-    pub async fn uniform(client: &BenchClient, scene: &Scene, batch: usize) -> anyhow::Result<Arc<Self>> {
-        Self::new(std::slice::from_ref(client), Ledger::new(scene, Keys::Uniform(scene.rows), batch), OPTIONS).await
+    pub async fn uniform(client: &BenchClient, dataset: &Dataset, batch: usize) -> anyhow::Result<Arc<Self>> {
+        Self::new(std::slice::from_ref(client), Ledger::new(dataset, Keys::Uniform(dataset.rows), batch), OPTIONS).await
     }
 
     async fn write(&self) -> anyhow::Result<Outcome> {
@@ -141,8 +141,8 @@ pub struct BufferedWrites {
 }
 
 impl BufferedWrites {
-    pub async fn new(scene: &Scene, ledger: Ledger) -> anyhow::Result<Arc<Self>> {
-        let group = Shape::group(&scene.clients[0]).await?;
+    pub async fn new(dataset: &Dataset, ledger: Ledger) -> anyhow::Result<Arc<Self>> {
+        let group = Shape::group(&dataset.clients[0]).await?;
         let features = Vec::from_iter(group.definition().features.iter().map(|feature| feature.name.as_str()));
         Ok(Arc::new(Self { ledger, writer: group.row_writer(&features, BufferOptions::default())? }))
     }

@@ -13,7 +13,7 @@ use super::timer::DelayLine;
 /// Wraps a transport, and delays each request to another zone before it is sent, and its response before it is
 /// returned.
 #[derive(Clone)]
-pub struct Delayed<T> {
+pub struct DelayedTransport<T> {
     inner: T,
     shared: Arc<Shared>,
 }
@@ -25,7 +25,7 @@ struct Shared {
     messages: AtomicU64,
 }
 
-impl<T: Transport> Delayed<T> {
+impl<T: Transport> DelayedTransport<T> {
     /// `here` is the zone of this process. Fails if the timer thread cannot be started.
     pub fn new(inner: T, plan: ZonePlan, here: &str) -> std::io::Result<Self> {
         let (line, here, messages) = (DelayLine::start()?, here.to_owned(), AtomicU64::new(0));
@@ -58,7 +58,7 @@ impl<T: Transport> Delayed<T> {
     }
 }
 
-impl<T: Transport> Transport for Delayed<T> {
+impl<T: Transport> Transport for DelayedTransport<T> {
     fn call(
         &self,
         to: Peer,
@@ -116,18 +116,22 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    fn apart(mirror: Mirror) -> Delayed<Mirror> {
+    fn apart(mirror: Mirror) -> DelayedTransport<Mirror> {
         let zones = [(addr(1), "a".to_owned()), (addr(2), "b".to_owned())].into();
-        Delayed::new(mirror, ZonePlan { one_way_us: 5_000, jitter_us: 0, zones }, "a").unwrap()
+        DelayedTransport::new(mirror, ZonePlan { one_way_us: 5_000, jitter_us: 0, zones }, "a").unwrap()
     }
 
-    async fn call(delayed: &Delayed<Mirror>, port: u16, limit: Duration) -> (Result<Bytes, TransportError>, Duration) {
+    async fn call(
+        delayed: &DelayedTransport<Mirror>,
+        port: u16,
+        limit: Duration,
+    ) -> (Result<Bytes, TransportError>, Duration) {
         let (to, start) = (Peer { addr: addr(port), node: None }, Instant::now());
         (delayed.call(to, Channel::Client, Bytes::from_static(b"x"), limit).await, start.elapsed())
     }
 
     #[tokio::test]
-    async fn a_message_to_another_zone_takes_the_way_there_and_the_way_back() {
+    async fn a_call_to_another_zone_is_delayed_in_both_directions() {
         let delayed = apart(Mirror::default());
         let (answer, took) = call(&delayed, 2, Duration::from_secs(5)).await;
         assert_eq!(answer, Ok(Bytes::from_static(b"x")));

@@ -11,6 +11,6 @@ mod node;
 mod plan;
 mod timer;
 
-pub use delayed::Delayed;
+pub use delayed::DelayedTransport;
 pub use node::BenchNode;
 pub use plan::ZonePlan;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use stoa::cli::NodeCommand;
 
-use super::{Delayed, ZonePlan};
+use super::{DelayedTransport, ZonePlan};
 
 /// Runs a node whose messages to other zones are delayed.
 #[derive(Debug, Args)]
@@ -22,7 +22,7 @@ impl BenchNode {
     pub fn run(self) -> ExitCode {
         stoa::cli::logged(|| {
             let plan = ZonePlan::load(&self.zones)?;
-            self.node.run_over(|config, transport| Ok(Delayed::new(transport, plan, &config.zone)?))
+            self.node.run_over(|config, transport| Ok(DelayedTransport::new(transport, plan, &config.zone)?))
         })
     }
 }

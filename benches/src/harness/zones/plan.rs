@@ -21,7 +21,7 @@ pub struct ZonePlan {
 
 impl ZonePlan {
     /// A plan without any latency.
-    pub fn together() -> Self {
+    pub fn without_latency() -> Self {
         Self { one_way_us: 0, jitter_us: 0, zones: BTreeMap::new() }
     }
 
@@ -46,12 +46,12 @@ impl ZonePlan {
 
     /// Returns the delay of one message from zone `here` to `to`, or `None` if it is not delayed. `random` selects the
     /// jitter.
-    pub fn delay(&self, here: &str, to: SocketAddr, chance: u64) -> Option<Duration> {
+    pub fn delay(&self, here: &str, to: SocketAddr, random: u64) -> Option<Duration> {
         let there = self.zones.get(&to)?;
         if there == here || self.one_way_us == 0 {
             return None;
         }
-        let more = if self.jitter_us == 0 { 0 } else { chance % (2 * self.jitter_us + 1) };
+        let more = if self.jitter_us == 0 { 0 } else { random % (2 * self.jitter_us + 1) };
         Some(Duration::from_micros(self.one_way_us - self.jitter_us + more))
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_to_other_zones_take_the_way_give_or_take_the_jitter() {
+    fn messages_to_other_zones_are_delayed_by_the_latency_plus_or_minus_the_jitter() {
         let addr = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         let zones = [(addr(1), "a".to_owned()), (addr(2), "b".to_owned())].into();
         let plan = ZonePlan { one_way_us: 500, jitter_us: 100, zones };
@@ -69,6 +69,6 @@ mod tests {
         assert_eq!(plan.delay("a", addr(9), 7), None);
         let all: Vec<u64> = (0..201).map(|n| plan.delay("a", addr(2), n).unwrap().as_micros() as u64).collect();
         assert_eq!((all[0], all[200]), (400, 600));
-        assert_eq!(ZonePlan::together().delay("a", addr(2), 7), None);
+        assert_eq!(ZonePlan::without_latency().delay("a", addr(2), 7), None);
     }
 }

@@ -16,7 +16,7 @@ const SLACK_NS: NonZeroU64 = NonZeroU64::new(1_000).expect("it is not 0");
 
 /// The minimum sleep after waking tasks. Waking separately for each of thousands of delays per second would use a large
 /// part of the core.
-const REST: Duration = Duration::from_micros(200);
+const SLEEP_MIN: Duration = Duration::from_micros(200);
 
 /// Serves many concurrent delays from one thread, which exits on drop.
 pub struct DelayLine {
@@ -101,18 +101,18 @@ impl Shared {
     fn run(&self) {
         // If this fails, delays are merely up to 50 µs longer.
         let _refused = set_current_timer_slack(Some(SLACK_NS));
-        let (mut state, mut rested) = (self.lock(), Instant::now());
+        let (mut state, mut next_wake_min) = (self.lock(), Instant::now());
         while !state.ended {
             let now = Instant::now();
             while state.waiting.peek().is_some_and(|next| next.due <= now) {
-                rested = now + REST;
+                next_wake_min = now + SLEEP_MIN;
                 let next = state.waiting.pop().expect("it is the first");
                 let _gave_up = next.wake.send(());
             }
             state = match state.waiting.peek().map(|next| next.due) {
                 None => self.changed.wait(state).unwrap_or_else(|e| e.into_inner()),
                 Some(due) => {
-                    let left = due.max(rested).saturating_duration_since(Instant::now());
+                    let left = due.max(next_wake_min).saturating_duration_since(Instant::now());
                     self.changed.wait_timeout(state, left).unwrap_or_else(|e| e.into_inner()).0
                 }
             };

@@ -33,10 +33,10 @@ enum Values {
 }
 
 impl Values {
-    fn pick(&self, chance: u64) -> KeyValue {
+    fn pick(&self, random: u64) -> KeyValue {
         match self {
-            Self::Range { from, count, of } => of(from.wrapping_add((chance % count) as i64)),
-            Self::List(values) => values[(chance % values.len() as u64) as usize].clone(),
+            Self::Range { from, count, of } => of(from.wrapping_add((random % count) as i64)),
+            Self::List(values) => values[(random % values.len() as u64) as usize].clone(),
         }
     }
 }
@@ -114,12 +114,12 @@ impl Keys {
             .collect()
     }
 
-    fn row(&self, chance: u64) -> Vec<KeyValue> {
+    fn row(&self, random: u64) -> Vec<KeyValue> {
         match &self.source {
-            Source::Rows(rows) => rows[(chance % rows.len() as u64) as usize].clone(),
+            Source::Rows(rows) => rows[(random % rows.len() as u64) as usize].clone(),
             Source::Columns(columns) => {
                 let each = columns.iter().enumerate();
-                each.map(|(at, values)| values.pick(mix(chance ^ (at as u64) << 32))).collect()
+                each.map(|(at, values)| values.pick(mix(random ^ (at as u64) << 32))).collect()
             }
         }
     }
@@ -143,12 +143,12 @@ fn place(columns: &[KeyColumn], name: &str) -> anyhow::Result<usize> {
 }
 
 fn values_of(column: &KeyColumn, text: &str) -> anyhow::Result<Values> {
-    let whole: Option<fn(i64) -> KeyValue> = match column.ty {
+    let integer: Option<fn(i64) -> KeyValue> = match column.ty {
         KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64 => Some(KeyValue::Int),
         KeyType::Timestamp => Some(KeyValue::Timestamp),
         _ => None,
     };
-    if let (Some((from, to)), Some(of)) = (text.split_once(".."), whole) {
+    if let (Some((from, to)), Some(of)) = (text.split_once(".."), integer) {
         let number = |text: &str| -> anyhow::Result<i64> {
             text.trim().parse().with_context(|| format!("{text:?} is no whole number"))
         };
@@ -178,13 +178,13 @@ mod tests {
         vec![column("customer", KeyType::Int32), column("country", KeyType::String)]
     }
 
-    fn fault(given: &[&str], one: &[&str]) -> String {
+    fn error_of(given: &[&str], one: &[&str]) -> String {
         let text = |of: &[&str]| of.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
         format!("{:#}", Keys::from_arguments(&columns(), &text(given), &text(one)).err().expect("it is wrong"))
     }
 
     #[test]
-    fn requests_have_rows_of_the_ranges_and_one_value_where_that_was_asked_for() {
+    fn keys_stay_in_their_ranges_and_shared_columns_have_one_value() {
         let given = ["customer=5..8".to_owned(), "country=SE,DE".to_owned()];
         let keys = Keys::from_arguments(&columns(), &given, &["country".to_owned()]).unwrap();
         assert_eq!(keys.names(), ["customer", "country"]);
@@ -199,15 +199,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_keys_is_told_with_what_would_be_right() {
-        assert!(fault(&["customer"], &[]).contains("is not NAME=VALUES"));
-        assert!(fault(&["buyer=1..2"], &[]).contains("its key columns are customer, country"));
-        assert!(fault(&["customer=1..5"], &[]).contains("--key country=VALUES"));
-        assert!(fault(&["customer=5..5", "country=SE"], &[]).contains("is empty"));
-        assert!(fault(&["customer=x..5", "country=SE"], &[]).contains("no whole number"));
-        assert!(fault(&["customer=a", "country=SE"], &[]).contains("customer is"));
-        assert!(fault(&["customer=1..5", "customer=1..5", "country=SE"], &[]).contains("given twice"));
-        assert!(fault(&["customer=1..5", "country=SE"], &["shop"]).contains("no key column shop"));
+    fn errors_for_invalid_keys_say_how_to_fix_them() {
+        assert!(error_of(&["customer"], &[]).contains("is not NAME=VALUES"));
+        assert!(error_of(&["buyer=1..2"], &[]).contains("its key columns are customer, country"));
+        assert!(error_of(&["customer=1..5"], &[]).contains("--key country=VALUES"));
+        assert!(error_of(&["customer=5..5", "country=SE"], &[]).contains("is empty"));
+        assert!(error_of(&["customer=x..5", "country=SE"], &[]).contains("no whole number"));
+        assert!(error_of(&["customer=a", "country=SE"], &[]).contains("customer is"));
+        assert!(error_of(&["customer=1..5", "customer=1..5", "country=SE"], &[]).contains("given twice"));
+        assert!(error_of(&["customer=1..5", "country=SE"], &["shop"]).contains("no key column shop"));
     }
 
     #[test]

@@ -31,14 +31,14 @@ pub struct Live {
 impl Live {
     /// Prints the header. `rates` is the number of rates that the run will measure.
     pub fn start(rates: usize) -> Self {
-        say("  time     due/s  failed   p50 ms   p99 ms   max ms   0.1 ms    1         10        100       1 s");
+        print_line("  time     due/s  failed   p50 ms   p99 ms   max ms   0.1 ms    1         10        100       1 s");
         Self { slots: Slots::new(SLOT), shown: 0, finished: Vec::new(), rates }
     }
 
     /// Starts the measurement of one rate.
     pub fn begin(&mut self, rate: u32) {
         if self.rates > 1 {
-            say(&format!("{rate} requests/s"));
+            print_line(&format!("{rate} requests/s"));
         }
         (self.slots, self.shown) = (Slots::new(SLOT), 0);
     }
@@ -67,7 +67,7 @@ impl Live {
 
     fn show(&mut self) {
         if let Some(slot) = self.slots.at(self.shown) {
-            say(&line(&slot));
+            print_line(&line(&slot));
         }
         self.shown += 1;
     }
@@ -97,9 +97,9 @@ fn column(us: f64) -> usize {
     ((decades / DECADES * COLUMNS as f64) as usize).min(COLUMNS - 1)
 }
 
-fn say(text: &str) {
+fn print_line(text: &str) {
     // A closed pipe must not fail the run.
-    let _nobody_reads = writeln!(std::io::stderr(), "{text}");
+    let _closed_pipe = writeln!(std::io::stderr(), "{text}");
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_stand_at_their_powers_of_ten_and_beyond_the_ends_at_the_ends() {
+    fn markers_use_a_log_scale_and_are_clamped() {
         assert_eq!([1.0, 100.0, 1_000.0, 10_000.0, 1e9].map(column), [0, 0, 10, 20, 39]);
         let slot =
             Slot { at_s: 3.0, answered: 199, failed: 1, p50_us: 1_000.0, p99_us: 10_000.0, max_us: 10_000.0, late: 0 };

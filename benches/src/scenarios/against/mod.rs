@@ -20,11 +20,11 @@ use stoa_client::ReadOptions;
 use stoa_env::JoinSet;
 
 use crate::host::machine::{self, Cores};
-use crate::host::process::say;
+use crate::host::process::print_line;
 use crate::loadgen::measure::micros;
-use crate::loadgen::{Pace, Schedule, Summary, open_loop_watched};
+use crate::loadgen::{Pace, Schedule, Summary, open_loop_observed};
 use crate::report::model::{Curve, CurvePoint, Event, Report, Run, Slot, Timeline};
-use crate::report::{html, pictures, tables::runs_table};
+use crate::report::{charts, html, tables::runs_table};
 use keys::Keys;
 use live::Live;
 use service::ViewReads;
@@ -93,10 +93,10 @@ impl AgainstCommand {
             report.save(file)?;
         }
         if let Some(file) = &self.html {
-            std::fs::write(file, html(&report, &pictures(&report)?))
+            std::fs::write(file, html(&report, &charts(&report)?))
                 .map_err(|error| anyhow::anyhow!("{}: {error}", file.display()))?;
         }
-        say(&runs_table(&report).terminal());
+        print_line(&runs_table(&report).terminal());
         let nothing = report.runs.iter().any(|run| run.answered == 0);
         Ok(if nothing { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     }
@@ -148,17 +148,17 @@ impl AgainstCommand {
             let measured = Duration::from_secs(self.seconds);
             let schedule = Schedule { rate: *rate, warm_up: measured / 5, measured };
             live.begin(*rate);
-            let found =
-                open_loop_watched(reads.clone(), schedule, Pace::Exact, stopped.clone(), |due, latency, answered| {
+            let summary =
+                open_loop_observed(reads.clone(), schedule, Pace::Exact, stopped.clone(), |due, latency, answered| {
                     live.take(due, latency, answered);
                 });
-            let found = found.await;
+            let summary = summary.await;
             live.end();
             let at_s = slots.last().map_or(0.0, |slot: &Slot| slot.at_s + live::SLOT.as_secs_f64());
             events.push(Event { at_s, what: format!("{rate} requests/s") });
             slots.extend(live.slots().into_iter().map(|slot| Slot { at_s: slot.at_s + at_s, ..slot }));
-            points.push(point(*rate, &found));
-            report.runs.push(self.run_of(*rate, &found, &reads));
+            points.push(point(*rate, &summary));
+            report.runs.push(self.run_of(*rate, &summary, &reads));
         }
         report.curves.push(Curve { name: self.view.clone(), points });
         report.timelines.push(Timeline { name: self.view.clone(), events, slots });
@@ -166,17 +166,18 @@ impl AgainstCommand {
         Ok(report)
     }
 
-    fn run_of(&self, rate: u32, found: &Summary, reads: &ViewReads<stoa_env::QuicTransport>) -> Run {
+    fn run_of(&self, rate: u32, summary: &Summary, reads: &ViewReads<stoa_env::QuicTransport>) -> Run {
         let mut run = Run {
-            rate: found.rate,
-            rows_per_s: found.rate * f64::from(self.rows),
-            p50_us: Some(micros(found.p50)),
-            p99_us: Some(micros(found.p99)),
-            p999_us: Some(micros(found.p999)),
-            answered: found.answered,
-            checked: found.checked,
-            failed: found.failed + found.dropped,
-            void: (found.answered == 0).then(|| found.first_failure.clone().unwrap_or("nothing was answered".into())),
+            rate: summary.rate,
+            rows_per_s: summary.rate * f64::from(self.rows),
+            p50_us: Some(micros(summary.p50)),
+            p99_us: Some(micros(summary.p99)),
+            p999_us: Some(micros(summary.p999)),
+            answered: summary.answered,
+            checked: summary.checked,
+            failed: summary.failed + summary.dropped,
+            void: (summary.answered == 0)
+                .then(|| summary.first_failure.clone().unwrap_or("nothing was answered".into())),
             ..Run::named(&format!("{} at {rate} requests/s", self.view))
         };
         let counts = reads.take_counts();
@@ -187,12 +188,12 @@ impl AgainstCommand {
     }
 }
 
-fn point(rate: u32, found: &Summary) -> CurvePoint {
+fn point(rate: u32, summary: &Summary) -> CurvePoint {
     CurvePoint {
         rate: rate.into(),
-        answered: found.rate,
-        p50_us: micros(found.p50),
-        p99_us: micros(found.p99),
-        p999_us: micros(found.p999),
+        answered: summary.rate,
+        p50_us: micros(summary.p50),
+        p99_us: micros(summary.p99),
+        p999_us: micros(summary.p999),
     }
 }

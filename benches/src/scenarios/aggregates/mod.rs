@@ -16,8 +16,8 @@ pub use self::workload::{add_aggregates, times_of_all_tiles};
 use crate::baselines::redis::{Durability, Redis};
 use crate::harness::fixture::{Fixture, FixtureOptions};
 use crate::host::machine::{self, Cores};
-use crate::host::process::{interruptible, step};
-use crate::loadgen::measure::{Measured, Repetitions, closed};
+use crate::host::process::{interruptible, log_progress};
+use crate::loadgen::measure::{Measurement, Repetitions, closed};
 use crate::report::targets::{Target, print_targets};
 
 const CALLERS: usize = 16;
@@ -49,10 +49,10 @@ impl AggregatesBench {
             if let Some(why) = side.void() {
                 bail!("{name}: {why}");
             }
-            let (rate, cost) = (side.median(|one| one.summary.rate), side.median(Measured::server_us));
+            let (rate, cost) = (side.median(|one| one.summary.rate), side.median(Measurement::server_us));
             println!("{name:<18} {rate:>8.0} reads/s, {cost:.1} us of server CPU per read");
         }
-        let [aggregates, plain, redis] = all.map(|side| side.median(Measured::server_us));
+        let [aggregates, plain, redis] = all.map(|side| side.median(Measurement::server_us));
         let is_met = print_targets(&[
             ("CPU, aggregates / plain", aggregates / plain, Target::AtMost(3.0)),
             ("CPU, Redis / aggregates", redis / aggregates, Target::AtLeast(5.0)),
@@ -61,15 +61,15 @@ impl AggregatesBench {
     }
 
     async fn measure(&self, fixture: &Fixture, cores: &Cores) -> anyhow::Result<[Repetitions; 3]> {
-        cores.go_to_servers()?;
+        cores.pin_to_server_core()?;
         let redis = Redis::start(Durability::Memory).await?;
-        cores.go_to_load()?;
-        step("loading");
+        cores.pin_to_load_core()?;
+        log_progress("loading");
         let (client, events) = (fixture.client("a").await?, Events::new(self.keys));
         let (aggregates, plain) =
             (Arc::new(Table::aggregated(&client, &events).await?), Arc::new(Table::plain(&client, &events).await?));
         let sets = Arc::new(SortedSets::load(&redis, events).await?);
-        step("reading");
+        log_progress("reading");
         let (node, time) = ([fixture.cluster.process_id(fixture.node_in("a")?)?], Duration::from_secs(self.seconds));
         let mut all = <[Repetitions; 3]>::default();
         for _ in 0..self.repetitions {

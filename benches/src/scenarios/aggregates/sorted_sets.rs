@@ -2,24 +2,24 @@
 //! pipeline. Aggregating is left to the client, and does not count toward the cost of Redis.
 
 use super::workload::{Events, READ_ROWS};
-use crate::baselines::redis::{Pipes, Redis};
+use crate::baselines::redis::{PipelinePool, Redis};
 use crate::baselines::resp::{number, put_command, values};
 use crate::loadgen::{Outcome, Service};
 
 pub struct SortedSets {
-    pipes: Pipes,
+    pipes: PipelinePool,
     events: Events,
 }
 
 impl SortedSets {
     pub async fn load(redis: &Redis, events: Events) -> anyhow::Result<Self> {
-        let pipes = Pipes::open(redis, super::CALLERS).await?;
+        let pipes = PipelinePool::open(redis, super::CALLERS).await?;
         for key in 0..events.keys {
             let mut command = vec![b"ZADD".to_vec(), key.to_le_bytes().to_vec()];
             for time_us in &events.times_us {
                 command.extend([score(*time_us), [(key as f64).to_le_bytes(), time_us.to_le_bytes()].concat()]);
             }
-            pipes.pick().ask(1, |out| put_command(out, command.iter().map(Vec::as_slice)), number).await?;
+            pipes.pick().send(1, |out| put_command(out, command.iter().map(Vec::as_slice)), number).await?;
         }
         Ok(Self { pipes, events })
     }
@@ -36,7 +36,7 @@ impl Service for SortedSets {
         let first_sum = |answers: &[u8]| {
             Ok(values(answers)?.filter_map(|member| Some(f64::from_le_bytes(*member?.first_chunk()?))).sum::<f64>())
         };
-        match self.pipes.pick().ask(READ_ROWS, put, first_sum).await {
+        match self.pipes.pick().send(READ_ROWS, put, first_sum).await {
             Ok(sum) if sum == self.events.sum(keys[0]) => Outcome::Answered { checked: true },
             Ok(sum) => Outcome::Wrong(format!("key {} has the sum {sum}", keys[0])),
             Err(error) => Outcome::Failed(format!("{error:#}")),

@@ -36,7 +36,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// The pause between catalog changes, which models many teams that make changes by hand.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Feature groups per change request, which comes to a few hundred KiB.
-const GROUPS_AT_ONCE: usize = 500;
+const GROUPS_PER_CHANGE: usize = 500;
 const PROJECTS: usize = 50;
 /// The number and duration of the alternating idle and busy phases in which reads are measured.
 const ROUNDS: usize = 10;
@@ -87,7 +87,7 @@ const WORDS: [&str; 40] = [
 
 /// The upper limits for: search p99 in ms, change propagation p99 in ms, the read p99 ratio during changes, startup in
 /// seconds, node memory in MiB, and the read p99 ratio next to a noisy project.
-const BARS: [f64; 6] = [20.0, 200.0, 1.1, 2.0, 200.0, 1.5];
+const LIMITS: [f64; 6] = [20.0, 200.0, 1.1, 2.0, 200.0, 1.5];
 
 /// Options of `stoa-bench catalog`.
 #[derive(Debug, Args)]
@@ -113,8 +113,8 @@ impl CatalogBench {
     /// Prints the results. Exit status 1 if a target is missed.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let found = runtime.block_on(self.measure())?;
-        let holds: Vec<bool> = found.iter().zip(BARS).map(|(found, bar)| *found <= bar).collect();
+        let result = runtime.block_on(self.measure())?;
+        let holds: Vec<bool> = result.iter().zip(LIMITS).map(|(result, bar)| *result <= bar).collect();
         let names = [
             "search_p99_ms",
             "change_known_everywhere_p99_ms",
@@ -124,9 +124,9 @@ impl CatalogBench {
             "reads_beside_noisy_project_x",
         ];
         if self.json {
-            let figures = names.iter().zip(&found).zip(BARS).zip(&holds);
+            let figures = names.iter().zip(&result).zip(LIMITS).zip(&holds);
             let figures = figures
-                .map(|(((name, found), bar), holds)| (*name, json!({"found": found, "bar": bar, "holds": holds})));
+                .map(|(((name, result), bar), holds)| (*name, json!({"found": result, "bar": bar, "holds": holds})));
             let figures: serde_json::Map<_, _> = figures.map(|(name, value)| (name.to_owned(), value)).collect();
             let machine = machine::describe(&Cores::of_this_process()?);
             let of = json!({"groups": self.groups, "features": 10 * self.groups, "views": self.views});
@@ -135,8 +135,8 @@ impl CatalogBench {
                 serde_json::to_string_pretty(&json!({"machine": machine, "catalog": of, "figures": figures}))?
             );
         } else {
-            for (((name, found), bar), holds) in names.iter().zip(&found).zip(BARS).zip(&holds) {
-                println!("{name}: {found:.2}, bar {bar}: {}", if *holds { "holds" } else { "missed" });
+            for (((name, result), bar), holds) in names.iter().zip(&result).zip(LIMITS).zip(&holds) {
+                println!("{name}: {result:.2}, bar {bar}: {}", if *holds { "holds" } else { "missed" });
             }
         }
         Ok(if holds.iter().all(|holds| *holds) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -151,20 +151,20 @@ impl CatalogBench {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         self.define(&client).await?;
-        let view = noisy_neighbor::filled(&client, "quiet", "").await?;
+        let view = noisy_neighbor::define_and_load(&client, "quiet", "").await?;
 
         let searches = self.search(&client).await?;
-        let (mut calm, mut busy, mut changes) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut baseline, mut busy, mut changes) = (Vec::new(), Vec::new(), Vec::new());
         for round in 0..ROUNDS {
-            calm.extend(watch(&view, ROUND).await?);
+            baseline.extend(measure_reads(&view, ROUND).await?);
             let stop = Arc::new(AtomicBool::new(false));
             let readers = tokio::spawn(read_until(view.clone(), stop.clone()));
             changes.extend(self.change(&client, self.count * round / ROUNDS..self.count * (round + 1) / ROUNDS).await?);
             stop.store(true, Ordering::Relaxed);
             busy.extend(readers.await??);
         }
-        let (calm, busy) = (p99(calm), p99(busy));
-        eprintln!("p99 of reads: {calm:.2} ms, and {busy:.2} ms beside changes");
+        let (baseline, busy) = (p99(baseline), p99(busy));
+        eprintln!("p99 of reads: {baseline:.2} ms, and {busy:.2} ms beside changes");
 
         let mut memory: f64 = 0.0;
         for node in 1..=3 {
@@ -181,7 +181,7 @@ impl CatalogBench {
         }
         let started = start.elapsed().as_secs_f64();
         cluster.stop().await;
-        Ok([p99(searches), p99(changes), busy / calm, started, memory, noisy])
+        Ok([p99(searches), p99(changes), busy / baseline, started, memory, noisy])
     }
 
     async fn define(&self, client: &Client<QuicTransport>) -> anyhow::Result<()> {
@@ -195,7 +195,7 @@ impl CatalogBench {
         let first = projects.map(Definition::Project).chain([Definition::Entity(entity)]).collect();
         change(client, first).await?;
         let groups: Vec<usize> = (0..self.groups).collect();
-        for some in groups.chunks(GROUPS_AT_ONCE) {
+        for some in groups.chunks(GROUPS_PER_CHANGE) {
             let about = |at: usize| {
                 let name = FullName { project: project(at), name: group_name(at), version: 1 };
                 let owner = format!("team-{}", at % PROJECTS);
@@ -204,7 +204,7 @@ impl CatalogBench {
             change(client, some.iter().flat_map(|at| [group(*at, ""), about(*at)]).collect()).await?;
         }
         let views: Vec<usize> = (0..self.views).collect();
-        for some in views.chunks(GROUPS_AT_ONCE) {
+        for some in views.chunks(GROUPS_PER_CHANGE) {
             change(client, some.iter().map(|at| view(*at)).collect()).await?;
         }
         Ok(())
@@ -260,7 +260,7 @@ async fn serves(client: &Client<QuicTransport>, version: MapVersion) -> bool {
     status.map_version >= version && serves > 16
 }
 
-async fn watch(view: &View<QuicTransport>, time: Duration) -> anyhow::Result<Vec<f64>> {
+async fn measure_reads(view: &View<QuicTransport>, time: Duration) -> anyhow::Result<Vec<f64>> {
     let stop = Arc::new(AtomicBool::new(false));
     let reads = tokio::spawn(read_until(view.clone(), stop.clone()));
     tokio::time::sleep(time).await;

@@ -11,7 +11,7 @@ use stoa_client::{Client, ReadOptions, Rows, View, WriteRow, WriterOptions};
 use stoa_env::QuicTransport;
 use stoa_protocol::Value;
 
-use super::{ROUND, ROUNDS, change, p99, watch};
+use super::{ROUND, ROUNDS, change, measure_reads, p99};
 
 const FEATURES: usize = 48;
 const ROWS: i64 = 10_000;
@@ -36,7 +36,11 @@ pub fn project(name: &str, more: &str) -> String {
 }
 
 /// Defines such a project, and writes its rows.
-pub async fn filled(client: &Client<QuicTransport>, name: &str, more: &str) -> anyhow::Result<View<QuicTransport>> {
+pub async fn define_and_load(
+    client: &Client<QuicTransport>,
+    name: &str,
+    more: &str,
+) -> anyhow::Result<View<QuicTransport>> {
     change(client, parse_definitions(name, &project(name, more))?).await?;
     let names: Vec<String> = (0..FEATURES).map(|at| format!("f{at}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -67,26 +71,26 @@ pub async fn measure(
     client: &Client<QuicTransport>,
     quiet: &View<QuicTransport>,
 ) -> anyhow::Result<f64> {
-    filled(client, "held", QUOTA).await?;
-    filled(client, "free", "").await?;
-    let (mut calm, mut beside, mut answers) = (Vec::new(), [Vec::new(), Vec::new()], [0; 2]);
+    define_and_load(client, "held", QUOTA).await?;
+    define_and_load(client, "free", "").await?;
+    let (mut baseline, mut with_noise, mut answers) = (Vec::new(), [Vec::new(), Vec::new()], [0; 2]);
     for _ in 0..ROUNDS {
-        calm.extend(watch(quiet, ROUND).await?);
+        baseline.extend(measure_reads(quiet, ROUND).await?);
         for (at, project) in ["held", "free"].into_iter().enumerate() {
             let stop = Arc::new(AtomicBool::new(false));
             let noise = noise(cluster, project, stop.clone())?;
-            beside[at].extend(watch(quiet, ROUND).await?);
+            with_noise[at].extend(measure_reads(quiet, ROUND).await?);
             stop.store(true, Ordering::Relaxed);
             answers[at] += noise.join().map_err(|_| anyhow!("the noisy callers have panicked"))??;
         }
     }
-    let (calm, [held, free]) = (p99(calm), beside.map(p99));
+    let (baseline, [held, free]) = (p99(baseline), with_noise.map(p99));
     let [of_held, of_free] = answers.map(|answers| answers as f64 / ROUND.as_secs_f64() / ROUNDS as f64);
     eprintln!(
-        "p99 of the quiet project: {calm:.2} ms alone; {held:.2} ms beside one with a quota ({of_held:.0} answers a second); \
+        "p99 of the quiet project: {baseline:.2} ms alone; {held:.2} ms beside one with a quota ({of_held:.0} answers a second); \
          {free:.2} ms beside one without ({of_free:.0})"
     );
-    Ok(held / calm)
+    Ok(held / baseline)
 }
 
 /// Starts callers on their own thread and connection. The thread returns the number of complete responses.

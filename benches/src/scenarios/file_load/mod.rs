@@ -20,7 +20,7 @@ pub use self::pass::LoadOnce;
 use self::duckdb::DuckDb;
 use self::sample::Kind;
 use crate::host::machine::{self, Cores};
-use crate::host::process::step;
+use crate::host::process::log_progress;
 use crate::loadgen::median_and_spread;
 
 /// Rows per batch, as in `stoa load` by default.
@@ -28,7 +28,7 @@ const ROWS_PER_BATCH: usize = 1_000;
 /// The number of partitions that rows are batched for.
 const PARTITIONS: usize = 64;
 /// The target throughput, relative to DuckDB.
-const BAR: f64 = 0.5;
+const TARGET: f64 = 0.5;
 
 /// Compare the file reader of `stoa load` with DuckDB.
 #[derive(Debug, Args)]
@@ -53,44 +53,49 @@ impl LoadBench {
         let temporary = tempfile::tempdir()?;
         let dir = self.dir.as_deref().unwrap_or(temporary.path());
         std::fs::create_dir_all(dir)?;
-        let (cores, peer) = (Cores::of_this_process()?, DuckDb::find());
-        let files = Kind::ALL.into_iter().map(|kind| self.measure(dir, kind, peer.as_ref().ok()));
+        let (cores, duckdb) = (Cores::of_this_process()?, DuckDb::find());
+        let files = Kind::ALL.into_iter().map(|kind| self.measure(dir, kind, duckdb.as_ref().ok()));
         let files = files.collect::<anyhow::Result<Vec<Value>>>()?;
         if self.json {
-            let missing = peer.err();
-            let found =
+            let missing = duckdb.err();
+            let result =
                 json!({ "machine": machine::describe(&cores), "rows": self.rows, "files": files, "no_peer": missing });
-            println!("{}", serde_json::to_string_pretty(&found)?);
+            println!("{}", serde_json::to_string_pretty(&result)?);
             return Ok(ExitCode::SUCCESS);
         }
         files.iter().for_each(|file| println!("{}", line(file)));
-        if let Err(why) = peer {
+        if let Err(why) = duckdb {
             println!("DuckDB is left out: {why}");
         }
         Ok(ExitCode::SUCCESS)
     }
 
-    fn measure(&self, dir: &Path, kind: Kind, peer: Option<&DuckDb>) -> anyhow::Result<Value> {
+    fn measure(&self, dir: &Path, kind: Kind, duckdb: Option<&DuckDb>) -> anyhow::Result<Value> {
         let threads = std::thread::available_parallelism()?.get();
-        step(&format!("{}: {} rows are written, if they are not there", kind.name(), self.rows));
+        log_progress(&format!("{}: {} rows are written, if they are not there", kind.name(), self.rows));
         let (file, tenth) = (sample::file(dir, kind, self.rows)?, sample::file(dir, kind, self.rows / 10)?);
-        let small = pass::ours(&tenth, PARTITIONS, true)?;
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let small = pass::run_in_child(&tenth, PARTITIONS, true)?;
+        let (mut passes, mut duckdb_passes) = (Vec::new(), Vec::new());
         for _ in 0..self.repetitions {
-            let one = pass::ours(&file, PARTITIONS, ours.is_empty())?;
+            let one = pass::run_in_child(&file, PARTITIONS, passes.is_empty())?;
             ensure!(one.rows == self.rows, "{} rows of {} were read", one.rows, self.rows);
-            step(&format!("{}: {:.2} s, of which {:.2} s to open it", kind.name(), one.seconds, one.open_seconds));
-            ours.push(one);
-            if let Some(peer) = peer {
-                let one = peer.read(&file, threads)?;
+            log_progress(&format!(
+                "{}: {:.2} s, of which {:.2} s to open it",
+                kind.name(),
+                one.seconds,
+                one.open_seconds
+            ));
+            passes.push(one);
+            if let Some(duckdb) = duckdb {
+                let one = duckdb.read(&file, threads)?;
                 ensure!(one.rows == self.rows, "DuckDB read {} rows of {}", one.rows, self.rows);
-                step(&format!("{}: DuckDB {:.2} s", kind.name(), one.seconds));
-                theirs.push(one);
+                log_progress(&format!("{}: DuckDB {:.2} s", kind.name(), one.seconds));
+                duckdb_passes.push(one);
             }
         }
         let bytes = std::fs::metadata(&file)?.len();
-        let (seconds, spread) = median_and_spread(&ours.iter().map(|one| one.seconds).collect::<Vec<_>>());
-        let mut found = json!({
+        let (seconds, spread) = median_and_spread(&passes.iter().map(|one| one.seconds).collect::<Vec<_>>());
+        let mut result = json!({
             "kind": kind.name(),
             "bytes": bytes,
             "threads": threads,
@@ -98,24 +103,25 @@ impl LoadBench {
             "spread": spread,
             "rows_per_s": self.rows as f64 / seconds,
             "bytes_per_s": bytes as f64 / seconds,
-            "check_seconds": ours[0].check_seconds,
-            "peak_bytes": ours.iter().map(|one| one.peak_bytes).max(),
+            "check_seconds": passes[0].check_seconds,
+            "peak_bytes": passes.iter().map(|one| one.peak_bytes).max(),
             "peak_bytes_of_a_tenth": small.peak_bytes,
-            "readings": ours,
+            "readings": passes,
         });
-        if let Some(one) = theirs.first() {
-            let (of_peer, spread) = median_and_spread(&theirs.iter().map(|one| one.seconds).collect::<Vec<_>>());
-            found["duckdb"] = json!({
+        if let Some(one) = duckdb_passes.first() {
+            let (duckdb_seconds, spread) =
+                median_and_spread(&duckdb_passes.iter().map(|one| one.seconds).collect::<Vec<_>>());
+            result["duckdb"] = json!({
                 "version": one.version,
-                "seconds": of_peer,
+                "seconds": duckdb_seconds,
                 "spread": spread,
-                "rows_per_s": self.rows as f64 / of_peer,
-                "peak_bytes": theirs.iter().map(|one| one.peak_bytes).max(),
+                "rows_per_s": self.rows as f64 / duckdb_seconds,
+                "peak_bytes": duckdb_passes.iter().map(|one| one.peak_bytes).max(),
             });
-            found["ratio"] = json!(of_peer / seconds);
-            found["holds"] = json!(of_peer / seconds >= BAR);
+            result["ratio"] = json!(duckdb_seconds / seconds);
+            result["holds"] = json!(duckdb_seconds / seconds >= TARGET);
         }
-        Ok(found)
+        Ok(result)
     }
 }
 
@@ -134,13 +140,13 @@ fn line(file: &Value) -> String {
         number(&file["check_seconds"]),
     );
     if let Some(ratio) = file["ratio"].as_f64() {
-        let peer = &file["duckdb"];
+        let duckdb = &file["duckdb"];
         line += &format!(
-            "\n{:.2} x DuckDB {} (bar: {BAR} x), which takes {:.2} s and {:.0} MiB",
+            "\n{:.2} x DuckDB {} (bar: {TARGET} x), which takes {:.2} s and {:.0} MiB",
             ratio,
-            peer["version"].as_str().unwrap_or_default(),
-            number(&peer["seconds"]),
-            mib(&peer["peak_bytes"]),
+            duckdb["version"].as_str().unwrap_or_default(),
+            number(&duckdb["seconds"]),
+            mib(&duckdb["peak_bytes"]),
         );
     }
     line

@@ -17,7 +17,7 @@ use crate::host::usage;
 
 /// The result of one pass. The field names appear in the JSON output.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Reading {
+pub struct Pass {
     /// The number of rows in the batches.
     pub rows: u64,
     /// The time from opening the file to the last row, excluding validation.
@@ -52,15 +52,15 @@ impl LoadOnce {
         Ok(ExitCode::SUCCESS)
     }
 
-    fn read(&self) -> anyhow::Result<Reading> {
+    fn read(&self) -> anyhow::Result<Pass> {
         let (group, set) = (sample::group(), sample::partitions(self.partitions));
-        let (start, cpu_before) = (Instant::now(), usage::of_this_process());
+        let (start, cpu_before) = (Instant::now(), usage::own_cpu_time());
         let (source, _digest) = open_file(&self.file, &group, LoadOptions::new(sample::LOADED_US))?;
-        let (opened, cpu_opened) = (Instant::now(), usage::of_this_process());
+        let (opened, cpu_opened) = (Instant::now(), usage::own_cpu_time());
         if self.check {
             ensure!(check_file(&source, &Silent)?.rows_bad == 0, "the file has bad rows");
         }
-        let (checked, cpu_checked) = (Instant::now(), usage::of_this_process());
+        let (checked, cpu_checked) = (Instant::now(), usage::own_cpu_time());
         let batcher = Batcher::new(&group, &source.features(), &set, super::ROWS_PER_BATCH)?;
         let mut items = read_file(Arc::new(source), batcher)?;
         let (mut rows, mut batch_bytes, mut rows_read) = (0, 0, 0);
@@ -77,9 +77,9 @@ impl LoadOnce {
                 }
             }
         })?;
-        let (ended, cpu_ended) = (Instant::now(), usage::of_this_process());
+        let (ended, cpu_ended) = (Instant::now(), usage::own_cpu_time());
         ensure!(rows == rows_read, "{rows_read} rows were read, and {rows} are in batches");
-        Ok(Reading {
+        Ok(Pass {
             rows,
             seconds: ((ended - checked) + (opened - start)).as_secs_f64(),
             open_seconds: (opened - start).as_secs_f64(),
@@ -92,7 +92,7 @@ impl LoadOnce {
 }
 
 /// Runs one pass in a child process.
-pub fn ours(file: &Path, partitions: usize, check: bool) -> anyhow::Result<Reading> {
+pub fn run_in_child(file: &Path, partitions: usize, check: bool) -> anyhow::Result<Pass> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("load-once").arg(file).args(["--partitions", &partitions.to_string()]);
     if check {

@@ -99,13 +99,13 @@ impl Kind {
 pub fn file(dir: &Path, kind: Kind, rows: u64) -> anyhow::Result<PathBuf> {
     let path = dir.join(format!("customers-{VERSION}-{rows}.{}", kind.name()));
     if !path.exists() {
-        let begun = path.with_extension("begun");
-        let file = File::create(&begun).with_context(|| begun.display().to_string())?;
+        let partial = path.with_extension("begun");
+        let file = File::create(&partial).with_context(|| partial.display().to_string())?;
         match kind {
             Kind::Csv => write_csv(BufWriter::with_capacity(1 << 20, file), rows)?,
             Kind::Parquet => write_parquet(file, rows)?,
         }
-        std::fs::rename(&begun, &path)?;
+        std::fs::rename(&partial, &path)?;
     }
     Ok(path)
 }
@@ -127,8 +127,8 @@ struct Customer {
 
 impl Customer {
     fn new(row: u64) -> Self {
-        let chance = |column: u64| mix(row ^ column << 56);
-        let below = |column: u64, bound: u64| chance(column) % bound;
+        let random = |column: u64| mix(row ^ column << 56);
+        let below = |column: u64, bound: u64| random(column) % bound;
         Self {
             // IDs are unique and unsorted.
             id: (row ^ (mix(row >> 20) & 0xf_ffff)) as i64 + 10_000_000,
@@ -136,7 +136,7 @@ impl Customer {
             visits: (below(2, 20) > 0).then(|| below(3, 500) as i32),
             last_product: below(4, 90_000_000) as i64 + 1_000_000,
             spend: below(5, 500_000) as f64 / 100.0,
-            score: (chance(6) >> 40) as f32 / (1 << 24) as f32,
+            score: (random(6) >> 40) as f32 / (1 << 24) as f32,
             balance_cents: below(7, 2_000_000) as i64 - 500_000,
             is_member: below(8, 3) == 0,
             segment: SEGMENTS[below(9, SEGMENTS.len() as u64) as usize],

@@ -62,9 +62,9 @@ pub struct Server {
 impl Server {
     /// Starts a server that prints its address as its first line of output.
     async fn start(command: &mut Command, cores: &Cores) -> anyhow::Result<Self> {
-        cores.go_to_servers()?;
+        cores.pin_to_server_core()?;
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn();
-        cores.go_to_load()?;
+        cores.pin_to_load_core()?;
         let mut child = child?;
         let mut lines = BufReader::new(child.stdout.as_mut().context("its output is piped")?).lines();
         let addr = tokio::time::timeout(START_LIMIT, lines.next_line()).await??.context("the server ended")?.parse()?;
@@ -83,9 +83,9 @@ pub async fn echo(bytes: usize, cores: &Cores) -> anyhow::Result<Server> {
 pub async fn feast(cores: &Cores, time: Duration) -> anyhow::Result<Repetitions> {
     let python =
         std::env::var_os("STOA_FEAST_PYTHON").context("STOA_FEAST_PYTHON names no Python with feast[redis]")?;
-    cores.go_to_servers()?;
+    cores.pin_to_server_core()?;
     let redis = Redis::start(Durability::Memory).await;
-    cores.go_to_load()?;
+    cores.pin_to_load_core()?;
     let (redis, dir) = (redis?, tempfile::tempdir()?);
     std::fs::write(dir.path().join("rows.json"), shape().json(FEAST_ROWS))?;
     let arguments = ["-c", include_str!("feast_server.py"), &redis.addr().to_string()];

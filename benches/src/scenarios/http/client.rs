@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::shape;
-use crate::data::rows::{Picks, mix, value};
+use crate::data::rows::{RandomIds, mix, value};
 use crate::loadgen::{Outcome, Service};
 use crate::workload::VERSION;
 
@@ -32,9 +32,9 @@ pub fn post(path: &str, headers: &str, body: &str) -> String {
 }
 
 /// A connection and its receive buffer.
-pub struct Line(TcpStream, Vec<u8>);
+pub struct Connection(TcpStream, Vec<u8>);
 
-impl Line {
+impl Connection {
     pub async fn open(addr: SocketAddr) -> anyhow::Result<Self> {
         let socket = TcpStream::connect(addr).await?;
         socket.set_nodelay(true)?;
@@ -42,7 +42,7 @@ impl Line {
     }
 
     /// Sends a request and returns the response body. The response must have this `status` and a `content-length`.
-    pub async fn ask(&mut self, request: &str, status: u16) -> anyhow::Result<&[u8]> {
+    pub async fn send(&mut self, request: &str, status: u16) -> anyhow::Result<&[u8]> {
         let Self(socket, bytes) = self;
         socket.write_all(request.as_bytes()).await?;
         bytes.clear();
@@ -54,7 +54,7 @@ impl Line {
                 head.lines().find_map(|line| line.strip_prefix("content-length: ")).context("no length")?.parse()?;
             if bytes.len() >= end + 4 + length {
                 ensure!(
-                    head.split(' ').nth(1).and_then(|found| found.parse().ok()) == Some(status),
+                    head.split(' ').nth(1).and_then(|result| result.parse().ok()) == Some(status),
                     "{:.600}",
                     String::from_utf8_lossy(bytes)
                 );
@@ -67,7 +67,7 @@ impl Line {
 pub struct Requests {
     addr: SocketAddr,
     all: Vec<(Vec<u64>, String)>,
-    idle: Mutex<Vec<Line>>,
+    idle: Mutex<Vec<Connection>>,
     decode: Option<Decode>,
 }
 
@@ -81,7 +81,7 @@ impl Requests {
         decode: Option<Decode>,
     ) -> Arc<Self> {
         let request = |n| {
-            let ids: Vec<u64> = Picks::new(n * shape().rows as u64, rows).take(shape().rows).collect();
+            let ids: Vec<u64> = RandomIds::new(n * shape().rows as u64, rows).take(shape().rows).collect();
             let keys: Vec<i64> = ids.iter().map(|id| mix(*id) as i64).collect();
             (ids, post(path, headers, &body(&keys).to_string()))
         };
@@ -89,17 +89,17 @@ impl Requests {
     }
 
     pub async fn first(&self) -> anyhow::Result<Vec<u8>> {
-        Ok(Line::open(self.addr).await?.ask(&self.all[0].1, 200).await?.to_vec())
+        Ok(Connection::open(self.addr).await?.send(&self.all[0].1, 200).await?.to_vec())
     }
 
-    async fn ask(&self, n: u64) -> anyhow::Result<Outcome> {
+    async fn send(&self, n: u64) -> anyhow::Result<Outcome> {
         let ((ids, request), idle) =
             (&self.all[(n % REQUESTS) as usize], self.idle.lock().expect("nothing panics under it").pop());
         let mut line = match idle {
             Some(line) => line,
-            None => Line::open(self.addr).await?,
+            None => Connection::open(self.addr).await?,
         };
-        let (answer, checked) = (line.ask(request, 200).await?, n.is_multiple_of(CHECK_EVERY));
+        let (answer, checked) = (line.send(request, 200).await?, n.is_multiple_of(CHECK_EVERY));
         let right = || {
             (0..shape().floats).map(|at| ids.iter().map(|id| value(*id, at, VERSION)).collect()).collect::<Columns>()
         };
@@ -115,6 +115,6 @@ impl Requests {
 
 impl Service for Requests {
     async fn call(&self, n: u64) -> Outcome {
-        self.ask(n).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
+        self.send(n).await.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")))
     }
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use super::PATH;
-use super::client::{Line, post};
+use super::client::{Connection, post};
 use crate::loadgen::measure::micros;
 use crate::loadgen::{Pace, Schedule, Service, histogram, median_and_spread, open_loop};
 
@@ -24,7 +24,7 @@ const ROUND: Duration = Duration::from_millis(10);
 const NATIVE_RATE: u32 = 2_000;
 /// The time for the node to accept or close the connections.
 const SETTLE: Duration = Duration::from_millis(700);
-const BAR: f64 = 1.2;
+const TARGET: f64 = 1.2;
 
 pub async fn measure<S: Service>(
     port: SocketAddr,
@@ -46,9 +46,9 @@ pub async fn measure<S: Service>(
         );
         Ok(micros(summary.p99))
     };
-    let (mut calm, mut abused, mut refusals) = (Vec::new(), Vec::new(), histogram());
+    let (mut baseline, mut flooded, mut refusals) = (Vec::new(), Vec::new(), histogram());
     for _ in 0..repetitions {
-        calm.push(p99().await?);
+        baseline.push(p99().await?);
         let mut open = Vec::new();
         for _ in 0..SLOW + IDLE {
             let socket = TcpStream::connect(port).await.context("opening idle connections; see ulimit -n")?;
@@ -58,21 +58,21 @@ pub async fn measure<S: Service>(
         }
         tokio::select! {
             biased;
-            found = p99() => abused.push(found?),
-            failed = abuse(port, key, &open[..SLOW], |took| refusals.saturating_record(took.as_nanos() as u64)) => failed?,
+            result = p99() => flooded.push(result?),
+            failed = flood(port, key, &open[..SLOW], |took| refusals.saturating_record(took.as_nanos() as u64)) => failed?,
         }
     }
-    let [calm, abused] = [calm, abused].map(|all| median_and_spread(&all));
+    let [baseline, flooded] = [baseline, flooded].map(|all| median_and_spread(&all));
     Ok(json!({
         "idle_connections": IDLE, "slow_senders": SLOW, "refusals": refusals.len(),
         "refusal_p50_us": refusals.value_at_quantile(0.5) / 1_000, "refusal_p99_us": refusals.value_at_quantile(0.99) / 1_000,
-        "native_p99_us": {"calm": calm.0, "calm_spread": calm.1, "abused": abused.0, "abused_spread": abused.1},
-        "ratio": abused.0 / calm.0, "bar": BAR, "holds": abused.0 / calm.0 <= BAR,
+        "native_p99_us": {"calm": baseline.0, "calm_spread": baseline.1, "abused": flooded.0, "abused_spread": flooded.1},
+        "ratio": flooded.0 / baseline.0, "bar": TARGET, "holds": flooded.0 / baseline.0 <= TARGET,
     }))
 }
 
 /// Runs until it is dropped, or fails if the node responds with an unexpected status.
-async fn abuse(
+async fn flood(
     port: SocketAddr,
     key: &str,
     slow: &[TcpStream],
@@ -81,10 +81,10 @@ async fn abuse(
     let malformed = post(PATH, key, &format!("{{\"keys\": {{\"id\": [{}", "1234567, ".repeat(100)));
     let large = post(PATH, key, "").replace("content-length: 0", "content-length: 1000000000");
     for slow in slow.iter().cycle() {
-        let mut line = Line::open(port).await?;
+        let mut line = Connection::open(port).await?;
         for (request, status) in [(&malformed, 400), (&large, 413)] {
             let sent = Instant::now();
-            line.ask(request, status).await?;
+            line.send(request, status).await?;
             refused(sent.elapsed());
         }
         let _cut_off_by_now = slow.try_write(b"G");

@@ -19,16 +19,16 @@ use stoa_client::{Hedging, ReadOptions};
 
 use crate::harness::fixture::{Fixture, FixtureOptions, default_partitions};
 use crate::host::machine::{self, Cores};
-use crate::host::process::{interruptible, say, step};
-use crate::loadgen::measure::{Measured, Repetitions, closed};
-use crate::workload::dataset::Scene;
+use crate::host::process::{interruptible, log_progress, print_line};
+use crate::loadgen::measure::{Measurement, Repetitions, closed};
+use crate::workload::dataset::Dataset;
 use crate::workload::{Keys, Reads, Shape, Workload};
 pub use baselines::EchoServer;
 use client::{Columns, Requests};
 
 const CALLERS: usize = 32;
 const PATH: &str = "/v1/views/shop/bench_rows@1/read";
-const ECHO_BAR: f64 = 0.5;
+const ECHO_TARGET: f64 = 0.5;
 
 /// Options of `stoa-bench http`. Feast is measured if `STOA_FEAST_PYTHON` names a Python with `feast[redis]`.
 #[derive(Debug, Args)]
@@ -62,14 +62,18 @@ impl HttpBench {
             config: "http: {listen: \"127.0.0.1:0\", guests: true}\n".into(),
             ..FixtureOptions::new(self.partitions)
         };
-        let all =
-            Scene::with(options, &cores, (shape(), self.rows), async |fixture, _| self.measure(fixture, &cores).await);
-        let found = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interruptible(all))?;
+        let all = Dataset::with(options, &cores, (shape(), self.rows), async |fixture, _| {
+            self.measure(fixture, &cores).await
+        });
+        let result =
+            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(interruptible(all))?;
         match self.json {
-            true => say(&format!("{found:#}")),
-            false => {
-                found.as_object().into_iter().flatten().for_each(|(name, figures)| say(&format!("{name:<16}{figures}")))
-            }
+            true => print_line(&format!("{result:#}")),
+            false => result
+                .as_object()
+                .into_iter()
+                .flatten()
+                .for_each(|(name, figures)| print_line(&format!("{name:<16}{figures}"))),
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -90,7 +94,7 @@ impl HttpBench {
             Reads::new(&fixture.client_of_node(node).await?, shape(), Keys::Uniform(self.rows), options).await?,
         );
         let mut all: [Repetitions; 4] = Default::default();
-        step("Arrow, the echo, JSON and the native client, in turn");
+        log_progress("Arrow, the echo, JSON and the native client, in turn");
         for _ in 0..self.repetitions {
             all[0].0.push(closed(arrow.clone(), CALLERS, time, &process).await?);
             all[1].0.push(closed(echoes.clone(), CALLERS, time, &echo.processes()?).await?);
@@ -98,16 +102,16 @@ impl HttpBench {
             all[3].0.push(closed(native.clone(), CALLERS, time, &process).await?);
         }
         let ratio = all[0].median(rate) / all[1].median(rate);
-        step("native reads beside abuse");
-        let abuse = flood::measure(port, &key, native, time, self.repetitions).await?;
-        step("Feast");
+        log_progress("native reads beside abuse");
+        let flood = flood::measure(port, &key, native, time, self.repetitions).await?;
+        log_progress("Feast");
         Ok(json!({
             "machine": machine::describe(cores),
             "options": {"rows": self.rows, "partitions": self.partitions, "callers": CALLERS, "arrow_bytes": bytes},
             "arrow": figures(&all[0])?, "echo": figures(&all[1])?, "json": figures(&all[2])?, "native": figures(&all[3])?,
             "feast": baselines::feast(cores, time).await.and_then(|all| figures(&all)).unwrap_or_else(|why| json!({"skipped": format!("{why:#}")})),
-            "arrow_to_echo": {"ratio": ratio, "bar": ECHO_BAR, "holds": ratio >= ECHO_BAR},
-            "abuse": abuse,
+            "arrow_to_echo": {"ratio": ratio, "bar": ECHO_TARGET, "holds": ratio >= ECHO_TARGET},
+            "abuse": flood,
         }))
     }
 }
@@ -115,11 +119,11 @@ impl HttpBench {
 /// Creates an API key, so that the reads include authorization as a service's would.
 async fn key(port: SocketAddr) -> anyhow::Result<String> {
     let request = client::post("/v1/projects/shop/keys", "", r#"{"name": "bench", "role": "reader"}"#);
-    let made: Value = serde_json::from_slice(client::Line::open(port).await?.ask(&request, 201).await?)?;
+    let made: Value = serde_json::from_slice(client::Connection::open(port).await?.send(&request, 201).await?)?;
     Ok(made["secret"].as_str().context("a new key has a secret")?.to_owned())
 }
 
-fn rate(one: &Measured) -> f64 {
+fn rate(one: &Measurement) -> f64 {
     one.summary.rate
 }
 
@@ -127,7 +131,7 @@ fn figures(all: &Repetitions) -> anyhow::Result<Value> {
     ensure!(all.void().is_none(), "{}", all.void().unwrap_or_default());
     let (rate, spread) = all.figure(rate);
     Ok(json!({
-        "requests_per_s": rate.round(), "spread": spread, "server_us": all.median(Measured::server_us).round(),
+        "requests_per_s": rate.round(), "spread": spread, "server_us": all.median(Measurement::server_us).round(),
         "server_core": all.median(|one| one.server), "client_core": all.median(|one| one.client),
     }))
 }

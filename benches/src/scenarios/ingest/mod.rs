@@ -24,7 +24,7 @@ use tokio::process::{Child, Command};
 
 use crate::harness::fixture::{BenchClient, Fixture, FixtureOptions};
 use crate::host::machine::{self, Cores, Place};
-use crate::host::process::{interruptible, step, stoa_program};
+use crate::host::process::{interruptible, log_progress, stoa_program};
 use crate::host::usage;
 use crate::report::targets::{Target, print_targets};
 use crate::workload::{KEY, NAME, PROJECT, Shape};
@@ -105,24 +105,24 @@ impl Run<'_> {
         let group = FullName { project: PROJECT.into(), name: NAME.into(), version: 1 };
         let source = SourceDefinition::new(NAME, TOPIC, RecordFormat::Json, group);
         client.apply(vec![Definition::Source(source)], WAIT_LIMIT).await?;
-        step("producing the backlog");
+        log_progress("producing the backlog");
         ensure!(self.produce(0, records, 0)?.wait().await?.success(), "the producer failed");
 
-        step("bare consumer");
+        log_progress("bare consumer");
         let mut command = Command::new(self.program.with_file_name("examples").join("bare_consumer"));
         let bare = per_cpu_second(command.args([&self.brokers, TOPIC, &records.to_string()]), records).await?;
-        step("Python consumer into Redis");
+        log_progress("Python consumer into Redis");
         let python = self.python_into_redis(records.min(PYTHON_RECORDS_MAX)).await?;
 
-        step("stoa ingest");
+        log_progress("stoa ingest");
         let worker = self.start_worker(fixture, &[])?;
         let id = worker.id().context("the worker has no process ID")?;
         let peak = records as f64 / catch_up(&client, NAME, records).await?.as_secs_f64();
-        let stoa = records as f64 / usage::of_process(id)?.as_secs_f64();
+        let stoa = records as f64 / usage::cpu_time(id)?.as_secs_f64();
         let peak_mib = usage::peak_bytes(id)? as f64 / f64::from(1 << 20);
 
         let rate = self.options.rate.unwrap_or(peak as u64 / 2);
-        step(&format!("latency at {rate} records/s"));
+        log_progress(&format!("latency at {rate} records/s"));
         let latencies = latencies_ms(&client, self.produce(records, rate * self.options.seconds, rate)?).await?;
         let quantile = |q: f64| latencies[((latencies.len() - 1) as f64 * q) as usize];
 
@@ -146,14 +146,14 @@ impl Run<'_> {
         aggregated.version = 2;
         aggregated.ttl = crate::scenarios::aggregates::add_aggregates(&mut aggregated.features)?;
         client.apply(vec![Definition::Group(aggregated)], WAIT_LIMIT).await?;
-        step("producing the backlog");
+        log_progress("producing the backlog");
         let mut command = Command::new(&self.options.python);
         command.args([PEERS, "events", &self.brokers, TOPIC, &records.to_string(), &keys.to_string()]);
         ensure!(spawn(&mut command)?.wait().await?.success(), "the producer failed");
 
         let mut rates = Vec::new();
         for (version, name) in [(1, "plain"), (2, "with_aggregates")] {
-            step(name);
+            log_progress(name);
             let group = FullName { project: PROJECT.into(), name: NAME.into(), version };
             client
                 .apply(
@@ -205,7 +205,7 @@ async fn per_cpu_second(command: &mut Command, records: u64) -> anyhow::Result<f
         .next_line()
         .await?
         .context("the consumer failed")?;
-    Ok(records as f64 / usage::of_process(child.id().context("the consumer has exited")?)?.as_secs_f64())
+    Ok(records as f64 / usage::cpu_time(child.id().context("the consumer has exited")?)?.as_secs_f64())
 }
 
 /// The time from storing the starting offsets to storing the last checkpoint.
@@ -276,7 +276,7 @@ struct Broker {
 
 impl Broker {
     fn start(dir: &Path) -> anyhow::Result<Self> {
-        step("starting Kafka");
+        log_progress("starting Kafka");
         let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
         let broker = Self {
             dir: dir.join("kafka"),

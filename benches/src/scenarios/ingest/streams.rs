@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 
 use super::{PEERS, Run, SHAPE, STATUS_POLL, WAIT_LIMIT, catch_up, latencies_ms, spawn};
 use crate::harness::fixture::{BenchClient, Fixture};
-use crate::host::process::step;
+use crate::host::process::log_progress;
 use crate::host::usage;
 use crate::report::targets::{Target, print_targets};
 use crate::workload::{NAME, PROJECT};
@@ -39,7 +39,7 @@ impl Run<'_> {
         let (client, mut results) = (fixture.client("a").await?, Vec::new());
         SHAPE.define(&client).await?;
         for measurement in &self.options.streams {
-            step(&format!("{measurement:?}"));
+            log_progress(&format!("{measurement:?}"));
             results.push(match measurement {
                 Measurement::Latency => {
                     ("acknowledged-to-readable p99, ms", self.latency(fixture, &client).await?, Target::AtMost(100.0))
