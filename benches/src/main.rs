@@ -99,7 +99,7 @@ enum Subcommands {
     Ranker(sales_day::Ranker),
     /// Print the digests of all replicas. Used by `sales-day`.
     #[command(hide = true)]
-    Digests(stoa::cli::Connect),
+    Digests(stoa_runtime::cli::Connect),
     /// Measure a large catalog: searches, updates, startup time and memory.
     Catalog(catalog::CatalogBench),
     /// Measure each workload's peak throughput, and its latency at half that rate.
@@ -125,13 +125,13 @@ enum Subcommands {
 }
 
 #[global_allocator]
-static HEAP: stoa::cli::Heap = stoa::cli::Heap;
+static HEAP: stoa_runtime::cli::Heap = stoa_runtime::cli::Heap;
 
 fn main() -> ExitCode {
-    stoa::cli::begin_in_small_pages();
+    stoa_runtime::cli::begin_in_small_pages();
     let Bench { command } = Bench::parse();
     // As `stoa node` does; and a load that waits for its own code would blame the node.
-    let _not_allowed = stoa::cli::keep_code_in_memory();
+    let _not_allowed = stoa_runtime::cli::keep_code_in_memory();
     let result = match command {
         Subcommands::Store(bench) => bench.run().map(|()| ExitCode::SUCCESS).map_err(anyhow::Error::msg),
         Subcommands::Micro(bench) => bench.run(),

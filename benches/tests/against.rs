@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use stoa::definitions::load_definitions;
-use stoa::demo::shop::load_shop;
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
+use stoa_runtime::definitions::load_definitions;
+use stoa_runtime::demo::shop::load_shop;
+use stoa_runtime::local_cluster::{LocalCluster, LocalClusterOptions};
 
 /// The timeout for the cluster to start.
 const FORM_LIMIT: Duration = Duration::from_secs(60);

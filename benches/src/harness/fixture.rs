@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
 use stoa_client::Client;
 use stoa_env::{Bounds, OsEntropy, Over, QuicOptions, QuicTransport, RealClock};
 use stoa_protocol::message::Caller;
+use stoa_runtime::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
 
 use crate::harness::counting::{CountingTransport, Counts};
 use crate::harness::single_node::SingleNodeTransport;
@@ -29,7 +29,7 @@ pub type BenchClient = Client<BenchTransport>;
 
 /// The number of partitions in a cluster with the default configuration.
 pub fn default_partitions() -> u64 {
-    stoa::config::BootstrapConfig::default().partitions as u64
+    stoa_runtime::config::BootstrapConfig::default().partitions as u64
 }
 
 /// The configuration of a benchmark cluster.

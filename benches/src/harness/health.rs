@@ -99,7 +99,7 @@ async fn find_problem(fixture: &Fixture, client: &BenchClient, allowed: Lag) -> 
         match client.status(NodeId(node), STATUS_LIMIT).await {
             Err(error) => return Some(format!("node {node}: {error}")),
             Ok(status) => {
-                let lacks = stoa::survey::lacks(&client.map(), NodeId(node), &status);
+                let lacks = stoa_runtime::survey::lacks(&client.map(), NodeId(node), &status);
                 for replica in status.replicas {
                     if !replica.trouble.is_empty() {
                         return Some(format!("node {node}, partition {}: {}", replica.partition, replica.trouble));

@@ -8,9 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stoa::definitions::parse_definitions;
-use stoa::node::gate::Gate;
-use stoa::node::metrics::{Answered, Metrics, RowCounters};
 use stoa_env::{BootTime, Clock, PeerIdentity, WallTime};
 use stoa_protocol::federation::{ClusterInfo, Contact, FeatureSet, FederationCommand, LocationDefinition, Membership};
 use stoa_protocol::frame::{decode_frame, encode_frame, seal_frame};
@@ -21,6 +18,9 @@ use stoa_protocol::versions::{CATALOG_VERSION, FEDERATION_VERSION};
 use stoa_protocol::{ClusterId, FeatureGroupId, MapVersion, NodeId, PartitionSetId};
 use stoa_raft::root::command::Definitions;
 use stoa_raft::root::{RootCommand, RootState};
+use stoa_runtime::definitions::parse_definitions;
+use stoa_runtime::node::gate::Gate;
+use stoa_runtime::node::metrics::{Answered, Metrics, RowCounters};
 
 use super::case::{Case, Repeat, Work};
 use super::codec::header;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use clap::Args;
 use serde_json::{Value, json};
-use stoa::local_cluster::ZONES;
 use stoa_client::{After, Change, Changes, Hedging, ReadOptions};
+use stoa_runtime::local_cluster::ZONES;
 
 use crate::harness::fixture::{BenchTransport, Fixture, FixtureOptions};
 use crate::host::machine::{self, Cores};

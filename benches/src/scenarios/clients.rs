@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::{Client, ReadOptions};
 use stoa_env::transport::Descriptors;
 use stoa_env::{Clock, Credentials, RealClock, RealTransport};
+use stoa_runtime::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::{Value, json};
-use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
 use stoa_env::Over;
+use stoa_runtime::local_cluster::ZONES;
 
 use crate::data::rows::Zipf;
 use crate::harness::fixture::{BenchClient, Fixture, FixtureOptions, default_partitions};

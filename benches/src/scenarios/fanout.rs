@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use serde_json::json;
-use stoa::config::BootstrapConfig;
-use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
+use stoa_runtime::config::BootstrapConfig;
+use stoa_runtime::local_cluster::ZONES;
 
 use crate::harness::fixture::{Fixture, FixtureOptions};
 use crate::host::machine::{self, Cores, Place};

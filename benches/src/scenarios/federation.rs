@@ -15,7 +15,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::Args;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
-use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadError, ReadOptions, ViewAnswer};
 use stoa_federation::{Join, JoiningCluster};
 use stoa_protocol::ErrorCode;
@@ -24,6 +23,7 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::federation::{FederationCommand, LocationDefinition};
 use stoa_protocol::federation_status::MirrorState;
 use stoa_protocol::message::Caller;
+use stoa_runtime::local_cluster::ZONES;
 use tokio::sync::mpsc;
 
 use crate::harness::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};
@@ -144,7 +144,7 @@ impl FederationBench {
         let (nodes, mut times) = (try_join_all(nodes).await?, Vec::new());
         for at in 0..self.revocations {
             let name = format!("key_{at}");
-            let (principal, key) = stoa::api_key::make(PROJECT.into(), name.clone(), Role::Reader, None);
+            let (principal, key) = stoa_runtime::api_key::make(PROJECT.into(), name.clone(), Role::Reader, None);
             home.keys(&KeysRequest::Add(key)).await?;
             synchronize(home).await?;
             let (caller, mut readers) = (Caller { project: PROJECT.into(), principal }, Vec::new());

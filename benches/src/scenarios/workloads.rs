@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use stoa::local_cluster::ZONES;
 use stoa_client::ReadOptions;
+use stoa_runtime::local_cluster::ZONES;
 
 use crate::data::rows::Zipf;
 use crate::harness::fixture::{BenchTransport, Fixture, FixtureOptions, default_partitions};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::{Args, value_parser};
 use serde_json::json;
-use stoa::local_cluster::ZONES;
+use stoa_runtime::local_cluster::ZONES;
 
 use super::evaluate::client_was_bottleneck;
 use super::large_cluster::shape;

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use stoa::local_cluster::ZONES;
 use stoa_client::{OnLostAnswer, ReadOptions, WriteOptions};
 use stoa_env::JoinSet;
 use stoa_protocol::PartitionId;
+use stoa_runtime::local_cluster::ZONES;
 
 use super::large_cluster::shape;
 use super::plan::Plan;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use stoa::local_cluster::ZONES;
+use stoa_runtime::local_cluster::ZONES;
 
 use super::failover::{WRITABLE_LIMIT, all_writable};
 use super::large_cluster::{node_a, shape};

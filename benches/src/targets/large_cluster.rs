@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
+use stoa_runtime::local_cluster::ZONES;
 
 use super::durable_writes::{Comparison, Setup};
 use super::plan::Plan;

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use hdrhistogram::Histogram;
-use stoa::local_cluster::ZONES;
 use stoa_client::{Hedging, ReadOptions};
 use stoa_protocol::NodeId;
+use stoa_runtime::local_cluster::ZONES;
 
 use super::large_cluster::{READERS, node_a, shape, single_node_options};
 use super::plan::Plan;

@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use stoa::local_cluster::ZONES;
 use stoa_client::ReadOptions;
+use stoa_runtime::local_cluster::ZONES;
 
 use crate::data::rows::RandomIds;
 use crate::harness::fixture::{BenchClient, BenchTransport, Fixture, FixtureOptions};

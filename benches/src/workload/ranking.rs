@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use stoa::demo::shop::{ShopData, VIEW, load_shop};
-use stoa::demo::truth::Truth;
 use stoa_client::{ReadOptions, View};
 use stoa_env::Transport;
+use stoa_runtime::demo::shop::{ShopData, VIEW, load_shop};
+use stoa_runtime::demo::truth::Truth;
 
 use crate::data::rows::mix;
 use crate::harness::fixture::{BenchClient, BenchTransport};

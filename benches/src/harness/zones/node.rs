@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use stoa::cli::NodeCommand;
+use stoa_runtime::cli::NodeCommand;
 
 use super::{DelayedTransport, ZonePlan};
 
@@ -20,7 +20,7 @@ pub struct BenchNode {
 
 impl BenchNode {
     pub fn run(self) -> ExitCode {
-        stoa::cli::logged(|| {
+        stoa_runtime::cli::logged(|| {
             let plan = ZonePlan::load(&self.zones)?;
             self.node.run_over(|config, transport| Ok(DelayedTransport::new(transport, plan, &config.zone)?))
         })

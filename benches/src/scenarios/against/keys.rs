@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use stoa::cli::parse_key;
 use stoa_protocol::{KeyColumn, KeyType, KeyValue};
+use stoa_runtime::cli::parse_key;
 
 use crate::data::rows::mix;
 

@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::json;
-use stoa::cli::Connect;
 use stoa_client::ReadOptions;
 use stoa_env::JoinSet;
+use stoa_runtime::cli::Connect;
 
 use crate::host::machine::{self, Cores};
 use crate::host::process::print_line;

@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use clap::Args;
 use serde_json::json;
-use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::{Client, ReadOptions, View};
 use stoa_env::QuicTransport;
 use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
@@ -28,6 +27,7 @@ use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::search::SearchRequest;
 use stoa_protocol::versions::CATALOG_VERSION;
 use stoa_protocol::{FeatureType, KeyType, MapVersion, NodeId};
+use stoa_runtime::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 
 use crate::host::machine::{self, Cores};
 use crate::host::process::stoa_program;

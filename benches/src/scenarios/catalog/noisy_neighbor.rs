@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::anyhow;
 use futures_util::future::try_join_all;
-use stoa::definitions::parse_definitions;
-use stoa::local_cluster::{LocalCluster, ZONES};
 use stoa_client::{Client, ReadOptions, Rows, View, WriteRow, WriterOptions};
 use stoa_env::QuicTransport;
 use stoa_protocol::Value;
+use stoa_runtime::definitions::parse_definitions;
+use stoa_runtime::local_cluster::{LocalCluster, ZONES};
 
 use super::{ROUND, ROUNDS, change, measure_reads, p99};
 

@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use stoa::load::{Batcher, Item, LoadOptions, Silent, check_file, open_file, read_file};
+use stoa_runtime::load::{Batcher, Item, LoadOptions, Silent, check_file, open_file, read_file};
 
 use super::sample;
 use crate::host::usage;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use stoa::cli::Connect;
+use stoa_runtime::cli::Connect;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 

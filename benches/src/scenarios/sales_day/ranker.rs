@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use stoa::cli::Connect;
 use stoa_client::{ReadOptions, Rows, View};
 use stoa_env::{Clock, RealClock, RealTransport};
+use stoa_runtime::cli::Connect;
 use tokio::task::JoinHandle;
 
 const DEADLINE: Duration = Duration::from_secs(2);
