@@ -36,7 +36,7 @@ pub struct Report {
 pub struct Row {
     /// `P1` to `P13`, or `IDLE`.
     pub id: String,
-    /// What is measured.
+    /// A description of the measurement.
     pub title: String,
     /// The value of the worst part, or `None` if nothing was measured.
     pub value: Option<f64>,

@@ -1,5 +1,5 @@
-//! What the benchmarks read from and write to a Stoa cluster, and how responses are verified. This module does not decide
-//! whether a performance target is met.
+//! The reads and writes that benchmarks send to a Stoa cluster, and their verification. This module does not
+//! decide whether a performance target is met.
 //!
 //! Start with this file, which defines row shapes, key distributions and [`Reads`]. [`dataset`] loads the rows, and
 //! [`writes`] overwrites them.

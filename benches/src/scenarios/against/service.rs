@@ -15,7 +15,7 @@ pub struct ViewReads<T: Transport> {
     keys: Keys,
     rows: usize,
     options: ReadOptions,
-    rows_asked: AtomicU64,
+    rows_requested: AtomicU64,
     rows_found: AtomicU64,
     hedges: AtomicU64,
     age_max_us: AtomicU64,
@@ -24,7 +24,7 @@ pub struct ViewReads<T: Transport> {
 /// Statistics since the last call of [`ViewReads::take_counts`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts {
-    asked: u64,
+    requested: u64,
     found: u64,
     /// The number of hedged requests.
     pub hedges: u64,
@@ -35,7 +35,7 @@ pub struct Counts {
 impl Counts {
     /// The percentage of rows that were found in at least one of the view's feature groups.
     pub fn found_percent(&self) -> f64 {
-        self.found as f64 * 100.0 / self.asked.max(1) as f64
+        self.found as f64 * 100.0 / self.requested.max(1) as f64
     }
 }
 
@@ -43,14 +43,23 @@ impl<T: Transport> ViewReads<T> {
     /// Each request reads `rows` rows.
     pub fn new(view: View<T>, keys: Keys, rows: usize, options: ReadOptions) -> Self {
         let zero = || AtomicU64::new(0);
-        Self { view, keys, rows, options, rows_asked: zero(), rows_found: zero(), hedges: zero(), age_max_us: zero() }
+        Self {
+            view,
+            keys,
+            rows,
+            options,
+            rows_requested: zero(),
+            rows_found: zero(),
+            hedges: zero(),
+            age_max_us: zero(),
+        }
     }
 
     /// Returns the statistics and resets them.
     pub fn take_counts(&self) -> Counts {
         let take = |of: &AtomicU64| of.swap(0, Ordering::Relaxed);
         Counts {
-            asked: take(&self.rows_asked),
+            requested: take(&self.rows_requested),
             found: take(&self.rows_found),
             hedges: take(&self.hedges),
             age_max: Duration::from_micros(take(&self.age_max_us)),
@@ -66,7 +75,7 @@ impl<T: Transport> ViewReads<T> {
         let groups = answer.groups().len();
         let found = (0..answer.rows()).filter(|row| (0..groups).any(|group| answer.event_time(*row, group).is_some()));
         self.rows_found.fetch_add(found.count() as u64, Ordering::Relaxed);
-        self.rows_asked.fetch_add(answer.rows() as u64, Ordering::Relaxed);
+        self.rows_requested.fetch_add(answer.rows() as u64, Ordering::Relaxed);
         self.hedges.fetch_add(answer.stats().hedges.into(), Ordering::Relaxed);
         if let Some(age) = answer.age_max() {
             self.age_max_us.fetch_max(age.as_micros() as u64, Ordering::Relaxed);

@@ -247,15 +247,15 @@ async fn latencies_ms(client: &BenchClient, mut producer: Child) -> anyhow::Resu
                 None => has_ended = true,
             }
         }
-        let asked = Vec::from_iter(waiting.drain(..waiting.len().min(PROBES_PER_READ)));
-        if asked.is_empty() {
+        let probes = Vec::from_iter(waiting.drain(..waiting.len().min(PROBES_PER_READ)));
+        if probes.is_empty() {
             continue;
         }
         let mut rows = Rows::new(&[KEY]);
-        asked.iter().try_for_each(|(id, _)| rows.push(&[(*id).into()]))?;
+        probes.iter().try_for_each(|(id, _)| rows.push(&[(*id).into()]))?;
         let answer = view.get(&rows, &options).await.map_err(|error| anyhow!("{error}"))?;
         let now_us = RealClock.wall().0;
-        for (row, (id, due_us)) in asked.into_iter().enumerate() {
+        for (row, (id, due_us)) in probes.into_iter().enumerate() {
             ensure!(now_us - due_us < WAIT_LIMIT.as_micros() as i64, "row {id} did not arrive");
             match answer.event_time(row, 0) {
                 Some(_) => latencies.push((now_us - due_us) as f64 / 1e3),
