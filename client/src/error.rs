@@ -102,7 +102,7 @@ impl CallError {
                 | TransportError::TooLarge { .. },
             ) => true,
             Self::Frame { .. } | Self::Unfit { .. } => true,
-            Self::Refused { error, .. } => crate::retry::leaves_outcome_open(error.code),
+            Self::Refused { error, .. } => crate::cluster::retry::leaves_outcome_open(error.code),
             Self::WrongCluster { .. } | Self::TooLarge { .. } => false,
         }
     }

@@ -1,0 +1,120 @@
+//! Views, groups, sources and grants leave the catalog.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_env::{BootTime, Transport};
+use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
+use stoa_protocol::change::{ChangeRequest, Seen};
+use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
+use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::{ErrorCode, FeatureGroupId, Wire};
+
+use crate::admin::nodes::{check_deadline, failed};
+use crate::cluster::client::Client;
+use crate::error::{AdminError, WriteError};
+use crate::write::writer::{Group, ask_root};
+
+/// How long a drop waits for a node to apply it. Healthy nodes take milliseconds; one that is down costs this much.
+const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
+
+/// What can be dropped, by its full name, such as `shop/rank_products@1`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Droppable {
+    /// A version of a view. Clients that have it open read on, or follow its redefinition: see [`View`](crate::View).
+    View(String),
+    /// A version of a feature group, whose rows are out of reach then: refused while views read it or projects are granted it.
+    Group(String),
+    /// A source, as `project/name`, with its checkpoints.
+    Source(String),
+    /// All that a project was granted of a group: refused while its views read the group.
+    Grant {
+        /// The group.
+        group: String,
+        /// The project.
+        to: String,
+    },
+}
+
+impl<T: Transport> Client<T> {
+    /// Takes something out of the catalog. Its name is free then, for a definition of whatever kind. A call whose answer was
+    /// lost is repeated, and never takes a namesake that was defined in between.
+    ///
+    /// It waits up to a second for every node to apply the drop. [`Client::unconfirmed_nodes`] lists any that have not.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if there is no such thing, or if somebody reads it, in words that say who.
+    pub async fn drop(&self, what: &Droppable, deadline: Duration) -> Result<DropAnswer, AdminError> {
+        check_deadline(deadline)?;
+        let shared = &*self.inner.shared;
+        let started = shared.now();
+        let request = match what {
+            Droppable::View(name) => {
+                let (project, name, version) = parse_full_name(NAME, name)?;
+                let found: Tagged<ViewAnswer> = self.find(Kind::View, &ViewRequest { project, name, version }).await?;
+                DropRequest::View(found.message.view.id)
+            }
+            Droppable::Group(name) => DropRequest::Group(self.find_group(name).await?),
+            Droppable::Grant { group, to } => {
+                DropRequest::Grant(GrantDrop { group: self.find_group(group).await?, to: to.clone() })
+            }
+            Droppable::Source(name) => return self.drop_source(name, deadline).await,
+        };
+        let result = ask_root(shared, Kind::Drop, &request, started.plus(deadline)).await;
+        let answer: DropAnswer =
+            result.map_err(|failure| failed(DROP, failure.last, shared.now().since(started), failure.attempts))?;
+        shared.hear_of_map(answer.version);
+        self.wait_for_nodes(started.plus(deadline)).await;
+        Ok(answer)
+    }
+
+    /// Waits for all nodes to apply what this client has heard of, so that none still serves what was just dropped.
+    /// The drop is committed either way, so half of the time until `end` is left for the caller.
+    pub(crate) async fn wait_for_nodes(&self, end: BootTime) {
+        let limit = PROPAGATION_LIMIT.min(end.since(self.inner.shared.now()) / 2);
+        join_all(self.map().nodes.iter().map(|node| self.fetch_map(node.id, limit))).await;
+    }
+
+    /// A source has no permanent ID, so the change is conditional on its definition.
+    async fn drop_source(&self, name: &str, deadline: Duration) -> Result<DropAnswer, AdminError> {
+        let found = match self.sources(Some(name), deadline).await {
+            // A home cluster has only the definition of a source that runs in a member.
+            Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::WrongCluster => {
+                self.definitions(&[DefinitionId::Of(Subject::Source(name.to_owned()))]).await?
+            }
+            listed => listed?.sources.into_iter().map(|source| Definition::Source(source.definition)).collect(),
+        };
+        let found = found.into_iter();
+        let seen: Vec<Seen> = found.map(|source| Seen { id: source.id(), fingerprint: source.fingerprint() }).collect();
+        let gone = seen.iter().map(|seen| seen.id.clone()).collect();
+        let answer = self.change(&ChangeRequest { definitions: Vec::new(), gone, seen }, deadline).await?;
+        Ok(DropAnswer { version: answer.version, dropped: answer.gone })
+    }
+
+    async fn find_group(&self, name: &str) -> Result<FeatureGroupId, AdminError> {
+        let (project, name, version) = parse_full_name(NAME, name)?;
+        let found: Tagged<FeatureGroup> = self.find(Kind::Group, &GroupRequest { project, name, version }).await?;
+        Ok(found.message.id)
+    }
+
+    async fn find<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, AdminError> {
+        let started = self.inner.shared.now();
+        self.fetch(kind, request).await.map_err(|error| failed(DROP, error, self.inner.shared.now().since(started), 1))
+    }
+}
+
+impl<T: Transport> Group<T> {
+    /// Opens the feature group that has this name now. Writes that cannot follow the name fail with
+    /// [`ErrorCode::NotFound`](stoa_protocol::ErrorCode::NotFound); reopen it then, and create new writers.
+    ///
+    /// # Errors
+    /// As for [`Client::group`].
+    pub async fn reopen(&self) -> Result<Self, WriteError> {
+        self.client.group(&self.definition().full_name()).await
+    }
+}
+
+const DROP: &str = "drop request";
+const NAME: &str = "the name of the object to drop";

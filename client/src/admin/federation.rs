@@ -1,0 +1,158 @@
+//! The administration of a federation, and the calls of its agents.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_env::Transport;
+use stoa_protocol::about::DefinitionId;
+use stoa_protocol::added_operations::{DescribeCopy, Failover};
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::change_position::{ChangePosition, RangePosition};
+use stoa_protocol::failover::{FailoverCommand, ProjectCopy};
+use stoa_protocol::federation::{
+    FederationCommand, FederationOutcome, FenceRequest, MirrorCheckpoint, ProgressRequest, SyncPage, SyncRequest,
+};
+use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, FederationStatus, MemberStatus};
+use stoa_protocol::message::{Empty, Kind};
+use stoa_protocol::versions::FEDERATION_VERSION;
+use stoa_protocol::{ErrorCode, MapVersion};
+
+use crate::admin::records::or_empty;
+use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::error::{AdminError, CallError, WriteError};
+use crate::write::writer::Again;
+
+/// How long a change may take. It covers an election.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
+const POLL_PAUSE: Duration = Duration::from_millis(10);
+const FENCES_AT_ONCE: usize = 16;
+
+impl<T: Transport> Client<T> {
+    /// The federation as this cluster knows it. A standalone cluster has an empty name.
+    ///
+    /// # Errors
+    /// [`AdminError`] if the metadata group has no leader.
+    pub async fn federation(&self) -> Result<FederationStatus, AdminError> {
+        let status = self.ask_metadata("federation status request", Kind::Federation, &Empty, OPEN_DEADLINE).await;
+        or_empty(status.map_err(upgrade_needed))
+    }
+
+    /// Changes the federation in this cluster.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator.
+    pub async fn federate(&self, command: &FederationCommand) -> Result<FederationOutcome, AdminError> {
+        let outcome = self.ask_metadata("federation command", Kind::Federate, command, DEADLINE).await;
+        let outcome = outcome.map_err(upgrade_needed)?;
+        self.hear_of_newest().await;
+        Ok(outcome)
+    }
+
+    /// Changes the locations of projects in this cluster after the loss of another.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is an operator.
+    pub async fn failover(&self, command: &FailoverCommand) -> Result<(), AdminError> {
+        self.ask_added::<Failover>("failover command", command, DEADLINE).await?;
+        self.hear_of_newest().await;
+        Ok(())
+    }
+
+    /// A project's location, and the state of its mirrors in this cluster.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the project exists, and the caller is an operator or owns it.
+    pub async fn project_copy(&self, project: &str) -> Result<ProjectCopy, AdminError> {
+        self.ask_added::<DescribeCopy>("mirror status request", &project.to_owned(), DEADLINE).await
+    }
+
+    /// The locations of those projects that were assigned to a cluster. It works with nodes of any version.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn locations(&self, projects: &[&str]) -> Result<Vec<Definition>, AdminError> {
+        if projects.is_empty() {
+            return Ok(Vec::new());
+        }
+        let ids: Vec<_> = projects.iter().map(|project| DefinitionId::Location((*project).to_owned())).collect();
+        or_empty(self.definitions(&ids).await.map_err(upgrade_needed))
+    }
+
+    /// Waits for the members of this home cluster to apply every change so far. Returns those that have not, each
+    /// with the reason. Any other cluster has no members.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn unconfirmed_clusters(&self, deadline: Duration) -> Result<Vec<(String, String)>, AdminError> {
+        let end = self.inner.shared.now().plus(deadline);
+        let mut status = self.federation().await?;
+        let version = status.version;
+        loop {
+            let names = status.clusters.iter().filter(|cluster| status.is_home() && cluster.name != status.home);
+            let members = names.map(|cluster| (&cluster.name, status.member(&cluster.name)));
+            let is_awaited =
+                |member: &MemberStatus| member.revision < version && member.age_us < Some(DISCONNECTED_AFTER_US);
+            if self.inner.shared.now() >= end || !members.clone().any(|(_, member)| member.is_none_or(is_awaited)) {
+                return Ok(members
+                    .filter_map(|(name, of)| Some((name.clone(), why_unconfirmed(of, version)?)))
+                    .collect());
+            }
+            stoa_env::sleep(POLL_PAUSE).await;
+            status = self.federation().await?;
+        }
+    }
+
+    /// A page of the changes to the caller's share of the catalog.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is a member cluster or an operator.
+    pub async fn sync_page(&self, request: &SyncRequest) -> Result<SyncPage, AdminError> {
+        self.ask_metadata("catalog synchronization", Kind::Sync, request, DEADLINE).await.map_err(upgrade_needed)
+    }
+
+    /// Loads or stores the progress of the federation agent.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller is a node of the cluster.
+    pub async fn agent_progress(&self, request: &ProgressRequest) -> Result<Option<MirrorCheckpoint>, AdminError> {
+        self.ask_metadata("checkpoint request", Kind::Progress, request, DEADLINE).await
+    }
+
+    /// Fences the partitions of a position, and returns the position after the last acknowledged write.
+    ///
+    /// # Errors
+    /// [`WriteError`]: rejected unless the caller is a cluster that mirrors the project.
+    pub async fn fence(&self, position: ChangePosition, promotion: u64) -> Result<ChangePosition, WriteError> {
+        let fence = |range: RangePosition| async move {
+            let request = FenceRequest { partition: range.partition, group: position.group, promotion };
+            let index = self.ask_leader(range.partition, Kind::Fence, &request, DEADLINE, Again::Freely).await;
+            index.map(|index| RangePosition { index, ..range })
+        };
+        let ranges = stream::iter(position.ranges).map(fence).buffered(FENCES_AT_ONCE).try_collect().await?;
+        Ok(ChangePosition { ranges, ..position })
+    }
+}
+
+fn why_unconfirmed(member: Option<&MemberStatus>, version: MapVersion) -> Option<String> {
+    match member {
+        None => Some("it has not contacted the home cluster".to_owned()),
+        Some(member) if !member.problems.is_empty() => Some(member.problems.join("; ")),
+        Some(MemberStatus { revision, age_us, .. }) => (*revision < version)
+            .then(|| format!("it last contacted the home cluster {} s ago", age_us.unwrap_or(0) / 1_000_000)),
+    }
+}
+
+/// Turns the rejection by a node that predates federation into `WrongVersion`.
+pub(crate) fn upgrade_needed(mut error: AdminError) -> AdminError {
+    const UNKNOWN: [&str; 3] =
+        ["there is no request of kind 11", "tag of Definition is 9;", "tag of DefinitionId is 5;"];
+    if let AdminError::Rejected { error: call, .. } = &mut error
+        && let CallError::Refused { error: body, .. } = &mut **call
+        && body.code == ErrorCode::BadRequest
+        && UNKNOWN.iter().any(|text| body.message.contains(text))
+    {
+        body.code = ErrorCode::WrongVersion;
+        body.message = format!("this needs cluster version {FEDERATION_VERSION}; upgrade all nodes first");
+    }
+    error
+}

@@ -1,0 +1,125 @@
+//! Cluster health, node lifecycle, and confirmation that a metadata change has reached every node.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_env::Transport;
+use stoa_protocol::health::ClusterHealth;
+use stoa_protocol::hydration::{HYDRATION, Hydration, WANTS_HYDRATION};
+use stoa_protocol::message::{Empty, Kind, RoomAnswer, VersionAnswer};
+use stoa_protocol::placement::LifecycleRequest;
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::{NodeId, Wire};
+
+use crate::admin::nodes::{check_deadline, failed};
+use crate::cluster::client::{Client, NODE_LIMIT, nodes_in_use_first};
+use crate::error::AdminError;
+use crate::write::writer::ask_root;
+
+/// How long one node gets for an assessment. It may have to wait for silent nodes twice.
+pub(crate) const ASSESSMENT_LIMIT: Duration = Duration::from_secs(4);
+const PING_LIMIT: Duration = Duration::from_secs(1);
+/// How long a node gets to confirm a metadata version.
+const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
+
+impl<T: Transport> Client<T> {
+    /// The health of every node, assessed now. It works without a metadata leader.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if all reachable nodes run a release without the health model.
+    pub async fn health(&self, deadline: Duration) -> Result<ClusterHealth, AdminError> {
+        const WHAT: &str = "health request";
+        check_deadline(deadline)?;
+        let shared = &*self.inner.shared;
+        let end = shared.now().plus(deadline);
+        let (mut first, mut failure, mut unreached) = (None, None, None);
+        let routes = shared.routes();
+        let mut nodes = nodes_in_use_first(shared, &routes);
+        // The metadata nodes are in three zones, so a zone outage costs one attempt.
+        nodes.sort_by_key(|node| {
+            (shared.nodes().peers.is_ejected(*node), routes.map().root.iter().all(|of| of.node != *node))
+        });
+        for node in nodes {
+            let (Some(to), left) = (routes.peer(node), end.since(shared.now())) else { continue };
+            if left.is_zero() {
+                break;
+            }
+            if let Err(error) = shared.call_node(node, to, Kind::Ping, &shared.body(&Empty), left.min(PING_LIMIT)).await
+            {
+                unreached = Some(failed(WHAT, error, deadline - left, 1));
+                continue;
+            }
+            let answer = self.ask(WHAT, to, Kind::Health, &Empty, left.min(ASSESSMENT_LIMIT)).await;
+            match answer.map(|health: Tagged<ClusterHealth>| health.message) {
+                // A node that cannot reach the metadata leader may be the isolated one, so ask a second.
+                Ok(health) if health.planner.is_some() || health.is_healthy() || first.is_some() => return Ok(health),
+                Ok(health) => first = Some(health),
+                // The rejection by an earlier release must not hide an upgraded node's temporary error.
+                Err(error @ AdminError::Rejected { .. }) => failure = failure.or(Some(error)),
+                Err(error) => failure = Some(error),
+            }
+        }
+        first.ok_or_else(|| failure.or(unreached).unwrap_or(AdminError::Deadline { given: deadline }))
+    }
+
+    /// A node's progress in loading rows from snapshots into memory, unless its release does not report it.
+    ///
+    /// # Errors
+    /// If the node does not respond, or predates tagged fields.
+    pub async fn hydration(&self, node: NodeId, deadline: Duration) -> Result<Option<Hydration>, AdminError> {
+        let mut request = Tagged::from(Empty);
+        request.fields.set(WANTS_HYDRATION, Some(&true));
+        let response: Tagged<RoomAnswer> =
+            self.ask("hydration request", self.peer(node)?, Kind::Room, &request, deadline).await?;
+        Ok(response.fields.value(HYDRATION)?)
+    }
+
+    /// Drains, undrains or removes a node, or pauses or resumes placement. It returns once the change is committed;
+    /// replicas then move in the background. Repeating a request changes nothing.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected, with nothing changed, if the request is impossible or unsafe.
+    pub async fn lifecycle(&self, request: LifecycleRequest, deadline: Duration) -> Result<(), AdminError> {
+        let what = match request {
+            LifecycleRequest::Drain(_) => "drain request",
+            LifecycleRequest::Undrain(_) => "undrain request",
+            LifecycleRequest::Remove(_) => "removal request",
+            LifecycleRequest::Pause | LifecycleRequest::Resume => "placement request",
+        };
+        self.ask_version(what, Kind::Lifecycle, &request, deadline).await
+    }
+
+    /// Waits up to 3 s for every node to apply all committed metadata changes, such as a revoked key. Returns the
+    /// nodes that have not confirmed, each with the reason.
+    ///
+    /// # Errors
+    /// [`AdminError`], if the metadata group does not answer before the deadline.
+    pub async fn unconfirmed_nodes(&self, deadline: Duration) -> Result<Vec<(NodeId, String)>, AdminError> {
+        let shared = &*self.inner.shared;
+        let end = shared.now().plus(deadline);
+        self.ask_version("metadata version request", Kind::Version, &Empty, deadline).await?;
+        shared.wait_for_heard_map(NODE_LIMIT.min(end.since(shared.now()) / 2)).await;
+        let limit = end.since(shared.now()).clamp(Duration::from_millis(1), CONFIRM_LIMIT);
+        // A node answers a map request only once it has the version that the client has heard of.
+        let confirm = |node| async move { self.fetch_map(node, limit).await.err().map(|why| (node, why.to_string())) };
+        let nodes: Vec<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
+        Ok(join_all(nodes.into_iter().map(confirm)).await.into_iter().flatten().collect())
+    }
+
+    async fn ask_version(
+        &self,
+        what: &'static str,
+        kind: Kind,
+        request: &impl Wire,
+        deadline: Duration,
+    ) -> Result<(), AdminError> {
+        check_deadline(deadline)?;
+        let shared = &*self.inner.shared;
+        let started = shared.now();
+        let result = ask_root(shared, kind, request, started.plus(deadline)).await;
+        let VersionAnswer { version } =
+            result.map_err(|failure| failed(what, failure.last, shared.now().since(started), failure.attempts))?;
+        shared.hear_of_map(version);
+        Ok(())
+    }
+}

@@ -1,0 +1,140 @@
+//! Records [loads](stoa_protocol::loads) in the cluster, and lists them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_env::{BootTime, TaskGroup, Transport};
+use stoa_protocol::ErrorCode;
+use stoa_protocol::about::FullName;
+use stoa_protocol::added_operations::{ListLoads, RecordLoad, SetTablePosition};
+use stoa_protocol::loads::{HEARTBEAT_US, Load, LoadOutcome, Loads, TablePosition};
+use stoa_protocol::search::{LineageAnswer, Link};
+use tokio::sync::watch;
+
+use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::error::AdminError;
+
+const HEARTBEAT: Duration = Duration::from_micros(HEARTBEAT_US);
+
+/// A load that is listed as running. If it is dropped before [`Self::end`], it is soon listed as interrupted.
+pub struct RunningLoad<T: Transport> {
+    recorder: Arc<Recorder<T>>,
+    heartbeat: TaskGroup,
+}
+
+struct Recorder<T: Transport> {
+    client: Client<T>,
+    started: BootTime,
+    load: watch::Sender<Load>,
+}
+
+impl<T: Transport> Client<T> {
+    /// Records the start of a load. A load must not depend on the metadata group, so this waits for at most 3 s and
+    /// ignores errors. The next heartbeat makes up for them.
+    pub async fn begin_load(&self, mut load: Load) -> RunningLoad<T> {
+        load.id = self.inner.shared.entropy.next_u64();
+        let (client, started) = (self.clone(), self.inner.shared.now());
+        let recorder = Arc::new(Recorder { client, started, load: watch::Sender::new(load) });
+        _ = recorder.send(HEARTBEAT).await;
+        let running = RunningLoad { recorder: recorder.clone(), heartbeat: TaskGroup::default() };
+        running.heartbeat.spawn("load heartbeat", async move {
+            loop {
+                stoa_env::sleep(HEARTBEAT).await;
+                _ = recorder.send(HEARTBEAT).await;
+            }
+        });
+        running
+    }
+
+    /// The recent loads of a feature group, such as `shop/prices@1`. A cluster before version 16 has none.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller has a role in its project.
+    pub async fn loads(&self, group: &str) -> Result<Loads, AdminError> {
+        let name = FullName::parse("the name of a feature group", group)?;
+        or_default_if_older(self.ask_added::<ListLoads>("load listing", &name, OPEN_DEADLINE).await)
+    }
+
+    /// Changes a listed load between finished and rolled back, and invalidates its feature group's table positions.
+    /// This is for rollbacks of offline-only feature groups, which the cluster takes no part in.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller may write the feature group.
+    pub async fn revise_load(&self, mut load: Load, outcome: LoadOutcome) -> Result<(), AdminError> {
+        load.outcome = outcome;
+        self.ask_added::<RecordLoad>("load record", &(load, 0), OPEN_DEADLINE).await.map(drop)
+    }
+
+    /// [`Loads::tables`] of a feature group.
+    ///
+    /// # Errors
+    /// As [`Self::loads`].
+    pub async fn table_positions(&self, group: &str) -> Result<Vec<TablePosition>, AdminError> {
+        Ok(self.loads(group).await?.tables)
+    }
+
+    /// Replaces the position with the same generation and location.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the generation is current or staged, and the caller may write it.
+    pub async fn set_table_position(&self, position: &TablePosition) -> Result<(), AdminError> {
+        self.ask_added::<SetTablePosition>("table position update", position, OPEN_DEADLINE).await.map(drop)
+    }
+
+    /// The links from Delta tables to the feature groups of a lineage, as far as the caller may see them.
+    pub(crate) async fn table_links(&self, lineage: &LineageAnswer) -> Vec<Link> {
+        let names = BTreeSet::from_iter(lineage.above.iter().map(|link| &link.from).chain([&lineage.name]));
+        let mut calls = Vec::new();
+        for group in names.into_iter().filter_map(|name| name.strip_prefix("group ")) {
+            calls.push(stoa_env::timeout(crate::admin::records::LINEAGE_DEADLINE, self.tables_of(group)));
+        }
+        join_all(calls).await.into_iter().filter_map(|links| links.ok()?.ok()).flatten().collect()
+    }
+
+    async fn tables_of(&self, group: &str) -> Result<Vec<Link>, AdminError> {
+        let loads = self.for_project(group).await?.loads(group).await?;
+        let names = loads.current_tables().map(|(table, version)| format!("table {}@v{version}", table.location));
+        Ok(names.map(|from| Link { from, to: format!("group {group}") }).collect())
+    }
+}
+
+impl<T: Transport> RunningLoad<T> {
+    /// Changes the record. The cluster gets it with the next heartbeat.
+    pub fn update(&self, change: impl FnOnce(&mut Load)) {
+        self.recorder.load.send_modify(change);
+    }
+
+    /// Records the outcome.
+    ///
+    /// # Errors
+    /// [`AdminError`], if the metadata group is unavailable or the caller may not write the feature group.
+    pub async fn end(&self, outcome: LoadOutcome) -> Result<(), AdminError> {
+        self.heartbeat.abort_all();
+        self.update(|load| load.outcome = outcome);
+        self.recorder.send(OPEN_DEADLINE).await
+    }
+}
+
+impl<T: Transport> std::fmt::Debug for RunningLoad<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("RunningLoad").field(&*self.recorder.load.borrow()).finish()
+    }
+}
+
+impl<T: Transport> Recorder<T> {
+    async fn send(&self, deadline: Duration) -> Result<(), AdminError> {
+        let mut load = self.load.borrow().clone();
+        load.sanitize();
+        let request = (load, self.client.inner.shared.now().since(self.started).as_micros() as u64);
+        or_default_if_older(self.client.ask_added::<RecordLoad>("load record", &request, deadline).await.map(drop))
+    }
+}
+
+fn or_default_if_older<V: Default>(result: Result<V, AdminError>) -> Result<V, AdminError> {
+    match result {
+        Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::WrongVersion => Ok(V::default()),
+        other => other,
+    }
+}

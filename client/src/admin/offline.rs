@@ -1,0 +1,79 @@
+//! [Offline-only feature groups](stoa_protocol::offline).
+
+use stoa_env::Transport;
+use stoa_protocol::about::{FullName, Subject};
+use stoa_protocol::added_operations::{AddedKind, AnyKind, FinishRefill};
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::offline::{Unserved, UnservedList};
+use stoa_protocol::{KeyValue, RowBatch, RowBatchBuilder};
+
+use crate::admin::backup::PATIENCE;
+use crate::admin::nodes::failed;
+use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::error::{AdminError, RowsError};
+use crate::write::writer::{Group, decode_into};
+
+impl<T: Transport> Client<T> {
+    /// The feature groups that serve no reads: among all, among those of a view, or the given one. The result is at
+    /// least as new as the last definition that this client has opened, and needs no metadata leader.
+    ///
+    /// # Errors
+    /// [`AdminError`]. For a view, rejected unless the caller may read all of its features.
+    pub async fn unserved_groups(&self, of: Option<Subject>) -> Result<Vec<(FullName, Unserved)>, AdminError> {
+        let (kind, mut list) = (AnyKind::Added(AddedKind::ListUnserved), None::<UnservedList>);
+        let result = self.ask_any_node(kind, self.inner.shared.body(&of), &mut decode_into(&mut list)).await;
+        match result {
+            Err(error) if !error.to_body().message.contains("there is no request of kind") => {
+                Err(failed("catalog request", error, OPEN_DEADLINE, 1))
+            }
+            _ => Ok(list.unwrap_or_default().groups),
+        }
+    }
+
+    /// Why a feature group, such as `shop/prices@1`, serves no reads, if that is so.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if the caller cannot see it.
+    pub async fn unserved(&self, group: &str) -> Result<Option<Unserved>, AdminError> {
+        let group = Subject::Group(FullName::parse("the name of a feature group", group)?);
+        Ok(self.unserved_groups(Some(group)).await?.pop().map(|(_, why)| why))
+    }
+
+    /// Whether a feature group has `online: false`.
+    ///
+    /// # Errors
+    /// As [`Self::unserved`].
+    pub async fn is_offline(&self, group: &str) -> Result<bool, AdminError> {
+        Ok(self.unserved(group).await?.is_some_and(Unserved::is_offline))
+    }
+
+    /// Lets a feature group that was offline-only serve reads, once its replicas have applied the end of its refill.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if the caller may not write it, or it is offline-only again.
+    pub async fn finish_refill(&self, end: &ChangePosition) -> Result<(), AdminError> {
+        self.wait_for_replicas(end).await;
+        self.ask_added::<FinishRefill>("refill completion", &end.group, PATIENCE).await?;
+        self.hear_of_newest().await;
+        Ok(())
+    }
+}
+
+impl<T: Transport> Group<T> {
+    /// Deletes of these keys as row batches, for the history of an offline-only feature group.
+    ///
+    /// # Errors
+    /// If a key does not fit the entity.
+    pub fn delete_batches(&self, keys: &[Vec<KeyValue>], event_time: i64) -> Result<Vec<RowBatch>, RowsError> {
+        let new = || RowBatchBuilder::new(self.definition(), &[]);
+        let (mut builder, mut batches) = (new(), Vec::new());
+        for key in keys {
+            let key = self.key(key)?;
+            if builder.is_full(key.len()) {
+                batches.extend(std::mem::replace(&mut builder, new()).finish());
+            }
+            builder.delete(&key, event_time, 0);
+        }
+        Ok(batches.into_iter().chain(builder.finish()).collect())
+    }
+}

@@ -1,0 +1,112 @@
+//! The facts of a group or view, put together from all nodes: the rows of each partition from one replica, readers from everywhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_env::Transport;
+use stoa_protocol::about::{About, FullName, Subject};
+use stoa_protocol::facts::{ExamplesRequest, FactsAnswer, FactsRequest, ReaderFacts, RowFacts};
+use stoa_protocol::key::{KeyBlock, decode_key};
+use stoa_protocol::map::PartitionInfo;
+use stoa_protocol::message::Kind;
+use stoa_protocol::{FeatureGroup, KeyValue, NodeId, PartitionId};
+
+use crate::admin::nodes::failed;
+use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::error::AdminError;
+
+/// How long a node is waited for.
+const NODE_LIMIT: Duration = Duration::from_secs(2);
+
+/// What is so now of a group or a view.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Facts {
+    /// What people are told of it.
+    pub about: Option<About>,
+    /// The rows of a group.
+    pub rows: RowFacts,
+    /// Who reads it, the busiest first.
+    pub readers: Vec<ReaderFacts>,
+    /// Partitions whose rows are left out, since no replica told of them.
+    pub partitions_missing: BTreeSet<PartitionId>,
+    /// Nodes whose readers are left out, since they did not answer.
+    pub nodes_missing: BTreeSet<NodeId>,
+}
+
+impl<T: Transport> Client<T> {
+    /// The rows of a group, and who reads them.
+    ///
+    /// # Errors
+    /// [`AdminError`] if no node answers: rejected by nodes of an earlier version, which do not know the question.
+    pub async fn group_facts(&self, group: &FeatureGroup) -> Result<Facts, AdminError> {
+        let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
+        let map = self.map();
+        self.facts(&Subject::Group(name), map.set(group.set).map_or(&[], |set| &set.partitions)).await
+    }
+
+    /// Who reads by a view.
+    ///
+    /// # Errors
+    /// As [`group_facts`](Self::group_facts).
+    pub async fn view_facts(&self, view: FullName) -> Result<Facts, AdminError> {
+        self.facts(&Subject::View(view), &[]).await
+    }
+
+    /// A few keys that have rows in a group, to try a read with; none if the nearest node that holds a part of it has no rows.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected unless the caller has a role in the group's project and may read all of its features.
+    pub async fn examples(&self, group: &FeatureGroup) -> Result<Vec<Vec<KeyValue>>, AdminError> {
+        let answer = self.fetch_heard(Kind::Examples, &ExamplesRequest { group: group.id }).await;
+        let keys: KeyBlock = answer.map_err(|error| failed("request for example keys", error, OPEN_DEADLINE, 1))?;
+        Ok(keys.iter().filter_map(|key| decode_key(&group.entity.key_types(), key).ok()).collect())
+    }
+
+    async fn facts(&self, of: &Subject, partitions: &[PartitionInfo]) -> Result<Facts, AdminError> {
+        let nodes: BTreeSet<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
+        let partitions_missing = partitions.iter().map(|partition| partition.id).collect();
+        let mut facts = Facts { partitions_missing, nodes_missing: nodes.clone(), ..Facts::default() };
+        let mut asked: BTreeMap<NodeId, Vec<PartitionId>> = nodes.iter().map(|node| (*node, Vec::new())).collect();
+        let mut failed = BTreeMap::new();
+        // First all nodes; then, for what is missing, one replica after the other.
+        for turn in 0..partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(1) {
+            for partition in partitions.iter().filter(|partition| facts.partitions_missing.contains(&partition.id)) {
+                if let Some(replica) =
+                    partition.replicas.get(turn).filter(|replica| !failed.contains_key(&replica.node))
+                {
+                    asked.entry(replica.node).or_default().push(partition.id);
+                }
+            }
+            let ask = |(node, partitions)| async move {
+                (node, self.facts_at(node, &FactsRequest { of: of.clone(), partitions }).await)
+            };
+            for (node, answer) in join_all(std::mem::take(&mut asked).into_iter().map(ask)).await {
+                match answer {
+                    Ok(answer) => facts.take(node, answer),
+                    Err(error) => _ = failed.insert(node, error),
+                }
+            }
+        }
+        match failed.pop_first() {
+            Some((_, error)) if facts.nodes_missing == nodes => Err(error),
+            _ => Ok(Facts { readers: ReaderFacts::merged(facts.readers), ..facts }),
+        }
+    }
+
+    async fn facts_at(&self, node: NodeId, request: &FactsRequest) -> Result<FactsAnswer, AdminError> {
+        self.ask("statistics request", self.peer(node)?, Kind::Facts, request, NODE_LIMIT).await
+    }
+}
+
+impl Facts {
+    fn take(&mut self, node: NodeId, answer: FactsAnswer) {
+        self.about = answer.about;
+        self.rows.add(answer.rows);
+        answer.partitions.iter().for_each(|partition| _ = self.partitions_missing.remove(partition));
+        if self.nodes_missing.remove(&node) {
+            self.readers.extend(answer.readers);
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Finds out which streams and events a feature group with aggregates has counted.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_env::Transport;
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMarks};
+use stoa_protocol::{PartitionId, RowBatch};
+
+use crate::error::WriteError;
+use crate::write::writer::{Again, Group, asked_in_vain};
+
+/// It covers an election.
+const PAGE_DEADLINE: Duration = Duration::from_secs(5);
+const PARTITIONS_AT_ONCE: usize = 16;
+
+impl<T: Transport> Group<T> {
+    /// The highest offset and newest event time of each stream. The nodes read all rows for this.
+    ///
+    /// # Errors
+    /// If the caller may not write the feature group, a partition is unavailable, or a node is too old.
+    pub async fn stream_marks(&self) -> Result<StreamMarks, WriteError> {
+        let (map, set) = (self.client().map(), self.definition().set);
+        let missing =
+            || WriteError::NoPartition { what: format!("no partition set {set}"), map_version: map.version.0 };
+        let partitions = Vec::from_iter(map.set(set).ok_or_else(missing)?.partitions.iter().map(|of| of.id));
+        let mut found = stream::iter(partitions).map(|id| self.marks_of(id)).buffer_unordered(PARTITIONS_AT_ONCE);
+        let mut all = StreamMarks::new();
+        while let Some(marks) = found.try_next().await? {
+            marks.into_values().for_each(|mark| mark.add_to(&mut all));
+        }
+        Ok(all)
+    }
+
+    /// The time of a batch's newest event that could count twice, because its key may have forgotten its ID.
+    ///
+    /// # Errors
+    /// As for a write of the batch, but nothing is written.
+    pub async fn newest_forgotten(
+        &self,
+        partition: PartitionId,
+        batch: &RowBatch,
+        deadline: Duration,
+    ) -> Result<Option<i64>, WriteError> {
+        let (kind, request) =
+            (AnyKind::Added(AddedKind::CheckEvents), ((partition, batch.group()), batch.bytes().to_vec()));
+        self.client().ask_leader(partition, kind, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
+    }
+
+    async fn marks_of(&self, partition: PartitionId) -> Result<StreamMarks, WriteError> {
+        let (kind, mut marks) = (AnyKind::Added(AddedKind::ListStreamMarks), StreamMarks::new());
+        let mut request: MarksRequest = ((partition, self.definition().id), None);
+        loop {
+            let page: MarksPage =
+                self.client().ask_leader(partition, kind, &request, PAGE_DEADLINE, Again::Freely).await?;
+            page.marks.into_iter().for_each(|mark| mark.add_to(&mut marks));
+            request.1 = page.bookmark;
+            if request.1.is_none() {
+                return Ok(marks);
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! First contact with a cluster, and every later one after all of its nodes were lost.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_env::{Address, Clock, Entropy, Peer, Transport};
+use stoa_protocol::message::{Caller, Empty, Kind, encode_request};
+use stoa_protocol::{ClusterId, ClusterMap, ErrorClass, MapVersion, Wire};
+
+use crate::cluster::client::{CONNECT_DEADLINE, SEED_LIMIT};
+use crate::cluster::exchange::{Ask, exchange};
+use crate::cluster::retry::Backoff;
+use crate::cluster::shared::Shared;
+use crate::cluster::zone::CallerZone;
+use crate::error::{CallError, ConnectError};
+
+/// Between two looks at whether any node is left.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Asks one seed after the other for the map, for [`CONNECT_DEADLINE`] at the most.
+pub(crate) async fn first_contact<T: Transport>(
+    transport: &T,
+    seeds: &[Address],
+    zone: &str,
+    caller: &Caller,
+    clock: &dyn Clock,
+    entropy: &dyn Entropy,
+) -> Result<(ClusterMap, CallerZone), ConnectError> {
+    if seeds.is_empty() {
+        return Err(ConnectError::NoSeeds);
+    }
+    let started = clock.boot();
+    let deadline = started.plus(CONNECT_DEADLINE);
+    let mut backoff = Backoff::default();
+    let (mut last, mut tried) = (None, Vec::new());
+    loop {
+        let mut unknown = None;
+        for seed in seeds {
+            let found = match stoa_env::timeout(deadline.since(clock.boot()), seed.look_up()).await {
+                Ok(Ok(found)) => found,
+                Ok(Err(error)) => {
+                    unknown = Some(format!("looking up {seed}: {error}"));
+                    continue;
+                }
+                Err(_elapsed) => {
+                    unknown = Some(format!("looking up {seed}: no response within {CONNECT_DEADLINE:?}"));
+                    continue;
+                }
+            };
+            for addr in found {
+                let limit = SEED_LIMIT.min(deadline.since(clock.boot()));
+                if limit.is_zero() {
+                    unknown = Some(format!("timed out before contacting {seed}"));
+                    continue;
+                }
+                if !tried.contains(&addr) {
+                    tried.push(addr);
+                }
+                let contact = async {
+                    let map = ask_for_map(transport, addr, caller, entropy, limit).await?;
+                    let zone = CallerZone::resolve(zone, &map, transport, addr, caller, entropy, limit).await?;
+                    Ok::<_, CallError>((map, zone))
+                };
+                match contact.await {
+                    Ok(found) => return Ok(found),
+                    Err(error) if error.class() == ErrorClass::Reject => return Err(ConnectError::Refused(error)),
+                    // That our own time has run out says less than what was heard before.
+                    Err(_) if last.is_some() && clock.boot() >= deadline => {}
+                    Err(error) => last = Some(error),
+                }
+            }
+        }
+        let pause = backoff.pause(Duration::ZERO, entropy.next_u64());
+        let waited = clock.boot().since(started);
+        if waited + pause >= CONNECT_DEADLINE || !backoff.attempt() {
+            match (last, unknown) {
+                (Some(last), _) => return Err(ConnectError::NotReached { seeds: tried, waited, last }),
+                (None, Some(reason)) => return Err(ConnectError::Local { reason }),
+                (None, None) => return Err(ConnectError::NoSeeds),
+            }
+        }
+        stoa_env::sleep(pause).await;
+    }
+}
+
+pub(crate) async fn ask_for_map<T: Transport>(
+    transport: &T,
+    addr: SocketAddr,
+    caller: &Caller,
+    entropy: &dyn Entropy,
+    limit: Duration,
+) -> Result<ClusterMap, CallError> {
+    let (cluster, body) = send_map_request(transport, addr, &encode_request(caller, &Empty), entropy, limit).await?;
+    check_map(addr, cluster, &body)
+}
+
+/// Returns the cluster that responded, and the body of its response.
+pub(crate) async fn send_map_request<T: Transport>(
+    transport: &T,
+    addr: SocketAddr,
+    body: &[u8],
+    entropy: &dyn Entropy,
+    limit: Duration,
+) -> Result<(ClusterId, Bytes), CallError> {
+    let ask = Ask {
+        kind: Kind::Map.into(),
+        request_id: entropy.next_u64(),
+        cluster: ClusterId(0),
+        map_version: MapVersion(0),
+        remaining: None,
+    };
+    let (header, body) =
+        exchange(transport, Peer { addr, node: None }, ask, body.into(), limit, &mut Default::default()).await?;
+    Ok((header.cluster, body))
+}
+
+/// A map from the wire: of the cluster that its frame names, and with a node at all.
+pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Result<ClusterMap, CallError> {
+    let unfit = |what: String| CallError::Unfit { from, what };
+    let map = ClusterMap::from_bytes(body).map_err(|error| unfit(error.to_string()))?;
+    if map.cluster != cluster || map.cluster == ClusterId(0) {
+        return Err(unfit(format!("partition map of cluster {} in a frame from cluster {cluster}", map.cluster)));
+    }
+    if map.nodes.is_empty() || !map.nodes.is_sorted_by(|a, b| a.id < b.id) {
+        return Err(unfit("partition map has missing or out-of-order nodes".to_owned()));
+    }
+    Ok(map)
+}
+
+/// Looks the seeds up again when no node answers any more: all may have come back under other addresses. An IP address may
+/// also lead to a new node.
+pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Address]) {
+    loop {
+        stoa_env::sleep(LOOK_EVERY).await;
+        if !shared.is_lost() {
+            continue;
+        }
+        let caller = shared.caller.borrow().clone();
+        for seed in seeds {
+            for addr in seed.look_up().await.unwrap_or_default() {
+                match ask_for_map(&shared.transport, addr, &caller, &*shared.entropy, SEED_LIMIT).await {
+                    Ok(map) => shared.take_first_map(Peer { addr, node: None }, map).await,
+                    Err(error) => tracing::debug!(%addr, %error, "could not fetch the partition map from seed"),
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! The client: first contact, then handles of views and groups.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use stoa_env::{Address, Bounded, Bounds, Clock, Entropy, TaskGroup, Transport};
+use stoa_protocol::added_operations::AnyKind;
+use stoa_protocol::catalog::parse_full_name;
+use stoa_protocol::checks::GROUP_CHECKS;
+use stoa_protocol::message::{
+    Caller, Empty, GroupRequest, Kind, VersionAnswer, ViewAnswer as ViewDefinition, ViewRequest,
+};
+use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, Wire};
+use tokio::sync::watch;
+
+use crate::cluster::bootstrap::first_contact;
+use crate::cluster::housekeeper::housekeep;
+use crate::cluster::retry::Backoff;
+use crate::cluster::routes::Routes;
+use crate::cluster::shared::Shared;
+use crate::error::{CallError, ConnectError, ReadError, WriteError};
+use crate::read::plan::ViewPlan;
+use crate::read::view::View;
+use crate::write::writer::rejects_tagged_fields;
+use crate::write::writer::{Decode, Group, ask_root, decode_into};
+
+/// Time for the first contact with a cluster, over all seeds.
+pub const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
+
+/// Time for one seed: a dead one must not use up the time of the others.
+pub const SEED_LIMIT: Duration = Duration::from_millis(1_000);
+
+/// Time to fetch the definition of a view or group.
+pub const OPEN_DEADLINE: Duration = Duration::from_secs(5);
+
+/// How much of that may go by until the root group says which definitions there are. An election takes less; without a quorum
+/// there is no saying, and what the nodes know is as good as it gets.
+const NEWEST_LIMIT: Duration = Duration::from_secs(2);
+
+/// For how long after the root group has given no such answer nobody waits for another one: a service that starts then opens
+/// twenty views in the time of one.
+const NEWEST_PAUSE: Duration = Duration::from_secs(10);
+
+/// Time that one node is given for a call that another can do as well.
+pub(crate) const NODE_LIMIT: Duration = Duration::from_millis(300);
+
+/// A client of one cluster. Cheap to clone; background work ends with the last handle of client, views and groups.
+pub struct Client<T: Transport> {
+    pub(crate) inner: Arc<Inner<T>>,
+}
+
+impl<T: Transport> Clone for Client<T> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone() }
+    }
+}
+
+pub(crate) struct Inner<T> {
+    pub(crate) shared: Arc<Shared<T>>,
+    pub(crate) tasks: Arc<TaskGroup>,
+    /// For another cluster of the federation, the client that it was reached through.
+    pub(crate) origin: Option<Arc<Inner<T>>>,
+}
+
+impl<T: Transport> Client<T> {
+    /// Makes first contact through any of `seeds` and fetches the map. Replicas in `zone` are read first; a name that no
+    /// node has gets a [warning](Self::zone_warning). Runs on the tokio runtime around it.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if no seed answers within [`CONNECT_DEADLINE`], or one refuses for good.
+    pub async fn with(
+        transport: T,
+        seeds: Vec<SocketAddr>,
+        zone: &str,
+        caller: Caller,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Result<Self, ConnectError> {
+        Self::counted(transport, seeds, zone, caller, clock, entropy, Bounds::default()).await
+    }
+
+    /// As [`with`](Self::with); what the client bounds is counted in `bounds`, beside what its transport does.
+    ///
+    /// # Errors
+    /// As [`with`](Self::with).
+    pub async fn counted(
+        transport: T,
+        seeds: Vec<SocketAddr>,
+        zone: &str,
+        caller: Caller,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+        bounds: Bounds,
+    ) -> Result<Self, ConnectError> {
+        let seeds = seeds.into_iter().map(Address::from).collect();
+        Self::of(transport, seeds, zone, caller, clock, entropy, bounds).await
+    }
+
+    pub(crate) async fn of(
+        transport: T,
+        seeds: Vec<Address>,
+        zone: &str,
+        caller: Caller,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+        bounds: Bounds,
+    ) -> Result<Self, ConnectError> {
+        let (map, zone) = first_contact(&transport, &seeds, zone, &caller, &*clock, &*entropy).await?;
+        let shared = Shared::new(transport, clock, entropy, watch::Sender::new(caller), zone, map, bounds);
+        let client = Self::start(shared, seeds);
+        if let Some(warning) = client.zone_warning() {
+            tracing::warn!("{warning}");
+        }
+        Ok(client)
+    }
+
+    pub(crate) fn start(shared: Shared<T>, seeds: Vec<Address>) -> Self {
+        let shared = Arc::new(shared);
+        let tasks = TaskGroup::new();
+        tasks.spawn("client housekeeper", housekeep(shared.clone(), seeds));
+        Self { inner: Arc::new(Inner { shared, tasks: Arc::new(tasks), origin: None }) }
+    }
+
+    /// A client on the same connections that asks as somebody else: for a service that is handed the keys or tokens of its own callers.
+    #[must_use]
+    pub fn on_behalf(&self, caller: Caller) -> Self {
+        let Inner { shared, tasks, origin } = &*self.inner;
+        let shared = Arc::new(shared.on_behalf(watch::Sender::new(caller)));
+        Self { inner: Arc::new(Inner { shared, tasks: tasks.clone(), origin: origin.clone() }) }
+    }
+
+    /// A client that shares only its transport with this one, and no locks: for the threads of a node's HTTP server.
+    /// It has no seeds, so it relies on [`take_map`](Self::take_map).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        let of = &self.inner.shared;
+        let (transport, clock, entropy) = (of.transport.clone(), of.clock.clone(), of.entropy.clone());
+        let map = ClusterMap::clone(&self.map());
+        Self::start(
+            Shared::new(transport, clock, entropy, of.caller.clone(), of.zone.clone(), map, Bounds::default()),
+            Vec::new(),
+        )
+    }
+
+    /// Goes by this map if it is newer: for a client inside of a node, which hears of maps first.
+    pub fn take_map(&self, map: ClusterMap) {
+        self.inner.shared.take_map(map);
+    }
+
+    /// The map that the client goes by.
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.inner.shared.routes().map().clone()
+    }
+
+    /// What this client bounds, and the most of each that there was.
+    pub fn bounds(&self) -> Vec<Bounded> {
+        self.bounds_registry().table()
+    }
+
+    /// Where it is counted, for what is built on a client and has bounds of its own.
+    pub fn bounds_registry(&self) -> &Bounds {
+        &self.inner.shared.bounds
+    }
+
+    /// Opens a view by its full name, such as `shop/rank_products@1`. In a federation it reads from the cluster of its
+    /// project, and follows the project when that moves.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the name is none, the cluster has no such view, or no node answers within [`OPEN_DEADLINE`].
+    pub async fn view(&self, name: &str) -> Result<View<T>, ReadError> {
+        parse_full_name("the name of a view", name)?;
+        let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
+        let definition = client.view_definition(name).await?;
+        client.open_view(&definition).await.map(View::following)
+    }
+
+    /// The definition of a view in this cluster, for [`Client::view_of`].
+    ///
+    /// # Errors
+    /// As for [`Client::view`].
+    pub async fn view_definition(&self, name: &str) -> Result<Tagged<ViewDefinition>, ReadError> {
+        let (project, short, version) = parse_full_name("the name of a view", name)?;
+        let request = ViewRequest { project, name: short, version };
+        self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))
+    }
+
+    /// Opens a view whose definition is at hand, without a question to the cluster. It does not follow a redefinition.
+    ///
+    /// # Errors
+    /// [`ReadError::View`] if it does not hold together.
+    pub fn view_of(&self, definition: &ViewDefinition) -> Result<View<T>, ReadError> {
+        let plan =
+            ViewPlan::new(definition).map_err(|what| ReadError::View { view: definition.view.full_name(), what })?;
+        Ok(View::new(self.for_handle().inner, definition.view.id, plan))
+    }
+
+    /// The same of a group. Its writers do not follow its name.
+    pub fn group_of(&self, definition: FeatureGroup) -> Group<T> {
+        Group::new(self.clone(), definition)
+    }
+
+    /// Opens a feature group for writing by its full name, such as `shop/product_activity@1`. In a federation, call
+    /// this on [`Client::for_project`].
+    ///
+    /// # Errors
+    /// [`WriteError`] if the name is none, the cluster has no such group, or no node answers within [`OPEN_DEADLINE`].
+    pub async fn group(&self, name: &str) -> Result<Group<T>, WriteError> {
+        let (project, short, version) = parse_full_name("the name of a feature group", name)?;
+        let request = GroupRequest { project, name: short, version };
+        let Tagged::<FeatureGroup> { message: definition, fields } =
+            self.fetch(Kind::Group, &request).await.map_err(|error| match error.class() {
+                ErrorClass::Reject => WriteError::Group { group: name.to_owned(), error: error.to_body() },
+                _ => WriteError::NotTaken { waited: OPEN_DEADLINE, attempts: 0, last: error.into() },
+            })?;
+        self.wait_for_sets(std::slice::from_ref(&definition)).await;
+        let checks = fields.value(GROUP_CHECKS)?.unwrap_or_default();
+        Ok(Group::new(self.clone(), definition).with_checks(&checks).following())
+    }
+
+    /// Groups may lie in a pool that is newer than this client's map. The answer that brought them has told of the newer one, which is
+    /// on its way; if it does not come, reads and writes say what is missing.
+    pub(crate) async fn wait_for_sets(&self, groups: &[FeatureGroup]) {
+        let has_all = |routes: &Arc<Routes>| groups.iter().all(|group| routes.map().set(group.set).is_some());
+        let mut maps = self.inner.shared.watch_routes();
+        let _ = stoa_env::timeout(OPEN_DEADLINE, maps.wait_for(has_all)).await;
+    }
+
+    /// Hears of the newest definitions, whoever has made them: from then on no node that is behind them answers in their place.
+    /// Where the root group gives no answer, what this client has heard of has to do.
+    pub(crate) async fn hear_of_newest(&self) {
+        let shared = &*self.inner.shared;
+        let started = shared.now();
+        if !shared.root_answers(started) {
+            return;
+        }
+        let end = started.plus(NEWEST_LIMIT);
+        match ask_root(shared, Kind::Version, &Empty, end).await {
+            Ok(VersionAnswer { version }) => shared.hear_of_map(version),
+            Err(failure) => {
+                tracing::debug!(error = %failure.last, "could not get the latest catalog version");
+                shared.root_is_silent_until(shared.now().plus(NEWEST_PAUSE));
+            }
+        }
+    }
+
+    /// Asks any node for a definition, nearest first. What was defined before the call, by whomever, is seen.
+    pub(crate) async fn fetch<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
+        self.hear_of_newest().await;
+        self.fetch_heard(kind, request).await
+    }
+
+    /// The same, from a node that knows what this client has heard of so far.
+    pub(crate) async fn fetch_heard<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
+        let mut answer = None;
+        self.fetch_encoded(kind, Encoded(request.to_bytes()), &mut decode_into(&mut answer)).await?;
+        Ok(answer.expect("a successful call has decoded its response"))
+    }
+
+    #[inline(never)]
+    fn fetch_encoded<'a>(
+        &'a self,
+        kind: Kind,
+        request: Encoded,
+        decode: Decode<'a>,
+    ) -> BoxFuture<'a, Result<(), CallError>> {
+        Box::pin(async move {
+            let (shared, mut tagged) = (&self.inner.shared, Tagged::from(request));
+            if matches!(
+                kind,
+                Kind::View | Kind::Group | Kind::List | Kind::Definitions | Kind::Search | Kind::ExportCatalog
+            ) {
+                tagged.fields.set(CLIENT_VERSION, Some(&SPOKEN_VERSIONS.1));
+                match self.ask_any_node(kind.into(), shared.body(&tagged), decode).await {
+                    Err(error) if rejects_tagged_fields(&error) => {}
+                    outcome => return outcome,
+                }
+            }
+            self.ask_any_node(kind.into(), shared.body(&tagged.message), decode).await
+        })
+    }
+
+    pub(crate) async fn ask_any_node(&self, kind: AnyKind, body: Vec<u8>, decode: Decode<'_>) -> Result<(), CallError> {
+        let shared = &*self.inner.shared;
+        let deadline = shared.now().plus(OPEN_DEADLINE);
+        let (mut backoff, mut node_limit) = (Backoff::default(), NODE_LIMIT);
+        loop {
+            let routes = shared.routes();
+            let mut last = None;
+            for node in nodes_in_use_first(shared, &routes) {
+                let limit = node_limit.min(deadline.since(shared.now()));
+                let Some(to) = routes.peer(node).filter(|_| !limit.is_zero()) else { continue };
+                let result = shared.call_node(node, to, kind, &body, limit).await;
+                let answer = result.and_then(|body| {
+                    decode(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
+                });
+                match answer {
+                    Ok(()) => return Ok(()),
+                    Err(error) if error.class() == ErrorClass::Reject => return Err(error),
+                    Err(error) => last = Some(error),
+                }
+            }
+            let retry_after = last.as_ref().and_then(CallError::refusal).map_or(0, |error| error.retry_after_ms);
+            let retry_after = Duration::from_millis(u64::from(retry_after));
+            let pause = backoff.pause(retry_after, shared.entropy.next_u64());
+            let over = shared.now().plus(pause) >= deadline || !backoff.attempt();
+            if let Some(last) = last.filter(|_| over) {
+                return Err(last);
+            }
+            // All nodes may be slow, or far away.
+            node_limit = (node_limit * 2).min(NODE_LIMIT * 4);
+            stoa_env::sleep(pause).await;
+        }
+    }
+}
+
+pub(crate) fn view_not_opened(name: &str, error: CallError) -> ReadError {
+    match error.class() {
+        ErrorClass::Reject => ReadError::Rejected { view: name.to_owned(), error: error.to_body() },
+        _ => ReadError::Unreachable { view: name.to_owned(), waited: OPEN_DEADLINE, last: error.into() },
+    }
+}
+
+/// All nodes of the map: nearest first, ejected ones last.
+pub(crate) fn nodes_in_use_first<T: Transport>(shared: &Shared<T>, routes: &Routes) -> Vec<stoa_protocol::NodeId> {
+    let mut nodes = routes.nodes();
+    let state = shared.nodes();
+    nodes.sort_by_key(|node| state.peers.is_ejected(*node));
+    nodes
+}

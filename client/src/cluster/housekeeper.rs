@@ -1,0 +1,131 @@
+//! What goes on beside the calls: pings of ejected peers, spare connections, newer maps, and the way back to a cluster of which no node is left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, pending};
+use stoa_env::{Address, Channel, Transport};
+use stoa_protocol::message::{Empty, Kind};
+use stoa_protocol::{MapVersion, NodeId};
+
+use crate::cluster::bootstrap::{check_map, keep_contact};
+use crate::cluster::client::{NODE_LIMIT, nodes_in_use_first};
+use crate::cluster::peers::PING_EVERY;
+use crate::cluster::shared::Shared;
+
+/// Time between two attempts to fetch a map: answers that show a newer one come by the hundred.
+const MAP_PAUSE: Duration = Duration::from_millis(20);
+
+/// Time between two attempts to make spare connections: less than a node takes from its start until the next one may end.
+const SPARE_PAUSE: Duration = Duration::from_millis(400);
+
+/// How often an idle client checks for a newer map.
+const IDLE_POLL: Duration = Duration::from_secs(10);
+
+/// The client's one background task; it ends when its task group is dropped.
+pub(crate) async fn housekeep<T: Transport>(shared: Arc<Shared<T>>, seeds: Vec<Address>) {
+    // Loops of one task, so that a slow ping does not delay a map.
+    tokio::join!(
+        keep_pinging(&shared),
+        keep_spares(&shared),
+        keep_map(&shared),
+        poll_version(&shared),
+        keep_contact(&shared, &seeds)
+    );
+}
+
+async fn keep_pinging<T: Transport>(shared: &Shared<T>) {
+    // They outlast a round, so that a silent node does not delay the return of others.
+    let mut pings = FuturesUnordered::new();
+    loop {
+        if pings.is_empty() {
+            std::future::poll_fn(|context| shared.nodes().peers.poll_ejected(context)).await;
+        }
+        let going_on = pings.by_ref().chain(pending()).collect::<()>();
+        // Half the interval: a due ping is late by no more than that.
+        let _never_ends = stoa_env::timeout(PING_EVERY / 2, going_on).await;
+        let now = shared.now();
+        let due = shared.nodes().peers.pings_due(now);
+        pings.extend(due.into_iter().map(|node| ping(shared, node)));
+    }
+}
+
+async fn ping<T: Transport>(shared: &Shared<T>, node: NodeId) {
+    let Some(to) = shared.routes().peer(node) else { return };
+    let good = shared.call(to, Kind::Ping, &shared.body(&Empty), PING_EVERY).await.is_ok();
+    let now = shared.now();
+    shared.nodes().peers.on_ping(node, good, now);
+}
+
+/// Connects ahead of need: when a zone is lost, all of its readers would else shake hands at once, with nodes that are busy electing. A ping
+/// that fails says nothing of its node here: a handshake may take longer, and goes on without it.
+async fn keep_spares<T: Transport>(shared: &Shared<T>) {
+    loop {
+        stoa_env::sleep(SPARE_PAUSE).await;
+        join_all(unconnected(shared).into_iter().map(|node| ping(shared, node))).await;
+    }
+}
+
+/// The nodes in use that a read may have to turn to, and would need a handshake with.
+fn unconnected<T: Transport>(shared: &Shared<T>) -> Vec<NodeId> {
+    let routes = shared.routes();
+    let stand_ins = {
+        let peers = &shared.nodes().peers;
+        let mut nodes = routes.stand_ins(|node| peers.was_read(node));
+        nodes.retain(|node| !peers.is_ejected(*node));
+        nodes
+    };
+    let lacks =
+        |node: &NodeId| routes.peer(*node).is_some_and(|to| !shared.transport.is_connected(to, Channel::Client));
+    stand_ins.into_iter().filter(lacks).collect()
+}
+
+/// Every response carries the map version. Without one, an idle client could outlive all the nodes that it knows.
+async fn poll_version<T: Transport>(shared: &Shared<T>) {
+    loop {
+        stoa_env::sleep(IDLE_POLL).await;
+        let (routes, now) = (shared.routes(), shared.now());
+        let nodes = nodes_in_use_first(shared, &routes);
+        if nodes.iter().any(|node| now.since(shared.nodes().peers.last_heard(*node)) < IDLE_POLL) {
+            continue;
+        }
+        for to in nodes.into_iter().filter_map(|node| routes.peer(node)) {
+            if shared.call(to, Kind::Ping, &shared.body(&Empty), NODE_LIMIT).await.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+async fn keep_map<T: Transport>(shared: &Shared<T>) {
+    loop {
+        shared.map_wanted_signal.notified().await;
+        // A wish that no node can fulfil (a version that was never committed) ends after one round; the next answer
+        // that shows it renews it.
+        fetch_map(shared).await;
+        stoa_env::sleep(MAP_PAUSE).await;
+    }
+}
+
+/// Asks one node after the other until one has the map that is wanted.
+async fn fetch_map<T: Transport>(shared: &Shared<T>) {
+    let routes = shared.routes();
+    for node in nodes_in_use_first(shared, &routes) {
+        if !shared.map_is_wanted() {
+            return;
+        }
+        let Some(to) = routes.peer(node) else { continue };
+        let body = shared.body(&Empty);
+        match shared.call_node(node, to, Kind::Map, &body, NODE_LIMIT).await {
+            Ok(body) => match check_map(to.addr, routes.map().cluster, &body) {
+                Ok(map) => shared.take_map(map),
+                Err(error) => tracing::warn!(%node, %error, "rejected a partition map"),
+            },
+            Err(error) => tracing::debug!(%node, %error, "could not fetch the partition map from node"),
+        }
+    }
+    let wanted = MapVersion(routes.map().version.0 + 1);
+    tracing::debug!(%wanted, "no node has a newer partition map");
+}

@@ -1,0 +1,63 @@
+//! How long a write is waited for before it is sent again. A busy leader commits the first copy all the same, so with too little patience
+//! every write is made twice, which makes all slower still. So it follows what writes have taken of late, and how many are under way.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use stoa_env::BootTime;
+
+use crate::cluster::client::NODE_LIMIT;
+
+/// After so long a slow write counts half.
+const HALF_LIFE: Duration = Duration::from_secs(4);
+
+/// What each write that is under way adds: a burst fills the queues before any answer has shown how long they are.
+const EACH: Duration = Duration::from_millis(2);
+/// Writes that count for that.
+const OTHERS_MAX: u32 = 1_000;
+
+/// The slowest write of late, and when it was answered.
+#[derive(Debug, Default)]
+pub(crate) struct Patience(Mutex<(Duration, BootTime)>);
+
+impl Patience {
+    /// For a write that is sent now, beside so many others.
+    pub fn limit(&self, others: u32, now: BootTime) -> Duration {
+        (NODE_LIMIT + EACH * others.min(OTHERS_MAX)).max(faded(*self.lock(), now) * 2)
+    }
+
+    /// One copy of a write was carried out, so long after it was sent. Failures teach nothing: they may take any time.
+    pub fn on_answer(&self, took: Duration, now: BootTime) {
+        let mut slowest = self.lock();
+        if took > faded(*slowest, now) {
+            *slowest = (took, now);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Duration, BootTime)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn faded((took, then): (Duration, BootTime), now: BootTime) -> Duration {
+    took / (1 << (now.since(then).as_secs() / HALF_LIFE.as_secs()).min(31))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_is_twice_the_slowest_write_and_fades() {
+        let (patience, ms) = (Patience::default(), Duration::from_millis);
+        let at = |seconds| BootTime(1).plus(Duration::from_secs(seconds));
+        assert_eq!(patience.limit(0, at(0)), NODE_LIMIT);
+        assert_eq!([500, 8_000].map(|others| patience.limit(others, at(0)) - NODE_LIMIT), [ms(1_000), ms(2_000)]);
+        patience.on_answer(ms(800), at(0));
+        patience.on_answer(ms(5), at(1));
+        let limits = [3, 4, 8, 12, 1_000_000].map(|seconds| patience.limit(0, at(seconds)));
+        assert_eq!(limits, [ms(1_600), ms(800), ms(400), NODE_LIMIT, NODE_LIMIT]);
+        patience.on_answer(ms(500), at(4));
+        assert_eq!(patience.limit(0, at(7)), ms(1_000));
+    }
+}

@@ -1,0 +1,530 @@
+//! What a read gives back: columns in view order. The bytes stay where the nodes' answers put them; a row finds its
+//! place through its entity.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use stoa_protocol::expression::OutputColumn;
+use stoa_protocol::position::PartitionPosition;
+use stoa_protocol::read::{Reach, RowStatus, SectionHead, SectionResult};
+use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, number, parse_answer};
+use stoa_protocol::timeline::TimelineId;
+use stoa_protocol::widen::{widen, widens};
+use stoa_protocol::{ErrorBody, FeatureType, LogIndex, PartitionId, Position, Value, text};
+
+use crate::read::multi_get::ReadStats;
+use crate::read::on_demand::{Computed, ON_DEMAND_GROUP, combined_status};
+use crate::read::plan::{ColumnPlan, KeyPart, ViewPlan};
+use crate::read::split::Split;
+
+/// What became of one value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum ValueStatus {
+    /// There is a value.
+    Present,
+    /// The entity has a row, without a value for this feature.
+    Null,
+    /// The group has no row for the entity, or part of its key is null.
+    NotFound,
+    /// The row is older than its group's time to live. A value may be there all the same.
+    Expired,
+    /// The replica that answered may be behind further than [`ReadOptions::level`](crate::ReadOptions) allows. Whatever it
+    /// has is there all the same: a value, or none.
+    Stale,
+    /// No replica answered within the deadline.
+    Unavailable,
+}
+
+/// The answer to [`View::get`](crate::View::get).
+///
+/// The rows of a group may come from partitions that are at different schema versions of it, while a new one spreads; each
+/// row is of one of them ([`ViewAnswer::schema_version`]). Where a feature was widened since the view was opened, the column
+/// has the widest type that an answer has it in, and values of partitions that are behind are widened here: a column has one
+/// type.
+pub struct ViewAnswer {
+    pub(crate) plan: Arc<ViewPlan>,
+    split: Split,
+    sections: Vec<Option<SectionRows>>,
+    /// The types of each group's columns, where some are wider than the plan's.
+    widened: Option<Vec<Vec<FeatureType>>>,
+    rows: usize,
+    stats: ReadStats,
+    /// Of each mixed section, ascending by partition, once somebody asks for the age of a row.
+    reaches: OnceLock<Vec<Vec<Reach>>>,
+    pub(crate) timeline: TimelineId,
+    pub(crate) failure: Option<ErrorBody>,
+    pub(crate) computed: Option<Box<Computed>>,
+}
+
+/// One column of an answer.
+#[derive(Clone, Copy)]
+pub struct Column<'a> {
+    answer: &'a ViewAnswer,
+    at: usize,
+}
+
+impl ViewAnswer {
+    pub(crate) fn new(
+        plan: Arc<ViewPlan>,
+        mut split: Split,
+        mut sections: Vec<Option<SectionRows>>,
+        rows: usize,
+        stats: ReadStats,
+    ) -> Self {
+        assert_eq!(sections.len(), split.sections.len());
+        split.settle(&sections);
+        let widened = widen_all(&plan, &split, &mut sections);
+        Self {
+            plan,
+            split,
+            sections,
+            widened,
+            rows,
+            stats,
+            reaches: OnceLock::new(),
+            timeline: TimelineId::NONE,
+            failure: None,
+            computed: None,
+        }
+    }
+
+    /// Number of rows, those asked for.
+    pub fn rows(&self) -> usize {
+        self.rows
+    }
+
+    /// The columns, in view order: the stored features, then the on-demand features.
+    pub fn columns(&self) -> impl ExactSizeIterator<Item = Column<'_>> {
+        let on_demand = self.computed.as_ref().map_or(0, |computed| computed.columns.len());
+        (0..self.plan.columns.len() + on_demand).map(|at| self.column_at(at))
+    }
+
+    /// A column by its name in the view.
+    pub fn column(&self, name: &str) -> Option<Column<'_>> {
+        let at = self.plan.columns.iter().position(|column| column.name == name);
+        at.map(|at| self.column_at(at))
+            .or_else(|| self.columns().skip(self.plan.columns.len()).find(|of| of.name() == name))
+    }
+
+    /// These columns as the input of a model: Float32, row after row, with `missing` where no value is. Several times as fast as
+    /// value by value. `None` unless all are integers, floats or Bool. Panics if one is of another answer.
+    pub fn matrix(&self, columns: &[Column<'_>], missing: f32) -> Option<Vec<f32>> {
+        use FeatureType as T;
+        let mut by_group = vec![Vec::new(); self.plan.groups.len()];
+        for (place, column) in columns.iter().enumerate() {
+            assert!(std::ptr::eq(column.answer, self), "{} is a column of another answer", column.name());
+            if !matches!(column.ty(), T::Bool | T::Int8 | T::Int16 | T::Int32 | T::Int64 | T::Float32 | T::Float64) {
+                return None;
+            }
+            if let Some(stored) = self.plan.columns.get(column.at) {
+                by_group[stored.group].push((stored.place, place));
+            }
+        }
+        let mut matrix = vec![missing; self.rows * columns.len()];
+        for (group, wanted) in by_group.iter().enumerate().filter(|(_, wanted)| !wanted.is_empty()) {
+            for (row, out) in matrix.chunks_exact_mut(columns.len()).enumerate() {
+                if let Some((section, at)) =
+                    self.section(row, group).filter(|(of, at)| of.status(*at) != RowStatus::NotFound)
+                {
+                    section.numbers(at, wanted, |place, number| out[place] = number);
+                }
+            }
+        }
+        if self.computed.is_some() {
+            fill_computed(columns, &mut matrix);
+        }
+        Some(matrix)
+    }
+
+    /// The full names of the groups that were read; their places are the `group` of [`ViewAnswer::event_time`].
+    /// A group whose features are all hidden is among them, although no column refers to it.
+    ///
+    /// On-demand features are in further groups named [`ON_DEMAND_GROUP`]. These have the worst status, latest event
+    /// time and greatest age of the feature groups that the features use, and no schema version.
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = &str> {
+        let count = self.plan.groups.len() + self.computed.as_ref().map_or(0, |computed| computed.plan.groups.len());
+        (0..count).map(|at| self.plan.groups.get(at).map_or(ON_DEMAND_GROUP, |group| &group.name))
+    }
+
+    /// What became of a row in a group: the status of each of its values that is not `Null`. Panics beyond the ends.
+    ///
+    /// A row of a chained lookup is `Unavailable`, `Stale` or `Expired` also if one of its links is.
+    #[inline]
+    pub fn status(&self, row: usize, group: usize) -> ValueStatus {
+        if let Some(used) = self.dependencies(group) {
+            return combined_status(self, row, used);
+        }
+        if self.plan.groups[group].is_chained() { self.chained_status(row, group) } else { self.own_status(row, group) }
+    }
+
+    #[inline(never)]
+    fn chained_status(&self, row: usize, group: usize) -> ValueStatus {
+        let severity = |status| {
+            [ValueStatus::Expired, ValueStatus::Stale, ValueStatus::Unavailable].iter().position(|of| *of == status)
+        };
+        let links = self.link_groups(row, group).map(|link| self.status(row, link));
+        links.fold(
+            self.own_status(row, group),
+            |worst, link| if severity(link) > severity(worst) { link } else { worst },
+        )
+    }
+
+    #[inline]
+    fn own_status(&self, row: usize, group: usize) -> ValueStatus {
+        let Some((section, at)) = self.section(row, group) else { return ValueStatus::Unavailable };
+        match section.status(at) {
+            _ if section.head.stale => ValueStatus::Stale,
+            RowStatus::Found => ValueStatus::Present,
+            RowStatus::NotFound => ValueStatus::NotFound,
+            RowStatus::Expired => ValueStatus::Expired,
+        }
+    }
+
+    /// The event time of a row in a group, microseconds since 1970-01-01T00:00:00Z; `None` if there is no row, or no
+    /// answer. Panics beyond the ends.
+    pub fn event_time(&self, row: usize, group: usize) -> Option<i64> {
+        if let Some(used) = self.dependencies(group) {
+            return used.iter().filter_map(|group| self.event_time(row, *group)).max();
+        }
+        let (section, at) = self.section(row, group)?;
+        (section.status(at) != RowStatus::NotFound).then(|| section.event_time(at))
+    }
+
+    /// The schema version of the group that a row's values are of: the one that the view was opened with, or a later one.
+    /// `None` if there is no answer. Panics beyond the ends.
+    pub fn schema_version(&self, row: usize, group: usize) -> Option<u32> {
+        if self.dependencies(group).is_some() {
+            return None;
+        }
+        Some(self.section(row, group)?.0.head.schema_version)
+    }
+
+    /// Whether every section was answered: no value is `Unavailable`.
+    pub fn is_complete(&self) -> bool {
+        self.counting().all(|(_, answer)| answer.is_some())
+    }
+
+    /// Why values are `Unavailable`, if more is known than that the deadline came.
+    pub fn failure(&self) -> Option<&ErrorBody> {
+        self.failure.as_ref()
+    }
+
+    /// How far a row of a group may be behind: everything that was acknowledged this long before the replica read it is in
+    /// it, as the replica's own clock says; the way of the answer comes on top. `None` if the replica does not know, or did
+    /// not answer. It is zero for a null key, and at least that of the links in a chained lookup. Panics beyond the ends.
+    pub fn age(&self, row: usize, group: usize) -> Option<Duration> {
+        if let Some(used) = self.dependencies(group) {
+            return used.iter().try_fold(Duration::ZERO, |age, group| Some(age.max(self.age(row, *group)?)));
+        }
+        let own = self.own_age(row, group)?;
+        if self.plan.groups[group].is_chained() { self.chained_age(row, group, own) } else { Some(own) }
+    }
+
+    #[inline(never)]
+    fn chained_age(&self, row: usize, group: usize, own: Duration) -> Option<Duration> {
+        self.link_groups(row, group).try_fold(own, |age, link| Some(age.max(self.age(row, link)?)))
+    }
+
+    #[inline]
+    fn own_age(&self, row: usize, group: usize) -> Option<Duration> {
+        let head = self.section(row, group)?.0.head;
+        let (section, at) = self.split.place(&self.plan, group, row);
+        if !self.split.sections[section].is_mixed {
+            return head.age;
+        }
+        let sorted = |rows: &Option<SectionRows>| {
+            let mut reaches: Vec<Reach> = rows.iter().flat_map(SectionRows::reaches).collect();
+            reaches.sort_unstable_by_key(|reach| reach.partition());
+            reaches
+        };
+        let reaches = &self.reaches.get_or_init(|| self.sections.iter().map(sorted).collect())[section];
+        let partition = self.split.partition_of(&self.plan, section, at);
+        reaches.binary_search_by_key(&partition, |reach| reach.partition()).map_or(head.age, |at| reaches[at].age())
+    }
+
+    /// The largest age of all rows; `None` if one is not known, or a section was not answered.
+    pub fn age_max(&self) -> Option<Duration> {
+        let ages = self.counting().map(|(_, answer)| answer?.head.age);
+        ages.reduce(|a, b| a.zip(b).map(|(a, b)| a.max(b))).unwrap_or(Some(Duration::ZERO))
+    }
+
+    /// Whether any row may be further behind than the read allows: its values are `Stale`.
+    pub fn is_stale(&self) -> bool {
+        self.sections.iter().flatten().any(|section| section.head.stale)
+    }
+
+    /// How far the answer reaches: all rows of a partition are at least as new as its place here. Partitions that did
+    /// not answer, in whole or in part, are missing.
+    pub fn position(&self) -> Position {
+        self.fold_positions(|a, b| a.min(b), true)
+    }
+
+    /// The newest place that any row was read at, for each partition: a later read `at_least` here sees nothing older
+    /// than this answer has shown, which is what a session with monotonic reads wants.
+    pub fn newest_position(&self) -> Position {
+        self.fold_positions(|a, b| a.max(b), false)
+    }
+
+    /// What the read took.
+    pub fn stats(&self) -> ReadStats {
+        self.stats
+    }
+
+    pub(crate) fn column_at(&self, at: usize) -> Column<'_> {
+        Column { answer: self, at }
+    }
+
+    pub(crate) fn stored_groups(&self) -> usize {
+        self.plan.groups.len()
+    }
+
+    /// The groups that a row's key came from. None if the caller passed a null, because no link could change the result.
+    fn link_groups(&self, row: usize, group: usize) -> impl Iterator<Item = usize> {
+        let group = &self.plan.groups[group];
+        let key = if self.split.has_null_key(group, row) { &[] } else { group.key() };
+        key.iter().filter_map(KeyPart::link).map(|link| link.group)
+    }
+
+    /// The stored groups behind a group of on-demand features. `None` for a stored group.
+    #[inline]
+    fn dependencies(&self, group: usize) -> Option<&BTreeSet<usize>> {
+        group.checked_sub(self.plan.groups.len()).map(|at| &self.computed().plan.groups[at])
+    }
+
+    #[cold]
+    fn computed(&self) -> &Computed {
+        self.computed.as_ref().expect("an index beyond the stored features is of an on-demand feature")
+    }
+
+    /// The sections that have its rows, or would have had them.
+    fn counting(&self) -> impl Iterator<Item = (usize, Option<&SectionRows>)> {
+        self.sections.iter().map(Option::as_ref).enumerate().filter(|(at, _)| !self.split.sections[*at].is_replaced)
+    }
+
+    fn fold_positions(&self, fold: impl Fn(LogIndex, LogIndex) -> LogIndex, whole: bool) -> Position {
+        let (mut places, mut missing) = (BTreeMap::new(), BTreeSet::<PartitionId>::new());
+        for (at, answer) in self.counting() {
+            let asked = &self.split.sections[at];
+            let Some(answer) = answer else {
+                let keys = 0..self.split.keys_of(&self.plan, at).len();
+                missing.extend(keys.filter(|_| whole).map(|key| self.split.partition_of(&self.plan, at, key)));
+                continue;
+            };
+            let set = self.plan.entities[self.plan.groups[asked.group].entity].set;
+            let own = (!asked.is_mixed).then_some((asked.partition, answer.head.applied));
+            for (partition, applied) in answer.reaches().map(|reach| (reach.partition(), reach.applied())).chain(own) {
+                let index =
+                    places.entry((set, partition, self.timeline.label(answer.head.incarnation))).or_insert(applied);
+                *index = fold(*index, applied);
+            }
+        }
+        let mut position = Position::new();
+        for ((set, partition, incarnation), index) in places {
+            if !missing.contains(&partition) {
+                position.raise(PartitionPosition { set, incarnation, partition, index });
+            }
+        }
+        position
+    }
+
+    /// Every section by its index, with `None` for those that have no rows of this group.
+    pub(crate) fn sections_of(&self, group: usize) -> impl Iterator<Item = Option<&SectionRows>> {
+        let all = self.sections.iter().zip(&self.split.sections);
+        all.map(move |(rows, asked)| rows.as_ref().filter(|_| asked.group == group && !asked.is_replaced))
+    }
+
+    /// Maps the section of each row and its index there.
+    #[inline]
+    pub(crate) fn map_places<V>(&self, group: usize, map: impl Fn((usize, usize)) -> V) -> Vec<V> {
+        self.split.map_places(&self.plan, group, map)
+    }
+
+    #[inline]
+    pub(crate) fn section(&self, row: usize, group: usize) -> Option<(&SectionRows, usize)> {
+        assert!(row < self.rows, "row {row} of {}", self.rows);
+        let (section, at) = self.split.place(&self.plan, group, row);
+        self.sections[section].as_ref().map(|answer| (answer, at))
+    }
+}
+
+/// Writes the on-demand features among `columns` into their places in a row-major matrix.
+fn fill_computed(columns: &[Column<'_>], matrix: &mut [f32]) {
+    for (place, column) in columns.iter().enumerate() {
+        let (Some(values), ty) = (column.computed(), column.ty()) else { continue };
+        for (row, out) in matrix.chunks_exact_mut(columns.len()).enumerate() {
+            out[place] = values.value(row).map_or(out[place], |value| number(ty, value));
+        }
+    }
+}
+
+/// Brings columns that are of several types to the widest; gives the types if there are others than the plan's.
+fn widen_all(plan: &ViewPlan, split: &Split, sections: &mut [Option<SectionRows>]) -> Option<Vec<Vec<FeatureType>>> {
+    let group_of = |at: usize| split.sections[at].group;
+    let is_newer = |(at, section): (usize, &Option<SectionRows>)| {
+        section.as_ref().is_some_and(|rows| rows.head.schema_version > plan.groups[group_of(at)].schema_version)
+    };
+    if !sections.iter().enumerate().any(is_newer) {
+        return None; // nearly always
+    }
+    let mut types: Vec<Vec<FeatureType>> = plan.groups.iter().map(|group| group.types.clone()).collect();
+    for (at, rows) in sections.iter().enumerate().filter_map(|(at, rows)| Some((at, rows.as_ref()?))) {
+        for (widest, ty) in types[group_of(at)].iter_mut().zip(rows.types()) {
+            if widens(*widest, ty) {
+                *widest = ty;
+            }
+        }
+    }
+    for (at, section) in sections.iter_mut().enumerate() {
+        let wanted = &types[group_of(at)];
+        if let Some(rows) = section.as_mut().filter(|rows| !rows.types().eq(wanted.iter().copied())) {
+            *rows = widen_section(rows, wanted);
+        }
+    }
+    Some(types)
+}
+
+/// The rows of a section with columns of these types, to which its own widen.
+fn widen_section(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
+    let layout = BlockLayout::packed(types.iter().copied());
+    let mut answer = AnswerWriter::new(1);
+    let (number, mut block) = answer.block(&layout, rows.rows());
+    for row in 0..rows.rows() {
+        block.set_status(row, rows.status(row), rows.event_time(row));
+        for (column, (from, to)) in rows.types().zip(types).enumerate() {
+            match rows.value(column, row) {
+                Some(value) if from == *to => block.set_value(row, column, value),
+                Some(value) => block.set_value(row, column, &widen(from, *to, value)),
+                None => {}
+            }
+        }
+    }
+    block.finish();
+    let head = SectionHead { block: number, first_row: 0, ..rows.head };
+    let parsed =
+        parse_answer(answer.finish(&[SectionResult::Mixed(head, rows.reaches().collect())]).into_body().into());
+    parsed.expect("what was just written").remove(0).expect("it was written as rows")
+}
+
+/// All accessors panic for a row beyond the end.
+impl<'a> Column<'a> {
+    /// Its name in the view.
+    pub fn name(&self) -> &'a str {
+        &self.plan().name
+    }
+
+    /// Its type: that of the view's plan, or a wider one, if the feature was widened since the view was opened.
+    #[inline]
+    pub fn ty(&self) -> FeatureType {
+        let Some(plan) = self.answer.plan.columns.get(self.at) else { return self.plan().ty };
+        self.answer.widened.as_ref().map_or(plan.ty, |types| types[plan.group][plan.place])
+    }
+
+    /// The place of its group in [`ViewAnswer::groups`].
+    pub fn group(&self) -> usize {
+        self.plan().group
+    }
+
+    /// Its place among the columns of its group.
+    pub(crate) fn place(&self) -> usize {
+        self.answer.plan.columns[self.at].place
+    }
+
+    /// What became of a row's value.
+    pub fn status(&self, row: usize) -> ValueStatus {
+        match self.answer.status(row, self.group()) {
+            ValueStatus::Present if self.value(row).is_none() => ValueStatus::Null,
+            status => status,
+        }
+    }
+
+    /// The little-endian bytes of a row's value, if one is there.
+    #[inline]
+    pub fn value(&self, row: usize) -> Option<&'a [u8]> {
+        if let Some(values) = self.computed() {
+            return values.value(row);
+        }
+        let (section, column, at) = self.find(row)?;
+        if section.status(at) == RowStatus::NotFound { None } else { section.value(column, at) }
+    }
+
+    /// A Float32.
+    #[inline]
+    pub fn f32(&self, row: usize) -> Option<f32> {
+        let bytes = self.value_of(row, |ty| ty == FeatureType::Float32)?;
+        Some(f32::from_le_bytes(bytes.try_into().ok()?))
+    }
+
+    /// A Float32 or Float64.
+    pub fn f64(&self, row: usize) -> Option<f64> {
+        match self.ty() {
+            FeatureType::Float64 => Some(f64::from_le_bytes(self.value(row)?.try_into().ok()?)),
+            _ => self.f32(row).map(f64::from),
+        }
+    }
+
+    /// An integer of any width, a Date in days, or a Timestamp in microseconds.
+    pub fn i64(&self, row: usize) -> Option<i64> {
+        use FeatureType as T;
+        let bytes = self.value(row)?;
+        match self.ty() {
+            T::Int8 => Some(i64::from(i8::from_le_bytes(bytes.try_into().ok()?))),
+            T::Int16 => Some(i64::from(i16::from_le_bytes(bytes.try_into().ok()?))),
+            T::Int32 | T::Date => Some(i64::from(i32::from_le_bytes(bytes.try_into().ok()?))),
+            T::Int64 | T::Timestamp => Some(i64::from_le_bytes(bytes.try_into().ok()?)),
+            _ => None,
+        }
+    }
+
+    /// A Bool.
+    pub fn bool(&self, row: usize) -> Option<bool> {
+        self.value_of(row, |ty| ty == FeatureType::Bool).map(|bytes| bytes == [1])
+    }
+
+    /// The text of a String or Json.
+    pub fn str(&self, row: usize) -> Option<&'a str> {
+        let bytes = self.value_of(row, |ty| matches!(ty, FeatureType::String | FeatureType::Json))?;
+        std::str::from_utf8(bytes).ok()
+    }
+
+    /// The items of a FixedArray of Float32.
+    pub fn f32_array(&self, row: usize) -> Option<impl ExactSizeIterator<Item = f32> + 'a> {
+        let bytes = self.value_of(row, |ty| matches!(ty, FeatureType::FixedArray { .. }))?;
+        Some(bytes.chunks_exact(4).map(|b| f32::from_le_bytes(b.try_into().expect("chunks of four"))))
+    }
+
+    /// The value by itself, `Null` if none is there.
+    pub fn to_value(&self, row: usize) -> Value {
+        let value = self.value(row).map(|bytes| Value::decode(self.ty(), bytes));
+        value.map_or(Value::Null, |value| value.expect("answers are checked when they come"))
+    }
+
+    /// The value as people write it, such as 19.99 or 2026-12-24, if one is there.
+    pub fn text(&self, row: usize) -> Option<String> {
+        self.value(row).map(|_| text::value(self.ty(), &self.to_value(row)))
+    }
+
+    /// The values, if it is an on-demand feature. For stored features this test replaces a bounds check.
+    #[inline]
+    pub(crate) fn computed(&self) -> Option<&'a OutputColumn> {
+        self.at.checked_sub(self.answer.plan.columns.len()).map(|at| &self.answer.computed().columns[at])
+    }
+
+    #[inline]
+    fn plan(&self) -> &'a ColumnPlan {
+        let stored = &self.answer.plan.columns;
+        stored.get(self.at).unwrap_or_else(|| &self.answer.computed().plan.columns[self.at - stored.len()])
+    }
+
+    #[inline]
+    fn value_of(&self, row: usize, wanted: impl Fn(FeatureType) -> bool) -> Option<&'a [u8]> {
+        if wanted(self.ty()) { self.value(row) } else { None }
+    }
+
+    #[inline]
+    fn find(&self, row: usize) -> Option<(&'a SectionRows, usize, usize)> {
+        let plan = &self.answer.plan.columns[self.at];
+        let (section, at) = self.answer.section(row, plan.group)?;
+        Some((section, plan.place, at))
+    }
+}

@@ -1,0 +1,31 @@
+//! Reads of feature views.
+//!
+//! This folder depends only on `cluster`. Start reading at `view.rs`, which drives one read through these steps:
+//!
+//! | Files | Step |
+//! |---|---|
+//! | `open.rs`, `plan.rs`, `hidden.rs`, `redefinition.rs` | Open a view, and follow its name |
+//! | `rows.rs`, `inputs.rs` | Collect the caller's keys and request inputs |
+//! | `admission.rs`, `quota_slots.rs` | Reject or delay a read under overload or over a quota |
+//! | `split.rs`, `distinct.rs`, `multi_partition.rs` | Divide the keys into sub-requests |
+//! | `multi_get.rs`, `in_flight.rs` | Choose replicas, hedge and retry |
+//! | `on_demand.rs`, `group_rows.rs` | Compute on-demand features |
+//! | `answer.rs`, `columnar.rs` | Present the result by value or by column |
+
+pub(crate) mod admission;
+pub mod answer;
+pub(crate) mod columnar;
+pub(crate) mod distinct;
+pub(crate) mod group_rows;
+pub(crate) mod hidden;
+pub(crate) mod in_flight;
+pub mod inputs;
+pub mod multi_get;
+pub(crate) mod multi_partition;
+pub(crate) mod on_demand;
+pub mod plan;
+pub(crate) mod quota_slots;
+pub(crate) mod redefinition;
+pub mod rows;
+pub mod split;
+pub mod view;

@@ -1,0 +1,129 @@
+//! The rows that a caller asks for: named key columns, a value of each for every row.
+
+use stoa_protocol::KeyValue;
+use stoa_protocol::limits::READ_ROWS_MAX;
+
+use crate::error::RowsError;
+use crate::read::inputs::Inputs;
+
+/// Entity keys, row by row under named columns. The names are those of the view's key columns, in any order.
+///
+/// ```
+/// # use stoa_client::Rows;
+/// let mut rows = Rows::new(&["household_id", "product_id"]);
+/// rows.push(&[7.into(), 1001.into()])?;
+/// rows.push(&[7.into(), 1002.into()])?;
+/// assert_eq!(rows.len(), 2);
+/// # Ok::<(), stoa_client::RowsError>(())
+/// ```
+#[derive(Debug, Clone, Default)]
+pub struct Rows {
+    columns: Vec<String>,
+    /// Row after row.
+    values: Vec<KeyValue>,
+    /// Which of `values` are null. It ends with the last null.
+    nulls: Vec<bool>,
+    rows: usize,
+    pub(crate) inputs: Option<Box<Inputs>>,
+}
+
+impl Rows {
+    /// No rows yet, under these columns.
+    pub fn new(columns: &[&str]) -> Self {
+        Self {
+            columns: columns.iter().map(|name| (*name).to_owned()).collect(),
+            values: Vec::new(),
+            nulls: Vec::new(),
+            rows: 0,
+            inputs: None,
+        }
+    }
+
+    /// The same, with room for so many rows.
+    pub fn with_capacity(columns: &[&str], rows: usize) -> Self {
+        Self { values: Vec::with_capacity(columns.len() * rows.min(READ_ROWS_MAX)), ..Self::new(columns) }
+    }
+
+    /// Adds a row: one value for each column, in the order of [`Rows::new`]. Refused beyond [`READ_ROWS_MAX`] rows.
+    #[inline]
+    pub fn push(&mut self, values: &[KeyValue]) -> Result<(), RowsError> {
+        self.check_room(values.len())?;
+        for value in values {
+            // Without a call for what most keys are.
+            self.values.push(if let KeyValue::Int(number) = value { KeyValue::Int(*number) } else { value.clone() });
+        }
+        self.rows += 1;
+        Ok(())
+    }
+
+    /// As [`Rows::push`], with `None` for an unknown key, such as the customer ID of a guest. The feature groups that need
+    /// that key are `NotFound` in this row, and the others are read.
+    #[inline]
+    pub fn push_nullable(&mut self, values: &[Option<KeyValue>]) -> Result<(), RowsError> {
+        self.check_room(values.len())?;
+        for value in values {
+            match value {
+                Some(KeyValue::Int(number)) => self.values.push(KeyValue::Int(*number)),
+                Some(value) => self.values.push(value.clone()),
+                None => self.push_null(),
+            }
+        }
+        self.rows += 1;
+        Ok(())
+    }
+
+    /// Whether any key is null.
+    pub fn has_nulls(&self) -> bool {
+        !self.nulls.is_empty()
+    }
+
+    /// Number of rows.
+    pub fn len(&self) -> usize {
+        self.rows
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.rows == 0
+    }
+
+    /// The names of the columns.
+    pub fn columns(&self) -> &[String] {
+        &self.columns
+    }
+
+    /// The values of all rows under a column.
+    pub(crate) fn column(&self, column: usize) -> impl Iterator<Item = &KeyValue> {
+        self.values.chunks_exact(self.columns.len()).map(move |row| &row[column])
+    }
+
+    /// The value of a row under a column, or `None` if it is null; panics beyond the ends.
+    pub fn get(&self, row: usize, column: usize) -> Option<&KeyValue> {
+        let value = self.value(row, column);
+        (self.nulls.get(row * self.columns.len() + column) != Some(&true)).then_some(value)
+    }
+
+    /// As [`Rows::get`], but a null is an empty string, which is not a valid key of any type.
+    pub fn value(&self, row: usize, column: usize) -> &KeyValue {
+        assert!(column < self.columns.len(), "column {column} of {}", self.columns.len());
+        &self.values[row * self.columns.len() + column]
+    }
+
+    #[cold]
+    fn push_null(&mut self) {
+        self.nulls.resize(self.values.len(), false);
+        self.nulls.push(true);
+        self.values.push(KeyValue::String(String::new()));
+    }
+
+    #[inline(always)]
+    fn check_room(&self, values: usize) -> Result<(), RowsError> {
+        if values != self.columns.len() {
+            return Err(RowsError::Count { row: self.rows, given: values, columns: self.columns.clone() });
+        }
+        if self.rows == READ_ROWS_MAX {
+            return Err(RowsError::TooMany { rows: self.rows + 1 });
+        }
+        Ok(())
+    }
+}

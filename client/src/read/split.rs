@@ -1,0 +1,778 @@
+//! Rows become sections: which entities of which group are asked for together, each once, and where every row finds its answer. A
+//! section has the keys of one partition, or is [mixed](MIXED): of all partitions whose replicas lie on the same nodes.
+
+mod deferred;
+mod merged;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use smallvec::{SmallVec, smallvec};
+use stoa_protocol::codec::{Wire, put_list};
+use stoa_protocol::key::{encode_key, encode_number, partition_hash};
+use stoa_protocol::map::PartitionSet;
+use stoa_protocol::read::{MIXED, Projection, ReadLevel, ReadSection};
+use stoa_protocol::row_block::SectionRows;
+use stoa_protocol::value::check_value;
+use stoa_protocol::widen::widens;
+use stoa_protocol::{ClusterMap, FeatureType, KeyType, KeyValue, LogIndex, PartitionId, Position};
+
+pub(crate) use self::deferred::Deferred;
+pub(crate) use self::merged::Merged;
+use crate::cluster::routes::{Routes, Shares};
+use crate::error::{ReadError, RowsError};
+use crate::read::distinct::Distinct;
+use crate::read::plan::{EntityPlan, GroupPlan, ViewPlan, check_key_bytes, key_error, match_columns};
+use crate::read::rows::Rows;
+
+/// Key bytes of one section. A section must fit a request with room beside it; a quarter of a MiB is a thousand keys of
+/// two long strings.
+pub(crate) const SECTION_KEY_BYTES_MAX: usize = 256 << 10;
+
+const _: () = assert!(stoa_protocol::limits::KEY_BYTES_MAX <= SECTION_KEY_BYTES_MAX, "a section takes any key");
+
+/// Estimated bytes of one section's answer. Requests are filled by whole sections, so sections must be small against a
+/// frame of 8 MiB.
+const SECTION_ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// As many as a view has entities or groups, or a small read has rows: so few need no memory of their own.
+pub type Few<T> = SmallVec<[T; 4]>;
+
+/// A call's rows, split.
+#[derive(Debug)]
+pub struct Split {
+    /// What is asked, one for each partition (or part of one) and group.
+    pub sections: Vec<SectionPlan>,
+    /// For each entity of the plan: where its keys are. Behind these, those of each section that was taken apart.
+    pub entities: Vec<EntitySlots>,
+    /// For each group of the plan: its first section; its chunks follow.
+    pub first_section: Few<u32>,
+    /// The bytes of all keys.
+    bytes: Vec<u8>,
+    /// If it has mixed sections: the map that they are by.
+    mixed: Option<Arc<ClusterMap>>,
+    /// For each section, as far as any was taken apart: those that stand for it.
+    apart: Vec<Range<usize>>,
+}
+
+/// One section: one group's features for one chunk of an entity's keys.
+#[derive(Debug, Clone, Copy)]
+pub struct SectionPlan {
+    /// The partition; of a mixed one the first of its share, whose replicas are asked.
+    pub partition: PartitionId,
+    /// The answer must cover at least this index of the partition's log.
+    pub at_least: LogIndex,
+    /// Place of the group in the plan.
+    pub group: usize,
+    /// Place of its keys in [`Split::entities`].
+    pub slots: usize,
+    /// Place of the chunk among those there.
+    pub chunk: usize,
+    /// Whether its keys are of any partitions of a share.
+    pub is_mixed: bool,
+    /// Whether the answer has its rows from others, or it only stands for rows without a key.
+    pub(crate) is_replaced: bool,
+    /// What it weighs.
+    pub weight: SectionWeight,
+}
+
+/// What a section adds to a request and to its answer, in bytes, roughly.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct SectionWeight {
+    /// In the request.
+    pub request_bytes: usize,
+    /// In the answer, estimated.
+    pub answer_bytes: usize,
+}
+
+/// Where the answers for one entity's keys are.
+#[derive(Debug, Default)]
+pub struct EntitySlots {
+    /// For each row: the number of its key among the distinct ones.
+    pub key_of_row: Few<u32>,
+    /// For each distinct key: its chunk, and its place there. Empty if there is one chunk, which has them in their order.
+    pub place_of_key: Few<(u32, u32)>,
+    /// The distinct keys, chunk after chunk.
+    keys: Vec<Key>,
+    chunks: SmallVec<[Chunk; 1]>,
+}
+
+impl EntitySlots {
+    /// The chunk of a key, and its place there.
+    #[inline]
+    fn place(&self, key: u32) -> (usize, u32) {
+        self.place_of_key.get(key as usize).map_or((0, key), |&(chunk, at)| (chunk as usize, at))
+    }
+}
+
+/// A distinct key.
+#[derive(Debug, Clone, Copy, Default)]
+struct Key {
+    number: u32,
+    /// The place of its partition in the set, or of its share.
+    part: u32,
+    /// What decides its partition.
+    hash: u64,
+    /// Where its bytes are.
+    start: u32,
+    end: u32,
+}
+
+impl Key {
+    fn bytes(self) -> Range<usize> {
+        self.start as usize..self.end as usize
+    }
+}
+
+/// Keys of one partition or share, at most as many as one section may have.
+#[derive(Debug)]
+struct Chunk {
+    partition: PartitionId,
+    keys: Range<usize>,
+    key_bytes: usize,
+    /// If they were taken apart: the place of the parts in [`Split::entities`], which all groups of the entity share.
+    apart: Option<usize>,
+}
+
+impl Split {
+    /// Splits `rows` by the partitions of `map`. `at_least` asks each partition for its part of the position.
+    /// Null keys and chained lookups are errors here: only [`View::get`](crate::View::get) reads them.
+    pub fn new(plan: &ViewPlan, rows: &Rows, map: &ClusterMap, at_least: Option<&Position>) -> Result<Self, ReadError> {
+        Self::by(unchained(plan)?, rows, (map, None), at_least, &[])
+    }
+
+    /// Splits `rows` into mixed sections.
+    pub fn mixed(plan: &ViewPlan, rows: &Rows, routes: &Routes) -> Result<Self, ReadError> {
+        Self::by(unchained(plan)?, rows, (routes.map(), Some(routes)), None, &[])
+    }
+
+    /// Leaves the `deferred` entities empty.
+    pub(crate) fn by(
+        plan: &ViewPlan,
+        rows: &Rows,
+        (map, mixed): (&ClusterMap, Option<&Routes>),
+        at_least: Option<&Position>,
+        deferred: &[usize],
+    ) -> Result<Self, ReadError> {
+        let columns: Few<usize> = match_columns(&plan.name, &plan.keys, rows.columns())?;
+        let mut split = Self {
+            sections: Vec::new(),
+            entities: Vec::with_capacity(plan.entities.len()),
+            first_section: smallvec![0; plan.groups.len()],
+            bytes: Vec::with_capacity(rows.len() * plan.keys.len() * 9),
+            mixed: mixed.map(|routes| routes.map().clone()),
+            apart: Vec::new(),
+        };
+        for (at, entity) in plan.entities.iter().enumerate() {
+            if !deferred.is_empty() && deferred.contains(&at) {
+                split.entities.push(EntitySlots::default());
+                continue;
+            }
+            let keys_max = keys_max(plan, at);
+            let (key_of_row, keys) = number_keys((plan, entity), (rows, &columns), &mut split.bytes)?;
+            let slots = EntitySlots { key_of_row, ..in_parts(keys, Parts::of(plan, entity, map, mixed)?, keys_max) };
+            split.entities.push(slots);
+            for (group, _) in plan.groups_of(at) {
+                split.first_section[group] = split.sections.len() as u32;
+                split.push_group(plan, group, at, at_least);
+            }
+        }
+        Ok(split)
+    }
+
+    /// Adds a section for each partition that a mixed one has keys of, and gives them. They stand for it, unless it is answered after all.
+    pub(crate) fn take_apart(&mut self, plan: &ViewPlan, section: usize) -> &[SectionPlan] {
+        let SectionPlan { group, slots, chunk, .. } = self.sections[section];
+        let slots = self.entities[slots].chunks[chunk].apart.unwrap_or_else(|| {
+            let set = self.set_of(plan, section).expect("it is mixed, and was made by that set");
+            let keys = self.keys(section).iter().zip(0..).map(|(key, number)| Key { number, ..*key });
+            let parts = in_parts(keys.collect(), Parts { set, shares: None }, usize::MAX);
+            self.entities[slots].chunks[chunk].apart = Some(self.entities.len());
+            self.entities.push(parts);
+            self.entities.len() - 1
+        });
+        let first = self.sections.len();
+        self.push_group(plan, group, slots, None);
+        self.apart.resize(self.apart.len().max(section + 1), 0..0);
+        self.apart[section] = first..self.sections.len();
+        &self.sections[first..]
+    }
+
+    /// Decides for each section that was taken apart whether its own answer counts, or those of its parts.
+    /// In a chained read both can: the parts that were answered first keep their rows.
+    pub(crate) fn settle(&mut self, answers: &[Option<SectionRows>]) {
+        for (whole, parts) in self.apart.iter().enumerate().filter(|(_, parts)| !parts.is_empty()) {
+            let replaced = if answers[whole].is_some() { parts.clone() } else { whole..whole + 1 };
+            replaced.for_each(|at| self.sections[at].is_replaced = answers[at].is_none());
+        }
+    }
+
+    /// The partition of a key of a section.
+    pub(crate) fn partition_of(&self, plan: &ViewPlan, section: usize, key: usize) -> PartitionId {
+        let found = self.set_of(plan, section).and_then(|set| set.partition_of(self.keys(section)[key].hash));
+        found.map_or(self.sections[section].partition, |found| found.id)
+    }
+
+    /// Where the answer for a row of a group is: its section, and the place there.
+    #[inline]
+    pub fn place(&self, plan: &ViewPlan, group: usize, row: usize) -> (usize, usize) {
+        let whole = self.first_place(plan, group, row);
+        self.place_in_part(whole).filter(|(part, _)| !self.sections[*part].is_replaced).unwrap_or(whole)
+    }
+
+    /// The place of a row in the section that first asked for it.
+    #[inline]
+    fn first_place(&self, plan: &ViewPlan, group: usize, row: usize) -> (usize, usize) {
+        let slots = &self.entities[plan.groups[group].entity];
+        let (chunk, at) = slots.place(slots.key_of_row[row]);
+        (self.first_section[group] as usize + chunk, at as usize)
+    }
+
+    /// The same key's place among the parts of its section, if that was taken apart.
+    #[inline]
+    fn place_in_part(&self, (section, at): (usize, usize)) -> Option<(usize, usize)> {
+        let parts = self.apart.get(section).filter(|parts| !parts.is_empty())?;
+        let (chunk, at) = self.entities[self.sections[parts.start].slots].place(at as u32);
+        Some((parts.start + chunk, at as usize))
+    }
+
+    /// Maps the [place](Self::place) of every row, with the lookups that rows share made once.
+    #[inline]
+    pub(crate) fn map_places<V>(&self, plan: &ViewPlan, group: usize, map: impl Fn((usize, usize)) -> V) -> Vec<V> {
+        let (slots, first) = (&self.entities[plan.groups[group].entity], self.first_section[group] as usize);
+        if !self.apart.is_empty() {
+            return (0..slots.key_of_row.len()).map(|row| map(self.place(plan, group, row))).collect();
+        }
+        let places = &slots.place_of_key[..];
+        let of_rows = slots.key_of_row.iter().map(|&key| places.get(key as usize).copied().unwrap_or((0, key)));
+        of_rows.map(|(chunk, at)| map((first + chunk as usize, at as usize))).collect()
+    }
+
+    /// The keys that a section asks for.
+    pub fn keys_of(&self, _plan: &ViewPlan, section: usize) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.keys(section).iter().map(|key| &self.bytes[key.bytes()])
+    }
+
+    /// Appends the bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest) for these sections. Groups that are read by
+    /// the same keys name them once.
+    pub fn put_request(&self, plan: &ViewPlan, level: ReadLevel, sections: &[u32], out: &mut Vec<u8>) {
+        let (mut groups, mut count) = (Few::new(), 0);
+        // Keys of an entity that lie side by side.
+        let mut runs: Few<(usize, Range<usize>)> = Few::new();
+        let mut projection_of: Few<_> = smallvec![None; plan.groups.len()];
+        let mut first_key_of: Few<Few<_>> =
+            self.entities.iter().map(|slots| smallvec![None; slots.chunks.len()]).collect();
+        let mut asked = Few::with_capacity(sections.len());
+        for &at in sections {
+            let SectionPlan { partition, at_least, group, slots: entity, chunk, is_mixed, .. } =
+                self.sections[at as usize];
+            let projection = *projection_of[group].get_or_insert_with(|| {
+                groups.push(&plan.groups[group]);
+                groups.len() as u16 - 1
+            });
+            let keys = &self.entities[entity].chunks[chunk].keys;
+            let first_key = *first_key_of[entity][chunk].get_or_insert_with(|| {
+                match runs.last_mut() {
+                    Some((of, run)) if (*of, run.end) == (entity, keys.start) => run.end = keys.end,
+                    _ => runs.push((entity, keys.clone())),
+                }
+                count += keys.len() as u32;
+                count - keys.len() as u32
+            });
+            let partition = if is_mixed { MIXED } else { partition };
+            asked.push(ReadSection { partition, at_least, projection, first_key, keys: keys.len() as u32 });
+        }
+        level.put(out);
+        (groups.len() as u32).put(out);
+        groups.iter().for_each(|group| Projection::put_parts(group.id, group.schema_version, &group.features, out));
+        let runs = runs.iter().map(|(entity, run)| &self.entities[*entity].keys[run.clone()]);
+        count.put(out);
+        runs.clone().for_each(|run| out.extend(run.iter().flat_map(|key| (key.bytes().len() as u16).to_le_bytes())));
+        for adjacent in runs.flat_map(|run| run.chunk_by(|one, next| one.end == next.start)) {
+            out.extend_from_slice(&self.bytes[adjacent[0].bytes().start..adjacent[adjacent.len() - 1].bytes().end]);
+        }
+        put_list(&asked, out);
+    }
+
+    /// Whether an answer is one to a section: as many rows and columns, of the same types, of the schema asked or a newer
+    /// one. A newer one has the features asked for still at their places, some in a wider type; the whole answer is of it.
+    pub fn fits(&self, plan: &ViewPlan, section: usize, answer: &SectionRows) -> Result<(), String> {
+        let asked = &self.sections[section];
+        let group = &plan.groups[asked.group];
+        if answer.head.schema_version < group.schema_version {
+            let (found, wanted) = (answer.head.schema_version, group.schema_version);
+            return Err(format!("got schema version {found} of {}; expected {wanted} or newer", group.name));
+        }
+        let rows = self.keys(section).len();
+        if answer.rows() != rows {
+            return Err(format!("got {} rows of {}; expected {rows}", answer.rows(), group.name));
+        }
+        if asked.is_mixed == (answer.reaches().len() == 0) {
+            return Err("got a multi-partition result for a single-partition request, or vice versa".to_owned());
+        }
+        if !answer.has_types(&group.types_said) && !is_widened(group, answer) {
+            return Err(format!("columns of {} do not have the requested types", group.name));
+        }
+        for &column in &group.doubtful {
+            for value in (0..rows).filter_map(|row| answer.value(column, row)) {
+                check_value(group.types[column], value)
+                    .map_err(|error| format!("invalid value in {}: {error}", group.name))?;
+            }
+        }
+        if answer.head.applied < asked.at_least {
+            return Err(format!("applied index is {}; expected at least {}", answer.head.applied, asked.at_least));
+        }
+        Ok(())
+    }
+
+    fn keys(&self, section: usize) -> &[Key] {
+        let SectionPlan { slots, chunk, .. } = self.sections[section];
+        &self.entities[slots].keys[self.entities[slots].chunks[chunk].keys.clone()]
+    }
+
+    /// The set of a section's keys, if there are mixed sections.
+    fn set_of(&self, plan: &ViewPlan, section: usize) -> Option<&PartitionSet> {
+        self.mixed.as_ref()?.set(plan.entities[plan.groups[self.sections[section].group].entity].set)
+    }
+
+    /// Adds a section of a group for each chunk of these keys.
+    fn push_group(&mut self, plan: &ViewPlan, group: usize, slots: usize, at_least: Option<&Position>) {
+        let GroupPlan { features, answer_bytes_a_row, .. } = &plan.groups[group];
+        let is_mixed = self.mixed.is_some() && slots < plan.entities.len();
+        self.sections.extend(self.entities[slots].chunks.iter().enumerate().map(|(at, chunk)| SectionPlan {
+            partition: chunk.partition,
+            at_least: at_least.map_or(LogIndex(0), |position| position.index_of(chunk.partition)),
+            group,
+            slots,
+            chunk: at,
+            is_mixed,
+            is_replaced: false,
+            weight: SectionWeight {
+                request_bytes: 64 + features.len() * 2 + chunk.keys.len() * 2 + chunk.key_bytes,
+                answer_bytes: 64 + features.len() * 4 + chunk.keys.len() * answer_bytes_a_row,
+            },
+        }));
+    }
+}
+
+fn unchained(plan: &ViewPlan) -> Result<&ViewPlan, ReadError> {
+    if plan.is_chained() {
+        let what = "its chained lookups need several rounds; read it with View::get".to_owned();
+        return Err(ReadError::View { view: plan.name.clone(), what });
+    }
+    Ok(plan)
+}
+
+/// The most keys of an entity that one section may have.
+#[inline]
+fn keys_max(plan: &ViewPlan, entity: usize) -> usize {
+    let row_bytes = plan.groups_of(entity).map(|(_, group)| group.answer_bytes_a_row).max().unwrap_or(1);
+    (SECTION_ANSWER_BYTES_MAX / row_bytes).max(1)
+}
+
+/// Whether rows are of a newer schema, with the columns asked for, each of its type or a wider one.
+fn is_widened(group: &GroupPlan, rows: &SectionRows) -> bool {
+    let fits = |(found, asked): (FeatureType, &FeatureType)| found == *asked || widens(*asked, found);
+    rows.head.schema_version > group.schema_version
+        && rows.types().len() == group.types.len()
+        && rows.types().zip(&group.types).all(fits)
+}
+
+/// What the keys of an entity are divided among: the partitions of its set, or their shares.
+#[derive(Clone, Copy)]
+struct Parts<'a> {
+    set: &'a PartitionSet,
+    shares: Option<&'a Shares>,
+}
+
+impl<'a> Parts<'a> {
+    fn of(
+        plan: &ViewPlan,
+        entity: &EntityPlan,
+        map: &'a ClusterMap,
+        mixed: Option<&'a Routes>,
+    ) -> Result<Self, ReadError> {
+        let bad = |what: String| ReadError::View { view: plan.name.clone(), what };
+        let set = map.set(entity.set).ok_or_else(|| {
+            bad(format!("its partition set {} is missing from partition map version {}", entity.set, map.version))
+        })?;
+        if set.place_of(0).is_none() {
+            return Err(bad(format!("partition set {} has no partitions", set.name)));
+        }
+        Ok(Self { set, shares: mixed.and_then(|routes| routes.shares(set.id)) })
+    }
+
+    fn count(self) -> usize {
+        self.shares.map_or(self.set.partitions.len(), |shares| shares.firsts.len())
+    }
+
+    #[inline]
+    fn of_hash(self, hash: u64) -> u32 {
+        let place = self.set.place_of(hash).expect("the first partition begins at 0");
+        self.shares.map_or(place as u32, |shares| shares.of_place[place])
+    }
+
+    fn partition(self, part: u32) -> PartitionId {
+        self.shares.map_or_else(|| self.set.partitions[part as usize].id, |shares| shares.firsts[part as usize])
+    }
+}
+
+/// Appends the distinct keys of one entity to `bytes`, and numbers them: gives the number of each row's key, and the keys. `columns` has the
+/// place among the rows' columns for each of the plan's.
+fn number_keys(
+    (plan, entity): (&ViewPlan, &EntityPlan),
+    (rows, columns): (&Rows, &[usize]),
+    bytes: &mut Vec<u8>,
+) -> Result<(Few<u32>, Vec<Key>), RowsError> {
+    let any = |row: usize, bytes: &mut Vec<u8>| {
+        let (start, mut prefix) = (bytes.len(), 0);
+        for (at, &column) in entity.columns.iter().enumerate() {
+            let (key, value) = (&plan.keys[column], rows.value(row, columns[column]));
+            encode_key(&[key.ty], std::slice::from_ref(value), bytes).map_err(|error| key_error(row, key, error))?;
+            prefix = if at < entity.partition_by { bytes.len() - start } else { prefix };
+        }
+        check_key_bytes(row, entity.columns.iter().map(|&at| &plan.keys[at]), bytes.len() - start)?;
+        let (key, hash) = (&bytes[start..], partition_hash(&bytes[start..start + prefix]));
+        Ok((hash, if prefix == key.len() { hash } else { partition_hash(key) }))
+    };
+    match entity.columns[..] {
+        // What most keys are, in a loop of its own.
+        [column] if plan.keys[column].ty == KeyType::Int64 && entity.partition_by == 1 => {
+            let mut values = rows.column(columns[column]);
+            number_by(rows.len(), bytes, |row, bytes| match values.next() {
+                Some(KeyValue::Int(number)) if let Some(key) = encode_number(KeyType::Int64, *number) => {
+                    let hash = partition_hash(&key);
+                    bytes.extend_from_slice(&key);
+                    Ok((hash, hash))
+                }
+                _ => any(row, bytes),
+            })
+        }
+        _ => number_by(rows.len(), bytes, any),
+    }
+}
+
+/// `append` appends the key of each row in turn, and gives the hash that decides its partition, and that of all of it.
+#[inline(always)]
+fn number_by(
+    rows: usize,
+    bytes: &mut Vec<u8>,
+    mut append: impl FnMut(usize, &mut Vec<u8>) -> Result<(u64, u64), RowsError>,
+) -> Result<(Few<u32>, Vec<Key>), RowsError> {
+    let mut distinct = Distinct::new(rows);
+    let (mut key_of_row, mut keys) = (Few::from_elem(0, rows), Vec::<Key>::with_capacity(rows));
+    for (row, number) in key_of_row.iter_mut().enumerate() {
+        let start = bytes.len();
+        let (hash, whole) = append(row, bytes)?;
+        let is_new;
+        (*number, is_new) = distinct.insert(whole, |other| {
+            let other = keys[other as usize];
+            other.hash == hash && bytes[other.bytes()] == bytes[start..]
+        });
+        match is_new {
+            true => keys.push(Key { number: *number, part: 0, hash, start: start as u32, end: bytes.len() as u32 }),
+            false => bytes.truncate(start),
+        }
+    }
+    Ok((key_of_row, keys))
+}
+
+/// Hands keys to their parts, and cuts them into chunks.
+fn in_parts(mut keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
+    let key_bytes = keys.iter().map(|key| (key.end - key.start) as usize).sum();
+    if parts.count() == 1 && (1..=keys_max).contains(&keys.len()) && key_bytes <= SECTION_KEY_BYTES_MAX {
+        let chunks = smallvec![Chunk { partition: parts.partition(0), keys: 0..keys.len(), key_bytes, apart: None }];
+        return EntitySlots { keys, chunks, ..EntitySlots::default() };
+    }
+    keys.iter_mut().for_each(|key| key.part = parts.of_hash(key.hash));
+    in_chunks(by_part(keys, parts.count()), parts, keys_max)
+}
+
+/// Sorts, by counting unless the keys are far fewer than the parts.
+fn by_part(mut keys: Vec<Key>, parts: usize) -> Vec<Key> {
+    if keys.len() * 16 <= parts.max(16) {
+        keys.sort_by_key(|key| key.part);
+        return keys;
+    }
+    let mut next = vec![0u32; parts];
+    keys.iter().for_each(|key| next[key.part as usize] += 1);
+    next.iter_mut().fold(0, |before, count| before + std::mem::replace(count, before));
+    let mut sorted = vec![Key::default(); keys.len()];
+    for key in keys {
+        let at = &mut next[key.part as usize];
+        sorted[*at as usize] = key;
+        *at += 1;
+    }
+    sorted
+}
+
+/// Cuts sorted keys where the part changes, or a section is full.
+fn in_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
+    let (mut place_of_key, mut chunks, mut start) = (Few::from_elem((0, 0), keys.len()), SmallVec::new(), 0);
+    while let Some(first) = keys.get(start) {
+        let (mut count, mut key_bytes) = (0, 0);
+        for key in keys[start..].iter().take(keys_max) {
+            if key.part != first.part || key_bytes + key.bytes().len() > SECTION_KEY_BYTES_MAX {
+                break;
+            }
+            place_of_key[key.number as usize] = (chunks.len() as u32, count as u32);
+            (count, key_bytes) = (count + 1, key_bytes + key.bytes().len());
+        }
+        chunks.push(Chunk {
+            partition: parts.partition(first.part),
+            keys: start..start + count,
+            key_bytes,
+            apart: None,
+        });
+        start += count;
+    }
+    EntitySlots { key_of_row: Few::new(), place_of_key, chunks, keys }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::net::SocketAddr;
+
+    use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
+    use stoa_protocol::read::{SectionHead, SectionResult};
+    use stoa_protocol::row_block::{AnswerWriter, BlockLayout, parse_answer};
+    use stoa_protocol::{ClusterId, MapVersion, NodeId, PartitionSetId, ReplicaId};
+
+    use super::*;
+    use crate::read::plan::tests::{order, shop};
+
+    /// Three nodes in zones a, b and c, each with a replica of each of `count` partitions.
+    pub(crate) fn map_of(count: usize) -> ClusterMap {
+        let nodes = (1..=3u64).map(|id| NodeInfo {
+            id: NodeId(id),
+            zone: ["a", "b", "c"][id as usize - 1].into(),
+            addr: SocketAddr::from(([10, 0, 0, id as u8], 7400)),
+            incarnation: id,
+        });
+        let replicas = |at: u64| (1..=3).map(|n| ReplicaInfo { id: ReplicaId(at * 3 + n), node: NodeId(n) }).collect();
+        let partitions = PartitionSet::even_ranges(count).enumerate().map(|(at, first_hash)| PartitionInfo {
+            id: PartitionId(at as u64 + 2),
+            first_hash,
+            replicas: replicas(at as u64),
+        });
+        ClusterMap {
+            cluster: ClusterId(77),
+            version: MapVersion(5),
+            nodes: nodes.collect(),
+            root: replicas(1_000),
+            sets: vec![PartitionSet {
+                id: PartitionSetId(1),
+                name: "shared".into(),
+                incarnation: 0,
+                partitions: partitions.collect(),
+            }],
+        }
+    }
+
+    fn rows(products: impl Iterator<Item = i64>) -> Rows {
+        let mut rows = Rows::new(&["product_id", "household_id", "store_id"]);
+        products.for_each(|id| rows.push(&[id.into(), 7.into(), (id % 2).into()]).unwrap());
+        rows
+    }
+
+    #[test]
+    fn repeated_entities_are_asked_once_and_every_row_finds_its_answer() {
+        let plan = ViewPlan::new(&shop()).unwrap();
+        let rows = rows((0..100).map(|n| n % 40));
+        let split = Split::new(&plan, &rows, &map_of(4), None).unwrap();
+        let asked = |group: usize| -> usize {
+            let of = (0..split.sections.len()).filter(|&at| split.sections[at].group == group);
+            of.map(|at| split.keys_of(&plan, at).len()).sum()
+        };
+        assert_eq!((asked(0), asked(1), asked(2), asked(3)), (1, 40, 40, 40));
+        for (group, of) in plan.groups.iter().enumerate() {
+            for row in 0..rows.len() {
+                let (section, at) = split.place(&plan, group, row);
+                let entity = &plan.entities[of.entity];
+                let columns = plan.match_columns(rows.columns()).unwrap();
+                let values: Vec<_> = entity.columns.iter().map(|&c| rows.value(row, columns[c]).clone()).collect();
+                let types: Vec<_> = entity.columns.iter().map(|&c| plan.keys[c].ty).collect();
+                let mut key = Vec::new();
+                encode_key(&types, &values, &mut key).unwrap();
+                assert_eq!(split.keys_of(&plan, section).nth(at).unwrap(), key);
+                assert_eq!(split.sections[section].group, group);
+            }
+        }
+    }
+
+    #[test]
+    fn a_request_has_the_bytes_that_the_protocol_gives_it_and_each_key_once() {
+        let plan = ViewPlan::new(&shop()).unwrap();
+        let split = Split::new(&plan, &rows(0..50), &map_of(4), None).unwrap();
+        let all: Vec<u32> = (0..split.sections.len() as u32).collect();
+        for sections in [&all[..], &all[1..3], &all[..0]] {
+            let mut bytes = Vec::new();
+            split.put_request(&plan, ReadLevel::default(), sections, &mut bytes);
+            let request = stoa_protocol::read::ReadRequest::from_bytes(&bytes).unwrap();
+            assert_eq!(request.to_bytes(), bytes);
+            assert_eq!(request.sections.len(), sections.len());
+            for (section, &at) in request.sections.iter().zip(sections) {
+                let keys = request.keys.range(section.first_key as usize, section.keys as usize);
+                assert!(keys.iter().eq(split.keys_of(&plan, at as usize)));
+                assert_eq!(section.partition, split.sections[at as usize].partition);
+                let group = &plan.groups[split.sections[at as usize].group];
+                let projection = &request.projections[usize::from(section.projection)];
+                assert_eq!((projection.group, projection.schema_version), (group.id, group.schema_version));
+                assert_eq!(projection.features, group.features);
+            }
+            if sections.len() == all.len() {
+                let distinct = split.entities.iter().map(|slots| slots.keys.len()).sum::<usize>();
+                assert_eq!((request.keys.len(), request.projections.len()), (distinct, plan.groups.len()));
+            }
+        }
+    }
+
+    #[test]
+    fn two_roles_of_one_entity_ask_for_one_group_with_different_keys() {
+        let plan = ViewPlan::new(&order()).unwrap();
+        let mut rows = Rows::new(&["seller_id", "user_id"]);
+        (0..20_i64).for_each(|n| rows.push(&[(n + 100).into(), n.into()]).unwrap());
+        let split = Split::new(&plan, &rows, &map_of(4), None).unwrap();
+        for (group, first) in [(0, 0), (1, 100)] {
+            for row in 0..20 {
+                let mut key = Vec::new();
+                let value = KeyValue::Int(first + row as i64);
+                encode_key(&[KeyType::Int64], &[value], &mut key).unwrap();
+                let (section, at) = split.place(&plan, group, row);
+                assert_eq!(split.keys_of(&plan, section).nth(at).unwrap(), key, "group {group}, row {row}");
+            }
+        }
+        let all: Vec<u32> = (0..split.sections.len() as u32).collect();
+        let mut bytes = Vec::new();
+        split.put_request(&plan, ReadLevel::default(), &all, &mut bytes);
+        let request = stoa_protocol::read::ReadRequest::from_bytes(&bytes).unwrap();
+        assert_eq!((request.keys.len(), request.projections.len()), (40, 2));
+    }
+
+    #[test]
+    fn mixed_sections_have_the_keys_of_partitions_that_lie_on_the_same_nodes() {
+        let (plan, rows, mut map) = (ViewPlan::new(&shop()).unwrap(), rows(0..200), map_of(16));
+        map.nodes.push(NodeInfo { id: NodeId(4), ..map.nodes[2].clone() });
+        map.sets[0].partitions.iter_mut().step_by(3).for_each(|partition| partition.replicas[2].node = NodeId(4));
+        let (apart, routes) = (Split::new(&plan, &rows, &map, None).unwrap(), Routes::new(map, "a", 0));
+        let mixed = Split::mixed(&plan, &rows, &routes).unwrap();
+        assert_eq!(mixed.sections.len(), 1 + 3 * 2, "a household, and three groups in two shares");
+        for (group, row) in (0..plan.groups.len()).flat_map(|group| (0..rows.len()).map(move |row| (group, row))) {
+            let ((section, at), (own, own_at)) = (mixed.place(&plan, group, row), apart.place(&plan, group, row));
+            let partition = apart.sections[own].partition;
+            assert_eq!(mixed.keys_of(&plan, section).nth(at), apart.keys_of(&plan, own).nth(own_at));
+            assert_eq!(mixed.partition_of(&plan, section, at), partition);
+            assert_eq!(routes.of(mixed.sections[section].partition), routes.of(partition));
+        }
+        let mut taken = Split::mixed(&plan, &rows, &routes).unwrap();
+        assert_eq!([4, 1].map(|section| taken.take_apart(&plan, section).len()), [10, 6]);
+        for (group, row) in (0..plan.groups.len()).flat_map(|group| (0..rows.len()).map(move |row| (group, row))) {
+            let ((section, at), (own, own_at)) = (taken.place(&plan, group, row), apart.place(&plan, group, row));
+            for split in [&mixed, &apart, &taken] {
+                assert_eq!(split.map_places(&plan, group, |place| place)[row], split.place(&plan, group, row));
+            }
+            assert_eq!(taken.keys_of(&plan, section).nth(at), apart.keys_of(&plan, own).nth(own_at));
+            let SectionPlan { is_mixed, partition, .. } = taken.sections[section];
+            assert!(![1, 4].contains(&section) && (is_mixed || partition == apart.sections[own].partition));
+        }
+    }
+
+    #[test]
+    fn groups_that_are_taken_apart_still_name_their_keys_once() {
+        let (plan, routes) = (ViewPlan::new(&shop()).unwrap(), Routes::new(map_of(16), "a", 0));
+        let mut split = Split::mixed(&plan, &rows(0..200), &routes).unwrap();
+        let keys = |split: &Split, sections: Range<usize>| {
+            let (sections, mut bytes) = (sections.map(|at| at as u32).collect::<Vec<_>>(), Vec::new());
+            split.put_request(&plan, ReadLevel::default(), &sections, &mut bytes);
+            stoa_protocol::read::ReadRequest::from_bytes(&bytes).unwrap().keys.len()
+        };
+        let wholes = split.sections.len();
+        let parts: usize = (0..wholes).map(|section| split.take_apart(&plan, section).len()).sum();
+        assert_eq!(keys(&split, wholes..wholes + parts), keys(&split, 0..wholes));
+    }
+
+    #[test]
+    fn an_answer_fits_with_the_types_asked_and_with_wider_ones_of_a_newer_schema() {
+        use FeatureType::{Float32, Float64, Int32, String as Text};
+        let plan = ViewPlan::new(&shop()).unwrap();
+        let split = Split::new(&plan, &rows(0..1), &map_of(1), None).unwrap();
+        let section = split.first_section[1] as usize;
+        let fits = |types: &[FeatureType], newer_by: u32| {
+            let (layout, mut answer) = (BlockLayout::packed(types.iter().copied()), AnswerWriter::new(1));
+            let (block, writer) = answer.block(&layout, 1);
+            writer.finish();
+            let schema_version = plan.groups[1].schema_version + newer_by;
+            let head = SectionHead {
+                schema_version,
+                block,
+                first_row: 0,
+                rows: 1,
+                applied: LogIndex(0),
+                incarnation: 0,
+                age: None,
+                stale: false,
+            };
+            let answer = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap();
+            split.fits(&plan, section, answer[0].as_ref().unwrap()).is_ok()
+        };
+        assert!(fits(&[Float32, Text], 0) && fits(&[Float32, Text], 1) && fits(&[Float64, Text], 1));
+        assert!(!fits(&[Float64, Text], 0), "only a new schema widens");
+        for types in [&[Text, Float32][..], &[Int32, Text], &[Float32], &[Float32, Text, Text]] {
+            assert!(!fits(types, 0) && !fits(types, 1), "{types:?}");
+        }
+    }
+
+    #[test]
+    fn a_store_sits_with_its_product() {
+        let plan = ViewPlan::new(&shop()).unwrap();
+        let split = Split::new(&plan, &rows(0..50), &map_of(16), None).unwrap();
+        for row in 0..50 {
+            let partition = |group| split.sections[split.place(&plan, group, row).0].partition;
+            assert_eq!(partition(1), partition(3), "row {row}");
+        }
+    }
+
+    #[test]
+    fn a_bad_value_is_named_by_row_and_column() {
+        let plan = ViewPlan::new(&shop()).unwrap();
+        let mut rows = rows(0..3);
+        rows.push(&[1.into(), KeyValue::String("x".into()), 1.into()]).unwrap();
+        let error = Split::new(&plan, &rows, &map_of(4), None).unwrap_err();
+        assert_eq!(error.to_string(), "row 3, key column household_id (Int64): expected Int64, got String");
+    }
+
+    #[test]
+    fn a_position_reaches_the_sections_of_its_partitions() {
+        let plan = ViewPlan::new(&shop()).unwrap();
+        let mut position = Position::new();
+        position.raise(stoa_protocol::position::PartitionPosition {
+            set: PartitionSetId(1),
+            incarnation: 0,
+            partition: PartitionId(3),
+            index: LogIndex(99),
+        });
+        let split = Split::new(&plan, &rows(0..100), &map_of(4), Some(&position)).unwrap();
+        for section in &split.sections {
+            assert_eq!(section.at_least.0, if section.partition == PartitionId(3) { 99 } else { 0 });
+        }
+    }
+
+    #[test]
+    fn a_partition_with_very_many_key_bytes_is_asked_in_several_sections() {
+        let mut definition = shop();
+        for key in definition.view.keys.iter_mut().chain(definition.groups.iter_mut().flat_map(|g| &mut g.entity.keys))
+        {
+            key.ty = KeyType::String;
+        }
+        let plan = ViewPlan::new(&definition).unwrap();
+        let mut rows = Rows::new(&["product_id", "household_id", "store_id"]);
+        for n in 0..1_000 {
+            let long: KeyValue = format!("{n}{}", "x".repeat(1_000)).as_str().into();
+            rows.push(&[long.clone(), "h".into(), long]).unwrap();
+        }
+        let split = Split::new(&plan, &rows, &map_of(1), None).unwrap();
+        assert!(split.sections.iter().all(|section| section.weight.request_bytes < SECTION_KEY_BYTES_MAX + 8_192));
+        let (section, at) = split.place(&plan, 3, 999);
+        assert!(split.keys_of(&plan, section).nth(at).unwrap().starts_with(b"\x50999x"));
+    }
+}

@@ -1,0 +1,610 @@
+//! Reading a view: the driver of [`MultiGet`] on a transport.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use stoa_env::{BootTime, Peer, Transport, TransportError};
+use stoa_protocol::frame::FramedBody;
+use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
+use stoa_protocol::lookup::HIDDEN;
+use stoa_protocol::message::{Kind, ViewAnswer as ViewDefinition};
+use stoa_protocol::on_demand::{ON_DEMAND, OnDemand};
+use stoa_protocol::read::{ConfirmBy, DEADLINE_URGENT_MAX, OnStale, ReadLevel};
+use stoa_protocol::row_block::{SectionRows, parse_answer};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::{ClusterMap, ErrorBody, ErrorCode, MapVersion, Position, ViewId, Wire};
+
+use crate::cluster::client::{Client, Inner};
+use crate::cluster::routes::Routes;
+use crate::cluster::shared::{READS_MAX, peer_failure};
+use crate::error::{CallError, ReadError};
+use crate::read::admission::{Admission, First, Ticket};
+use crate::read::answer::ViewAnswer;
+use crate::read::in_flight::InFlight;
+use crate::read::multi_get::{Action, Hedging, MultiGet, RequestFailure};
+use crate::read::multi_partition::Mixing;
+use crate::read::on_demand::OnDemandPlan;
+use crate::read::plan::ViewPlan;
+use crate::read::quota_slots::{Turn, Turns};
+use crate::read::redefinition::Redefinition;
+use crate::read::rows::Rows;
+use crate::read::split::{Deferred, Merged, Split};
+
+/// How a read is to be done.
+#[derive(Debug, Clone)]
+pub struct ReadOptions {
+    /// When the answer must be there, from the call: 50 ms by default, up to 60 s. What is missing then is
+    /// `Unavailable`.
+    pub deadline: Duration,
+    /// Read nothing older than this: a position from a write or an earlier read.
+    pub at_least: Option<Position>,
+    /// How new the answer must be beyond that. By default a replica of the own zone answers with what it has, and says how
+    /// old that may be ([`ViewAnswer::age`]). If it lags or has no quorum, a fresher replica answers where one is reachable.
+    pub level: ReadLevel,
+    /// Whether another replica is asked beside one that is slow: on, by default.
+    pub hedging: Hedging,
+}
+
+impl Default for ReadOptions {
+    fn default() -> Self {
+        Self {
+            deadline: Duration::from_micros(READ_DEADLINE_US_DEFAULT),
+            at_least: None,
+            level: ReadLevel::default(),
+            hedging: Hedging::default(),
+        }
+    }
+}
+
+impl ReadOptions {
+    /// With this level.
+    pub fn at_level(self, level: ReadLevel) -> Self {
+        Self { level, ..self }
+    }
+
+    /// Local, and at most this far behind: a replica that is further behind refuses, and another one is asked. Where none
+    /// is young enough by the deadline, values are `Unavailable`.
+    pub fn at_most_behind(self, max_staleness: Duration) -> Self {
+        self.at_level(ReadLevel::Local { max_staleness: Some(max_staleness), on_stale: OnStale::Refuse })
+    }
+
+    /// Linearizable, by read index: whatever was acknowledged before the read, or shown by an earlier one, is in it.
+    pub fn linearizable(self) -> Self {
+        self.at_level(ReadLevel::Linearizable { by: ConfirmBy::ReadIndex })
+    }
+}
+
+/// A feature view, ready to be read. Cheap to clone.
+///
+/// If a view from [`Client::view`] is dropped and defined again with the same keys and columns,
+/// reads follow the new definition. With other keys or columns they fail with [`ErrorCode::NotFound`]: open it again.
+pub struct View<T: Transport> {
+    pub(crate) inner: Arc<Inner<T>>,
+    pub(crate) id: ViewId,
+    pub(crate) binding: Binding,
+    /// How a request with [`Binding::Catalog`] names the view.
+    catalog_id: Arc<str>,
+    /// With all stored columns.
+    plan: Arc<ViewPlan>,
+    /// The plan without the hidden columns, if there are any.
+    pub(crate) visible: Option<Arc<ViewPlan>>,
+    pub(crate) on_demand: Option<Arc<OnDemandPlan>>,
+    habits: Arc<Habits>,
+    /// `None` if this handle stays with one definition.
+    redefinition: Option<Arc<Redefinition<T>>>,
+}
+
+/// What nodes do with a read whose view has been dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Binding {
+    /// They reject it with `NotFound`.
+    Catalog,
+    /// They serve it as long as its feature groups exist.
+    Detached,
+}
+
+/// What the reads of a view leave to those that follow.
+#[derive(Default)]
+struct Habits {
+    turns: Turns,
+    admission: Admission,
+    /// Of reads that take any age, and of those with a bound on it, which are declined more often.
+    mixing: [Mixing; 2],
+}
+
+/// One read.
+struct Read<'a> {
+    options: &'a ReadOptions,
+    started: BootTime,
+    routes: Arc<Routes>,
+    ticket: Option<Ticket<'a>>,
+    /// `None` unless its sections are mixed.
+    mixing: Option<&'a Mixing>,
+    /// The last TLS authentication failure, which the state machine sees only as a node that did not respond.
+    tls_failure: Option<Box<ErrorBody>>,
+    /// `None` unless it has null keys or chained lookups.
+    deferred: Option<Box<Deferred<'a>>>,
+}
+
+impl Read<'_> {
+    /// The level that is sent to nodes.
+    fn wire_level(&self) -> ReadLevel {
+        match self.options.level {
+            ReadLevel::Local { max_staleness: None, .. } => ReadLevel::REPORT_LAG,
+            level => level,
+        }
+    }
+
+    fn deadline(&self) -> BootTime {
+        self.started.plus(self.options.deadline)
+    }
+}
+
+impl<T: Transport> Clone for View<T> {
+    fn clone(&self) -> Self {
+        Self { redefinition: self.redefinition.clone(), ..self.bound(self.binding) }
+    }
+}
+
+/// A request to one node.
+struct Message {
+    request: usize,
+    to: Peer,
+    body: FramedBody,
+    /// How long its answer is waited for.
+    limit: Duration,
+    /// Whether the node may have to wait before it can answer.
+    may_wait: bool,
+    /// How many it has.
+    sections: usize,
+    merged: Option<Box<Merged>>,
+}
+
+type Outcome = (usize, Result<Vec<Result<SectionRows, ErrorBody>>, CallError>);
+
+impl<T: Transport> View<T> {
+    pub(crate) fn new(inner: Arc<Inner<T>>, id: ViewId, plan: ViewPlan) -> Self {
+        // Nodes of earlier releases parse `+71` as 71, and ignore the binding.
+        let catalog_id = format!("#+{}", id.0).into();
+        let (plan, habits) = (Arc::new(plan), Arc::default());
+        Self {
+            inner,
+            id,
+            binding: Binding::Detached,
+            catalog_id,
+            plan,
+            visible: None,
+            on_demand: None,
+            habits,
+            redefinition: None,
+        }
+    }
+
+    /// A handle that follows the view's name.
+    pub(crate) fn following(self) -> Self {
+        Self {
+            binding: Binding::Catalog,
+            redefinition: Some(Redefinition::start(self.clone(), self.visible.as_ref().unwrap_or(&self.plan).clone())),
+            ..self
+        }
+    }
+
+    /// A handle that stays with this definition.
+    pub(crate) fn bound(&self, binding: Binding) -> Self {
+        let (inner, plan, habits) = (self.inner.clone(), self.plan.clone(), self.habits.clone());
+        let (catalog_id, visible, on_demand) = (self.catalog_id.clone(), self.visible.clone(), self.on_demand.clone());
+        Self { inner, id: self.id, binding, catalog_id, plan, visible, on_demand, habits, redefinition: None }
+    }
+
+    /// The keys that a caller passes and the stored features that are returned, as of when the view was opened.
+    /// [`View::columns`] includes on-demand features.
+    pub fn plan(&self) -> &ViewPlan {
+        self.visible.as_ref().unwrap_or(&self.plan)
+    }
+
+    /// As [`View::plan`], with the hidden features. [`View::on_demand`] refers to these columns.
+    pub fn plan_with_hidden(&self) -> &ViewPlan {
+        &self.plan
+    }
+
+    /// Fetches the current definition of the view's name, with its feature groups but without on-demand features.
+    /// It has all stored features, hidden or not.
+    ///
+    /// # Errors
+    /// As for [`Client::view`].
+    pub async fn fetch_definition(&self) -> Result<ViewDefinition, ReadError> {
+        Ok(self.fetch_tagged_definition().await?.message)
+    }
+
+    /// As [`View::fetch_definition`], with the on-demand features.
+    ///
+    /// # Errors
+    /// As for [`Client::view`], and [`ReadError::View`] if the view has hidden features, which this result cannot mark.
+    pub async fn fetch_full_definition(&self) -> Result<(ViewDefinition, Option<OnDemand>), ReadError> {
+        let response = self.fetch_tagged_definition().await?;
+        if response.fields.value(HIDDEN)?.is_some() {
+            let what = "it has hidden features; use View::fetch_tagged_definition and Client::view_from".to_owned();
+            return Err(ReadError::View { view: self.plan.name.clone(), what });
+        }
+        Ok((response.message, response.fields.value(ON_DEMAND)?))
+    }
+
+    /// As [`View::fetch_definition`], with everything that [`Client::view_from`] needs.
+    ///
+    /// # Errors
+    /// As for [`Client::view`].
+    pub async fn fetch_tagged_definition(&self) -> Result<Tagged<ViewDefinition>, ReadError> {
+        let inner = self.redefinition.as_ref().and_then(|of| of.client()).unwrap_or_else(|| self.inner.clone());
+        Client { inner }.view_definition(&self.plan.name).await
+    }
+
+    /// Reads the features of these rows. The answer is there by the deadline; what no replica gave by then is
+    /// `Unavailable` in it. Dropping the future gives the read up.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the rows do not fit the view, or if the cluster rejects the request as such;
+    /// [`ReadError::Overloaded`] at once while more reads come than are answered.
+    pub async fn get(&self, rows: &Rows, options: &ReadOptions) -> Result<ViewAnswer, ReadError> {
+        if options.deadline.is_zero() || options.deadline > Duration::from_micros(DEADLINE_US_MAX) {
+            return Err(ReadError::Deadline { given: options.deadline });
+        }
+        let started = self.inner.shared.now();
+        match &self.redefinition {
+            Some(redefinition) => redefinition.get(self, rows, options, started).await,
+            None => self.get_once(rows, options, started).await,
+        }
+    }
+
+    /// Reads through this definition, whatever has become of its name.
+    pub(crate) async fn get_once(
+        &self,
+        rows: &Rows,
+        options: &ReadOptions,
+        started: BootTime,
+    ) -> Result<ViewAnswer, ReadError> {
+        // What may wait for a leader, a position or its quota says nothing of queues.
+        let turn = self.habits.turns.take(started);
+        let may_wait = options.at_least.is_some() || options.level != ReadLevel::default() || turn.is_some();
+        let is_urgent = options.deadline <= DEADLINE_URGENT_MAX && !may_wait;
+        let ticket = match is_urgent.then(|| self.habits.admission.enter(started)).transpose() {
+            Ok(ticket) => ticket,
+            Err(under_way) => {
+                // A caller that asks again at once must leave the runtime to the reads that are under way.
+                tokio::task::coop::consume_budget().await;
+                return Err(ReadError::Overloaded { under_way });
+            }
+        };
+        // Boxed, so that a refusal costs next to nothing. The box comes first, so that its kilobytes are not copied.
+        Box::into_pin(Box::write(Box::new_uninit(), self.read(rows, options, started, turn, ticket))).await
+    }
+
+    async fn read(
+        &self,
+        rows: &Rows,
+        options: &ReadOptions,
+        started: BootTime,
+        turn: Option<Turn>,
+        ticket: Option<Ticket<'_>>,
+    ) -> Result<ViewAnswer, ReadError> {
+        let shared = &*self.inner.shared;
+        let _counted = shared.gauges.reads.take(1).ok_or(ReadError::Overloaded { under_way: READS_MAX })?;
+        let (mut routes, stamp) = (shared.routes(), shared.timelines.stamp());
+        if let Some(position) = &options.at_least {
+            check_position(position, routes.map())?;
+            if position.parts().iter().any(|part| part.timeline() != shared.timelines.current()) {
+                Box::pin(shared.check_kept(position, options.deadline / 2)).await?;
+            }
+            if routes.is_behind(position) {
+                routes = Box::pin(shared.wait_for_map(options.deadline, |routes| !routes.is_behind(position))).await;
+            }
+        }
+        let mixing = match (&options.at_least, options.level) {
+            (None, ReadLevel::Local { max_staleness, .. }) => {
+                Some(&self.habits.mixing[usize::from(max_staleness.is_some())])
+            }
+            _ => None,
+        };
+        let mixing = mixing.filter(|mixing| mixing.may_mix(started));
+        let mut read = Read { options, started, routes, ticket, mixing, tls_failure: None, deferred: None };
+        let (mut split, mut machine);
+        let now = loop {
+            split = if rows.has_nulls() || self.plan.is_chained() {
+                self.first_round(rows, &mut read)?
+            } else {
+                let by = (&**read.routes.map(), mixing.map(|_| &*read.routes));
+                Split::by(&self.plan, rows, by, options.at_least.as_ref(), &[])?
+            };
+            let now = shared.now();
+            machine = self.machine(&split, &read, turn, now);
+            if let Some(now) = self.drive(&mut machine, &mut split, &mut read, now).await {
+                break now;
+            }
+        };
+        shared.gauges.section_attempts.note(machine.attempts_worst().into());
+        read.ticket
+            .take_if(|_| now >= started.plus(options.deadline))
+            .into_iter()
+            .for_each(|ticket| ticket.end(First::Deadline));
+        machine.turn(now).into_iter().for_each(|turn| self.habits.turns.leave(turn, now));
+        let failure = machine.failure(now).map(|failure| match read.tls_failure.take() {
+            Some(tls) if failure.code == ErrorCode::NoQuorum => *tls,
+            _ => failure,
+        });
+        let finished = shared.step(&read.routes, |world| machine.finish(now, world));
+        let (mut sections, mut stats) =
+            finished.map_err(|error| ReadError::Rejected { view: self.plan.name.clone(), error })?;
+        stats.elapsed = now.since(started);
+        if let Some(position) = options.at_least.as_ref().filter(|_| stamp != shared.timelines.stamp()) {
+            shared.check_known(position)?;
+        }
+        if let Some(deferred) = &read.deferred {
+            deferred.finish(&mut split, &mut sections);
+        }
+        let mut answer = ViewAnswer::new(self.plan.clone(), split, sections, rows.len(), stats);
+        answer.failure = failure;
+        answer.timeline = shared.timelines.since(stamp);
+        if self.on_demand.is_some() || rows.inputs.is_some() {
+            answer = self.compute(rows, answer)?;
+        }
+        if let Some(visible) = &self.visible {
+            answer.plan = visible.clone();
+        }
+        Ok(answer)
+    }
+
+    /// Splits a read that has null keys or chained lookups.
+    #[inline(never)]
+    fn first_round<'a>(&'a self, rows: &'a Rows, read: &mut Read<'a>) -> Result<Split, ReadError> {
+        let (at_least, batch_until) = (read.options.at_least.as_ref(), read.started.plus(read.options.deadline / 4));
+        let deferred = Deferred::new(&self.plan, rows, read.routes.clone(), at_least, batch_until)?;
+        read.deferred.insert(Box::new(deferred)).start(read.mixing.map(|_| &*read.routes))
+    }
+
+    /// Requests the keys that the responses so far lead to. Returns whether there were any.
+    #[inline(never)]
+    fn next_round(&self, machine: &mut MultiGet, split: &mut Split, read: &mut Read<'_>, now: BootTime) -> bool {
+        if machine.is_rejected() || now >= read.deadline() {
+            return false;
+        }
+        let first = split.sections.len();
+        read.deferred.iter_mut().for_each(|deferred| deferred.advance(split, machine, now));
+        if split.sections.len() == first {
+            return false;
+        }
+        machine.extend(split.sections[first..].iter().map(|section| (section.partition, section.weight)));
+        let turn = machine.turn(now);
+        self.start(machine, first, read, turn, now);
+        true
+    }
+
+    /// A machine that has been started.
+    fn machine(&self, split: &Split, read: &Read<'_>, turn: Option<Turn>, now: BootTime) -> MultiGet {
+        let sections = split.sections.iter().map(|section| (section.partition, section.weight));
+        let mut machine = MultiGet::new(sections, read.deadline());
+        machine.set_hedging(read.options.hedging);
+        if read.wire_level() == ReadLevel::REPORT_LAG {
+            machine.expect_lag_reports();
+        }
+        if read.options.level != ReadLevel::default() {
+            machine.expect_waits();
+        }
+        if read.deferred.is_some() && self.plan.is_chained() {
+            machine.expect_rounds();
+        }
+        self.start(&mut machine, 0, read, turn, now);
+        machine
+    }
+
+    /// Requests the sections from number `first` on.
+    #[inline]
+    fn start(&self, machine: &mut MultiGet, first: usize, read: &Read<'_>, turn: Option<Turn>, now: BootTime) {
+        let shared = &*self.inner.shared;
+        if let ReadLevel::Linearizable { .. } = read.options.level {
+            let leaders = shared.leaders();
+            machine.prefer(|partition| leaders.get(&partition).copied());
+        }
+        match turn {
+            Some(turn) => shared.step(&read.routes, |world| machine.start_in_turn(first, turn, now, world)),
+            None => shared.step(&read.routes, |world| machine.start_from(first, now, world)),
+        }
+    }
+
+    /// Carries out what the machine says until it is done, and says when that was. `None` if the read must begin anew: a partition that it
+    /// waits for has been split or merged.
+    async fn drive(
+        &self,
+        machine: &mut MultiGet,
+        split: &mut Split,
+        read: &mut Read<'_>,
+        mut now: BootTime,
+    ) -> Option<BootTime> {
+        let shared = &*self.inner.shared;
+        let mut first_request = pin!(None);
+        let mut in_flight = InFlight::new(first_request.as_mut());
+        let mut is_first = true;
+        if now >= read.deadline() {
+            return Some(now);
+        }
+        let mut has_new_map = false;
+        loop {
+            if read.deferred.is_some() && self.next_round(machine, split, read, now) {
+                is_first = in_flight.is_empty();
+            }
+            // Not only when the map comes: mixed sections are taken apart by the map that they were made by.
+            if has_new_map && machine.awaited().any(|partition| read.routes.has_left(partition)) {
+                return None;
+            }
+            while let Some(action) = machine.poll_action() {
+                match action {
+                    Action::Send { request, node, .. } => {
+                        let sections = machine.sections_of(request);
+                        let at_least = |at: &u32| split.sections[*at as usize].at_least.0 > 0;
+                        let merged = split.merge(sections);
+                        let message = Message {
+                            request,
+                            to: read.routes.peer(node).expect("routes name nodes of their own map alone"),
+                            body: self.body(read.wire_level(), split, sections, merged.as_deref()),
+                            limit: read.deadline().since(now),
+                            may_wait: read.options.level != ReadLevel::default() || sections.iter().any(at_least),
+                            sections: merged.as_deref().map_or(sections.len(), Merged::sub_requests),
+                            merged,
+                        };
+                        in_flight.push(|| self.send(message));
+                    }
+                    Action::RefreshMap { newer_than } => shared.want_map(MapVersion(newer_than.0 + 1)),
+                }
+            }
+            if machine.is_done(now) {
+                return Some(now);
+            }
+            let wake = machine.poll_timeout(now, &mut shared.nodes().peers);
+            let wake = read.deferred.as_ref().and_then(|of| of.wake_at(now)).map_or(wake, |round| round.min(wake));
+            // A first request is answered or hedged before any map could help it.
+            let heeds_maps = !std::mem::take(&mut is_first) || in_flight.is_empty();
+            tokio::select! {
+                biased;
+                outcome = in_flight.next() => {
+                    now = shared.now();
+                    self.take(machine, split, read, outcome, now);
+                }
+                routes = shared.routes_after(read.routes.map().version), if heeds_maps => {
+                    (now, read.routes) = (shared.now(), routes);
+                    has_new_map = true;
+                    shared.step(&read.routes, |world| machine.on_map(now, world));
+                }
+                () = stoa_env::sleep(wake.since(now)) => {
+                    now = shared.now();
+                    shared.step(&read.routes, |world| machine.on_timer(now, world));
+                }
+            }
+        }
+    }
+
+    /// The bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest), behind who asks.
+    fn body(&self, level: ReadLevel, split: &Split, sections: &[u32], merged: Option<&Merged>) -> FramedBody {
+        let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
+        let mut body = FramedBody::with_capacity(bytes + 256);
+        self.put_caller(body.out());
+        match merged {
+            None => split.put_request(&self.plan, level, sections, body.out()),
+            Some(merged) => merged.put_request(split, &self.plan, level, sections, body.out()),
+        }
+        body
+    }
+
+    /// Appends the caller, with the view after its project.
+    fn put_caller(&self, out: &mut Vec<u8>) {
+        let caller = self.inner.shared.caller.borrow();
+        if self.binding == Binding::Detached {
+            return caller.put_by_view(self.id, out);
+        }
+        ((caller.project.len() + self.catalog_id.len()) as u32).put(out);
+        out.extend_from_slice(caller.project.as_bytes());
+        out.extend_from_slice(self.catalog_id.as_bytes());
+        caller.principal.put(out);
+    }
+
+    async fn send(&self, message: Message) -> Outcome {
+        let shared = &*self.inner.shared;
+        let Message { request, to, body, limit, may_wait, sections, merged } = message;
+        // A node waits for a position that it has not applied, or for a leader, with all sections of the request. Half of the
+        // time is left to ask another one.
+        let remaining = may_wait.then_some(limit / 2);
+        let result = shared.call_for(to, Kind::Read.into(), body, limit, remaining).await;
+        let results = result.and_then(|(_, body)| {
+            let unfit = |what| CallError::Unfit { from: to.addr, what };
+            let answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
+            if answer.len() != sections {
+                return Err(unfit(format!("got {} sub-request results; expected {sections}", answer.len())));
+            }
+            Ok(if let Some(merged) = merged { merged.divide(&answer) } else { answer })
+        });
+        (request, results)
+    }
+
+    /// Tells the machine what came of a request.
+    fn take(
+        &self,
+        machine: &mut MultiGet,
+        split: &mut Split,
+        read: &mut Read<'_>,
+        (request, mut outcome): Outcome,
+        now: BootTime,
+    ) {
+        let (shared, asked) = (&*self.inner.shared, machine.sections_of(request));
+        if let Ok(results) = &mut outcome {
+            self.judge(split, asked, results);
+            if let Some(mixing) = read.mixing.filter(|_| split.sections[asked[0] as usize].is_mixed) {
+                if results.iter().any(Result::is_err) {
+                    mixing.on_declined(now);
+                    let take_apart = |at: usize| match split.sections[at].is_mixed {
+                        true => {
+                            split.take_apart(&self.plan, at).iter().map(|part| (part.partition, part.weight)).collect()
+                        }
+                        false => Vec::new(),
+                    };
+                    return shared.step(&read.routes, |world| machine.on_declined(request, take_apart, now, world));
+                }
+                mixing.on_answered(read.started);
+            }
+        }
+        if let Err(error @ CallError::Transport(TransportError::Untrusted { .. })) = &outcome {
+            read.tls_failure = Some(Box::new(error.to_body()));
+        }
+        if let Some(first) = first(&outcome, now.since(read.started)) {
+            read.ticket.take().into_iter().for_each(|ticket| ticket.end(first));
+        }
+        shared.step(&read.routes, |world| match outcome {
+            Ok(results) => machine.on_answer(request, results, now, world),
+            Err(error) => {
+                let failure = match peer_failure(&error) {
+                    Some(failure) => RequestFailure::Peer(failure),
+                    None => RequestFailure::Refused(error.to_body()),
+                };
+                machine.on_failure(request, failure, now, world);
+            }
+        });
+    }
+
+    fn judge(&self, split: &Split, asked: &[u32], results: &mut [Result<SectionRows, ErrorBody>]) {
+        for (&at, result) in asked.iter().zip(results) {
+            match result {
+                Ok(rows) => {
+                    if let Err(what) = split.fits(&self.plan, at as usize, rows) {
+                        // Another replica may do better; this one is asked last for a while.
+                        *result = Err(ErrorBody::new(ErrorCode::NotReady, format!("unexpected response: {what}")));
+                    }
+                }
+                Err(ErrorBody { leader: Some(leader), .. }) => {
+                    self.inner.shared.set_leader(split.sections[at as usize].partition, *leader)
+                }
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+fn first<V>(outcome: &Result<V, CallError>, took: Duration) -> Option<First> {
+    match outcome {
+        Ok(_) => Some(First::Answer(took)),
+        Err(CallError::Refused { error, .. }) if error.code == ErrorCode::Overloaded => Some(First::Overloaded),
+        Err(CallError::Refused { .. }) => Some(First::Nothing),
+        // It goes on to another queue.
+        Err(_) => None,
+    }
+}
+
+fn check_position(position: &Position, map: &ClusterMap) -> Result<(), ReadError> {
+    for part in position.parts() {
+        let Some(set) = map.set(part.set) else { continue };
+        if set.incarnation != part.set_incarnation() && set.partitions.iter().any(|p| p.id == part.partition) {
+            return Err(ReadError::PositionLost {
+                partition: part.partition,
+                given: part.set_incarnation(),
+                current: set.incarnation,
+            });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! Carries a stream into a new timeline: unchanged after a restart, and with gaps after a rebuild or rollback.
+
+use stoa_env::Transport;
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::timeline::Verdict;
+use stoa_protocol::{FeatureGroup, LogIndex, PartitionId};
+
+use super::{Change, Changes, ChangesError, MAP_PAUSE, NOW_LIMIT};
+use crate::cluster::client::Client;
+use crate::stream::change_source::ChangeSource;
+
+/// Where a stream continues after its position was lost. It keeps the lost position until all gaps are delivered.
+pub(super) struct Restart {
+    position: ChangePosition,
+    delivered: usize,
+}
+
+impl<T: Transport> Client<T> {
+    /// Whether a rebuild or rollback has erased a stored position. `start` is any current position of its feature group.
+    ///
+    /// # Errors
+    /// [`ChangesError::Unavailable`] while too few replicas have started to tell.
+    pub async fn has_lost(&self, given: &ChangePosition, start: &ChangePosition) -> Result<bool, ChangesError> {
+        let shared = &self.inner.shared;
+        let was_recovered = given.set_incarnation() < start.set_incarnation() && given.group == start.group;
+        if given.cluster != start.cluster || was_recovered {
+            return Ok(false);
+        }
+        let end = shared.now().plus(NOW_LIMIT);
+        loop {
+            match shared.judge(|known| known.judge_position(given)).await {
+                Verdict::Pending if shared.now() < end => stoa_env::sleep(MAP_PAUSE).await,
+                Verdict::Pending => return Err(ChangesError::Unavailable(partitions(given))),
+                verdict => return Ok(verdict == Verdict::Lost),
+            }
+        }
+    }
+
+    /// The position before everything that the current timeline has written, unless that is pending.
+    fn timeline_start(&self, group: &FeatureGroup) -> Option<ChangePosition> {
+        let (known, map) = (self.inner.shared.timelines.all(), self.map());
+        let mut start = ChangePosition::start(map.cluster, group.id, map.set(group.set)?);
+        start.incarnation = known.current().label(start.incarnation);
+        for range in &mut start.ranges {
+            range.index = known.start_of(range.partition)?;
+        }
+        Some(start)
+    }
+}
+
+pub(super) fn partitions(position: &ChangePosition) -> Vec<PartitionId> {
+    position.ranges.iter().map(|range| range.partition).collect()
+}
+
+impl<T: Transport> Changes<T> {
+    /// Whether a rebuild or rollback has erased a definition that this stream has used.
+    pub(crate) fn was_redefined(&self) -> bool {
+        self.was_redefined || self.client.inner.shared.has_lost(self.defined_at)
+    }
+
+    pub(super) fn is_in_current_timeline(&self) -> bool {
+        self.position.timeline() == self.client.inner.shared.timelines.current()
+    }
+
+    /// Returns false while the cluster cannot tell yet what has become of the position.
+    pub(super) async fn enter_timeline(&mut self) -> Result<bool, ChangesError> {
+        let shared = self.client.inner.shared.clone();
+        let (timeline, position) = (shared.timelines.current(), &self.position);
+        let verdict = shared.judge(|known| known.judge_position(position)).await;
+        let mut definition = self.definition.clone();
+        if verdict == Verdict::Lost || shared.has_lost(self.defined_at) {
+            definition = self.client.definition_of(&definition.full_name()).await?;
+        }
+        if verdict == Verdict::Pending || timeline != shared.timelines.current() {
+            return Ok(false);
+        }
+        if verdict == Verdict::Lost || definition.id != self.position.group {
+            let Some(position) = self.client.timeline_start(&definition) else { return Ok(false) };
+            self.restart = Some(Restart { position, delivered: 0 });
+        } else {
+            let incarnation = timeline.label(self.position.incarnation);
+            self.continue_at(ChangePosition { incarnation, ..self.position.clone() });
+        }
+        self.was_redefined = self.was_redefined();
+        (self.definition, self.defined_at) = (definition, shared.newest_heard());
+        Ok(true)
+    }
+
+    /// The next gap of a restart. It covers the whole log, because the consumer may have rows that were rolled back.
+    pub(super) fn next_gap(&mut self) -> Option<Change> {
+        let restart = self.restart.as_mut()?;
+        let range = restart.position.ranges.get(restart.delivered).copied();
+        restart.delivered += 1;
+        if let Some(done) = self.restart.take_if(|restart| restart.delivered >= restart.position.ranges.len()) {
+            self.hurry_to = None;
+            self.continue_at(done.position);
+        }
+        let first = LogIndex(1);
+        range.map(|range| Change::Gap { partition: range.partition, first, last: range.index.max(first) })
+    }
+
+    pub(super) fn continue_at(&mut self, position: ChangePosition) {
+        self.hang_up();
+        self.arrived.clear();
+        self.ahead.clear();
+        self.sources = position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
+        self.position = position;
+    }
+}

@@ -1,0 +1,111 @@
+//! Followers of changes for whom logs are held.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use stoa_env::Transport;
+use stoa_protocol::NodeId;
+use stoa_protocol::catalog::{FeatureGroup, parse_full_name};
+use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::change_stream::{Follower, FollowersAnswer, RegisterRequest, ReleaseRequest};
+use stoa_protocol::message::{GroupRequest, Kind};
+use stoa_protocol::tagged::Tagged;
+
+use crate::admin::nodes::{check_deadline, failed};
+use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::error::AdminError;
+use crate::write::writer::ask_root;
+
+impl<T: Transport> Client<T> {
+    /// Has each node hold up to `hold_bytes` of the logs of a group's partitions, 1 GiB at the most, until the follower
+    /// [releases](Self::release_changes) them. For one that is registered it sets the size.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected without the right to follow the group, if the name is somebody else's, or beyond a limit.
+    pub async fn register_follower(
+        &self,
+        group: &str,
+        name: &str,
+        hold_bytes: u64,
+        deadline: Duration,
+    ) -> Result<(), AdminError> {
+        self.register(group, name, Some(hold_bytes), deadline).await
+    }
+
+    /// Removes a follower, if it is registered.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if it is somebody else's.
+    pub async fn remove_follower(&self, group: &str, name: &str, deadline: Duration) -> Result<(), AdminError> {
+        self.register(group, name, None, deadline).await
+    }
+
+    /// The registered followers of a group, the oldest first.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected without the right to follow the group or to change it.
+    pub async fn followers(&self, group: &str) -> Result<Vec<Follower>, AdminError> {
+        let group = self.definition_of(group).await?.id;
+        let answer = self.fetch_heard::<_, FollowersAnswer>(Kind::Followers, &group).await;
+        Ok(answer.map_err(|error| failed("consumer listing", error, OPEN_DEADLINE, 1))?.followers)
+    }
+
+    /// Tells the nodes that a follower will not ask again for anything up to a position. One that is not reached holds on to it until
+    /// a later call, within the follower's size.
+    ///
+    /// # Errors
+    /// [`AdminError`] if no node took it.
+    pub async fn release_changes(
+        &self,
+        name: &str,
+        position: &ChangePosition,
+        deadline: Duration,
+    ) -> Result<(), AdminError> {
+        check_deadline(deadline)?;
+        let shared = &*self.inner.shared;
+        let (routes, started) = (shared.routes(), shared.now());
+        let body = shared.body(&ReleaseRequest { name: name.to_owned(), position: position.clone() });
+        let mut nodes: BTreeSet<NodeId> =
+            position.ranges.iter().flat_map(|range| routes.of(range.partition)).map(|route| route.node).collect();
+        // One that is known to be silent would take the whole deadline each time.
+        let ejected = shared.nodes().peers.ejected();
+        nodes.retain(|node| !ejected.contains(node));
+        if nodes.is_empty() {
+            nodes.extend(routes.nodes());
+        }
+        let call = |node| Some(shared.call_node(node, routes.peer(node)?, Kind::Release, &body, deadline));
+        let calls: Vec<_> = nodes.into_iter().filter_map(call).collect();
+        // A success says most, then a refusal.
+        let told = join_all(calls).await.into_iter().map(Result::err);
+        let error = told.min_by_key(|error| error.as_ref().map(|error| error.refusal().is_none())).flatten();
+        error.map_or(Ok(()), |error| Err(failed("consumer acknowledgement", error, shared.now().since(started), 1)))
+    }
+
+    async fn register(
+        &self,
+        group: &str,
+        name: &str,
+        hold_bytes: Option<u64>,
+        deadline: Duration,
+    ) -> Result<(), AdminError> {
+        check_deadline(deadline)?;
+        let shared = &*self.inner.shared;
+        let started = shared.now();
+        let request = RegisterRequest { group: self.definition_of(group).await?.id, name: name.to_owned(), hold_bytes };
+        let result = ask_root(shared, Kind::Register, &request, started.plus(deadline)).await;
+        let answer: FollowersAnswer = result.map_err(|failure| {
+            failed("consumer update", failure.last, shared.now().since(started), failure.attempts)
+        })?;
+        shared.hear_of_map(answer.version);
+        Ok(())
+    }
+
+    pub(crate) async fn definition_of(&self, group: &str) -> Result<FeatureGroup, AdminError> {
+        let (project, name, version) = parse_full_name("the name of a feature group", group)?;
+        let found = self.fetch(Kind::Group, &GroupRequest { project, name, version }).await;
+        found
+            .map(|group: Tagged<_>| group.message)
+            .map_err(|error| failed("feature group lookup", error, OPEN_DEADLINE, 1))
+    }
+}

@@ -1,0 +1,183 @@
+//! Combines the small batches of concurrent calls into one request per partition.
+//!
+//! A batch is sent at once if no other batch of its kind is in flight. Otherwise it joins a queue, and the first caller
+//! to get a turn sends the whole queue. Batches in a writer session are never combined.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use stoa_env::{BootTime, Transport};
+use stoa_protocol::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
+use stoa_protocol::message::WriteAnswer;
+use stoa_protocol::timeline::TimelineId;
+use stoa_protocol::{FeatureGroupId, PartitionId, RowBatch, RowOp};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::cluster::client::Client;
+use crate::error::WriteError;
+use crate::write::writer::{OnLostAnswer, WriteOptions, nobody_asked};
+
+/// Larger batches gain little from sharing a request.
+const SMALL_ROWS_MAX: usize = 64;
+const SMALL_BYTES_MAX: usize = 16 << 10;
+/// Batches in one request.
+const COMBINED_MAX: usize = 64;
+const _: () = assert!(COMBINED_MAX * SMALL_ROWS_MAX <= BATCH_ROWS_MAX);
+const _: () = assert!(COMBINED_MAX * SMALL_BYTES_MAX <= BATCH_BYTES_MAX);
+/// The longest wait behind a slow request, which also bounds how much the deadlines in one request differ.
+const WAIT_MAX: Duration = Duration::from_millis(20);
+
+type Outcome = Result<WriteAnswer, WriteError>;
+
+/// The queues of one caller identity. A queue exists only while a call uses it.
+#[derive(Default)]
+pub(crate) struct Queues(Mutex<BTreeMap<Kind, Weak<Queue>>>);
+
+/// What batches must have in common to be combined.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Kind {
+    /// After a rollback, a schema version can mean other features.
+    timeline: TimelineId,
+    partition: PartitionId,
+    group: FeatureGroupId,
+    schema_version: u32,
+    features: Vec<u16>,
+    /// A node that is out of memory still accepts deletes.
+    only_deletes: bool,
+    deadline: Duration,
+    resend: bool,
+}
+
+struct Queue {
+    turn: Arc<Semaphore>,
+    waiting: Mutex<VecDeque<Waiting>>,
+}
+
+struct Waiting {
+    batch: RowBatch,
+    since: BootTime,
+    /// `None` tells the caller to send its batch alone.
+    reply: oneshot::Sender<Option<Outcome>>,
+}
+
+impl<T: Transport> Client<T> {
+    /// Like [`Client::write`] without a session, but a small batch may share its request with others.
+    pub(crate) async fn write_shared(
+        &self,
+        partition: PartitionId,
+        batch: &RowBatch,
+        options: WriteOptions,
+    ) -> Outcome {
+        let shared = &*self.inner.shared;
+        let timeline = shared.timelines.current();
+        if batch.rows() > SMALL_ROWS_MAX || batch.bytes().len() > SMALL_BYTES_MAX || shared.is_outdated() {
+            return self.write(partition, batch, &options).await;
+        }
+        let queue = shared.queues.of(Kind::of(timeline, partition, batch, &options));
+        if let Ok(_turn) = queue.turn.try_acquire() {
+            return self.write(partition, batch, &options).await;
+        }
+        let (since, (reply, mut replied)) = (shared.now(), oneshot::channel());
+        locked(&queue.waiting).push_back(Waiting { batch: batch.clone(), since, reply });
+        let wait = WAIT_MAX.min(options.deadline / 10);
+        let outcome = tokio::select! {
+            biased;
+            outcome = &mut replied => outcome,
+            turn = stoa_env::timeout(wait, queue.turn.clone().acquire_owned()) => {
+                let mut turn = turn.ok();
+                while let Some(batches) = queue.take() {
+                    // A task, because cancelling this call must not cancel the others.
+                    let (client, held) = (self.clone(), (queue.clone(), turn.take()));
+                    stoa_env::spawn("combined write", async move {
+                        client.write_combined(partition, batches, options).await;
+                        drop(held);
+                    });
+                }
+                drop(turn);
+                replied.await
+            }
+        };
+        match outcome {
+            Ok(Some(outcome)) => outcome,
+            Ok(None) => self.write(partition, batch, &self.remaining(options, since)).await,
+            Err(_ended) => {
+                let last = Box::new(nobody_asked("the task that sent the batch ended early".to_owned()));
+                Err(WriteError::OutcomeUnknown { waited: shared.now().since(since), last })
+            }
+        }
+    }
+
+    async fn write_combined(&self, partition: PartitionId, batches: Vec<Waiting>, options: WriteOptions) {
+        let combined = match &batches[..] {
+            [only] => only.batch.clone(),
+            all => RowBatch::concat(all.iter().map(|waiting| &waiting.batch)).expect("no queue is taken empty"),
+        };
+        let outcome = self.write(partition, &combined, &self.remaining(options, batches[0].since)).await;
+        // One caller's invalid row must not fail the others, and row numbers in the error must be the caller's.
+        let is_separate = batches.len() > 1 && matches!(outcome, Err(WriteError::Rejected(_)));
+        let mut first = 0;
+        for Waiting { batch, reply, .. } in batches {
+            let rows = batch.rows() as u32;
+            let own = outcome.as_ref().map(|answer| part_of(answer, first, rows)).map_err(Clone::clone);
+            drop(reply.send((!is_separate).then_some(own)));
+            first += rows;
+        }
+    }
+
+    fn remaining(&self, options: WriteOptions, since: BootTime) -> WriteOptions {
+        let left = options.deadline.saturating_sub(self.inner.shared.now().since(since));
+        WriteOptions { deadline: left.max(Duration::from_millis(1)).min(options.deadline), ..options }
+    }
+}
+
+/// The result for `rows` rows that start at row `first` of a combined batch.
+fn part_of(answer: &WriteAnswer, first: u32, rows: u32) -> WriteAnswer {
+    let own = answer.older.iter().filter(|row| (first..first + rows).contains(row));
+    let older: Vec<u32> = own.map(|row| row - first).collect();
+    WriteAnswer { applied: rows.saturating_sub(older.len() as u32), older, ..*answer }
+}
+
+impl Kind {
+    fn of(timeline: TimelineId, partition: PartitionId, batch: &RowBatch, options: &WriteOptions) -> Self {
+        Self {
+            timeline,
+            partition,
+            group: batch.group(),
+            schema_version: batch.schema_version(),
+            features: batch.columns().iter().map(|column| column.feature).collect(),
+            only_deletes: (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete),
+            deadline: options.deadline,
+            resend: options.on_lost_answer == OnLostAnswer::Resend,
+        }
+    }
+}
+
+impl Queues {
+    fn of(&self, kind: Kind) -> Arc<Queue> {
+        let mut queues = locked(&self.0);
+        if let Some(queue) = queues.get(&kind).and_then(Weak::upgrade) {
+            return queue;
+        }
+        // Sweeping only at powers of two keeps a call that writes to thousands of partitions linear.
+        if queues.len().is_power_of_two() {
+            queues.retain(|_, queue| queue.strong_count() > 0);
+        }
+        let queue = Arc::new(Queue { turn: Arc::new(Semaphore::new(1)), waiting: Mutex::default() });
+        queues.insert(kind, Arc::downgrade(&queue));
+        queue
+    }
+}
+
+impl Queue {
+    /// The batches for one request, without those of cancelled calls.
+    fn take(&self) -> Option<Vec<Waiting>> {
+        let mut waiting = locked(&self.waiting);
+        let wanted = std::iter::from_fn(|| waiting.pop_front()).filter(|one| !one.reply.is_closed());
+        Some(wanted.take(COMBINED_MAX).collect::<Vec<_>>()).filter(|batches| !batches.is_empty())
+    }
+}
+
+fn locked<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

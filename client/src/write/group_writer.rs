@@ -1,0 +1,420 @@
+//! Writing many rows: split by partition, laid out in batches, sent to each partition's leader.
+//!
+//! Batches of one partition go one after the other, which keeps their order and a session's steps without gaps; the
+//! partitions go side by side ([`Pipeline`](crate::pipeline::Pipeline)).
+
+pub(crate) mod rounds;
+mod successor;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use stoa_env::{Transport, planted};
+use stoa_protocol::checks::CheckResults;
+use stoa_protocol::key::{key_prefix, partition_hash};
+use stoa_protocol::message::{SessionStep, WriteAnswer};
+use stoa_protocol::timeline::TimelineId;
+use stoa_protocol::value::ValueError;
+use stoa_protocol::{
+    ClusterMap, ErrorCode, FeatureGroup, KeyType, KeyValue, PartitionId, RowBatch, RowBatchBuilder, Value,
+};
+
+use crate::error::{RowsError, WriteError};
+use crate::write::checks::invalid_row;
+use crate::write::pipeline::BATCHES_IN_FLIGHT_MAX;
+use crate::write::session_state::{SessionPlace, SessionPlaces};
+use crate::write::writer::{Group, OnLostAnswer, WriteOptions, is_sealed};
+
+/// Partitions that one call writes to at the same time.
+pub const PARTITIONS_IN_FLIGHT_MAX: usize = BATCHES_IN_FLIGHT_MAX;
+
+/// One row to write.
+#[derive(Debug, Clone, PartialEq)]
+pub struct WriteRow {
+    /// The values of the entity's key columns, in their order.
+    pub key: Vec<KeyValue>,
+    /// Microseconds since 1970-01-01T00:00:00Z.
+    pub event_time: i64,
+    /// Breaks ties of event time; 0 if the source has none.
+    pub sequence: u64,
+    /// The values in the order of the writer's features; `None` deletes the row.
+    pub values: Option<Vec<Value>>,
+}
+
+/// What became of one batch.
+#[derive(Debug)]
+pub struct BatchResult {
+    /// The partition.
+    pub partition: PartitionId,
+    /// Places of its rows among those given; empty for a batch of an earlier call that was sent again.
+    pub rows: Vec<u32>,
+    /// The result.
+    pub result: Result<WriteAnswer, WriteError>,
+}
+
+/// How a writer works.
+#[derive(Debug, Clone, Copy)]
+pub struct WriterOptions {
+    /// For each batch, as [`WriteOptions::deadline`].
+    pub deadline: Duration,
+    /// A writer session for exactly-once: a number that no other writer uses. Its steps begin at 1; a writer that
+    /// continues a session asks each partition how far it has come.
+    pub session: Option<u128>,
+    /// As [`WriteOptions::on_lost_answer`].
+    pub on_lost_answer: OnLostAnswer,
+}
+
+impl Default for WriterOptions {
+    fn default() -> Self {
+        let WriteOptions { deadline, on_lost_answer, .. } = WriteOptions::default();
+        Self { deadline, session: None, on_lost_answer }
+    }
+}
+
+/// Writes rows of one group. Calls may be made at the same time. Batches of one partition go in turn within a call, and with a session
+/// across calls too. Use one writer at a time for a session.
+///
+/// Without a session, small concurrent calls through the same client share requests. Each still gets its own result.
+pub struct GroupWriter<T: Transport> {
+    group: Group<T>,
+    pub(crate) features: Vec<u16>,
+    types: Vec<KeyType>,
+    has_event_id: bool,
+    options: WriterOptions,
+    places: Arc<SessionPlaces>,
+    /// The writer of the feature group that has taken over the name.
+    successor: Mutex<Option<Arc<Self>>>,
+    /// The timeline in which it was created.
+    timeline: TimelineId,
+}
+
+struct Job {
+    partition: PartitionId,
+    rows: Vec<u32>,
+    batch: RowBatch,
+    /// What became of a batch of an earlier call that had to be settled before this one.
+    settled: Option<Result<WriteAnswer, WriteError>>,
+    /// Whether a partition that has since been split or merged may have applied these rows.
+    maybe_applied: bool,
+}
+
+impl<T: Transport> Group<T> {
+    /// A writer of these features, by whatever names they have, in the order in which rows give their values. It goes on
+    /// when the group's schema changes: values are taken in the types of the schema with which the group was opened, and of
+    /// features that were dropped since they are passed over.
+    ///
+    /// # Errors
+    /// [`WriteError::Rows`] if the group has no such feature, or one is named twice.
+    pub fn writer(&self, features: &[&str], options: WriterOptions) -> Result<GroupWriter<T>, WriteError> {
+        let definition = self.definition();
+        let known = if features.is_empty() { Default::default() } else { definition.places() };
+        let (mut places, mut given) = (Vec::with_capacity(features.len()), BTreeSet::new());
+        for name in features {
+            let place = *known.get(name).ok_or_else(|| RowsError::Unknown {
+                column: (*name).to_owned(),
+                of: definition.full_name(),
+                wanted: definition.writable_features().map(|(_, feature)| feature.name.clone()).collect(),
+            })?;
+            if !given.insert(place) {
+                return Err(RowsError::Twice { column: (*name).to_owned() }.into());
+            }
+            places.push(place);
+        }
+        Ok(GroupWriter {
+            types: definition.entity.key_types(),
+            has_event_id: definition.has_event_id(),
+            group: self.clone(),
+            features: places,
+            options,
+            places: Arc::new(SessionPlaces::new(self.client.bounds_registry())),
+            successor: Mutex::default(),
+            timeline: self.client.inner.shared.timelines.current(),
+        })
+    }
+}
+
+impl<T: Transport> GroupWriter<T> {
+    /// Writes rows. The results are per batch, in the order in which they became known; every row is in one of them. If
+    /// a batch fails, the later ones of its partition are not sent.
+    ///
+    /// If a group from [`Client::group`](crate::Client::group) is gone, the rows go to the one that has its name now,
+    /// provided that the keys and the written features have the same names and types.
+    ///
+    /// # Errors
+    /// [`WriteError::Rows`] if a row does not fit; nothing was sent then.
+    pub async fn write_rows(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
+        if self.group.follows_name { self.write_by_name(rows).await } else { self.write_here(rows).await }
+    }
+
+    /// Evaluates the [checks](Group::checker) without writing. Otherwise each leader rejects only its own batch, and
+    /// warnings are not returned. A rejection is also [reported](Group::report_checks).
+    ///
+    /// # Errors
+    /// [`WriteError::Rows`] for the first row that a check rejects.
+    pub async fn check_rows(&self, rows: &[WriteRow]) -> Result<CheckResults, WriteError> {
+        let checker = self.group.checker();
+        let (mut results, mut rejected) = (checker.no_results(), BTreeMap::new());
+        if checker.is_empty() {
+            return Ok(results);
+        }
+        for job in self.lay_out(rows, &self.group.client.map())? {
+            let mut verdict = checker.check_batch(&job.batch);
+            rejected.extend(verdict.rejected.pop_first().map(|(row, why)| (job.rows[row] as usize, why)));
+            results.extend(verdict.results.all);
+        }
+        let Some((row, why)) = rejected.pop_first() else { return Ok(results) };
+        results.all.retain(|result| result.mostly.is_none());
+        self.group.report_checks(&results).await;
+        Err(invalid_row(row, why).into())
+    }
+
+    async fn write_here(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
+        let map = self.group.client.map();
+        let jobs = self.lay_out(rows, &map)?;
+        let results = self.write_jobs(jobs).await;
+        Ok(results.into_iter().skip(usize::from(planted!(DropFirstOutcome))).collect())
+    }
+
+    fn lay_out(&self, rows: &[WriteRow], map: &ClusterMap) -> Result<Vec<Job>, WriteError> {
+        let group = self.group.definition();
+        let mut jobs = Vec::new();
+        let mut open: BTreeMap<PartitionId, (Vec<u32>, RowBatchBuilder)> = BTreeMap::new();
+        let order = self.order();
+        let is_sorted = order.is_sorted();
+        let (mut key, mut sorted) = (Vec::new(), Vec::new());
+        for (at, row) in rows.iter().enumerate() {
+            key.clear();
+            self.group.encode_key(at, &row.key, &mut key)?;
+            let partition = self.partition_of(map, &key)?;
+            let new = || (Vec::new(), RowBatchBuilder::new(group, &self.features));
+            let (places, builder) = open.entry(partition).or_insert_with(new);
+            if builder.is_full(key.len() + row_bytes(row)) {
+                let (places, builder) = (std::mem::take(places), std::mem::replace(builder, new().1));
+                jobs.extend(finish(partition, places, builder));
+            }
+            match &row.values {
+                None => builder.delete(&key, row.event_time, row.sequence),
+                Some(values) => {
+                    let values = if is_sorted && values.len() == order.len() {
+                        values
+                    } else {
+                        self.sort_values(at, values, &order, &mut sorted)?;
+                        &sorted
+                    };
+                    let added = builder.upsert(&key, row.event_time, row.sequence, values);
+                    added.map_err(|error| invalid_value(group, at, error))?;
+                }
+            }
+            places.push(at as u32);
+        }
+        for (partition, (places, builder)) in open {
+            jobs.extend(finish(partition, places, builder));
+        }
+        Ok(jobs)
+    }
+
+    /// Nodes refuse a key that is none, wherever it is sent.
+    fn partition_of(&self, map: &ClusterMap, key: &[u8]) -> Result<PartitionId, WriteError> {
+        let group = self.group.definition();
+        let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };
+        let set = map.set(group.set).ok_or_else(|| missing(format!("no partition set {}", group.set)))?;
+        let hash = partition_hash(key_prefix(&self.types, key, usize::from(group.entity.partition_by)).unwrap_or(key));
+        set.partition_of(hash).map(|of| of.id).ok_or_else(|| missing(format!("partition set {} is empty", set.name)))
+    }
+
+    /// For each feature of a batch, ascending: its place among a row's values.
+    pub(crate) fn order(&self) -> Vec<usize> {
+        let mut order: Vec<usize> = (0..self.features.len()).collect();
+        order.sort_by_key(|&at| self.features[at]);
+        order
+    }
+
+    fn sort_values(&self, at: usize, values: &[Value], order: &[usize], out: &mut Vec<Value>) -> Result<(), RowsError> {
+        if values.len() != order.len() {
+            let name = |place: &u16| self.group.definition().features[usize::from(*place)].name.clone();
+            let columns = self.features.iter().map(name).collect();
+            return Err(RowsError::Count { row: at, given: values.len(), columns });
+        }
+        out.clear();
+        out.extend(order.iter().map(|&place| values[place].clone()));
+        Ok(())
+    }
+
+    async fn write(&self, job: Job) -> (Job, Result<WriteAnswer, WriteError>) {
+        let (settled, result) = match self.options.session {
+            None => (None, self.write_plain(job.partition, &job.batch).await),
+            Some(session) => match self.write_step(job.partition, session, &job.batch).await {
+                // The batch was not applied, and the writer now asks the partition where the session stands.
+                (settled, Err(error)) if self.was_rolled_back(settled.as_ref(), &error) => {
+                    let (earlier, result) = Box::pin(self.write_step(job.partition, session, &job.batch)).await;
+                    (settled.or(earlier), result)
+                }
+                outcome => outcome,
+            },
+        };
+        (Job { settled, ..job }, result)
+    }
+
+    /// Whether a batch was not applied because the partition lacks earlier ones, which a rollback can explain.
+    fn was_rolled_back(&self, settled: Option<&Result<WriteAnswer, WriteError>>, error: &WriteError) -> bool {
+        let cause = settled.and_then(|settled| settled.as_ref().err()).unwrap_or(error);
+        has_code(cause, ErrorCode::SessionGap)
+            && !error.may_have_happened()
+            && self.timeline != self.group.client.inner.shared.timelines.current()
+    }
+
+    async fn write_plain(&self, partition: PartitionId, batch: &RowBatch) -> Result<WriteAnswer, WriteError> {
+        let on_lost_answer = if self.may_resend(batch) { OnLostAnswer::Resend } else { OnLostAnswer::Report };
+        let options = WriteOptions { deadline: self.options.deadline, step: None, on_lost_answer };
+        self.group.client.write_shared(partition, batch, options).await
+    }
+
+    /// Whether the batch may be applied twice.
+    fn may_resend(&self, batch: &RowBatch) -> bool {
+        let WriterOptions { session, on_lost_answer, .. } = self.options;
+        let is_wanted = on_lost_answer == OnLostAnswer::Resend;
+        session.is_none() && (self.has_event_id || (is_wanted && batch.is_idempotent(self.group.definition())))
+    }
+
+    /// Writes a batch as the next step of the session. First is what became of an earlier batch that was open still, if
+    /// there was one; if it could not be settled, this one is not sent.
+    async fn write_step(
+        &self,
+        partition: PartitionId,
+        session: u128,
+        batch: &RowBatch,
+    ) -> (Option<Result<WriteAnswer, WriteError>>, Result<WriteAnswer, WriteError>) {
+        let deadline = self.options.deadline;
+        let held = self.places.of(partition);
+        let Ok(mut held) = stoa_env::timeout(deadline, held.lock()).await else {
+            return (None, Err(WriteError::Busy { partition, waited: deadline }));
+        };
+        let place = match &mut *held {
+            Some(place) => place,
+            unknown => match self.group.client.session(partition, session, deadline).await {
+                Ok(answer) => unknown.insert(SessionPlace::new(answer.last)),
+                Err(error) => return (None, Err(error)),
+            },
+        };
+        let settled = match place.open() {
+            Some(open) => Some(self.send_step(partition, session, place, &open, SentBefore::Yes).await),
+            None => None,
+        };
+        let result = match &settled {
+            // It stays open, and goes before this one to the partitions that have their keys now.
+            Some(Err(error)) if is_sealed(error) => return (None, Err(error.clone())),
+            Some(Err(_)) => Err(WriteError::Skipped { partition }),
+            _ => self.send_step(partition, session, place, batch, SentBefore::No).await,
+        };
+        let errors = [settled.as_ref().and_then(|settled| settled.as_ref().err()), result.as_ref().err()];
+        let lost = |error| has_code(error, ErrorCode::SessionGap) || has_code(error, ErrorCode::SessionConflict);
+        if errors.into_iter().flatten().any(lost) {
+            // The partition has forgotten the session, or another writer has it too: what this one knows of its place is
+            // worth nothing.
+            *held = None;
+        }
+        (settled, result)
+    }
+
+    async fn send_step(
+        &self,
+        partition: PartitionId,
+        session: u128,
+        place: &mut SessionPlace,
+        batch: &RowBatch,
+        sent_before: SentBefore,
+    ) -> Result<WriteAnswer, WriteError> {
+        let WriterOptions { deadline, on_lost_answer, .. } = self.options;
+        // Twice at most: a number is contested only until it is used, and an uncontested one is not refused as taken.
+        loop {
+            let step = Some(SessionStep { session, sequence: place.next() });
+            place.on_send(batch);
+            let result =
+                self.group.client.write(partition, batch, &WriteOptions { deadline, step, on_lost_answer }).await;
+            match result {
+                Ok(answer) => {
+                    place.on_applied();
+                    return Ok(answer);
+                }
+                Err(error) if error.may_have_happened() => return Err(error),
+                // Another batch has the number: this one was not applied under it, and the next number is free.
+                Err(error) if has_code(&error, ErrorCode::SessionConflict) && place.on_taken() => {}
+                Err(error) if sent_before == SentBefore::No => {
+                    place.on_never_taken();
+                    return Err(error);
+                }
+                Err(error) => return self.settle_refused(partition, session, place, error).await,
+            }
+        }
+    }
+
+    /// A batch that may have happened earlier is refused now: what became of it only a quorum can tell.
+    async fn settle_refused(
+        &self,
+        partition: PartitionId,
+        session: u128,
+        place: &mut SessionPlace,
+        refused: WriteError,
+    ) -> Result<WriteAnswer, WriteError> {
+        let WriteError::Rejected(last) = &refused else {
+            // It was not taken this time, and may be the next time.
+            return Err(refused);
+        };
+        if has_code(&refused, ErrorCode::SessionGap) {
+            return Err(WriteError::OutcomeUnknown { waited: Duration::ZERO, last: last.clone() });
+        }
+        let Ok(answer) = self.group.client.session(partition, session, self.options.deadline).await else {
+            return Err(WriteError::OutcomeUnknown { waited: self.options.deadline, last: last.clone() });
+        };
+        if answer.last < place.next() {
+            place.on_given_up();
+            return Err(refused);
+        }
+        if !place.on_used() {
+            // The number was contested, so it may be another batch that was applied. The next one is nobody else's, and
+            // this one is refused.
+            return Err(refused);
+        }
+        let incarnation = self.group.client.map().set(self.group.definition().set).map_or(0, |set| set.incarnation);
+        Ok(WriteAnswer { index: answer.index, incarnation, applied: 0, older: Vec::new(), repeated: true })
+    }
+}
+
+/// Whether an earlier call has sent the batch already, with an outcome that is not known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum SentBefore {
+    Yes,
+    No,
+}
+
+fn has_code(error: &WriteError, code: ErrorCode) -> bool {
+    error.code() == Some(code)
+}
+
+pub(crate) fn invalid_value(group: &FeatureGroup, row: usize, (feature, error): (u16, ValueError)) -> RowsError {
+    let feature = group.features[usize::from(feature)].name.clone();
+    match error {
+        ValueError::Storage(why) => RowsError::Storage { row, feature, why },
+        other => RowsError::Value { row, feature, why: other.to_string() },
+    }
+}
+
+fn finish(partition: PartitionId, rows: Vec<u32>, builder: RowBatchBuilder) -> Option<Job> {
+    builder.finish().map(|batch| Job { partition, rows, batch, settled: None, maybe_applied: false })
+}
+
+/// Bytes of a row's values of variable width, not less.
+fn row_bytes(row: &WriteRow) -> usize {
+    row.values.iter().flatten().map(value_bytes).sum()
+}
+
+pub(crate) fn value_bytes(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.len() + 4,
+        Value::Binary(bytes) => bytes.len() + 4,
+        Value::Array(items) => items.iter().map(value_bytes).sum(),
+        Value::FixedArray(items) => items.len() * 4,
+        _ => 16,
+    }
+}

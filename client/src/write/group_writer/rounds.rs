@@ -1,0 +1,132 @@
+//! The batches of one call, sent until each has its outcome. One whose partition was split or merged before it took the batch is cut anew by
+//! the newer map, and its parts are sent in the next round. So is one with an unknown outcome, if it may be resent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use stoa_env::Transport;
+use stoa_protocol::{ErrorClass, PartitionId, RowBatch};
+
+use super::{BatchResult, GroupWriter, Job, SentBefore};
+use crate::error::WriteError;
+use crate::write::pipeline::{Order, Pipeline};
+use crate::write::writer::{is_sealed, nobody_asked};
+
+/// Rounds of one call. A partition is seldom replaced while a batch is on its way, and hardly its successor as well.
+const ROUNDS_MAX: usize = 3;
+
+impl<T: Transport> GroupWriter<T> {
+    /// Writes the rows of a batch that was laid out for partitions which have been split or merged since; otherwise as
+    /// [`write_rows`](Self::write_rows). The batch may have any features of the group.
+    ///
+    /// # Errors
+    /// [`WriteError::NoPartition`] if the map has none for the group; nothing was sent then.
+    pub async fn write_batch(&self, batch: &RowBatch) -> Result<Vec<BatchResult>, WriteError> {
+        let rows: Vec<u32> = (0..batch.rows() as u32).collect();
+        Ok(self.write_jobs(self.cut(batch, &rows)?).await)
+    }
+
+    /// As [`write_batch`](Self::write_batch) for several batches, in order. The results do not list their rows.
+    ///
+    /// # Errors
+    /// As for [`write_batch`](Self::write_batch).
+    pub async fn write_batches(&self, batches: &[RowBatch]) -> Result<Vec<BatchResult>, WriteError> {
+        let jobs: Result<Vec<_>, _> = batches.iter().map(|batch| self.cut(batch, &[])).collect();
+        Ok(self.write_jobs(jobs?.into_iter().flatten().collect()).await)
+    }
+
+    pub(super) async fn write_jobs(&self, mut jobs: Vec<Job>) -> Vec<BatchResult> {
+        let (client, mut results) = (&self.group.client, Vec::with_capacity(jobs.len()));
+        for round in 1..=ROUNDS_MAX {
+            let earlier = self.settle_left(&mut results).await;
+            let mut pipeline = Pipeline::new(Order::OneByOne, client.bounds_registry(), |_, job| self.write(job));
+            earlier
+                .into_iter()
+                .chain(jobs.drain(..))
+                .for_each(|job| pipeline.push(job.partition, job.batch.bytes().len(), job));
+            let mut left = BTreeSet::new();
+            while let Some((Job { partition, rows, batch, settled, maybe_applied }, result)) = pipeline.next().await {
+                let settled = settled.map(|result| result.map_err(still_unknown));
+                results.extend(settled.map(|result| BatchResult { partition, rows: Vec::new(), result }));
+                let goes_on = match &result {
+                    Err(WriteError::Skipped { .. }) => left.contains(&partition),
+                    Err(error) => round < ROUNDS_MAX && self.may_reroute(&batch, error) && client.has_left(partition),
+                    Ok(_) => false,
+                };
+                match goes_on.then(|| self.cut(&batch, &rows)) {
+                    Some(Ok(parts)) => {
+                        left.insert(partition);
+                        let maybe_applied = maybe_applied || result.is_err_and(|error| error.may_have_happened());
+                        jobs.extend(parts.into_iter().map(|part| Job { maybe_applied, ..part }));
+                    }
+                    _ => {
+                        let result = if maybe_applied { result.map_err(unknown) } else { result };
+                        results.push(BatchResult { partition, rows, result });
+                    }
+                }
+            }
+            if jobs.is_empty() {
+                break;
+            }
+        }
+        results
+    }
+
+    /// Whether a failed batch may be sent to the partitions that replaced its own.
+    fn may_reroute(&self, batch: &RowBatch, error: &WriteError) -> bool {
+        if error.may_have_happened() { self.may_resend(batch) } else { error.class() != ErrorClass::Reject }
+    }
+
+    /// Forgets the session's places in partitions that have left. A batch whose outcome was open there is told, or given back in parts.
+    async fn settle_left(&self, results: &mut Vec<BatchResult>) -> Vec<Job> {
+        let (Some(session), mut jobs) = (self.options.session, Vec::new()) else { return Vec::new() };
+        let routes = self.group.client.inner.shared.routes();
+        for (partition, held) in self.places.of_left(&routes) {
+            // Another call is at it.
+            let Ok(mut held) = held.try_lock() else { continue };
+            if let Some((open, place)) = held.as_mut().and_then(|place| Some((place.open()?, place))) {
+                let result = self.send_step(partition, session, place, &open, SentBefore::Yes).await;
+                match result.as_ref().is_err_and(is_sealed).then(|| self.cut(&open, &[])) {
+                    Some(Ok(parts)) => jobs.extend(parts),
+                    _ => {
+                        results.push(BatchResult { partition, rows: Vec::new(), result: result.map_err(still_unknown) })
+                    }
+                }
+            }
+            *held = None;
+            self.places.forget(partition);
+        }
+        jobs
+    }
+
+    /// The parts of a batch by the present map. `rows` are the places of its rows in the call, if it is of this call.
+    fn cut(&self, batch: &RowBatch, rows: &[u32]) -> Result<Vec<Job>, WriteError> {
+        let (map, mut parts) = (self.group.client.map(), BTreeMap::<PartitionId, Vec<u32>>::new());
+        for at in 0..batch.rows() {
+            parts.entry(self.partition_of(&map, batch.key(at))?).or_default().push(at as u32);
+        }
+        let job = |(partition, places): (PartitionId, Vec<u32>)| {
+            let rows = places.iter().filter_map(|at| rows.get(*at as usize).copied()).collect();
+            let batch = if places.len() == batch.rows() { batch.clone() } else { batch.select(&places)? };
+            Some(Job { partition, rows, batch, settled: None, maybe_applied: false })
+        };
+        Ok(parts.into_iter().filter_map(job).collect())
+    }
+}
+
+/// Like [`still_unknown`], but without a session not even a rejection settles an earlier attempt.
+pub(crate) fn unknown(error: WriteError) -> WriteError {
+    match error {
+        WriteError::Rejected(last) => WriteError::OutcomeUnknown { waited: Duration::ZERO, last },
+        other => still_unknown(other),
+    }
+}
+
+/// That it was not taken this time says nothing of the time before.
+fn still_unknown(error: WriteError) -> WriteError {
+    match error {
+        WriteError::Rejected(_) | WriteError::OutcomeUnknown { .. } => error,
+        WriteError::NotTaken { waited, last, .. } => WriteError::OutcomeUnknown { waited, last },
+        other => WriteError::OutcomeUnknown { waited: Duration::ZERO, last: Box::new(nobody_asked(other.to_string())) },
+    }
+}

@@ -1,0 +1,118 @@
+//! What became of keys: whether there is a row, and if it was deleted, until when older events stay out.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_env::Transport;
+use stoa_protocol::fate::{FatesAnswer, FatesRequest, KeyFate};
+use stoa_protocol::key::{KeyBlock, encode_key, key_prefix, partition_hash};
+use stoa_protocol::limits::READ_ROWS_MAX;
+use stoa_protocol::message::Kind;
+use stoa_protocol::{ErrorClass, KeyValue, PartitionId};
+
+use crate::error::{RowsError, WriteError};
+use crate::read::plan::{check_key_bytes, key_error};
+use crate::read::split::SECTION_KEY_BYTES_MAX;
+use crate::write::group_writer::PARTITIONS_IN_FLIGHT_MAX;
+use crate::write::writer::{Again, Group, asked_in_vain};
+
+/// Keys of one partition, with their places among those asked for.
+struct Part {
+    places: Vec<usize>,
+    keys: KeyBlock,
+    bytes: usize,
+}
+
+impl Part {
+    fn new() -> Self {
+        Self { places: Vec::new(), keys: KeyBlock::new(), bytes: 0 }
+    }
+}
+
+impl<T: Transport> Group<T> {
+    /// The canonical key of these values, given in the order of the entity's key columns.
+    ///
+    /// # Errors
+    /// [`RowsError`] if there are more or fewer, or one is not of its column's type.
+    pub fn key(&self, values: &[KeyValue]) -> Result<Vec<u8>, RowsError> {
+        let mut key = Vec::new();
+        self.encode_key(0, values, &mut key)?;
+        Ok(key)
+    }
+
+    /// Appends the canonical key of a row, which is named by its place in errors.
+    pub(crate) fn encode_key(&self, row: usize, values: &[KeyValue], key: &mut Vec<u8>) -> Result<(), RowsError> {
+        let columns = &self.definition().entity.keys;
+        if values.len() != columns.len() {
+            let columns = columns.iter().map(|column| column.name.clone()).collect();
+            return Err(RowsError::Count { row, given: values.len(), columns });
+        }
+        for (column, value) in columns.iter().zip(values) {
+            encode_key(&[column.ty], std::slice::from_ref(value), key)
+                .map_err(|error| key_error(row, column, error))?;
+        }
+        check_key_bytes(row, columns.iter(), key.len())
+    }
+
+    /// What became of these keys ([`Group::key`]), in their order, with all that was acknowledged before: the leaders of their
+    /// partitions are asked. Meant for messages, of some thousand keys at the most; rows are read through a view.
+    ///
+    /// # Errors
+    /// [`WriteError`], as a write has it, never with an unknown outcome. Nodes of an earlier version refuse the question.
+    pub async fn fates(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
+        let map = self.client.map();
+        match self.ask_fates(keys, deadline).await {
+            // Partitions may have split or merged.
+            Err(error) if error.class() != ErrorClass::Reject && self.client.map().sets != map.sets => {
+                self.ask_fates(keys, deadline).await
+            }
+            fates => fates,
+        }
+    }
+
+    async fn ask_fates(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
+        let parts = self.parts(keys)?;
+        let group = self.definition().id;
+        let asked = parts.into_iter().map(|(partition, Part { places, keys, .. })| async move {
+            let request = FatesRequest { partition, group, keys };
+            let answer: FatesAnswer = self
+                .client
+                .ask_leader(partition, Kind::Fates, &request, deadline, Again::Freely)
+                .await
+                .map_err(asked_in_vain)?;
+            Ok::<_, WriteError>((places, answer.fates))
+        });
+        let answers: Vec<_> = stream::iter(asked).buffer_unordered(PARTITIONS_IN_FLIGHT_MAX).try_collect().await?;
+        let mut fates = vec![KeyFate::None; keys.len()];
+        for (place, fate) in answers.into_iter().flat_map(|(places, fates)| places.into_iter().zip(fates)) {
+            fates[place] = fate;
+        }
+        Ok(fates)
+    }
+
+    /// The keys by partition, in parts that a request takes.
+    fn parts(&self, keys: &[Vec<u8>]) -> Result<Vec<(PartitionId, Part)>, WriteError> {
+        let (group, map) = (self.definition(), self.client.map());
+        let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };
+        let set = map.set(group.set).ok_or_else(|| missing(format!("no partition set {}", group.set)))?;
+        let types = group.entity.key_types();
+        let mut parts = Vec::new();
+        let mut open: BTreeMap<PartitionId, Part> = BTreeMap::new();
+        for (place, key) in keys.iter().enumerate() {
+            let prefix = key_prefix(&types, key, usize::from(group.entity.partition_by));
+            let prefix = prefix.map_err(|error| key_error(place, &group.entity.keys[0], error))?;
+            let partition = set.partition_of(partition_hash(prefix));
+            let partition = partition.ok_or_else(|| missing(format!("partition set {} is empty", set.name)))?.id;
+            let part = open.entry(partition).or_insert_with(Part::new);
+            if part.places.len() == READ_ROWS_MAX || part.bytes + key.len() > SECTION_KEY_BYTES_MAX {
+                parts.push((partition, std::mem::replace(part, Part::new())));
+            }
+            part.places.push(place);
+            part.keys.push(key);
+            part.bytes += key.len();
+        }
+        parts.extend(open);
+        Ok(parts)
+    }
+}

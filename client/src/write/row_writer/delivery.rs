@@ -1,0 +1,179 @@
+//! Sends one request of a [`RowWriter`](super::RowWriter) until each of its rows is written or has failed.
+//!
+//! [`GroupWriter`] handles elections, splits and lost responses. Events without IDs use a writer session. Origins would
+//! leave a mark per writer in every key, and a restore expects events with origins to be replayed.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use stoa_env::Transport;
+use stoa_protocol::batch::Retarget;
+use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
+
+use super::FailedRows;
+use crate::write::group_writer::rounds::unknown;
+use crate::write::writer::asked_in_vain;
+use crate::{BatchResult, Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
+
+/// How often a batch moves on to another generation, cluster or session.
+const RESTARTS_MAX: u8 = 3;
+/// The pause before a throttled batch is sent again.
+const THROTTLE_PAUSE: Duration = Duration::from_millis(100);
+/// How a partition refuses an event that is older than the IDs that its key remembers.
+const UNCHECKED_EVENT: &str = "may be a duplicate";
+
+/// The feature group that has the writer's name.
+pub(super) struct Target<T: Transport> {
+    opened: Arc<Group<T>>,
+    current: Mutex<Arc<Group<T>>>,
+    deadline: Duration,
+}
+
+/// Sends the requests of one queue.
+pub(super) struct Delivery<'a, T: Transport> {
+    target: &'a Target<T>,
+    writer: Option<(Arc<Group<T>>, GroupWriter<T>)>,
+}
+
+struct Attempt {
+    rows: RowBatch,
+    restarts: u8,
+    maybe_applied: bool,
+}
+
+impl<T: Transport> Target<T> {
+    pub fn new(group: Group<T>, deadline: Duration) -> Self {
+        let opened = Arc::new(group);
+        Self { current: Mutex::new(opened.clone()), opened, deadline }
+    }
+
+    pub fn current(&self) -> Arc<Group<T>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Looks the name up again, unless another request has done so. `None` if it means no compatible feature group.
+    async fn follow(&self, used: &Arc<Group<T>>) -> Option<()> {
+        if !Arc::ptr_eq(used, &self.current()) {
+            return Some(());
+        }
+        let (old, name) = (self.opened.definition(), self.opened.definition().full_name());
+        let open = async {
+            let owner = used.client().for_project(&name).await;
+            owner.as_ref().unwrap_or(used.client()).group(&name).await
+        };
+        let group = stoa_env::timeout(self.deadline, Box::pin(open)).await.ok()?.ok()?;
+        let new = group.definition();
+        let fits = old.entity.keys == new.entity.keys
+            && old.has_aggregates() == new.has_aggregates()
+            && old.event_time.is_some() == new.event_time.is_some();
+        fits.then(|| *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(group))
+    }
+
+    fn convert(&self, rows: &RowBatch, to: &Arc<Group<T>>) -> Result<RowBatch, WriteError> {
+        if Arc::ptr_eq(to, &self.opened) {
+            return Ok(rows.clone());
+        }
+        let retarget = Retarget::new(rows, self.opened.definition(), to.definition());
+        let why = match retarget.apply(rows) {
+            Ok(rows) if retarget.is_complete() => return Ok(rows),
+            Ok(_) => "a written feature is missing".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        let error = ErrorBody::new(ErrorCode::SchemaMismatch, format!("the feature group was replaced: {why}"));
+        Err(WriteError::Group { group: to.definition().full_name(), error })
+    }
+}
+
+impl<'a, T: Transport> Delivery<'a, T> {
+    pub fn new(target: &'a Target<T>) -> Self {
+        Self { target, writer: None }
+    }
+
+    /// Returns the rows that failed.
+    pub async fn send(&mut self, batch: &RowBatch) -> Vec<FailedRows> {
+        let mut stack = vec![Attempt { rows: batch.clone(), restarts: 0, maybe_applied: false }];
+        let (mut failed, mut stopped_by) = (Vec::new(), None);
+        while let Some(Attempt { rows, restarts, maybe_applied }) = stack.pop() {
+            let mut fail = |rows, error| {
+                failed.push(FailedRows { rows, error: if maybe_applied { unknown(error) } else { error } });
+            };
+            if let Some(error) = stopped_by.clone() {
+                fail(rows, error);
+                continue;
+            }
+            let group = self.target.current();
+            for FailedRows { rows, error } in self.write(&group, &rows).await {
+                let is_open = error.may_have_happened();
+                if is_open {
+                    // Its session would send the batch again, after the application has been told that it failed.
+                    self.writer = None;
+                }
+                let again = |rows, restarts| Attempt { rows, restarts, maybe_applied: maybe_applied || is_open };
+                let may_repeat = !is_open || rows.is_idempotent(self.target.opened.definition());
+                if may_repeat && is_about_rows(&error) && rows.rows() > 1 {
+                    // Halving finds the rows that the leader rejects, and writes the others in order.
+                    let all = Vec::from_iter(0..rows.rows() as u32);
+                    let halves = all.rchunks(all.len().div_ceil(2)).filter_map(|half| rows.select(half));
+                    stack.extend(halves.map(|half| again(half, restarts)));
+                } else if may_repeat && is_throttled(&error) {
+                    stoa_env::sleep(THROTTLE_PAUSE).await;
+                    stack.push(again(rows, restarts));
+                } else if may_repeat && restarts < RESTARTS_MAX && self.restart(&group, &error).await {
+                    stack.push(again(rows, restarts + 1));
+                } else {
+                    // The rows on the stack are not sent, so their outcome is known.
+                    stopped_by = stopped_by.or_else(|| (!is_about_rows(&error)).then(|| asked_in_vain(error.clone())));
+                    fail(rows, error);
+                }
+            }
+        }
+        failed
+    }
+
+    /// Whether the error is about a session or a feature group that has a successor.
+    async fn restart(&self, group: &Arc<Group<T>>, error: &WriteError) -> bool {
+        let is_gone = matches!(error.code(), Some(ErrorCode::NotFound | ErrorCode::WrongCluster));
+        if is_gone || group.client().is_outdated() {
+            return self.target.follow(group).await.is_some();
+        }
+        // The partition has evicted the session, and the writer now asks where it stands.
+        error.code() == Some(ErrorCode::SessionGap)
+    }
+
+    /// One attempt. The failed parts have no key in common.
+    async fn write(&mut self, group: &Arc<Group<T>>, rows: &RowBatch) -> Vec<FailedRows> {
+        let target = self.target;
+        let results = async { self.writer_for(group).write_batch(&target.convert(rows, group)?).await };
+        let failure =
+            |part: BatchResult| Some(FailedRows { error: part.result.err()?, rows: rows.select(&part.rows)? });
+        match results.await {
+            Ok(parts) => parts.into_iter().filter_map(failure).collect(),
+            Err(error) => vec![FailedRows { rows: rows.clone(), error }],
+        }
+    }
+
+    fn writer_for(&mut self, group: &Arc<Group<T>>) -> &GroupWriter<T> {
+        self.writer.take_if(|(of, _)| !Arc::ptr_eq(of, group));
+        let new = || {
+            let random = || u128::from(group.client.inner.shared.entropy.next_u64());
+            let needs_session = group.definition().has_aggregates() && !group.definition().has_event_id();
+            let session = needs_session.then(|| random() << 64 | random());
+            let options =
+                WriterOptions { deadline: self.target.deadline, session, on_lost_answer: OnLostAnswer::Resend };
+            (group.clone(), group.writer(&[], options).expect("no feature is named"))
+        };
+        &self.writer.get_or_insert_with(new).1
+    }
+}
+
+/// Whether other rows of the same partition could succeed.
+pub(super) fn is_about_rows(error: &WriteError) -> bool {
+    match error.code() {
+        Some(ErrorCode::Conflict) => error.to_string().contains(UNCHECKED_EVENT),
+        code => matches!(code, Some(ErrorCode::BadKey | ErrorCode::BadValue | ErrorCode::EventInFuture)),
+    }
+}
+
+fn is_throttled(error: &WriteError) -> bool {
+    matches!(error, WriteError::Overloaded { .. }) || error.code() == Some(ErrorCode::QuotaExceeded)
+}
