@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use stoa_env::TransportError;
 use stoa_protocol::frame::FrameError;
-use stoa_protocol::limits::{DEADLINE_US_MAX, READ_ROWS_MAX};
+use stoa_protocol::limits::{DEADLINE_US_MAX, KEY_BYTES_MAX, READ_ROWS_MAX};
 use stoa_protocol::{
-    ClusterId, DecodeError, ErrorBody, ErrorClass, ErrorCode, KeyType, NodeId, PartitionId, StorageError,
+    ClusterId, DecodeError, ErrorBody, ErrorClass, ErrorCode, KeyColumn, KeyError, KeyType, NodeId, PartitionId,
+    StorageError,
 };
 
 /// One request that gave no usable answer.
@@ -102,7 +103,7 @@ impl CallError {
                 | TransportError::TooLarge { .. },
             ) => true,
             Self::Frame { .. } | Self::Unfit { .. } => true,
-            Self::Refused { error, .. } => crate::cluster::retry::leaves_outcome_open(error.code),
+            Self::Refused { error, .. } => is_outcome_unknown(error.code),
             Self::WrongCluster { .. } | Self::TooLarge { .. } => false,
         }
     }
@@ -483,4 +484,53 @@ impl AdminError {
             Self::Name(_) | Self::Deadline { .. } | Self::NoNode { .. } => ErrorClass::Reject,
         }
     }
+}
+
+pub(crate) fn check_deadline(given: Duration) -> Result<(), AdminError> {
+    let fits = !given.is_zero() && given <= Duration::from_micros(DEADLINE_US_MAX);
+    if fits { Ok(()) } else { Err(AdminError::Deadline { given }) }
+}
+
+pub(crate) fn failed(what: &'static str, error: CallError, waited: Duration, attempts: u32) -> AdminError {
+    match error.class() {
+        ErrorClass::Reject => AdminError::Rejected { what, error: error.into() },
+        _ => AdminError::NotDone { what, waited, attempts, last: error.into() },
+    }
+}
+
+/// A failure that is of no node.
+pub(crate) fn nobody_asked(what: String) -> CallError {
+    let addr = SocketAddr::from(([0, 0, 0, 0], 0));
+    CallError::Unfit { from: addr, what }
+}
+
+/// A key error of a single column, told of the row and column that it is about.
+pub(crate) fn key_error(row: usize, column: &KeyColumn, error: KeyError) -> RowsError {
+    let why = match error {
+        KeyError::Type { wanted, given, .. } => format!("expected {wanted}, got {given}"),
+        KeyError::Range { low, high, given, .. } => format!("{given} is out of range; expected {low} to {high}"),
+        KeyError::Empty { .. } => "the value is empty; expected at least one byte".to_owned(),
+        KeyError::TooLong { bytes, limit } => format!("the value has {bytes} bytes; the limit is {limit}"),
+        other => other.to_string(),
+    };
+    RowsError::Key { row, column: column.name.clone(), ty: column.ty, why }
+}
+
+/// Refuses a key whose columns are too long together.
+pub(crate) fn check_key_bytes<'a>(
+    row: usize,
+    columns: impl Iterator<Item = &'a KeyColumn>,
+    bytes: usize,
+) -> Result<(), RowsError> {
+    if bytes <= KEY_BYTES_MAX {
+        return Ok(());
+    }
+    let columns = columns.map(|column| column.name.clone()).collect();
+    Err(RowsError::KeyTooLong { row, columns, bytes, limit: KEY_BYTES_MAX })
+}
+
+/// Whether a node that responds with this code may have executed the request.
+pub(crate) fn is_outcome_unknown(code: ErrorCode) -> bool {
+    // A node that timed out or halted may already have proposed the batch.
+    matches!(code, ErrorCode::OutcomeUnknown | ErrorCode::DeadlineExceeded | ErrorCode::Halted | ErrorCode::LogFailed)
 }

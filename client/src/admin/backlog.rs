@@ -8,9 +8,8 @@ use stoa_protocol::backlog::{Backlog, BacklogAnswer};
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::{ErrorClass, PartitionSetId, Wire};
 
-use crate::admin::nodes::failed;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::AdminError;
+use crate::error::{AdminError, failed};
 
 /// A node that takes longer is left out.
 const NODE_LIMIT: Duration = Duration::from_secs(1);

@@ -22,14 +22,11 @@ use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup};
 
-use crate::admin::nodes::failed;
-use crate::admin::records::or_empty;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, WriteError};
-use crate::write::writer::{Again, ask_root};
+use crate::cluster::leader_call::{Again, ask_root};
+use crate::cluster::older_nodes::or_empty;
+use crate::error::{AdminError, WriteError, failed};
 
-/// How long a responsive leader gets before a request is sent again.
-pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(20);
 /// How long calls are retried without progress.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);

@@ -9,15 +9,15 @@ use stoa_protocol::access::{KeysAnswer, KeysRequest};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
 use stoa_protocol::extension::Extended;
-use stoa_protocol::message::Kind;
+use stoa_protocol::listing::{CatalogItem, ListAnswer, ListRequest};
+use stoa_protocol::message::{ApplyAnswer, ApplyRequest, Kind};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 
 use crate::admin::gather::Gathered;
-use crate::admin::nodes::{check_deadline, failed};
-use crate::admin::records::upgrade_needed;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, CallError};
-use crate::write::writer::ask_root;
+use crate::cluster::leader_call::ask_root;
+use crate::cluster::older_nodes::upgrade_needed;
+use crate::error::{AdminError, CallError, check_deadline, failed};
 
 /// A deadline for [`Client::unconfirmed_nodes`] that is enough to find the metadata leader and wait for a node that is
 /// down.
@@ -153,5 +153,44 @@ impl<T: Transport> Client<T> {
     ) -> Result<A, AdminError> {
         let answer: Result<A, CallError> = self.fetch(kind, request).await;
         answer.map_err(|error| failed(what, error, OPEN_DEADLINE, 1))
+    }
+
+    /// Has the catalog take definitions, all or none. Those that stand there already, the same, are left alone, so a
+    /// lost answer is no harm: the call is repeated.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn apply(&self, definitions: Vec<Definition>, deadline: Duration) -> Result<ApplyAnswer, AdminError> {
+        check_deadline(deadline)?;
+        let shared = &*self.inner.shared;
+        let started = shared.now();
+        let request = ApplyRequest { definitions };
+        let result = ask_root(shared, Kind::Apply, &request, started.plus(deadline)).await;
+        let answer: ApplyAnswer = result.map_err(|failure| {
+            let waited = shared.now().since(started);
+            upgrade_needed(failed("definition request", failure.last, waited, failure.attempts))
+        })?;
+        // What the caller does next may need the map that goes with the definitions.
+        shared.hear_of_map(answer.version);
+        Ok(answer)
+    }
+
+    /// What the catalog has: projects, entities, groups, views, by kind and name.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected by nodes of an earlier version, which do not know the question.
+    pub async fn list(&self) -> Result<Vec<CatalogItem>, AdminError> {
+        let mut items: Vec<CatalogItem> = Vec::new();
+        loop {
+            let after = items.last().map(|item| (item.kind, item.name.clone()));
+            let answer: Result<ListAnswer, CallError> = self.fetch(Kind::List, &ListRequest { after }).await;
+            let ListAnswer { items: next, more } =
+                answer.map_err(|error| failed("catalog listing", error, OPEN_DEADLINE, 1))?;
+            let is_last = !more || next.is_empty();
+            items.extend(next);
+            if is_last {
+                return Ok(items);
+            }
+        }
     }
 }

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use stoa_env::{BootTime, Transport};
+use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
 use stoa_protocol::change::{ChangeRequest, Seen};
@@ -12,13 +11,9 @@ use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, FeatureGroupId, Wire};
 
-use crate::admin::nodes::{check_deadline, failed};
 use crate::cluster::client::Client;
-use crate::error::{AdminError, WriteError};
-use crate::write::writer::{Group, ask_root};
-
-/// How long a drop waits for a node to apply it. Healthy nodes take milliseconds; one that is down costs this much.
-const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
+use crate::cluster::leader_call::ask_root;
+use crate::error::{AdminError, check_deadline, failed};
 
 /// What can be dropped, by its full name, such as `shop/rank_products@1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,13 +65,6 @@ impl<T: Transport> Client<T> {
         Ok(answer)
     }
 
-    /// Waits for all nodes to apply what this client has heard of, so that none still serves what was just dropped.
-    /// The drop is committed either way, so half of the time until `end` is left for the caller.
-    pub(crate) async fn wait_for_nodes(&self, end: BootTime) {
-        let limit = PROPAGATION_LIMIT.min(end.since(self.inner.shared.now()) / 2);
-        join_all(self.map().nodes.iter().map(|node| self.fetch_map(node.id, limit))).await;
-    }
-
     /// A source has no permanent ID, so the change is conditional on its definition.
     async fn drop_source(&self, name: &str, deadline: Duration) -> Result<DropAnswer, AdminError> {
         let found = match self.sources(Some(name), deadline).await {
@@ -102,17 +90,6 @@ impl<T: Transport> Client<T> {
     async fn find<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, AdminError> {
         let started = self.inner.shared.now();
         self.fetch(kind, request).await.map_err(|error| failed(DROP, error, self.inner.shared.now().since(started), 1))
-    }
-}
-
-impl<T: Transport> Group<T> {
-    /// Opens the feature group that has this name now. Writes that cannot follow the name fail with
-    /// [`ErrorCode::NotFound`](stoa_protocol::ErrorCode::NotFound); reopen it then, and create new writers.
-    ///
-    /// # Errors
-    /// As for [`Client::group`].
-    pub async fn reopen(&self) -> Result<Self, WriteError> {
-        self.client.group(&self.definition().full_name()).await
     }
 }
 

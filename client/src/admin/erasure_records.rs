@@ -9,8 +9,8 @@ use stoa_protocol::erasure::{ErasureScope, Salt};
 use stoa_protocol::erasure_status::{ErasureId, ErasureQuery, ErasureStatus, ErasureStep, ErasureUpdate, HistoryWork};
 use stoa_protocol::message::Empty;
 
-use crate::admin::records::or_empty;
 use crate::cluster::client::Client;
+use crate::cluster::older_nodes::or_empty;
 use crate::error::AdminError;
 
 /// It covers an election.

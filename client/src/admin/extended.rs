@@ -5,17 +5,14 @@
 use std::time::Duration;
 
 use stoa_env::Transport;
-use stoa_protocol::ErrorCode;
-use stoa_protocol::added_operations::{
-    AddedOperation, AnyKind, BackupExtended, ChangeExtended, FederateExtended, PlanExtended,
-};
+use stoa_protocol::added_operations::{BackupExtended, ChangeExtended, FederateExtended, PlanExtended};
 use stoa_protocol::backup::BackupCommand;
 use stoa_protocol::change::{ChangeAnswer, ChangeRequest};
 use stoa_protocol::extension::Extended;
 use stoa_protocol::federation::{FederationCommand, FederationOutcome};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, CallError};
+use crate::error::AdminError;
 
 impl<T: Transport> Client<T> {
     /// [`Self::change`] with extensions.
@@ -75,23 +72,5 @@ impl<T: Transport> Client<T> {
             .await?;
         self.hear_of_newest().await;
         Ok(outcome)
-    }
-
-    /// Calls the metadata leader. The rejection by a node that predates the operation becomes `WrongVersion`.
-    pub(crate) async fn ask_added<O: AddedOperation>(
-        &self,
-        what: &'static str,
-        request: &O::Request,
-        deadline: Duration,
-    ) -> Result<O::Answer, AdminError> {
-        let mut result = self.ask_metadata(what, AnyKind::Added(O::KIND), request, deadline).await;
-        if let Err(AdminError::Rejected { error, .. }) = &mut result
-            && let CallError::Refused { error, .. } = &mut **error
-            && error.message.starts_with("there is no request of kind")
-        {
-            error.code = ErrorCode::WrongVersion;
-            error.message = format!("this needs cluster version {}; upgrade all nodes first", O::KIND.version());
-        }
-        result
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
+use stoa_protocol::MapVersion;
 use stoa_protocol::about::DefinitionId;
 use stoa_protocol::added_operations::{DescribeCopy, Failover};
 use stoa_protocol::catalog::Definition;
@@ -12,15 +13,13 @@ use stoa_protocol::failover::{FailoverCommand, ProjectCopy};
 use stoa_protocol::federation::{
     FederationCommand, FederationOutcome, FenceRequest, MirrorCheckpoint, ProgressRequest, SyncPage, SyncRequest,
 };
-use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, FederationStatus, MemberStatus};
-use stoa_protocol::message::{Empty, Kind};
-use stoa_protocol::versions::FEDERATION_VERSION;
-use stoa_protocol::{ErrorCode, MapVersion};
+use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, MemberStatus};
+use stoa_protocol::message::Kind;
 
-use crate::admin::records::or_empty;
-use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, CallError, WriteError};
-use crate::write::writer::Again;
+use crate::cluster::client::Client;
+use crate::cluster::leader_call::Again;
+use crate::cluster::older_nodes::{federation_upgrade_needed, or_empty};
+use crate::error::{AdminError, WriteError};
 
 /// How long a change may take. It covers an election.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
@@ -28,22 +27,13 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 const FENCES_AT_ONCE: usize = 16;
 
 impl<T: Transport> Client<T> {
-    /// The federation as this cluster knows it. A standalone cluster has an empty name.
-    ///
-    /// # Errors
-    /// [`AdminError`] if the metadata group has no leader.
-    pub async fn federation(&self) -> Result<FederationStatus, AdminError> {
-        let status = self.ask_metadata("federation status request", Kind::Federation, &Empty, OPEN_DEADLINE).await;
-        or_empty(status.map_err(upgrade_needed))
-    }
-
     /// Changes the federation in this cluster.
     ///
     /// # Errors
     /// [`AdminError`]: rejected unless the caller is an operator.
     pub async fn federate(&self, command: &FederationCommand) -> Result<FederationOutcome, AdminError> {
         let outcome = self.ask_metadata("federation command", Kind::Federate, command, DEADLINE).await;
-        let outcome = outcome.map_err(upgrade_needed)?;
+        let outcome = outcome.map_err(federation_upgrade_needed)?;
         self.hear_of_newest().await;
         Ok(outcome)
     }
@@ -75,7 +65,7 @@ impl<T: Transport> Client<T> {
             return Ok(Vec::new());
         }
         let ids: Vec<_> = projects.iter().map(|project| DefinitionId::Location((*project).to_owned())).collect();
-        or_empty(self.definitions(&ids).await.map_err(upgrade_needed))
+        or_empty(self.definitions(&ids).await.map_err(federation_upgrade_needed))
     }
 
     /// Waits for the members of this home cluster to apply every change so far. Returns those that have not, each
@@ -107,7 +97,9 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected unless the caller is a member cluster or an operator.
     pub async fn sync_page(&self, request: &SyncRequest) -> Result<SyncPage, AdminError> {
-        self.ask_metadata("catalog synchronization", Kind::Sync, request, DEADLINE).await.map_err(upgrade_needed)
+        self.ask_metadata("catalog synchronization", Kind::Sync, request, DEADLINE)
+            .await
+            .map_err(federation_upgrade_needed)
     }
 
     /// Loads or stores the progress of the federation agent.
@@ -140,19 +132,4 @@ fn why_unconfirmed(member: Option<&MemberStatus>, version: MapVersion) -> Option
         Some(MemberStatus { revision, age_us, .. }) => (*revision < version)
             .then(|| format!("it last contacted the home cluster {} s ago", age_us.unwrap_or(0) / 1_000_000)),
     }
-}
-
-/// Turns the rejection by a node that predates federation into `WrongVersion`.
-pub(crate) fn upgrade_needed(mut error: AdminError) -> AdminError {
-    const UNKNOWN: [&str; 3] =
-        ["there is no request of kind 11", "tag of Definition is 9;", "tag of DefinitionId is 5;"];
-    if let AdminError::Rejected { error: call, .. } = &mut error
-        && let CallError::Refused { error: body, .. } = &mut **call
-        && body.code == ErrorCode::BadRequest
-        && UNKNOWN.iter().any(|text| body.message.contains(text))
-    {
-        body.code = ErrorCode::WrongVersion;
-        body.message = format!("this needs cluster version {FEDERATION_VERSION}; upgrade all nodes first");
-    }
-    error
 }

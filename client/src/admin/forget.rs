@@ -24,11 +24,11 @@ use stoa_protocol::{
     DecodeError, ErrorClass, ErrorCode, FeatureGroup, KeyValue, MapVersion, NodeId, PartitionId, Wire,
 };
 
-use crate::admin::nodes::failed;
-use crate::admin::records::{or_empty, upgrade_needed};
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, WriteError};
-use crate::write::writer::{Again, is_sealed};
+use crate::cluster::leader_call::Again;
+use crate::cluster::older_nodes::{or_empty, upgrade_needed};
+use crate::error::{AdminError, WriteError, failed};
+use crate::write::writer::is_sealed;
 
 /// How long one request may take, and how long a feature group is retried. Both cover an election.
 const DEADLINE: Duration = Duration::from_secs(10);

@@ -19,11 +19,10 @@ use stoa_protocol::message::{NodeStatus, ReplicaStatus};
 use stoa_protocol::rebuild::{RebuildCommand, Redefinition};
 use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, FeatureGroupId, NodeId, ViewId};
 
-use crate::admin::backup::{ATTEMPT_LIMIT, PATIENCE};
-use crate::admin::nodes::failed;
+use crate::admin::backup::PATIENCE;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, WriteError};
-use crate::write::writer::{Again, nobody_asked};
+use crate::cluster::leader_call::{ATTEMPT_LIMIT, Again};
+use crate::error::{AdminError, WriteError, failed, nobody_asked};
 
 const FENCES_AT_ONCE: usize = 32;
 const POLL_PAUSE: Duration = Duration::from_millis(20);

@@ -11,13 +11,10 @@ use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{NodeId, Wire};
 
-use crate::admin::nodes::{check_deadline, failed};
 use crate::cluster::client::{Client, NODE_LIMIT, nodes_in_use_first};
-use crate::error::AdminError;
-use crate::write::writer::ask_root;
+use crate::cluster::leader_call::{ASSESSMENT_LIMIT, ask_root};
+use crate::error::{AdminError, check_deadline, failed};
 
-/// How long one node gets for an assessment. It may have to wait for silent nodes twice.
-pub(crate) const ASSESSMENT_LIMIT: Duration = Duration::from_secs(4);
 const PING_LIMIT: Duration = Duration::from_secs(1);
 /// How long a node gets to confirm a metadata version.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(3);

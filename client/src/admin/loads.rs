@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::{BootTime, TaskGroup, Transport};
-use stoa_protocol::ErrorCode;
 use stoa_protocol::about::FullName;
 use stoa_protocol::added_operations::{ListLoads, RecordLoad, SetTablePosition};
 use stoa_protocol::loads::{HEARTBEAT_US, Load, LoadOutcome, Loads, TablePosition};
@@ -14,6 +13,7 @@ use stoa_protocol::search::{LineageAnswer, Link};
 use tokio::sync::watch;
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::cluster::older_nodes::or_empty;
 use crate::error::AdminError;
 
 const HEARTBEAT: Duration = Duration::from_micros(HEARTBEAT_US);
@@ -54,7 +54,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected unless the caller has a role in its project.
     pub async fn loads(&self, group: &str) -> Result<Loads, AdminError> {
         let name = FullName::parse("the name of a feature group", group)?;
-        or_default_if_older(self.ask_added::<ListLoads>("load listing", &name, OPEN_DEADLINE).await)
+        or_empty(self.ask_added::<ListLoads>("load listing", &name, OPEN_DEADLINE).await)
     }
 
     /// Changes a listed load between finished and rolled back, and invalidates its feature group's table positions.
@@ -128,13 +128,6 @@ impl<T: Transport> Recorder<T> {
         let mut load = self.load.borrow().clone();
         load.sanitize();
         let request = (load, self.client.inner.shared.now().since(self.started).as_micros() as u64);
-        or_default_if_older(self.client.ask_added::<RecordLoad>("load record", &request, deadline).await.map(drop))
-    }
-}
-
-fn or_default_if_older<V: Default>(result: Result<V, AdminError>) -> Result<V, AdminError> {
-    match result {
-        Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::WrongVersion => Ok(V::default()),
-        other => other,
+        or_empty(self.client.ask_added::<RecordLoad>("load record", &request, deadline).await.map(drop))
     }
 }

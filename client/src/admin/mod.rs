@@ -10,6 +10,7 @@ pub(crate) mod data_health;
 pub(crate) mod definitions;
 pub mod drops;
 pub(crate) mod erasure_records;
+pub(crate) mod erasures;
 pub(crate) mod extended;
 pub(crate) mod federation;
 pub(crate) mod forget;

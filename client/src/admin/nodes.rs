@@ -5,63 +5,19 @@ use std::time::Duration;
 
 use stoa_env::{Peer, Transport};
 use stoa_protocol::access::{AuditAnswer, AuditRequest, OpenAnswer};
-use stoa_protocol::added_operations::AnyKind;
-use stoa_protocol::catalog::Definition;
-use stoa_protocol::limits::DEADLINE_US_MAX;
-use stoa_protocol::listing::{CatalogItem, ListAnswer, ListRequest};
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::message::{
-    AbortMove, ApplyAnswer, ApplyRequest, DigestAnswer, DigestRequest, Empty, Kind, NodeMemory, NodeStatus,
-    PlacementAnswer, PlacementRequest, ReplaceNode, ReplaceReplica, RoomAnswer,
+    AbortMove, DigestAnswer, DigestRequest, Empty, Kind, NodeMemory, NodeStatus, PlacementAnswer, PlacementRequest,
+    ReplaceNode, ReplaceReplica, RoomAnswer,
 };
 use stoa_protocol::traffic::TrafficAnswer;
-use stoa_protocol::{ClusterMap, ErrorClass, NodeId, PartitionId, Wire};
+use stoa_protocol::{NodeId, PartitionId, Wire};
 
-use crate::admin::records::upgrade_needed;
-use crate::cluster::bootstrap::check_map;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, CallError};
-use crate::write::writer::ask_root;
+use crate::cluster::leader_call::ask_root;
+use crate::error::{AdminError, CallError, check_deadline, failed};
 
 impl<T: Transport> Client<T> {
-    /// Has the catalog take definitions, all or none. Those that stand there already, the same, are left alone, so a
-    /// lost answer is no harm: the call is repeated.
-    ///
-    /// # Errors
-    /// [`AdminError`].
-    pub async fn apply(&self, definitions: Vec<Definition>, deadline: Duration) -> Result<ApplyAnswer, AdminError> {
-        check_deadline(deadline)?;
-        let shared = &*self.inner.shared;
-        let started = shared.now();
-        let request = ApplyRequest { definitions };
-        let result = ask_root(shared, Kind::Apply, &request, started.plus(deadline)).await;
-        let answer: ApplyAnswer = result.map_err(|failure| {
-            let waited = shared.now().since(started);
-            upgrade_needed(failed("definition request", failure.last, waited, failure.attempts))
-        })?;
-        // What the caller does next may need the map that goes with the definitions.
-        shared.hear_of_map(answer.version);
-        Ok(answer)
-    }
-
-    /// What the catalog has: projects, entities, groups, views, by kind and name.
-    ///
-    /// # Errors
-    /// [`AdminError`]: rejected by nodes of an earlier version, which do not know the question.
-    pub async fn list(&self) -> Result<Vec<CatalogItem>, AdminError> {
-        let mut items: Vec<CatalogItem> = Vec::new();
-        loop {
-            let after = items.last().map(|item| (item.kind, item.name.clone()));
-            let answer: Result<ListAnswer, CallError> = self.fetch(Kind::List, &ListRequest { after }).await;
-            let ListAnswer { items: next, more } =
-                answer.map_err(|error| failed("catalog listing", error, OPEN_DEADLINE, 1))?;
-            let is_last = !more || next.is_empty();
-            items.extend(next);
-            if is_last {
-                return Ok(items);
-            }
-        }
-    }
-
     /// Has a replica of a partition replaced by a new one on a node of the same zone, or on its own node by one that is
     /// built anew. Answers once the root group has taken it; the move goes on by itself. The same call again changes
     /// nothing.
@@ -191,29 +147,6 @@ impl<T: Transport> Client<T> {
         self.ask("digest request", to, Kind::Digest, &DigestRequest { partition }, deadline).await
     }
 
-    /// The map as a node has it now; the client goes by it from then on if it is newer.
-    ///
-    /// # Errors
-    /// [`AdminError`].
-    pub async fn fetch_map(&self, node: NodeId, deadline: Duration) -> Result<ClusterMap, AdminError> {
-        check_deadline(deadline)?;
-        let to = self.peer(node)?;
-        let shared = &*self.inner.shared;
-        let body = shared.body(&Empty);
-        let result = shared.call_node(node, to, Kind::Map, &body, deadline).await;
-        let map = result
-            .and_then(|body| check_map(to.addr, shared.routes().map().cluster, &body))
-            .map_err(|error| failed("partition map request", error, deadline, 1))?;
-        shared.take_map(map.clone());
-        Ok(map)
-    }
-
-    pub(crate) fn peer(&self, node: NodeId) -> Result<Peer, AdminError> {
-        let routes = self.inner.shared.routes();
-        let known = || routes.map().nodes.iter().map(|info| info.id).collect();
-        routes.peer(node).ok_or_else(|| AdminError::NoNode { node, known: known() })
-    }
-
     pub(crate) async fn ask<R: Wire, A: Wire>(
         &self,
         what: &'static str,
@@ -231,16 +164,14 @@ impl<T: Transport> Client<T> {
         });
         answer.map_err(|error| failed(what, error, shared.now().since(started), 1))
     }
-}
 
-pub(crate) fn check_deadline(given: Duration) -> Result<(), AdminError> {
-    let fits = !given.is_zero() && given <= Duration::from_micros(DEADLINE_US_MAX);
-    if fits { Ok(()) } else { Err(AdminError::Deadline { given }) }
-}
-
-pub(crate) fn failed(what: &'static str, error: CallError, waited: Duration, attempts: u32) -> AdminError {
-    match error.class() {
-        ErrorClass::Reject => AdminError::Rejected { what, error: error.into() },
-        _ => AdminError::NotDone { what, waited, attempts, last: error.into() },
+    /// Makes a node take cluster time from the nodes' clocks after they have jumped, and returns the new time. Call it
+    /// for every node.
+    ///
+    /// # Errors
+    /// Rejected unless the caller is an operator, and most clocks agree and are within a minute of `expected_us`.
+    pub async fn accept_clocks(&self, node: NodeId, expected_us: Option<i64>) -> Result<i64, AdminError> {
+        let kind = AnyKind::Added(AddedKind::AcceptClocks);
+        self.ask("clock change", self.peer(node)?, kind, &expected_us, OPEN_DEADLINE).await
     }
 }

@@ -8,10 +8,11 @@ use stoa_protocol::offline::{Unserved, UnservedList};
 use stoa_protocol::{KeyValue, RowBatch, RowBatchBuilder};
 
 use crate::admin::backup::PATIENCE;
-use crate::admin::nodes::failed;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, RowsError};
-use crate::write::writer::{Group, decode_into};
+use crate::cluster::leader_call::decode_into;
+use crate::cluster::older_nodes::is_unknown_request;
+use crate::error::{AdminError, RowsError, failed};
+use crate::write::writer::Group;
 
 impl<T: Transport> Client<T> {
     /// The feature groups that serve no reads: among all, among those of a view, or the given one. The result is at
@@ -23,9 +24,7 @@ impl<T: Transport> Client<T> {
         let (kind, mut list) = (AnyKind::Added(AddedKind::ListUnserved), None::<UnservedList>);
         let result = self.ask_any_node(kind, self.inner.shared.body(&of), &mut decode_into(&mut list)).await;
         match result {
-            Err(error) if !error.to_body().message.contains("there is no request of kind") => {
-                Err(failed("catalog request", error, OPEN_DEADLINE, 1))
-            }
+            Err(error) if !is_unknown_request(&error) => Err(failed("catalog request", error, OPEN_DEADLINE, 1)),
             _ => Ok(list.unwrap_or_default().groups),
         }
     }

@@ -10,7 +10,8 @@ use stoa_protocol::memory_quota::{ProjectMemory, USAGE, WANTS_USAGE};
 use stoa_protocol::message::{Empty, Kind, RoomAnswer};
 use stoa_protocol::tagged::Tagged;
 
-use crate::{AdminError, Client};
+use crate::cluster::client::Client;
+use crate::error::AdminError;
 
 /// The memory of the caller's projects in a cluster.
 #[derive(Debug, Clone, Default)]

@@ -7,7 +7,8 @@ use stoa_env::Transport;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::recent_writes::RecentWrites;
 
-use crate::write::writer::{Again, Group};
+use crate::cluster::leader_call::Again;
+use crate::write::writer::Group;
 
 /// It covers an election.
 const DEADLINE: Duration = Duration::from_secs(10);

@@ -14,12 +14,12 @@ use stoa_protocol::training::{
     TrainingChange, TrainingExport, TrainingExports, TrainingRecords, TrainingSet, TrainingSetsAnswer,
     TrainingSetsRequest,
 };
-use stoa_protocol::versions::HISTORY_VERSION;
-use stoa_protocol::{DecodeError, ErrorCode, FeatureGroupId, Wire};
+use stoa_protocol::{DecodeError, FeatureGroupId, Wire};
 
 use crate::admin::gather::Gathered;
 use crate::cluster::client::Client;
-use crate::error::{AdminError, CallError};
+use crate::cluster::older_nodes::{or_empty, upgrade_needed};
+use crate::error::AdminError;
 
 /// Lineage is served without the metadata leader, so it waits only briefly for the records.
 pub(crate) const LINEAGE_DEADLINE: Duration = Duration::from_secs(3);
@@ -242,33 +242,6 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<A, AdminError> {
         self.ask_metadata(what, kind, request, deadline).await.map_err(upgrade_needed)
-    }
-}
-
-/// Turns the rejection by a node that knows neither the kind of a request nor history settings into `WrongVersion`.
-pub(crate) fn upgrade_needed(error: AdminError) -> AdminError {
-    let mut error = crate::admin::federation::upgrade_needed(error);
-    const UNKNOWN: [&str; 3] = ["there is no request of kind", "tag of Definition is 8;", "tag of DefinitionId is 4;"];
-    if let AdminError::Rejected { error: call, .. } = &mut error
-        && let CallError::Refused { error: body, .. } = &mut **call
-        && body.code == ErrorCode::BadRequest
-        && UNKNOWN.iter().any(|text| body.message.contains(text))
-    {
-        body.code = ErrorCode::WrongVersion;
-        body.message = format!("this needs cluster version {HISTORY_VERSION}; upgrade all nodes first");
-    }
-    error
-}
-
-/// A cluster before version 12 has no records.
-pub(crate) fn or_empty<V: Default>(result: Result<V, AdminError>) -> Result<V, AdminError> {
-    match &result {
-        Err(AdminError::Rejected { error, .. })
-            if error.refusal().is_some_and(|body| body.code == ErrorCode::WrongVersion) =>
-        {
-            Ok(V::default())
-        }
-        _ => result,
     }
 }
 

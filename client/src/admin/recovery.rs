@@ -9,10 +9,9 @@ use stoa_protocol::recovery::{RecoverRequest, RecoveryPlan};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorClass, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
 
-use crate::admin::nodes::failed;
 use crate::cluster::client::Client;
-use crate::error::AdminError;
-use crate::write::writer::{ask_root, nobody_asked};
+use crate::cluster::leader_call::ask_root;
+use crate::error::{AdminError, failed, nobody_asked};
 
 /// How long a node may take to show that it is running.
 const CONTACT_LIMIT: Duration = Duration::from_secs(2);

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use stoa_env::Transport;
-use stoa_protocol::message::{Empty, Kind, NewestSessionAnswer};
-use stoa_protocol::repartition::{NewestSessionsRequest, Repartition, RepartitionRequest, RepartitionsAnswer};
+use stoa_protocol::message::Kind;
+use stoa_protocol::repartition::{Repartition, RepartitionRequest, RepartitionsAnswer};
 use stoa_protocol::{PartitionId, PartitionSetId};
 
-use crate::admin::nodes::{check_deadline, failed};
-use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, WriteError};
-use crate::write::writer::{Again, ask_root, asked_in_vain, nobody_asked};
+use crate::cluster::client::Client;
+use crate::cluster::leader_call::ask_root;
+use crate::error::{AdminError, check_deadline, failed, nobody_asked};
 
 impl<T: Transport> Client<T> {
     /// Has two partitions take the place of one. Answers once the root group has taken it; it goes on by itself. The same call again
@@ -36,36 +35,6 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected if it has switched.
     pub async fn abort_repartition(&self, id: PartitionSetId, deadline: Duration) -> Result<(), AdminError> {
         self.repartition("request to abort the split or merge", RepartitionRequest::Abort(id), deadline).await.map(drop)
-    }
-
-    /// The splits and merges that are under way and the last that are done, oldest first. Those that were given up are not among them.
-    ///
-    /// # Errors
-    /// [`AdminError`]: rejected by nodes of an earlier version, which do not know the question.
-    pub async fn repartitions(&self) -> Result<Vec<Repartition>, AdminError> {
-        let answer = self.fetch::<_, RepartitionsAnswer>(Kind::Repartitions, &Empty).await;
-        let answer = answer.map_err(|error| failed("request to list splits and merges", error, OPEN_DEADLINE, 1))?;
-        self.inner.shared.wait_for_heard_map(OPEN_DEADLINE).await;
-        Ok(answer.repartitions)
-    }
-
-    /// As [`newest_session`](Self::newest_session), of several upper halves; of their newest sessions, the one with the highest lower half.
-    ///
-    /// # Errors
-    /// [`WriteError`], never with an unknown outcome. Nodes of before cluster version 8 refuse the question.
-    pub async fn newest_session_of(
-        &self,
-        partition: PartitionId,
-        upper_halves: &[u64],
-        deadline: Duration,
-    ) -> Result<NewestSessionAnswer, WriteError> {
-        let request = NewestSessionsRequest { partition, upper_halves: upper_halves.to_vec() };
-        self.ask_leader(partition, Kind::NewestSessions, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
-    }
-
-    /// Whether a partition has no keys by this client's map: others have taken its place.
-    pub fn has_left(&self, partition: PartitionId) -> bool {
-        self.inner.shared.routes().has_left(partition)
     }
 
     async fn begin_repartition(

@@ -5,8 +5,8 @@ use stoa_protocol::added_operations::{ListRevocations, MergeRevocations};
 use stoa_protocol::revocation::{Effect, Revocation, Revocations};
 
 use crate::admin::backup::PATIENCE;
-use crate::admin::records::or_empty;
 use crate::cluster::client::Client;
+use crate::cluster::older_nodes::or_empty;
 use crate::error::AdminError;
 
 impl<T: Transport> Client<T> {

@@ -8,8 +8,9 @@ use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::row_count::{CountPage, CountRequest};
 
 use crate::cluster::client::Client;
+use crate::cluster::leader_call::Again;
 use crate::error::WriteError;
-use crate::write::writer::{Again, Group};
+use crate::write::writer::Group;
 
 /// It covers an election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use stoa_env::Transport;
 use stoa_protocol::Wire;
-use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::message::{Kind, VersionAnswer};
 use stoa_protocol::operations::Encoded;
 use stoa_protocol::source_counts::{COUNTS, CountsReport, CountsReports, OPTIONS_VERSION, SourceDetails};
@@ -12,10 +11,8 @@ use stoa_protocol::source_status::{ReportAnswer, SourceControl, SourcesAnswer, S
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
 
-use crate::admin::nodes::{check_deadline, failed};
 use crate::cluster::client::Client;
 use crate::error::AdminError;
-use crate::write::writer::ask_root_tagged;
 
 impl<T: Transport> Client<T> {
     /// The status of the source `project/name`, or of all sources that the caller may see.
@@ -74,16 +71,6 @@ impl<T: Transport> Client<T> {
         self.ask_metadata("source command", Kind::ControlSource, control, deadline).await
     }
 
-    pub(crate) async fn ask_metadata<R: Wire, A: Wire + Send>(
-        &self,
-        what: &'static str,
-        kind: impl Into<AnyKind>,
-        request: &R,
-        deadline: Duration,
-    ) -> Result<A, AdminError> {
-        self.ask_tagged(what, kind.into(), Encoded(request.to_bytes()).into(), deadline).await
-    }
-
     async fn source_pages(
         &self,
         name: Option<&str>,
@@ -104,19 +91,5 @@ impl<T: Transport> Client<T> {
         }
         self.inner.shared.hear_of_map(all.answer.version);
         Ok(all)
-    }
-
-    async fn ask_tagged<A: Wire + Send>(
-        &self,
-        what: &'static str,
-        kind: AnyKind,
-        request: Tagged<Encoded>,
-        deadline: Duration,
-    ) -> Result<A, AdminError> {
-        check_deadline(deadline)?;
-        let shared = &*self.inner.shared;
-        let started = shared.now();
-        let answer = ask_root_tagged(shared, kind, request, started.plus(deadline)).await;
-        answer.map_err(|failure| failed(what, failure.last, shared.now().since(started), failure.attempts))
     }
 }

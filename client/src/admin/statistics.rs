@@ -12,9 +12,8 @@ use stoa_protocol::map::PartitionInfo;
 use stoa_protocol::message::Kind;
 use stoa_protocol::{FeatureGroup, KeyValue, NodeId, PartitionId};
 
-use crate::admin::nodes::failed;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::AdminError;
+use crate::error::{AdminError, failed};
 
 /// How long a node is waited for.
 const NODE_LIMIT: Duration = Duration::from_secs(2);

@@ -8,8 +8,9 @@ use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMarks};
 use stoa_protocol::{PartitionId, RowBatch};
 
+use crate::cluster::leader_call::{Again, asked_in_vain};
 use crate::error::WriteError;
-use crate::write::writer::{Again, Group, asked_in_vain};
+use crate::write::writer::Group;
 
 /// It covers an election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);

@@ -7,27 +7,21 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use stoa_env::{Address, Bounded, Bounds, Clock, Entropy, TaskGroup, Transport};
 use stoa_protocol::added_operations::AnyKind;
-use stoa_protocol::catalog::parse_full_name;
-use stoa_protocol::checks::GROUP_CHECKS;
-use stoa_protocol::message::{
-    Caller, Empty, GroupRequest, Kind, VersionAnswer, ViewAnswer as ViewDefinition, ViewRequest,
-};
+use stoa_protocol::message::{Caller, Empty, Kind, VersionAnswer};
 use stoa_protocol::operations::{CLIENT_VERSION, Encoded};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::SPOKEN_VERSIONS;
-use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, Wire};
+use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, MapVersion, PartitionId, Wire};
 use tokio::sync::watch;
 
 use crate::cluster::bootstrap::first_contact;
 use crate::cluster::housekeeper::housekeep;
+use crate::cluster::leader_call::{Decode, ask_root, decode_into};
+use crate::cluster::older_nodes::rejects_tagged_fields;
 use crate::cluster::retry::Backoff;
 use crate::cluster::routes::Routes;
 use crate::cluster::shared::Shared;
-use crate::error::{CallError, ConnectError, ReadError, WriteError};
-use crate::read::plan::ViewPlan;
-use crate::read::view::View;
-use crate::write::writer::rejects_tagged_fields;
-use crate::write::writer::{Decode, Group, ask_root, decode_into};
+use crate::error::{CallError, ConnectError};
 
 /// Time for the first contact with a cluster, over all seeds.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
@@ -168,61 +162,6 @@ impl<T: Transport> Client<T> {
         &self.inner.shared.bounds
     }
 
-    /// Opens a view by its full name, such as `shop/rank_products@1`. In a federation it reads from the cluster of its
-    /// project, and follows the project when that moves.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the name is none, the cluster has no such view, or no node answers within [`OPEN_DEADLINE`].
-    pub async fn view(&self, name: &str) -> Result<View<T>, ReadError> {
-        parse_full_name("the name of a view", name)?;
-        let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
-        let definition = client.view_definition(name).await?;
-        client.open_view(&definition).await.map(View::following)
-    }
-
-    /// The definition of a view in this cluster, for [`Client::view_of`].
-    ///
-    /// # Errors
-    /// As for [`Client::view`].
-    pub async fn view_definition(&self, name: &str) -> Result<Tagged<ViewDefinition>, ReadError> {
-        let (project, short, version) = parse_full_name("the name of a view", name)?;
-        let request = ViewRequest { project, name: short, version };
-        self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))
-    }
-
-    /// Opens a view whose definition is at hand, without a question to the cluster. It does not follow a redefinition.
-    ///
-    /// # Errors
-    /// [`ReadError::View`] if it does not hold together.
-    pub fn view_of(&self, definition: &ViewDefinition) -> Result<View<T>, ReadError> {
-        let plan =
-            ViewPlan::new(definition).map_err(|what| ReadError::View { view: definition.view.full_name(), what })?;
-        Ok(View::new(self.for_handle().inner, definition.view.id, plan))
-    }
-
-    /// The same of a group. Its writers do not follow its name.
-    pub fn group_of(&self, definition: FeatureGroup) -> Group<T> {
-        Group::new(self.clone(), definition)
-    }
-
-    /// Opens a feature group for writing by its full name, such as `shop/product_activity@1`. In a federation, call
-    /// this on [`Client::for_project`].
-    ///
-    /// # Errors
-    /// [`WriteError`] if the name is none, the cluster has no such group, or no node answers within [`OPEN_DEADLINE`].
-    pub async fn group(&self, name: &str) -> Result<Group<T>, WriteError> {
-        let (project, short, version) = parse_full_name("the name of a feature group", name)?;
-        let request = GroupRequest { project, name: short, version };
-        let Tagged::<FeatureGroup> { message: definition, fields } =
-            self.fetch(Kind::Group, &request).await.map_err(|error| match error.class() {
-                ErrorClass::Reject => WriteError::Group { group: name.to_owned(), error: error.to_body() },
-                _ => WriteError::NotTaken { waited: OPEN_DEADLINE, attempts: 0, last: error.into() },
-            })?;
-        self.wait_for_sets(std::slice::from_ref(&definition)).await;
-        let checks = fields.value(GROUP_CHECKS)?.unwrap_or_default();
-        Ok(Group::new(self.clone(), definition).with_checks(&checks).following())
-    }
-
     /// Groups may lie in a pool that is newer than this client's map. The answer that brought them has told of the newer one, which is
     /// on its way; if it does not come, reads and writes say what is missing.
     pub(crate) async fn wait_for_sets(&self, groups: &[FeatureGroup]) {
@@ -317,12 +256,15 @@ impl<T: Transport> Client<T> {
             stoa_env::sleep(pause).await;
         }
     }
-}
 
-pub(crate) fn view_not_opened(name: &str, error: CallError) -> ReadError {
-    match error.class() {
-        ErrorClass::Reject => ReadError::Rejected { view: name.to_owned(), error: error.to_body() },
-        _ => ReadError::Unreachable { view: name.to_owned(), waited: OPEN_DEADLINE, last: error.into() },
+    /// The newest catalog version that any response has mentioned. It increases whenever a definition changes.
+    pub fn catalog_version(&self) -> MapVersion {
+        self.inner.shared.newest_heard()
+    }
+
+    /// Whether a partition has no keys by this client's map: others have taken its place.
+    pub fn has_left(&self, partition: PartitionId) -> bool {
+        self.inner.shared.routes().has_left(partition)
     }
 }
 

@@ -7,13 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use stoa_env::{BootTime, Transport};
-use stoa_protocol::added_operations::{AddedKind, AnyKind};
-use stoa_protocol::{MapVersion, NodeId, PartitionId};
+use stoa_protocol::PartitionId;
 use tokio::sync::Mutex;
 
-use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::AdminError;
-use crate::write::writer::Group;
+use crate::cluster::client::Client;
 
 /// Clocks drift by well under a millisecond in this time.
 const SYNC_EVERY: Duration = Duration::from_secs(10);
@@ -85,21 +82,6 @@ impl<T: Transport> Client<T> {
         after(last)
     }
 
-    /// Makes a node take cluster time from the nodes' clocks after they have jumped, and returns the new time. Call it
-    /// for every node.
-    ///
-    /// # Errors
-    /// Rejected unless the caller is an operator, and most clocks agree and are within a minute of `expected_us`.
-    pub async fn accept_clocks(&self, node: NodeId, expected_us: Option<i64>) -> Result<i64, AdminError> {
-        let kind = AnyKind::Added(AddedKind::AcceptClocks);
-        self.ask("clock change", self.peer(node)?, kind, &expected_us, OPEN_DEADLINE).await
-    }
-
-    /// The newest catalog version that any response has mentioned. It increases whenever a definition changes.
-    pub fn catalog_version(&self) -> MapVersion {
-        self.inner.shared.newest_heard()
-    }
-
     /// Asks one partition of each node, and returns the time until the next sync.
     async fn sync_clock(&self) -> Duration {
         let map = self.map();
@@ -130,18 +112,6 @@ impl<T: Transport> Client<T> {
 
     fn local_offset_us(&self) -> i64 {
         self.inner.shared.clock.wall().0 - micros(self.inner.shared.now())
-    }
-}
-
-impl<T: Transport> Group<T> {
-    /// The event time for a delete that should supersede everything written so far: cluster time, or the local time if
-    /// that is later and writers supply the event times.
-    pub async fn delete_time_us(&self) -> i64 {
-        let cluster_us = self.client().cluster_time_us().await;
-        match self.definition().event_time {
-            Some(_) => cluster_us.max(self.client().inner.shared.clock.wall().0),
-            None => cluster_us,
-        }
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::trace::{Span, SpanKind};
 use stoa_env::{Channel, Peer, Transport};
-use stoa_protocol::access::{KEY_MARK, TOKEN_MARK};
 use stoa_protocol::added_operations::AnyKind;
 use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FramedBody, decode_frame, seal_frame};
 use stoa_protocol::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
@@ -14,6 +13,7 @@ use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::traffic::TraceHead;
 use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, MapVersion, Wire};
 
+use crate::cluster::older_nodes::hide_secret;
 use crate::error::CallError;
 
 /// What the header of a request says.
@@ -123,14 +123,6 @@ fn open(to: Peer, ask: Ask, answer: &Bytes, timeline: &mut TimelineId) -> Result
     }
 }
 
-/// Nodes that know neither keys nor tokens take one for a name, and repeat it. Errors end up in logs.
-fn hide_secret(message: &mut String) {
-    let named = message.split_once("the request says it is from ").map(|(_, named)| named);
-    if named.is_some_and(|named| named.starts_with(KEY_MARK) || named.starts_with(TOKEN_MARK)) {
-        "this node does not accept API keys or tokens until it is upgraded".clone_into(message);
-    }
-}
-
 fn check(to: Peer, ask: Ask, header: &FrameHeader) -> Result<(), CallError> {
     let unfit = |what| Err(CallError::Unfit { from: to.addr, what });
     if ask.cluster != ClusterId(0) && header.cluster != ask.cluster {
@@ -198,15 +190,6 @@ mod tests {
                 Ok((_, answer)) => assert!(answer == body),
                 Err(error) => assert!(bytes > most && matches!(error, CallError::TooLarge { .. }), "{error}"),
             }
-        }
-    }
-
-    #[test]
-    fn a_secret_that_an_earlier_node_repeats_is_not_passed_on() {
-        for (named, stays) in [("anna", true), ("stoa_abc", false), ("Bearer eyJ", false)] {
-            let mut message = format!("the certificate is app's, and the request says it is from {named}");
-            hide_secret(&mut message);
-            assert_eq!(message.contains(named), stays, "{message}");
         }
     }
 }

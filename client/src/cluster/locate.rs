@@ -11,13 +11,11 @@ use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ClusterId, ClusterMap, ErrorBody, ErrorClass, ErrorCode, MapVersion};
 use tokio::sync::watch;
 
-use crate::admin::nodes::failed;
 use crate::cluster::bootstrap::ask_for_map;
 use crate::cluster::client::{Client, Inner, OPEN_DEADLINE};
 use crate::cluster::shared::Shared;
 use crate::cluster::zone::CallerZone;
-use crate::error::{AdminError, CallError};
-use crate::write::writer::nobody_asked;
+use crate::error::{AdminError, CallError, failed, nobody_asked};
 
 /// How long another cluster's nodes get to respond. They are all asked at once.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);

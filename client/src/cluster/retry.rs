@@ -5,6 +5,8 @@ use std::time::Duration;
 use stoa_protocol::ErrorCode;
 use stoa_protocol::limits::DEADLINE_US_MAX;
 
+use crate::error::is_outcome_unknown;
+
 /// The first pause. A leader election takes some hundred milliseconds; starting low costs a few requests and saves the
 /// wait where a redirect was all that was needed.
 pub const PAUSE_FIRST: Duration = Duration::from_millis(5);
@@ -59,8 +61,7 @@ pub(crate) fn jittered(whole: Duration, random: u64) -> Duration {
 
 /// Whether a refusal leaves open what became of the request. All others say that it was not carried out.
 pub fn leaves_outcome_open(code: ErrorCode) -> bool {
-    // A node that ran out of time, or halted, may have proposed the batch before.
-    matches!(code, ErrorCode::OutcomeUnknown | ErrorCode::DeadlineExceeded | ErrorCode::Halted | ErrorCode::LogFailed)
+    is_outcome_unknown(code)
 }
 
 #[cfg(test)]

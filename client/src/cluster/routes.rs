@@ -128,9 +128,41 @@ impl Routes {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use std::net::SocketAddr;
+
+    use stoa_protocol::map::{NodeInfo, PartitionInfo, ReplicaInfo};
+    use stoa_protocol::{ClusterId, MapVersion, ReplicaId};
+
     use super::*;
-    use crate::read::split::tests::map_of;
+
+    /// Three nodes in zones a, b and c, each with a replica of each of `count` partitions.
+    pub(crate) fn map_of(count: usize) -> ClusterMap {
+        let nodes = (1..=3u64).map(|id| NodeInfo {
+            id: NodeId(id),
+            zone: ["a", "b", "c"][id as usize - 1].into(),
+            addr: SocketAddr::from(([10, 0, 0, id as u8], 7400)),
+            incarnation: id,
+        });
+        let replicas = |at: u64| (1..=3).map(|n| ReplicaInfo { id: ReplicaId(at * 3 + n), node: NodeId(n) }).collect();
+        let partitions = PartitionSet::even_ranges(count).enumerate().map(|(at, first_hash)| PartitionInfo {
+            id: PartitionId(at as u64 + 2),
+            first_hash,
+            replicas: replicas(at as u64),
+        });
+        ClusterMap {
+            cluster: ClusterId(77),
+            version: MapVersion(5),
+            nodes: nodes.collect(),
+            root: replicas(1_000),
+            sets: vec![PartitionSet {
+                id: PartitionSetId(1),
+                name: "shared".into(),
+                incarnation: 0,
+                partitions: partitions.collect(),
+            }],
+        }
+    }
 
     #[test]
     fn the_own_zone_comes_first_and_clients_differ_in_the_rest() {

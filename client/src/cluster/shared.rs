@@ -24,12 +24,10 @@ use crate::cluster::peers::{PeerFailure, Peers};
 use crate::cluster::retry::CALL_ATTEMPTS_MAX;
 use crate::cluster::routes::Routes;
 use crate::cluster::timeline::{Basis, KnownTimelines, is_leap};
+use crate::cluster::write_queues::{Permits, Queues};
 use crate::cluster::write_timeout::Patience;
 use crate::cluster::zone::CallerZone;
 use crate::error::CallError;
-use crate::read::multi_get::{SECTION_ATTEMPTS_MAX, World};
-use crate::write::buffered_writer::Permits;
-use crate::write::coalesce::Queues;
 
 /// Reads of one client that are under way. A connection carries 256 at a time, and others wait for it: at a millisecond
 /// each, 12,800 have their turn within the default deadline of 50 ms, and what is beyond would only be late. More are
@@ -43,6 +41,23 @@ pub const WRITES_MAX: u64 = 2 * SET_PARTITIONS_MAX as u64;
 
 /// How long a map that is needed is waited for before the nodes are asked again.
 const MAP_PATIENCE: Duration = Duration::from_millis(20);
+
+/// Requests that may carry one section. With the pauses between rounds, three replicas are asked so often in the 60 s
+/// that the longest deadline gives: a read ends at its deadline and not before, since a partition without a leader, or
+/// one that has yet to learn a schema, comes back within most deadlines.
+pub const SECTION_ATTEMPTS_MAX: u8 = 200;
+
+/// What the machine reads and changes beside itself, of the client as a whole.
+pub struct World<'a> {
+    /// Where everything is.
+    pub routes: &'a Routes,
+    /// What is known of the nodes.
+    pub peers: &'a mut Peers,
+    /// What may be sent beyond the first requests.
+    pub budget: &'a mut HedgeBudget,
+    /// 64 random bits, for jitter.
+    pub random: u64,
+}
 
 pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
@@ -76,7 +91,7 @@ pub(crate) struct Common<T> {
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
     pub(crate) patience: Patience,
     pub(crate) cluster_clock: ClusterClock,
-    pub(crate) erasures: crate::stream::erasure_filter::Downloaded,
+    pub(crate) erasures: crate::cluster::erasure_lists::Downloaded,
     pub(crate) bounds: Bounds,
     pub(crate) gauges: Gauges,
     next_request: AtomicU64,

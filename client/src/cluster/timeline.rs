@@ -304,7 +304,7 @@ mod tests {
 
     /// Timeline `n` starts at version `n` million, and has 11 versions.
     fn history(ids: &[u64]) -> (Timelines, MapVersion) {
-        let (mut all, mut map) = (Timelines::default(), crate::read::split::tests::map_of(1));
+        let (mut all, mut map) = (Timelines::default(), crate::cluster::routes::tests::map_of(1));
         for id in ids {
             all.begin(TimelineId::from_bits(*id), &map, 9, MapVersion(id * 1_000_000));
             map.version = MapVersion(id * 1_000_000 + 10);

@@ -12,8 +12,8 @@ use stoa_protocol::{ClusterMap, Wire};
 
 use crate::cluster::bootstrap::send_map_request;
 use crate::cluster::client::Client;
+use crate::cluster::older_nodes::rejects_tagged_fields;
 use crate::error::CallError;
-use crate::write::writer::rejects_tagged_fields;
 
 impl<T: Transport> Client<T> {
     /// A message for the user if the caller named a zone that has no replica. It is also logged on connecting.

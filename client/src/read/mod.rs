@@ -23,6 +23,7 @@ pub mod inputs;
 pub mod multi_get;
 pub(crate) mod multi_partition;
 pub(crate) mod on_demand;
+pub(crate) mod open;
 pub mod plan;
 pub(crate) mod quota_slots;
 pub(crate) mod redefinition;

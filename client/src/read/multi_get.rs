@@ -39,17 +39,12 @@ use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, MapVersion, NodeId, Partit
 use self::fresher::Search;
 use self::rounds::round_pause;
 pub use self::rounds::{ROUND_PAUSE, ROUND_PAUSE_MAX};
-use crate::cluster::budget::HedgeBudget;
 use crate::cluster::peers::{PeerFailure, Peers};
 use crate::cluster::retry::jittered;
-use crate::cluster::routes::{Route, Routes};
+use crate::cluster::routes::Route;
+pub use crate::cluster::shared::{SECTION_ATTEMPTS_MAX, World};
 use crate::read::quota_slots::Turn;
 use crate::read::split::SectionWeight;
-
-/// Requests that may carry one section. With the pauses between rounds, three replicas are asked so often in the 60 s
-/// that the longest deadline gives: a read ends at its deadline and not before, since a partition without a leader, or
-/// one that has yet to learn a schema, comes back within most deadlines.
-pub const SECTION_ATTEMPTS_MAX: u8 = 200;
 
 const _: () = assert!(
     // Each round but the first ten, and a few before the deadline, lasts half of the longest pause at the least.
@@ -60,18 +55,6 @@ const _: () = assert!(
 /// When a request that may have to wait for a leader is asked elsewhere too: twice the two round trips between zones that
 /// a leader's confirmation takes through another replica.
 pub const WAITING_HEDGE_DELAY: Duration = Duration::from_millis(20);
-
-/// What the machine reads and changes beside itself, of the client as a whole.
-pub struct World<'a> {
-    /// Where everything is.
-    pub routes: &'a Routes,
-    /// What is known of the nodes.
-    pub peers: &'a mut Peers,
-    /// What may be sent beyond the first requests.
-    pub budget: &'a mut HedgeBudget,
-    /// 64 random bits, for jitter.
-    pub random: u64,
-}
 
 /// Something to do.
 #[derive(Debug, Clone, PartialEq, Eq)]

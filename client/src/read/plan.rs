@@ -2,12 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use stoa_protocol::limits::KEY_BYTES_MAX;
 use stoa_protocol::lookup::{KeySource, Lookup};
 use stoa_protocol::message::ViewAnswer as ViewDefinition;
-use stoa_protocol::{
-    FeatureGroup, FeatureGroupId, FeatureType, KeyColumn, KeyError, KeyType, PartitionSetId, Width, Wire,
-};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureType, KeyColumn, KeyType, PartitionSetId, Width, Wire};
 
 use crate::error::RowsError;
 
@@ -281,31 +278,6 @@ pub(crate) fn match_columns<C: FromIterator<usize>>(
             })
         })
         .collect()
-}
-
-/// A key error of a single column, told of the row and column that it is about.
-pub(crate) fn key_error(row: usize, column: &KeyColumn, error: KeyError) -> RowsError {
-    let why = match error {
-        KeyError::Type { wanted, given, .. } => format!("expected {wanted}, got {given}"),
-        KeyError::Range { low, high, given, .. } => format!("{given} is out of range; expected {low} to {high}"),
-        KeyError::Empty { .. } => "the value is empty; expected at least one byte".to_owned(),
-        KeyError::TooLong { bytes, limit } => format!("the value has {bytes} bytes; the limit is {limit}"),
-        other => other.to_string(),
-    };
-    RowsError::Key { row, column: column.name.clone(), ty: column.ty, why }
-}
-
-/// Refuses a key whose columns are too long together.
-pub(crate) fn check_key_bytes<'a>(
-    row: usize,
-    columns: impl Iterator<Item = &'a KeyColumn>,
-    bytes: usize,
-) -> Result<(), RowsError> {
-    if bytes <= KEY_BYTES_MAX {
-        return Ok(());
-    }
-    let columns = columns.map(|column| column.name.clone()).collect();
-    Err(RowsError::KeyTooLong { row, columns, bytes, limit: KEY_BYTES_MAX })
 }
 
 #[cfg(test)]

@@ -19,10 +19,11 @@ use stoa_protocol::widen::widens;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion};
 use tokio::sync::{Mutex, oneshot, watch};
 
-use crate::cluster::client::{Client, Inner, OPEN_DEADLINE, view_not_opened};
+use crate::cluster::client::{Client, Inner, OPEN_DEADLINE};
 use crate::cluster::locate::AsOf;
 use crate::error::{CallError, ReadError};
 use crate::read::answer::ViewAnswer;
+use crate::read::open::view_not_opened;
 use crate::read::plan::{ColumnPlan, ViewPlan};
 use crate::read::rows::Rows;
 use crate::read::view::{Binding, ReadOptions, View};

@@ -20,9 +20,9 @@ use stoa_protocol::{ClusterMap, FeatureType, KeyType, KeyValue, LogIndex, Partit
 pub(crate) use self::deferred::Deferred;
 pub(crate) use self::merged::Merged;
 use crate::cluster::routes::{Routes, Shares};
-use crate::error::{ReadError, RowsError};
+use crate::error::{ReadError, RowsError, check_key_bytes, key_error};
 use crate::read::distinct::Distinct;
-use crate::read::plan::{EntityPlan, GroupPlan, ViewPlan, check_key_bytes, key_error, match_columns};
+use crate::read::plan::{EntityPlan, GroupPlan, ViewPlan, match_columns};
 use crate::read::rows::Rows;
 
 /// Key bytes of one section. A section must fit a request with room beside it; a quarter of a MiB is a thousand keys of
@@ -530,44 +530,15 @@ fn in_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use std::net::SocketAddr;
-
-    use stoa_protocol::map::{NodeInfo, PartitionInfo, PartitionSet, ReplicaInfo};
+mod tests {
+    use stoa_protocol::map::NodeInfo;
     use stoa_protocol::read::{SectionHead, SectionResult};
     use stoa_protocol::row_block::{AnswerWriter, BlockLayout, parse_answer};
-    use stoa_protocol::{ClusterId, MapVersion, NodeId, PartitionSetId, ReplicaId};
+    use stoa_protocol::{NodeId, PartitionSetId};
 
     use super::*;
+    use crate::cluster::routes::tests::map_of;
     use crate::read::plan::tests::{order, shop};
-
-    /// Three nodes in zones a, b and c, each with a replica of each of `count` partitions.
-    pub(crate) fn map_of(count: usize) -> ClusterMap {
-        let nodes = (1..=3u64).map(|id| NodeInfo {
-            id: NodeId(id),
-            zone: ["a", "b", "c"][id as usize - 1].into(),
-            addr: SocketAddr::from(([10, 0, 0, id as u8], 7400)),
-            incarnation: id,
-        });
-        let replicas = |at: u64| (1..=3).map(|n| ReplicaInfo { id: ReplicaId(at * 3 + n), node: NodeId(n) }).collect();
-        let partitions = PartitionSet::even_ranges(count).enumerate().map(|(at, first_hash)| PartitionInfo {
-            id: PartitionId(at as u64 + 2),
-            first_hash,
-            replicas: replicas(at as u64),
-        });
-        ClusterMap {
-            cluster: ClusterId(77),
-            version: MapVersion(5),
-            nodes: nodes.collect(),
-            root: replicas(1_000),
-            sets: vec![PartitionSet {
-                id: PartitionSetId(1),
-                name: "shared".into(),
-                incarnation: 0,
-                partitions: partitions.collect(),
-            }],
-        }
-    }
 
     fn rows(products: impl Iterator<Item = i64>) -> Rows {
         let mut rows = Rows::new(&["product_id", "household_id", "store_id"]);

@@ -6,16 +6,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::NodeId;
-use stoa_protocol::catalog::{FeatureGroup, parse_full_name};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::change_stream::{Follower, FollowersAnswer, RegisterRequest, ReleaseRequest};
-use stoa_protocol::message::{GroupRequest, Kind};
-use stoa_protocol::tagged::Tagged;
+use stoa_protocol::message::Kind;
 
-use crate::admin::nodes::{check_deadline, failed};
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::AdminError;
-use crate::write::writer::ask_root;
+use crate::cluster::leader_call::ask_root;
+use crate::error::{AdminError, check_deadline, failed};
 
 impl<T: Transport> Client<T> {
     /// Has each node hold up to `hold_bytes` of the logs of a group's partitions, 1 GiB at the most, until the follower
@@ -99,13 +96,5 @@ impl<T: Transport> Client<T> {
         })?;
         shared.hear_of_map(answer.version);
         Ok(())
-    }
-
-    pub(crate) async fn definition_of(&self, group: &str) -> Result<FeatureGroup, AdminError> {
-        let (project, name, version) = parse_full_name("the name of a feature group", group)?;
-        let found = self.fetch(Kind::Group, &GroupRequest { project, name, version }).await;
-        found
-            .map(|group: Tagged<_>| group.message)
-            .map_err(|error| failed("feature group lookup", error, OPEN_DEADLINE, 1))
     }
 }

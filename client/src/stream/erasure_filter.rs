@@ -1,39 +1,15 @@
 //! A client's copy of the erasure lists, for backups and for keeping erased events out of history.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use stoa_env::Transport;
-use stoa_protocol::erasure::{
-    CHANGE_KEYS_MAX, ERASURE_SEQUENCE, Erasure, ErasureChange, ErasureChanged, KeyHash, KeyHasher, ListId, ListPage,
-    ListPageRequest, ListSummary, ListsAnswer, Salt,
-};
+use stoa_protocol::erasure::{ERASURE_SEQUENCE, KeyHasher, ListsAnswer};
 use stoa_protocol::message::{Empty, Kind};
-use stoa_protocol::{ErrorCode, FeatureGroup, MapVersion, RowBatch, RowOp};
-use tokio::sync::Mutex;
+use stoa_protocol::{FeatureGroup, MapVersion, RowBatch, RowOp};
 
-use crate::admin::nodes::failed;
-use crate::admin::records::upgrade_needed;
-use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, CallError};
-use crate::write::writer::ask_root;
-
-/// How long a change of a list may take. It covers an election.
-const DEADLINE: Duration = Duration::from_secs(30);
-const WHAT: &str = "erasure list request";
-
-/// The lists that a client has downloaded. Its filters share them.
-#[derive(Default)]
-pub(crate) struct Downloaded(Mutex<BTreeMap<Salt, Arc<Records>>>);
-
-#[derive(Debug, Clone, Default)]
-struct Records {
-    /// Revisions cannot be compared across a recovery, which changes the epoch of this.
-    as_of: MapVersion,
-    revision: u64,
-    erased: BTreeMap<KeyHash, Erasure>,
-}
+use crate::cluster::client::Client;
+use crate::cluster::erasure_lists::{Records, or_none};
+use crate::error::AdminError;
 
 /// Removes erased events from the batches of one feature group.
 #[derive(Debug, Clone)]
@@ -86,44 +62,6 @@ impl<T: Transport> Client<T> {
         self.filter_of(group, self.erasure_lists().await?).await
     }
 
-    /// The erasure lists that the caller may read and `is_wanted` accepts, for [`Client::change_erasures`].
-    ///
-    /// # Errors
-    /// [`AdminError`].
-    pub async fn export_erasures(&self, is_wanted: impl Fn(&ListId) -> bool) -> Result<Vec<ErasureChange>, AdminError> {
-        let (ListsAnswer { version, lists }, mut exported) = (self.erasure_lists().await?, Vec::new());
-        for list in lists.into_iter().filter(|list| is_wanted(&list.id)) {
-            let erased = self.download(&list, version).await?.erased.iter().map(|(hash, of)| (*hash, *of)).collect();
-            exported.push(ErasureChange { list: list.id, erased, lifted: Vec::new() });
-        }
-        Ok(exported)
-    }
-
-    /// Merges erasures into a list, in as many requests as it takes, and returns the number of changed records. This
-    /// blocks writes but deletes no rows: see [`Client::forget`].
-    ///
-    /// # Errors
-    /// [`AdminError`]: rejected without the permission, or if the list is full. Repeating the call is safe.
-    pub async fn change_erasures(&self, change: &ErasureChange) -> Result<u64, AdminError> {
-        let (shared, mut changed) = (&self.inner.shared, 0);
-        let erased = change.erased.chunks(CHANGE_KEYS_MAX).map(|part| (part.to_vec(), Vec::new()));
-        let lifted = change.lifted.chunks(CHANGE_KEYS_MAX).map(|part| (Vec::new(), part.to_vec()));
-        for (erased, lifted) in erased.chain(lifted) {
-            let part = ErasureChange { list: change.list.clone(), erased, lifted };
-            let answer = ask_root(shared, Kind::Erase, &part, shared.now().plus(DEADLINE)).await;
-            let answer: ErasureChanged = answer
-                .map_err(|failure| upgrade_needed(failed("erasure", failure.last, DEADLINE, failure.attempts)))?;
-            shared.hear_of_map(answer.version);
-            changed += u64::from(answer.changed);
-        }
-        Ok(changed)
-    }
-
-    pub(crate) async fn erasure_lists(&self) -> Result<ListsAnswer, AdminError> {
-        let heard = self.catalog_version();
-        or_none(self.fetch(Kind::ErasureLists, &Empty).await, heard)
-    }
-
     async fn filter_of(&self, group: &FeatureGroup, answer: ListsAnswer) -> Result<ErasureFilter, AdminError> {
         let mut lists = Vec::new();
         for list in &answer.lists {
@@ -132,37 +70,5 @@ impl<T: Transport> Client<T> {
             }
         }
         Ok(ErasureFilter { group: group.clone(), version: answer.version, lists })
-    }
-
-    /// Fetches the records that have changed since the last call.
-    async fn download(&self, list: &ListSummary, as_of: MapVersion) -> Result<Arc<Records>, AdminError> {
-        let mut downloaded = self.inner.shared.erasures.0.lock().await;
-        let known = downloaded.entry(list.id.salt).or_default();
-        if known.as_of.epoch() != as_of.epoch() || self.inner.shared.has_lost(known.as_of) {
-            *known = Arc::default();
-        }
-        if known.revision >= list.revision {
-            return Ok(known.clone());
-        }
-        let (records, mut next) = (Arc::make_mut(known), Some(KeyHash::default()));
-        while let Some(from) = next {
-            let request = ListPageRequest { salt: list.id.salt, since: records.revision, from };
-            let page = self.fetch_heard::<_, ListPage>(Kind::ErasurePage, &request).await;
-            let page = page.map_err(|error| failed(WHAT, error, OPEN_DEADLINE, 1))?;
-            records.erased.extend(page.erased);
-            next = page.next;
-        }
-        (records.revision, records.as_of) = (list.revision, as_of);
-        Ok(known.clone())
-    }
-}
-
-/// A node that does not know the request keeps the cluster below the version that has erasures.
-fn or_none(answer: Result<ListsAnswer, CallError>, version: MapVersion) -> Result<ListsAnswer, AdminError> {
-    match answer {
-        Err(error) if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) => {
-            Ok(ListsAnswer { version, lists: Vec::new() })
-        }
-        answer => answer.map_err(|error| failed(WHAT, error, OPEN_DEADLINE, 1)),
     }
 }

@@ -11,9 +11,9 @@ use stoa_protocol::generation::COPY_SCHEMA;
 use stoa_protocol::message::Kind;
 use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, LogIndex, MapVersion, PartitionId, RowBatch};
 
-use crate::admin::nodes::failed;
-use crate::admin::records::upgrade_needed;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::cluster::older_nodes::upgrade_needed;
+use crate::error::{AdminError, failed};
 use crate::stream::changes::{After, Change, Changes, ChangesError};
 use crate::stream::chunks::{Chunk, ChunkBuilder};
 use crate::stream::erasure_filter::ErasureFilter;
@@ -159,7 +159,7 @@ impl<T: Transport> Client<T> {
         let definition = self.definition_of(group).await.map_err(ChangesError::from)?;
         let last = match self.ask_added::<MovedAfter>("move lookup", &definition.id, OPEN_DEADLINE).await {
             // An older release keeps no record.
-            Err(crate::AdminError::Rejected { .. }) => None,
+            Err(AdminError::Rejected { .. }) => None,
             found => found.map_err(ChangesError::from)?,
         };
         let logs = |of: &ChangePosition| (of.cluster, of.group, of.incarnation);
@@ -361,7 +361,7 @@ impl<T: Transport> HistoryReader<T> {
             Ok(found) if found.schema_version >= self.definition.schema_version => {
                 (self.definition, self.checked_at) = (found, version);
             }
-            Err(error @ crate::AdminError::Rejected { .. }) => return Err(ChangesError::from(error).into()),
+            Err(error @ AdminError::Rejected { .. }) => return Err(ChangesError::from(error).into()),
             _ => {}
         }
         Ok(())

@@ -19,8 +19,8 @@ use stoa_protocol::{
 };
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, CallError, WriteError};
-use crate::write::writer::{Again, call_watched, nobody_asked};
+use crate::cluster::leader_call::{Again, call_watched};
+use crate::error::{AdminError, CallError, WriteError, nobody_asked};
 
 /// How long a partition may be unavailable before the caller is told. It covers the restart of a node.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -2,8 +2,7 @@
 
 pub(crate) mod queues;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -11,12 +10,13 @@ use futures_util::stream::FuturesUnordered;
 use stoa_env::Transport;
 use stoa_protocol::{PartitionId, RowBatch};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use self::queues::{PARTITION_REQUESTS_MAX, Queues, Request};
-use crate::write::writer::Again;
-use crate::{Group, OnLostAnswer, WriteError, WriteOptions};
+use self::queues::{Queues, Request};
+use crate::cluster::leader_call::Again;
+use crate::error::WriteError;
+use crate::write::writer::{Group, OnLostAnswer, WriteOptions};
 
 /// The pause before a request grows by this much with each failure, up to the maximum.
 const RETRY_STEP: Duration = Duration::from_millis(100);
@@ -171,22 +171,5 @@ impl<T: Transport> Shared<T> {
             in_flight.extend(queues.start().into_iter().map(attempt));
             self.answered.notify_waiters();
         }
-    }
-}
-
-/// Limits the requests of all buffered writers of a client to each partition. Without it, the requests of many writers
-/// time out in the queue of a slow node, and their retries keep it overloaded.
-#[derive(Default)]
-pub(crate) struct Permits(Mutex<BTreeMap<PartitionId, Weak<Semaphore>>>);
-
-impl Permits {
-    fn of(&self, partition: PartitionId) -> Arc<Semaphore> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(&partition).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let permits = Arc::new(Semaphore::new(PARTITION_REQUESTS_MAX));
-            all.retain(|_, used| used.strong_count() > 0);
-            all.insert(partition, Arc::downgrade(&permits));
-            permits
-        })
     }
 }

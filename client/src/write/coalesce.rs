@@ -3,20 +3,19 @@
 //! A batch is sent at once if no other batch of its kind is in flight. Otherwise it joins a queue, and the first caller
 //! to get a turn sends the whole queue. Batches in a writer session are never combined.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Transport};
 use stoa_protocol::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
 use stoa_protocol::message::WriteAnswer;
 use stoa_protocol::timeline::TimelineId;
-use stoa_protocol::{FeatureGroupId, PartitionId, RowBatch, RowOp};
-use tokio::sync::{Semaphore, oneshot};
+use stoa_protocol::{PartitionId, RowBatch, RowOp};
+use tokio::sync::oneshot;
 
 use crate::cluster::client::Client;
-use crate::error::WriteError;
-use crate::write::writer::{OnLostAnswer, WriteOptions, nobody_asked};
+use crate::cluster::write_queues::{Kind, Queue, Waiting, locked};
+use crate::error::{WriteError, nobody_asked};
+use crate::write::writer::{OnLostAnswer, WriteOptions};
 
 /// Larger batches gain little from sharing a request.
 const SMALL_ROWS_MAX: usize = 64;
@@ -29,37 +28,6 @@ const _: () = assert!(COMBINED_MAX * SMALL_BYTES_MAX <= BATCH_BYTES_MAX);
 const WAIT_MAX: Duration = Duration::from_millis(20);
 
 type Outcome = Result<WriteAnswer, WriteError>;
-
-/// The queues of one caller identity. A queue exists only while a call uses it.
-#[derive(Default)]
-pub(crate) struct Queues(Mutex<BTreeMap<Kind, Weak<Queue>>>);
-
-/// What batches must have in common to be combined.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Kind {
-    /// After a rollback, a schema version can mean other features.
-    timeline: TimelineId,
-    partition: PartitionId,
-    group: FeatureGroupId,
-    schema_version: u32,
-    features: Vec<u16>,
-    /// A node that is out of memory still accepts deletes.
-    only_deletes: bool,
-    deadline: Duration,
-    resend: bool,
-}
-
-struct Queue {
-    turn: Arc<Semaphore>,
-    waiting: Mutex<VecDeque<Waiting>>,
-}
-
-struct Waiting {
-    batch: RowBatch,
-    since: BootTime,
-    /// `None` tells the caller to send its batch alone.
-    reply: oneshot::Sender<Option<Outcome>>,
-}
 
 impl<T: Transport> Client<T> {
     /// Like [`Client::write`] without a session, but a small batch may share its request with others.
@@ -153,22 +121,6 @@ impl Kind {
     }
 }
 
-impl Queues {
-    fn of(&self, kind: Kind) -> Arc<Queue> {
-        let mut queues = locked(&self.0);
-        if let Some(queue) = queues.get(&kind).and_then(Weak::upgrade) {
-            return queue;
-        }
-        // Sweeping only at powers of two keeps a call that writes to thousands of partitions linear.
-        if queues.len().is_power_of_two() {
-            queues.retain(|_, queue| queue.strong_count() > 0);
-        }
-        let queue = Arc::new(Queue { turn: Arc::new(Semaphore::new(1)), waiting: Mutex::default() });
-        queues.insert(kind, Arc::downgrade(&queue));
-        queue
-    }
-}
-
 impl Queue {
     /// The batches for one request, without those of cancelled calls.
     fn take(&self) -> Option<Vec<Waiting>> {
@@ -176,8 +128,4 @@ impl Queue {
         let wanted = std::iter::from_fn(|| waiting.pop_front()).filter(|one| !one.reply.is_closed());
         Some(wanted.take(COMBINED_MAX).collect::<Vec<_>>()).filter(|batches| !batches.is_empty())
     }
-}
-
-fn locked<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

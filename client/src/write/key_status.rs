@@ -11,11 +11,13 @@ use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorClass, KeyValue, PartitionId};
 
-use crate::error::{RowsError, WriteError};
-use crate::read::plan::{check_key_bytes, key_error};
-use crate::read::split::SECTION_KEY_BYTES_MAX;
+use crate::cluster::leader_call::{Again, asked_in_vain};
+use crate::error::{RowsError, WriteError, check_key_bytes, key_error};
 use crate::write::group_writer::PARTITIONS_IN_FLIGHT_MAX;
-use crate::write::writer::{Again, Group, asked_in_vain};
+use crate::write::writer::Group;
+
+/// The most key bytes in one request, as in a sub-request of a read.
+const REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
 
 /// Keys of one partition, with their places among those asked for.
 struct Part {
@@ -105,7 +107,7 @@ impl<T: Transport> Group<T> {
             let partition = set.partition_of(partition_hash(prefix));
             let partition = partition.ok_or_else(|| missing(format!("partition set {} is empty", set.name)))?.id;
             let part = open.entry(partition).or_insert_with(Part::new);
-            if part.places.len() == READ_ROWS_MAX || part.bytes + key.len() > SECTION_KEY_BYTES_MAX {
+            if part.places.len() == READ_ROWS_MAX || part.bytes + key.len() > REQUEST_KEY_BYTES_MAX {
                 parts.push((partition, std::mem::replace(part, Part::new())));
             }
             part.places.push(place);

@@ -24,8 +24,10 @@ use tokio::sync::Notify;
 use self::buffer::Buffer;
 use self::delivery::{Delivery, Target};
 use self::open::Row;
+use crate::error::{RowsError, WriteError};
 use crate::write::checks::invalid_row;
-use crate::{Group, RowsError, WriteError, WriteRow, WriterOptions};
+use crate::write::group_writer::{WriteRow, WriterOptions};
+use crate::write::writer::Group;
 
 /// The settings of a [`RowWriter`].
 #[derive(Debug, Clone, Copy)]

@@ -6,8 +6,9 @@ use stoa_env::Transport;
 use stoa_protocol::aggregate::{EventId, LAST_STRING_BYTES_MAX, Origin, writable_count};
 use stoa_protocol::{RowBatch, RowBatchBuilder, Value};
 
-use crate::write::group_writer::value_bytes;
-use crate::{Group, GroupWriter, OnLostAnswer, RowsError, WriteError, WriterOptions};
+use crate::error::{RowsError, WriteError};
+use crate::write::group_writer::{GroupWriter, WriterOptions, value_bytes};
+use crate::write::writer::{Group, OnLostAnswer};
 
 /// An event for a [`StreamWriter`].
 #[derive(Debug, Clone, Copy)]

@@ -5,9 +5,10 @@ use stoa_protocol::read::{SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout, parse_answer};
 
 use super::*;
-use crate::cluster::budget::HEDGE_BURST;
+use crate::cluster::budget::{HEDGE_BURST, HedgeBudget};
 use crate::cluster::peers::{HEDGE_DELAY, PINGS_TO_RETURN, SILENCE_MIN};
-use crate::read::split::tests::map_of;
+use crate::cluster::routes::Routes;
+use crate::cluster::routes::tests::map_of;
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);

@@ -23,10 +23,10 @@ use stoa_protocol::{KeyType, KeyValue, LogIndex, PartitionId, Position};
 
 use super::{Chunk, EntitySlots, Few, Key, Parts, Split, in_parts, keys_max};
 use crate::cluster::routes::Routes;
-use crate::error::{ReadError, RowsError};
+use crate::error::{ReadError, RowsError, check_key_bytes, key_error};
 use crate::read::distinct::Distinct;
 use crate::read::multi_get::MultiGet;
-use crate::read::plan::{GroupPlan, KeyPart, Link, ViewPlan, check_key_bytes, key_error, match_columns};
+use crate::read::plan::{GroupPlan, KeyPart, Link, ViewPlan, match_columns};
 use crate::read::rows::Rows;
 
 /// The key number of a row whose links have not arrived.

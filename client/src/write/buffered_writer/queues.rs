@@ -10,13 +10,13 @@ use stoa_protocol::scan::key_hasher;
 use stoa_protocol::{FeatureGroup, PartitionId, RowBatch};
 
 use super::BufferStatus;
-use crate::WriteError;
+use crate::cluster::write_queues::PARTITION_REQUESTS_MAX;
+use crate::error::WriteError;
 
 /// Batches are combined up to this size. Larger requests are hardly cheaper, and each is copied while it is sent.
 pub(crate) const REQUEST_BYTES_MAX: usize = 256 << 10;
 /// Requests in flight: in total, and for one partition, whose plain rows have a queue per set of features.
 const REQUESTS_MAX: usize = 256;
-pub(super) const PARTITION_REQUESTS_MAX: usize = 8;
 /// The approximate memory of a batch beyond its encoding, and that of each column.
 const BATCH_OVERHEAD_BYTES: usize = 256;
 const COLUMN_OVERHEAD_BYTES: usize = 64;

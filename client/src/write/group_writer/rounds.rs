@@ -8,9 +8,9 @@ use stoa_env::Transport;
 use stoa_protocol::{ErrorClass, PartitionId, RowBatch};
 
 use super::{BatchResult, GroupWriter, Job, SentBefore};
-use crate::error::WriteError;
+use crate::error::{WriteError, nobody_asked};
 use crate::write::pipeline::{Order, Pipeline};
-use crate::write::writer::{is_sealed, nobody_asked};
+use crate::write::writer::is_sealed;
 
 /// Rounds of one call. A partition is seldom replaced while a batch is on its way, and hardly its successor as well.
 const ROUNDS_MAX: usize = 3;

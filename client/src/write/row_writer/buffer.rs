@@ -10,8 +10,8 @@ use stoa_protocol::{FeatureGroup, PartitionId, RowBatch};
 use super::delivery::is_about_rows;
 use super::open::{Open, Row};
 use super::{BufferError, BufferOptions, FailedRows};
+use crate::error::{RowsError, WriteError};
 use crate::write::buffered_writer::queues::{Queues, Request};
-use crate::{RowsError, WriteError};
 
 /// After a split or merge, new requests wait for those in flight, unless one of them is older than this.
 const REROUTE_WAIT_MAX: Duration = Duration::from_secs(1);

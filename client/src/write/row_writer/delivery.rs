@@ -11,9 +11,11 @@ use stoa_protocol::batch::Retarget;
 use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 
 use super::FailedRows;
+use crate::cluster::leader_call::asked_in_vain;
+use crate::error::WriteError;
 use crate::write::group_writer::rounds::unknown;
-use crate::write::writer::asked_in_vain;
-use crate::{BatchResult, Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
+use crate::write::group_writer::{BatchResult, GroupWriter, WriterOptions};
+use crate::write::writer::{Group, OnLostAnswer};
 
 /// How often a batch moves on to another generation, cluster or session.
 const RESTARTS_MAX: u8 = 3;

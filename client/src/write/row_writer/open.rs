@@ -10,7 +10,7 @@ use stoa_protocol::key::partition_hash;
 use stoa_protocol::limits::BATCH_BYTES_MAX;
 use stoa_protocol::{FeatureGroup, RowBatch, RowBatchBuilder, Value};
 
-use crate::RowsError;
+use crate::error::RowsError;
 use crate::write::buffered_writer::queues::REQUEST_BYTES_MAX;
 use crate::write::group_writer::{invalid_value, value_bytes};
 

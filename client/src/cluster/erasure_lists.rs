@@ -1,0 +1,66 @@
+//! Downloads and caches the erasure lists, for backups and for keeping erased events out of history.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use stoa_env::Transport;
+use stoa_protocol::erasure::{Erasure, KeyHash, ListPage, ListPageRequest, ListSummary, ListsAnswer, Salt};
+use stoa_protocol::message::{Empty, Kind};
+use stoa_protocol::{ErrorCode, MapVersion};
+use tokio::sync::Mutex;
+
+use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::error::{AdminError, CallError, failed};
+
+const WHAT: &str = "erasure list request";
+
+/// The lists that a client has downloaded. Its filters share them.
+#[derive(Default)]
+pub(crate) struct Downloaded(Mutex<BTreeMap<Salt, Arc<Records>>>);
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Records {
+    /// Revisions cannot be compared across a recovery, which changes the epoch of this.
+    as_of: MapVersion,
+    revision: u64,
+    pub(crate) erased: BTreeMap<KeyHash, Erasure>,
+}
+
+impl<T: Transport> Client<T> {
+    pub(crate) async fn erasure_lists(&self) -> Result<ListsAnswer, AdminError> {
+        let heard = self.catalog_version();
+        or_none(self.fetch(Kind::ErasureLists, &Empty).await, heard)
+    }
+
+    /// Fetches the records that have changed since the last call.
+    pub(crate) async fn download(&self, list: &ListSummary, as_of: MapVersion) -> Result<Arc<Records>, AdminError> {
+        let mut downloaded = self.inner.shared.erasures.0.lock().await;
+        let known = downloaded.entry(list.id.salt).or_default();
+        if known.as_of.epoch() != as_of.epoch() || self.inner.shared.has_lost(known.as_of) {
+            *known = Arc::default();
+        }
+        if known.revision >= list.revision {
+            return Ok(known.clone());
+        }
+        let (records, mut next) = (Arc::make_mut(known), Some(KeyHash::default()));
+        while let Some(from) = next {
+            let request = ListPageRequest { salt: list.id.salt, since: records.revision, from };
+            let page = self.fetch_heard::<_, ListPage>(Kind::ErasurePage, &request).await;
+            let page = page.map_err(|error| failed(WHAT, error, OPEN_DEADLINE, 1))?;
+            records.erased.extend(page.erased);
+            next = page.next;
+        }
+        (records.revision, records.as_of) = (list.revision, as_of);
+        Ok(known.clone())
+    }
+}
+
+/// A node that does not know the request keeps the cluster below the version that has erasures.
+pub(crate) fn or_none(answer: Result<ListsAnswer, CallError>, version: MapVersion) -> Result<ListsAnswer, AdminError> {
+    match answer {
+        Err(error) if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) => {
+            Ok(ListsAnswer { version, lists: Vec::new() })
+        }
+        answer => answer.map_err(|error| failed(WHAT, error, OPEN_DEADLINE, 1)),
+    }
+}

@@ -1,0 +1,408 @@
+//! Sends a request to the leader of a partition or of the metadata group, with retries until the deadline.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use stoa_env::{BootTime, Channel, Peer, Transport, TransportError, planted};
+use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::checks::{CHECKED_AGAINST, WriteMark};
+use stoa_protocol::ids::ROOT_PARTITION;
+use stoa_protocol::limits::DEADLINE_US_MAX;
+use stoa_protocol::message::{Empty, Kind, encode_request};
+use stoa_protocol::operations::{CLIENT_VERSION, Encoded, REQUEST_ID, Repeat};
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::versions::SPOKEN_VERSIONS;
+use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, MapVersion, NodeId, PartitionId, Wire};
+
+use crate::cluster::client::{Client, NODE_LIMIT};
+use crate::cluster::leaders::{LeaderSearch, Step};
+use crate::cluster::older_nodes::rejects_tagged_fields;
+use crate::cluster::peers::{PeerFailure, Peers};
+use crate::cluster::retry::Backoff;
+use crate::cluster::shared::{Shared, WRITES_MAX};
+use crate::error::{CallError, WriteError, nobody_asked};
+
+/// How long a responsive leader gets before a request is sent again.
+pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
+/// How long one node gets for an assessment. It may have to wait for silent nodes twice.
+pub(crate) const ASSESSMENT_LIMIT: Duration = Duration::from_secs(4);
+
+/// How long a node that owes an answer may leave a ping unanswered, and all else: about as long as its followers wait for it.
+const SILENCE_MAX: Duration = Duration::from_millis(600);
+
+/// For so long, which an election takes, a node that was silent is sent a request only if it answers a ping within the limit: else the request
+/// would wait there while a successor is ready.
+const WARY: Duration = Duration::from_secs(2);
+const WARY_PING_LIMIT: Duration = Duration::from_millis(100);
+/// A batch that is resent to a slow leader adds to its load, and its events are then reported as duplicates.
+const PATIENT_LIMIT: Duration = Duration::from_millis(2_500);
+
+/// Whether a request is sent again whose answer was lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Again {
+    Never,
+    Freely,
+    /// Like `Freely`, but a leader that answers pings gets [`PATIENT_LIMIT`].
+    Patiently,
+    /// It is a step of a session, so the answer tells what became of the copies before it.
+    AsStep,
+}
+
+/// How a search for a leader ended without an answer.
+pub(crate) struct LeaderFailure {
+    pub(crate) last: CallError,
+    pub(crate) attempts: u32,
+    /// Whether some attempt may have been carried out.
+    pub(crate) open: bool,
+}
+
+/// Decodes a response and keeps it for the caller. The leader search takes this instead of a type parameter, so that it is
+/// not compiled again for every operation.
+pub(crate) type Decode<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), DecodeError> + Send);
+
+pub(crate) fn decode_into<A: Wire>(answer: &mut Option<A>) -> impl FnMut(&[u8]) -> Result<(), DecodeError> {
+    |body| A::from_bytes(body).map(|decoded| *answer = Some(decoded))
+}
+
+impl<T: Transport> Client<T> {
+    /// Asks the leader of a partition, whoever it is.
+    pub(crate) async fn ask_leader<R: Wire, A: Wire + Send>(
+        &self,
+        partition: PartitionId,
+        kind: impl Into<AnyKind>,
+        request: &R,
+        deadline: Duration,
+        again: Again,
+    ) -> Result<A, WriteError> {
+        let (shared, kind, mut answer) = (&self.inner.shared, kind.into(), None);
+        let body = match shared.mark.filter(|_| kind == Kind::Write) {
+            None => shared.body(request),
+            Some(mark) => {
+                let mut caller = shared.caller.borrow().clone();
+                caller.project = mark.append_to(&caller.project);
+                encode_request(&caller, request)
+            }
+        };
+        self.call_leader(partition, (kind, &body), deadline, again, &mut decode_into(&mut answer)).await?;
+        Ok(answer.expect("a successful call has decoded its response"))
+    }
+
+    async fn call_leader(
+        &self,
+        partition: PartitionId,
+        request: (AnyKind, &[u8]),
+        deadline: Duration,
+        again: Again,
+        decode: Decode<'_>,
+    ) -> Result<(), WriteError> {
+        if deadline.is_zero() || deadline > Duration::from_micros(DEADLINE_US_MAX) {
+            return Err(WriteError::Deadline { given: deadline });
+        }
+        let shared = &*self.inner.shared;
+        let _counted = shared.gauges.writes.take(1).ok_or(WriteError::Overloaded { under_way: WRITES_MAX })?;
+        let started = shared.now();
+        if replicas(shared, partition).is_empty() {
+            let map_version = shared.routes().map().version.0;
+            return Err(WriteError::NoPartition { what: format!("no partition {partition}"), map_version });
+        }
+        let Err(failure) = search_leader(shared, partition, request, started.plus(deadline), again, decode).await
+        else {
+            return Ok(());
+        };
+        let waited = shared.now().since(started);
+        let last = Box::new(failure.last);
+        if last.refusal().is_some_and(|refusal| refusal.code == ErrorCode::EventInFuture) {
+            shared.cluster_clock.invalidate();
+        }
+        Err(match last.class() {
+            _ if failure.open => WriteError::OutcomeUnknown { waited, last },
+            ErrorClass::Reject => WriteError::Rejected(last),
+            _ => WriteError::NotTaken { waited, attempts: failure.attempts, last },
+        })
+    }
+}
+
+/// Of a question, which changes nothing: that it may have been answered is no matter.
+pub(crate) fn asked_in_vain(error: WriteError) -> WriteError {
+    match error {
+        WriteError::OutcomeUnknown { waited, last } => WriteError::NotTaken { waited, attempts: 0, last },
+        other => other,
+    }
+}
+
+/// Asks the leader of the root group; again after a lost answer, if the table of operations allows that.
+pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
+    shared: &Shared<T>,
+    kind: impl Into<AnyKind>,
+    request: &R,
+    deadline: BootTime,
+) -> Result<A, LeaderFailure> {
+    ask_root_tagged(shared, kind.into(), Encoded(request.to_bytes()).into(), deadline).await
+}
+
+/// The same for a request with tagged fields, which an older node may ignore.
+pub(crate) async fn ask_root_tagged<T: Transport, A: Wire + Send>(
+    shared: &Shared<T>,
+    kind: AnyKind,
+    request: Tagged<Encoded>,
+    deadline: BootTime,
+) -> Result<A, LeaderFailure> {
+    let mut answer = None;
+    call_root(shared, kind, request, deadline, &mut decode_into(&mut answer)).await?;
+    Ok(answer.expect("a successful call has decoded its response"))
+}
+
+/// Boxed, so that its state and drop code are not part of every caller's future.
+#[inline(never)]
+fn call_root<'a, T: Transport>(
+    shared: &'a Shared<T>,
+    kind: AnyKind,
+    mut tagged: Tagged<Encoded>,
+    deadline: BootTime,
+    decode: Decode<'a>,
+) -> BoxFuture<'a, Result<(), LeaderFailure>> {
+    Box::pin(async move {
+        let again = if kind.repeat() == Repeat::Freely { Again::Freely } else { Again::Never };
+        if kind != Kind::Version {
+            let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
+            tagged.fields.set(REQUEST_ID, Some(&id));
+            let states_version = matches!(
+                kind,
+                AnyKind::Base(Kind::Sync | Kind::Backup | Kind::Histories)
+                    | AnyKind::Added(AddedKind::BackupExtended | AddedKind::HoldGroups | AddedKind::ListGenerations)
+                    | AnyKind::Added(AddedKind::RecordLoad)
+            );
+            tagged.fields.set(CLIENT_VERSION, states_version.then_some(&SPOKEN_VERSIONS.1));
+            if let (AnyKind::Added(AddedKind::ChangeGeneration), Some(WriteMark::Checked(checks))) = (kind, shared.mark)
+            {
+                tagged.fields.set(CHECKED_AGAINST, Some(&checks));
+            }
+            match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, again, decode).await {
+                Err(failure) if rejects_tagged_fields(&failure.last) => {}
+                outcome => return outcome,
+            }
+        }
+        search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged.message)), deadline, again, decode).await
+    })
+}
+
+/// Asks the leader of a partition, whoever it is, until the deadline. A request whose outcome is open is sent again only
+/// if `again` says that it may be; else there is nothing to gain by waiting for less than the deadline. A slow commit must not
+/// make the same batch come again and again: so a write begins with the [patience](crate::patience) that others have taught, and a node that
+/// is heard and does not answer in time is given twice as long the next time.
+async fn search_leader<T: Transport>(
+    shared: &Shared<T>,
+    partition: PartitionId,
+    (kind, body): (AnyKind, &[u8]),
+    deadline: BootTime,
+    again: Again,
+    decode: Decode<'_>,
+) -> Result<(), LeaderFailure> {
+    let resend = again != Again::Never;
+    let mut search = LeaderSearch::new(shared.leaders().get(&partition).copied());
+    let mut backoff = Backoff::default();
+    let mut open = false;
+    let mut retry_after = Duration::ZERO;
+    let (mut last, mut unreached): (Option<CallError>, _) = (None, None);
+    let mut patience = if resend { NODE_LIMIT } else { deadline.since(shared.now()) };
+    let halfway = shared.now().plus(deadline.since(shared.now()) / 2);
+    let wary_until = shared.now().plus(WARY).min(halfway);
+    while shared.now() < deadline && backoff.attempt() {
+        shared.gauges.attempts.note(backoff.attempts().into());
+        let step = {
+            let known = replicas(shared, partition);
+            if known.is_empty() && partition != ROOT_PARTITION {
+                break;
+            }
+            let nodes = shared.nodes();
+            search.next(&known, |node| nodes.peers.is_ejected(node))
+        };
+        let node = match step {
+            Step::Ask(node) => node,
+            Step::Pause => {
+                let pause = backoff.pause(std::mem::take(&mut retry_after), shared.entropy.next_u64());
+                stoa_env::sleep(pause.min(deadline.since(shared.now()))).await;
+                continue;
+            }
+        };
+        let routes = shared.routes();
+        let Some(to) = routes.peer(node) else {
+            // The hint knows a node that the map does not.
+            shared.want_map(MapVersion(routes.map().version.0 + 1));
+            continue;
+        };
+        // A request that waits for a handshake gets no further than a ping does.
+        let until = if shared.transport.is_connected(to, Channel::Client) { wary_until } else { halfway };
+        if let Err(error) = knock(shared, (node, to), until).await {
+            unreached = Some(error);
+            continue;
+        }
+        let sent = shared.now();
+        let others = shared.gauges.writes.now().saturating_sub(1) as u32;
+        let usual = match kind {
+            AnyKind::Base(Kind::Write) => shared.patience.limit(others, sent),
+            AnyKind::Base(Kind::Lifecycle) => ASSESSMENT_LIMIT,
+            AnyKind::Base(Kind::Restore | Kind::Backup | Kind::Erase | Kind::Purge) => ATTEMPT_LIMIT,
+            AnyKind::Added(AddedKind::BackupExtended | AddedKind::FederateExtended) => ATTEMPT_LIMIT,
+            AnyKind::Base(Kind::Federate | Kind::Sync | Kind::Fence) => ATTEMPT_LIMIT,
+            AnyKind::Added(AddedKind::Failover) => ATTEMPT_LIMIT,
+            AnyKind::Added(AddedKind::ChangeGeneration | AddedKind::FenceGeneration) => ATTEMPT_LIMIT,
+            _ if again == Again::Patiently => PATIENT_LIMIT,
+            _ => NODE_LIMIT,
+        };
+        // Half of the time is left for a successor, should this one be cut off from its followers.
+        let left = deadline.since(sent);
+        let limit = patience.max(usual.min(left / 2)).min(left);
+        let (answer, alive) = call_watched(shared, (node, to), kind, body, limit, again).await;
+        let answer = answer.and_then(|body| {
+            decode(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
+        });
+        let error = match answer {
+            Ok(()) => {
+                if kind == Kind::Write {
+                    let now = shared.now();
+                    shared.patience.on_answer(now.since(sent), now);
+                }
+                shared.set_leader(partition, node);
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::Sealed) {
+            // Until the map has other partitions in its place the seal may be lifted, and a copy that is still on its way applied.
+            if routes.has_left(partition) {
+                return Err(LeaderFailure {
+                    last: error,
+                    attempts: backoff.attempts(),
+                    open: open && again != Again::AsStep,
+                });
+            }
+            (search, last) = (LeaderSearch::new(Some(node)), Some(error));
+            let pause = backoff.pause(Duration::ZERO, shared.entropy.next_u64()).min(deadline.since(shared.now()));
+            shared.wait_for_map(pause, |routes| routes.has_left(partition)).await;
+            continue;
+        }
+        if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::QuotaExceeded) {
+            // It leads, and nobody else would take the request: it waits for its turn.
+            search = LeaderSearch::new(Some(node));
+            let asked = error.refusal().map_or(0, |refusal| refusal.retry_after_ms);
+            let pause = backoff.pause(Duration::from_millis(asked.into()), shared.entropy.next_u64());
+            stoa_env::sleep(pause.min(deadline.since(shared.now()))).await;
+            last = Some(error);
+            continue;
+        }
+        // A full memory quota outlasts any deadline, and waiting would hold up the client's other writes.
+        if error.refusal().is_some_and(stoa_protocol::memory_quota::is_refusal) {
+            last = Some(error);
+            break;
+        }
+        // One that has no room for the request leads all the same.
+        if !matches!(error, CallError::Transport(TransportError::NoRoom { .. })) {
+            shared.leaders().remove(&partition);
+        }
+        // A node that is heard is slow; one that is silent may be dead, and is not given more of an election's time.
+        if matches!(error, CallError::Transport(TransportError::TimedOut { .. })) && alive {
+            patience = limit.saturating_mul(2);
+        }
+        open |= error.leaves_outcome_open() && !planted!(UnknownIsFailed);
+        if let Some(refusal) = error.refusal() {
+            if let Some(leader) = refusal.leader {
+                search.on_hint(leader);
+            } else if refusal.code == ErrorCode::NotLeader {
+                search.on_leaderless();
+            }
+            if refusal.code == ErrorCode::NotHere {
+                shared.want_map(MapVersion(routes.map().version.0 + 1));
+            }
+            retry_after = retry_after.max(Duration::from_millis(u64::from(refusal.retry_after_ms)));
+        }
+        let over = error.class() == ErrorClass::Reject || (open && !resend);
+        // Who does not lead says nothing of why who does has refused.
+        last = match last {
+            Some(told) if error.class() == ErrorClass::Redirect && told.class() != ErrorClass::Redirect => Some(told),
+            _ => Some(error),
+        };
+        if over {
+            break;
+        }
+    }
+    let last = last.or(unreached).unwrap_or_else(|| no_leader(partition));
+    Err(LeaderFailure { last, attempts: backoff.attempts(), open })
+}
+
+/// Fails if the node is ejected, has answered nobody of late, and a ping does not reach it. All else is left to the request.
+async fn knock<T: Transport>(shared: &Shared<T>, (node, to): (NodeId, Peer), until: BootTime) -> Result<(), CallError> {
+    let now = shared.now();
+    let is_silent = |peers: &Peers| peers.is_ejected(node) && now.since(peers.last_heard(node)) >= NODE_LIMIT;
+    if until.since(now) < WARY_PING_LIMIT || !is_silent(&shared.nodes().peers) {
+        return Ok(());
+    }
+    match shared.call(to, Kind::Ping, &shared.body(&Empty), WARY_PING_LIMIT).await {
+        Err(error @ CallError::Transport(TransportError::TimedOut { .. } | TransportError::NotSent { .. })) => {
+            Err(error)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Calls a node, and pings it whenever it has answered nobody for a while: a leader that commits slowly answers pings, a dead one does not. What may be
+/// sent again does not wait for a silent node until the limit. Returns what came of the call, and whether the node was heard to the end.
+pub(crate) async fn call_watched<T: Transport>(
+    shared: &Shared<T>,
+    (node, to): (NodeId, Peer),
+    kind: AnyKind,
+    body: &[u8],
+    limit: Duration,
+    again: Again,
+) -> (Result<Bytes, CallError>, bool) {
+    let (sent, mut alive) = (shared.now(), false);
+    let (pause, ping_limit) = (NODE_LIMIT.min(limit / 2), SILENCE_MAX.min(limit / 2));
+    let last_heard = || shared.nodes().peers.last_heard(node);
+    let silence = async {
+        let mut quiet_since = sent;
+        loop {
+            stoa_env::sleep(quiet_since.plus(pause).since(shared.now())).await;
+            let (asked, heard) = (shared.now(), last_heard());
+            if heard > quiet_since {
+                (quiet_since, alive) = (heard, true);
+                continue;
+            }
+            let ping = shared.call(to, Kind::Ping, &shared.body(&Empty), ping_limit).await;
+            let now = shared.now();
+            if ping.is_ok() {
+                shared.nodes().peers.on_heard(node, now);
+            }
+            (quiet_since, alive) = (now, ping.is_ok() || last_heard() > asked);
+            // A ping that failed at once says nothing of a call that is under way. One that found no place on the connection does.
+            if !alive && now.since(asked) > ping_limit / 2 && again != Again::Never {
+                shared.nodes().peers.on_failure(node, asked, PeerFailure::Silent, now);
+                return TransportError::TimedOut { addr: to.addr, limit: now.since(sent) };
+            }
+        }
+    };
+    let answer = tokio::select! {
+        biased;
+        answer = shared.call_node(node, to, kind, body, limit) => answer,
+        silent = silence => Err(silent.into()),
+    };
+    (answer, alive)
+}
+
+/// What is said when no node could be asked at all.
+fn no_leader(partition: PartitionId) -> CallError {
+    nobody_asked(format!("no replica of partition {partition} could be contacted before the deadline"))
+}
+
+/// The replicas of a partition in the order of the map, the preferred leader first.
+fn replicas<T: Transport>(shared: &Shared<T>, partition: PartitionId) -> Vec<NodeId> {
+    let routes = shared.routes();
+    let map = routes.map();
+    let of = if partition == ROOT_PARTITION {
+        &map.root
+    } else {
+        let Some(info) = map.partition(partition) else { return Vec::new() };
+        &info.replicas
+    };
+    of.iter().map(|replica| replica.node).filter(|node| map.node(*node).is_some()).collect()
+}

@@ -1,0 +1,66 @@
+//! Asks a partition about its writer sessions.
+
+use std::time::Duration;
+
+use stoa_env::Transport;
+use stoa_protocol::message::{Kind, NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest};
+use stoa_protocol::repartition::NewestSessionsRequest;
+use stoa_protocol::{ErrorCode, PartitionId};
+
+use crate::cluster::client::Client;
+use crate::cluster::leader_call::{Again, asked_in_vain};
+use crate::error::WriteError;
+
+impl<T: Transport> Client<T> {
+    /// How far a writer session has come in a partition.
+    ///
+    /// # Errors
+    /// [`WriteError`], never with an unknown outcome.
+    pub async fn session(
+        &self,
+        partition: PartitionId,
+        session: u128,
+        deadline: Duration,
+    ) -> Result<SessionAnswer, WriteError> {
+        let request = SessionRequest { partition, session };
+        self.ask_leader(partition, Kind::Session, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
+    }
+
+    /// The writer session that was used last in a partition, of those whose numbers have this upper half, and what time it
+    /// is there. `None` if the leader's program does not know the question.
+    ///
+    /// # Errors
+    /// [`WriteError`], never with an unknown outcome.
+    pub async fn newest_session(
+        &self,
+        partition: PartitionId,
+        upper_half: u64,
+        deadline: Duration,
+    ) -> Result<Option<NewestSessionAnswer>, WriteError> {
+        let request = NewestSessionRequest { partition, upper_half };
+        match self.ask_leader(partition, Kind::NewestSession, &request, deadline, Again::Freely).await {
+            Ok(answer) => Ok(Some(answer)),
+            // Nothing else can be wrong with the request.
+            Err(WriteError::Rejected(error))
+                if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(asked_in_vain(error)),
+        }
+    }
+
+    /// As [`newest_session`](Self::newest_session), of several upper halves; of their newest sessions, the one with the highest lower half.
+    ///
+    /// # Errors
+    /// [`WriteError`], never with an unknown outcome. Nodes of before cluster version 8 refuse the question.
+    pub async fn newest_session_of(
+        &self,
+        partition: PartitionId,
+        upper_halves: &[u64],
+        deadline: Duration,
+    ) -> Result<NewestSessionAnswer, WriteError> {
+        let request = NewestSessionsRequest { partition, upper_halves: upper_halves.to_vec() };
+        self.ask_leader(partition, Kind::NewestSessions, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
+    }
+}

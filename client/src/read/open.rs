@@ -1,0 +1,53 @@
+//! Opens a view by its name or from its definition.
+
+use stoa_env::Transport;
+use stoa_protocol::ErrorClass;
+use stoa_protocol::catalog::parse_full_name;
+use stoa_protocol::message::{Kind, ViewAnswer as ViewDefinition, ViewRequest};
+use stoa_protocol::tagged::Tagged;
+
+use crate::cluster::client::{Client, OPEN_DEADLINE};
+use crate::error::{CallError, ReadError};
+use crate::read::plan::ViewPlan;
+use crate::read::view::View;
+
+impl<T: Transport> Client<T> {
+    /// Opens a view by its full name, such as `shop/rank_products@1`. In a federation it reads from the cluster of its
+    /// project, and follows the project when that moves.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the name is none, the cluster has no such view, or no node answers within [`OPEN_DEADLINE`].
+    pub async fn view(&self, name: &str) -> Result<View<T>, ReadError> {
+        parse_full_name("the name of a view", name)?;
+        let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
+        let definition = client.view_definition(name).await?;
+        client.open_view(&definition).await.map(View::following)
+    }
+
+    /// The definition of a view in this cluster, for [`Client::view_of`].
+    ///
+    /// # Errors
+    /// As for [`Client::view`].
+    pub async fn view_definition(&self, name: &str) -> Result<Tagged<ViewDefinition>, ReadError> {
+        let (project, short, version) = parse_full_name("the name of a view", name)?;
+        let request = ViewRequest { project, name: short, version };
+        self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))
+    }
+
+    /// Opens a view whose definition is at hand, without a question to the cluster. It does not follow a redefinition.
+    ///
+    /// # Errors
+    /// [`ReadError::View`] if it does not hold together.
+    pub fn view_of(&self, definition: &ViewDefinition) -> Result<View<T>, ReadError> {
+        let plan =
+            ViewPlan::new(definition).map_err(|what| ReadError::View { view: definition.view.full_name(), what })?;
+        Ok(View::new(self.for_handle().inner, definition.view.id, plan))
+    }
+}
+
+pub(crate) fn view_not_opened(name: &str, error: CallError) -> ReadError {
+    match error.class() {
+        ErrorClass::Reject => ReadError::Rejected { view: name.to_owned(), error: error.to_body() },
+        _ => ReadError::Unreachable { view: name.to_owned(), waited: OPEN_DEADLINE, last: error.into() },
+    }
+}
