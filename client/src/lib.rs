@@ -1,38 +1,20 @@
-//! The thin client of Stoa: it knows keys, the partition map and the deadline.
+//! The client of Stoa. It knows keys, the partition map and deadlines.
 //!
-//! It must never know: how rows are stored, Raft, or what a value means. What it decides (which replica is asked, when
-//! another is asked beside it, when a node is left out) is decided by state machines without a clock; the thin async
-//! edge around them sends frames.
+//! It must not know how rows are stored, what their values mean, or anything about Raft. Decisions such as which replica
+//! to ask, when to hedge and when to eject a node are made by state machines that take the time as an argument. A thin
+//! async layer around them sends the frames.
 //!
-//! | file | duty |
-//! |---|---|
-//! | `plan.rs`, `rows.rs`, `split.rs`, `distinct.rs` | a view's needs; rows become sections, each entity once |
-//! | `multi_get.rs` | one read as a state machine: replicas, hedges, failures, the deadline |
-//! | `peers.rs`, `latency.rs`, `budget.rs` | how nodes do: percentiles, ejection, the budget of hedges |
-//! | `admission.rs`, `turns.rs` | which reads begin under overload, and over a quota |
-//! | `routes.rs`, `leaders.rs`, `retry.rs` | nearest replicas; the search for a leader; pauses |
-//! | `exchange.rs`, `shared.rs`, `housekeeper.rs` | one frame and its answer; the client's state; pings and maps |
-//! | `client.rs`, `connect.rs`, `contact.rs` | a client, over any transport; over the network; how it finds the cluster |
-//! | `view.rs`, `answer.rs`, `columnar.rs` | reads; their columns, value by value and whole |
-//! | `split/deferred.rs`, `hidden.rs` | null keys and chained lookups; hidden features |
-//! | `on_demand.rs`, `inputs.rs` | on-demand features; their request inputs |
-//! | `redefinition.rs` | following a view that is redefined, or moves to another cluster |
-//! | `writer.rs`, `group_writer.rs`, `fates.rs` | batches; many rows; what became of keys |
-//! | `pipeline.rs`, `lanes.rs` | many batches on their way, of writers and of loads |
-//! | `admin.rs`, `drops.rs` | definitions, placement, what nodes know of themselves; what leaves the catalog |
-//! | `forget.rs`, `erasures.rs`, `erasure_records.rs` | erasing keys; the erasure lists; the state of erasures |
-//! | `repartitions.rs` | splits and merges |
-//! | `definitions.rs` | definitions as files have them, search, lineage |
-//! | `buffered_writer.rs` | background writes with a queue for each partition |
-//! | `row_writer.rs` | buffered single rows for applications, on the same queues |
-//! | `changes.rs`, `change_source.rs`, `followers.rs` | the change stream; which replica tells it; for whom logs are held |
-//! | `generations.rs` | staging, switching and rolling back the rows of a feature group |
-//! | `federation.rs`, `locate.rs` | the administration of a federation; finding the cluster of a project |
-//! | `sample.rs` | random samples of values, for statistics |
-//! | `scan.rs`, `arrow.rs` | scans; scanned and changed rows in Arrow's layout |
-//! | `history.rs`, `chunks.rs` | the archiver's reader; batches as rows of a history table |
+//! | Folder | Purpose | Uses | Cargo feature |
+//! |---|---|---|---|
+//! | `cluster` | Connections, the partition map, node health and requests to leaders | | |
+//! | `read` | Reads of feature views | `cluster` | |
+//! | `write` | Writes to feature groups | `cluster` | |
+//! | `stream` | Change streams, scans and history | `cluster` | `stream` |
+//! | `admin` | Definitions, nodes, backups, erasures and federation | `cluster`, `write` | `admin` |
 //!
-//! Start reading at [`Client`] and [`multi_get`].
+//! Both features are on by default. An application that only reads and writes can set `default-features = false`.
+//!
+//! Start reading at [`Client`] and [`View::get`].
 //!
 //! ```no_run
 //! # use std::sync::Arc;
@@ -61,22 +43,34 @@
 //! # Ok(()) }
 //! ```
 
+#[cfg(feature = "admin")]
 mod admin;
 mod cluster;
 pub mod error;
 mod read;
+#[cfg(feature = "stream")]
 mod stream;
 mod write;
 
+#[cfg(feature = "admin")]
 pub use admin::definitions::CONFIRM_LIMIT;
+#[cfg(feature = "admin")]
 pub use admin::drops;
+#[cfg(feature = "admin")]
 pub use admin::drops::Droppable;
+#[cfg(feature = "admin")]
 pub use admin::forget::{ErasedGroup, Forgotten};
+#[cfg(feature = "admin")]
 pub use admin::gather::Gathered;
+#[cfg(feature = "admin")]
 pub use admin::generations::FencedGeneration;
+#[cfg(feature = "admin")]
 pub use admin::loads::RunningLoad;
+#[cfg(feature = "admin")]
 pub use admin::project_memory::ClusterMemory;
+#[cfg(feature = "admin")]
 pub use admin::sample::Sample;
+#[cfg(feature = "admin")]
 pub use admin::statistics::Facts;
 pub use cluster::client::Client;
 pub use cluster::connect::{credentials, credentials_or_ca};
@@ -96,11 +90,17 @@ pub use stoa_protocol::aggregate::Origin;
 pub use stoa_protocol::change_position::ChangePosition;
 pub use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel};
 pub use stoa_protocol::scan::{ScanCursor, ScanPage};
+#[cfg(feature = "stream")]
 pub use stream::changes::{After, Change, Changes, ChangesError};
+#[cfg(feature = "stream")]
 pub use stream::chunks::{Chunk, ChunkBuilder};
+#[cfg(feature = "stream")]
 pub use stream::erasure_filter::ErasureFilter;
+#[cfg(feature = "stream")]
 pub use stream::history::{HistoryError, HistoryReader};
+#[cfg(feature = "stream")]
 pub use stream::scan::{Scan, ScanError};
+#[cfg(feature = "stream")]
 pub use stream::{arrow, changes, chunks, history, scan};
 pub use write::buffered_writer::{BufferStatus, BufferedWriter};
 pub use write::group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};

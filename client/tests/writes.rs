@@ -469,6 +469,7 @@ async fn calls_of_one_writer_side_by_side_take_turns() {
     assert_eq!(cluster.state().batches, 3);
 }
 
+#[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
 async fn definitions_go_to_the_root_leader_and_their_map_is_fetched() {
     let cluster = Cluster::new();

@@ -20,6 +20,7 @@ pub mod budget;
 pub mod client;
 pub(crate) mod clock;
 pub(crate) mod connect;
+#[cfg(any(feature = "admin", feature = "stream"))]
 pub(crate) mod erasure_lists;
 pub(crate) mod exchange;
 pub(crate) mod housekeeper;
@@ -27,7 +28,9 @@ pub mod latency;
 pub(crate) mod leader_call;
 pub mod leaders;
 pub(crate) mod locate;
+#[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "optional features use parts of it"))]
 pub(crate) mod metadata;
+#[cfg_attr(not(feature = "admin"), allow(dead_code, reason = "optional features use parts of it"))]
 pub(crate) mod older_nodes;
 pub mod peers;
 pub mod retry;

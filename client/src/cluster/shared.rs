@@ -91,6 +91,7 @@ pub(crate) struct Common<T> {
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
     pub(crate) patience: Patience,
     pub(crate) cluster_clock: ClusterClock,
+    #[cfg(any(feature = "admin", feature = "stream"))]
     pub(crate) erasures: crate::cluster::erasure_lists::Downloaded,
     pub(crate) bounds: Bounds,
     pub(crate) gauges: Gauges,
@@ -169,6 +170,7 @@ impl<T: Transport> Shared<T> {
             patience: Patience::default(),
             cluster_clock: ClusterClock::default(),
             permits: Permits::default(),
+            #[cfg(any(feature = "admin", feature = "stream"))]
             erasures: Default::default(),
             gauges: Gauges::new(&bounds),
             bounds,
