@@ -1,5 +1,5 @@
-//! What can go wrong, one enum per family of calls. Each has a class that says what the caller should do, and a message
-//! that says what was wrong, where, and what would be right.
+//! The client's errors, with one enum per family of calls. Each error has a class that says what the caller should do,
+//! and a message that says what was wrong, where, and what was expected.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,42 +12,42 @@ use stoa_protocol::{
     StorageError,
 };
 
-/// One request that gave no usable answer.
+/// Why a single request got no usable response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The transport gave no answer.
+    /// The transport delivered no response.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// The node refused.
+    /// The node responded with an error.
     #[error("{from} returned an error: {error}")]
     Refused {
-        /// Where the node listens.
+        /// The node's address.
         from: SocketAddr,
-        /// What it says.
+        /// The node's error.
         error: ErrorBody,
     },
-    /// The node is of another cluster.
+    /// The node belongs to another cluster.
     #[error("{from} belongs to cluster {found}, but this client uses cluster {wanted}; check the seed addresses")]
     WrongCluster {
-        /// Where the node listens.
+        /// The node's address.
         from: SocketAddr,
         /// The cluster of this client.
         wanted: ClusterId,
         /// The cluster of the node.
         found: ClusterId,
     },
-    /// The bytes of the answer are no frame of this protocol.
+    /// The response is not a valid frame.
     #[error("invalid response frame from {from}: {error}")]
     Frame {
-        /// Where the node listens.
+        /// The node's address.
         from: SocketAddr,
         /// What is wrong.
         error: FrameError,
     },
-    /// The answer is not one to the request.
+    /// The response does not match the request.
     #[error("unexpected response from {from}: {what}")]
     Unfit {
-        /// Where the node listens.
+        /// The node's address.
         from: SocketAddr,
         /// What is wrong.
         what: String,
@@ -55,7 +55,7 @@ pub enum CallError {
     /// The request is larger than a frame.
     #[error("the request has {bytes} bytes, over the limit of {limit}: split it into smaller requests")]
     TooLarge {
-        /// Bytes of its body.
+        /// The size of its body.
         bytes: usize,
         /// The largest allowed body.
         limit: usize,
@@ -67,7 +67,7 @@ impl CallError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Transport(TransportError::TooLarge { .. }) | Self::TooLarge { .. } => ErrorClass::Reject,
-            // Another node may be who it should be.
+            // This includes an untrusted peer, because another node may have a valid certificate.
             Self::Transport(_) => ErrorClass::Retry,
             Self::Refused { error, .. } => error.code.class(),
             Self::WrongCluster { .. } => ErrorClass::Reject,
@@ -75,7 +75,7 @@ impl CallError {
         }
     }
 
-    /// The error as a node would say it.
+    /// The error in the form that nodes return.
     pub fn to_body(&self) -> ErrorBody {
         let code = match self {
             Self::Refused { error, .. } => return error.clone(),
@@ -89,13 +89,13 @@ impl CallError {
         ErrorBody::new(code, self.to_string())
     }
 
-    /// Whether the node may have acted on the request all the same.
+    /// Whether the node may have executed the request despite the error.
     pub fn leaves_outcome_open(&self) -> bool {
         match self {
             Self::Transport(
                 TransportError::NotSent { .. } | TransportError::Untrusted { .. } | TransportError::NoRoom { .. },
             ) => false,
-            // Of what was too large: it may have been the answer.
+            // `TooLarge` may refer to the response, so it is among these.
             Self::Transport(
                 TransportError::Broken { .. }
                 | TransportError::TimedOut { .. }
@@ -108,7 +108,7 @@ impl CallError {
         }
     }
 
-    /// The node's own words, if it refused.
+    /// The node's error, if it responded with one.
     pub fn refusal(&self) -> Option<&ErrorBody> {
         match self {
             Self::Refused { error, .. } => Some(error),
@@ -123,17 +123,17 @@ pub enum ConnectError {
     /// No address was given.
     #[error("no seeds specified; provide the address (IP:PORT) of at least one cluster node")]
     NoSeeds,
-    /// No seed answered in time.
+    /// No seed responded in time.
     #[error("none of {seeds:?} returned a partition map within {waited:?}; last error: {last}")]
     NotReached {
         /// The seeds tried.
         seeds: Vec<SocketAddr>,
-        /// How long.
+        /// How long the client tried.
         waited: Duration,
-        /// What the last attempt met.
+        /// The error of the last attempt.
         last: CallError,
     },
-    /// A seed refused for good.
+    /// A seed rejected the client permanently.
     #[error("the cluster rejected this client: {0}")]
     Refused(CallError),
     /// This client's own certificate or socket is not usable.
@@ -154,10 +154,10 @@ impl ConnectError {
     }
 }
 
-/// Why rows cannot be asked for or written: the caller's mistake, named.
+/// Why the caller's rows cannot be read or written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RowsError {
-    /// A row has another number of values than there are columns.
+    /// A row's number of values differs from the number of columns.
     #[error("row {row} has {given} values; expected one for each of the columns {}", columns.join(", "))]
     Count {
         /// The row.
@@ -208,19 +208,19 @@ pub enum RowsError {
         column: String,
         /// The column's type.
         ty: KeyType,
-        /// What is wrong, and what would be right.
+        /// What is wrong, and what was expected.
         why: String,
     },
-    /// A key's columns are too long together.
+    /// The combined length of a key's columns exceeds the limit.
     #[error("row {row}: the key ({}) has {bytes} bytes, over the limit of {limit}", columns.join(", "))]
     KeyTooLong {
         /// The row.
         row: usize,
         /// The columns of the key.
         columns: Vec<String>,
-        /// Canonical bytes.
+        /// The length of the canonical key.
         bytes: usize,
-        /// The largest number of bytes.
+        /// The maximum length.
         limit: usize,
     },
     /// A value cannot be kept in its feature's storage.
@@ -230,7 +230,7 @@ pub enum RowsError {
         row: usize,
         /// The feature.
         feature: String,
-        /// What is wrong, and what would be right.
+        /// What is wrong, and what was expected.
         why: StorageError,
     },
     /// A value is not of its feature's type.
@@ -240,33 +240,33 @@ pub enum RowsError {
         row: usize,
         /// The feature.
         feature: String,
-        /// What is wrong, and what would be right.
+        /// What is wrong, and what was expected.
         why: String,
     },
 }
 
-/// Why a read gave no answer at all. Single values that could not be read do not fail a read; they are `Unavailable`.
+/// Why a read failed as a whole. Single values that could not be read do not fail a read; they are `Unavailable`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The rows do not fit the view.
     #[error(transparent)]
     Rows(#[from] RowsError),
-    /// The deadline is not one that a read may have.
+    /// The deadline is out of range.
     #[error("invalid deadline {given:?}; must be greater than zero and at most {} s", DEADLINE_US_MAX / 1_000_000)]
     Deadline {
         /// The deadline given.
         given: Duration,
     },
-    /// So many reads of this client are under way; nothing was asked.
+    /// The client has too many reads in flight. No request was sent.
     #[error("too many reads in flight on this client (limit: about {under_way}); back off and retry")]
     Overloaded {
-        /// How many may be.
+        /// The approximate limit on reads in flight.
         under_way: u64,
     },
-    /// The name is not one of a view.
+    /// The name is not a valid view name.
     #[error(transparent)]
     Name(#[from] DecodeError),
-    /// The view's definition contradicts itself or the map; a newer one may not.
+    /// The view's definition is inconsistent with itself or with the map. A newer definition may be valid.
     #[error("view {view}: {what}")]
     View {
         /// The view.
@@ -274,7 +274,7 @@ pub enum ReadError {
         /// What is wrong.
         what: String,
     },
-    /// The position is of another life of the partition set, from before a restore: it can never be reached.
+    /// The position is from an earlier incarnation of the partition set, before a restore, so it can never be reached.
     #[error(
         "the position refers to incarnation {given} of partition {partition}, but the cluster is at {current}: the \
          data has since been restored; read without the position"
@@ -287,12 +287,12 @@ pub enum ReadError {
         /// Incarnation in the map.
         current: u32,
     },
-    /// A node rejects the request, and every other would.
+    /// A node rejected the request, and every other node would too.
     #[error("reading {view}: {error}")]
     Rejected {
         /// The view.
         view: String,
-        /// What the node said.
+        /// The node's error.
         error: ErrorBody,
     },
     /// The view's definition could not be fetched in time.
@@ -300,9 +300,9 @@ pub enum ReadError {
     Unreachable {
         /// The view.
         view: String,
-        /// How long.
+        /// How long the client tried.
         waited: Duration,
-        /// What the last attempt met.
+        /// The error of the last attempt.
         last: Box<CallError>,
     },
 }
@@ -317,7 +317,8 @@ impl ReadError {
         }
     }
 
-    /// The error code, if a node refused. [`ErrorCode::NotFound`] means that the view must be defined or opened again.
+    /// The error code, if a node returned one. [`ErrorCode::NotFound`] means that the view must be defined or opened
+    /// again.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Rejected { error, .. } => Some(error.code),
@@ -333,19 +334,19 @@ pub enum WriteError {
     /// The rows do not fit the group.
     #[error(transparent)]
     Rows(#[from] RowsError),
-    /// The deadline is not one that a call may have.
+    /// The deadline is out of range.
     #[error("invalid deadline {given:?}; must be greater than zero and at most {} s", DEADLINE_US_MAX / 1_000_000)]
     Deadline {
         /// The deadline given.
         given: Duration,
     },
-    /// So many writes of this client are under way; nothing was sent.
+    /// The client has too many writes in flight. Nothing was sent.
     #[error("too many writes in flight on this client (limit: about {under_way}); back off and retry")]
     Overloaded {
-        /// How many may be.
+        /// The approximate limit on writes in flight.
         under_way: u64,
     },
-    /// The name is not one of a group.
+    /// The name is not a valid feature group name.
     #[error(transparent)]
     Name(#[from] DecodeError),
     /// The map has no such partition, or none at all for the group.
@@ -362,12 +363,12 @@ pub enum WriteError {
         /// The partition.
         partition: PartitionId,
     },
-    /// Other calls of the same writer were writing to the partition all the time, so the batch was not sent.
+    /// Other calls on the same writer occupied the partition until the deadline, so the batch was not sent.
     #[error("the batch was not sent: other calls on this writer kept partition {partition} busy for {waited:?}")]
     Busy {
         /// The partition.
         partition: PartitionId,
-        /// How long.
+        /// How long the batch waited.
         waited: Duration,
     },
     /// The group cannot be opened.
@@ -375,31 +376,31 @@ pub enum WriteError {
     Group {
         /// The group.
         group: String,
-        /// What the node said.
+        /// The node's error.
         error: ErrorBody,
     },
-    /// The batch was refused for good and not carried out.
+    /// The batch was rejected permanently, and was not applied.
     #[error("the write was rejected: {0}")]
     Rejected(Box<CallError>),
-    /// The batch was not carried out within the deadline, and will not be.
+    /// The batch was not applied within the deadline, and never will be.
     #[error("the write was not accepted after {waited:?} and {attempts} attempts; last error: {last}")]
     NotTaken {
-        /// How long.
+        /// How long the client tried.
         waited: Duration,
         /// Attempts made.
         attempts: u32,
-        /// What the last attempt met.
+        /// The error of the last attempt.
         last: Box<CallError>,
     },
-    /// The batch may have been carried out, or may yet be.
+    /// The batch may have been applied, or may still be.
     #[error(
         "the outcome of the write is unknown after {waited:?}: {last}; with a writer session, it is safe to retry \
          and is applied only once"
     )]
     OutcomeUnknown {
-        /// How long.
+        /// How long the client tried.
         waited: Duration,
-        /// What the last attempt met.
+        /// The error of the last attempt.
         last: Box<CallError>,
     },
 }
@@ -416,7 +417,7 @@ impl WriteError {
         }
     }
 
-    /// What the node said that was asked last, if one refused.
+    /// The error code from the last node that was asked, if it returned one.
     pub fn code(&self) -> Option<ErrorCode> {
         let (Self::Rejected(last) | Self::NotTaken { last, .. } | Self::OutcomeUnknown { last, .. }) = self else {
             return None;
@@ -433,10 +434,10 @@ impl WriteError {
 /// Why an administrative call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
-    /// What was named cannot be a name.
+    /// A name is invalid, or a response cannot be decoded.
     #[error(transparent)]
     Name(#[from] stoa_protocol::DecodeError),
-    /// The deadline is not one that a call may have.
+    /// The deadline is out of range.
     #[error("invalid deadline {given:?}; must be greater than zero and at most {} s", DEADLINE_US_MAX / 1_000_000)]
     Deadline {
         /// The deadline given.
@@ -453,24 +454,24 @@ pub enum AdminError {
         /// The nodes of the map.
         known: Vec<NodeId>,
     },
-    /// The call was refused for good.
+    /// The call was rejected permanently.
     #[error("{what} was rejected: {error}")]
     Rejected {
         /// The call.
         what: &'static str,
-        /// What the node said.
+        /// The node's error.
         error: Box<CallError>,
     },
-    /// No node carried it out in time. Definitions may be applied again: what stands there already is left alone.
+    /// No node completed the call in time. It is safe to apply definitions again, because existing ones are left alone.
     #[error("{what} did not complete after {waited:?} and {attempts} attempts; last error: {last}")]
     NotDone {
         /// The call.
         what: &'static str,
-        /// How long.
+        /// How long the client tried.
         waited: Duration,
         /// Attempts made.
         attempts: u32,
-        /// What the last attempt met.
+        /// The error of the last attempt.
         last: Box<CallError>,
     },
 }
@@ -498,13 +499,13 @@ pub(crate) fn failed(what: &'static str, error: CallError, waited: Duration, att
     }
 }
 
-/// A failure that is of no node.
+/// An error that no node has caused, with an unspecified address.
 pub(crate) fn nobody_asked(what: String) -> CallError {
     let addr = SocketAddr::from(([0, 0, 0, 0], 0));
     CallError::Unfit { from: addr, what }
 }
 
-/// A key error of a single column, told of the row and column that it is about.
+/// Adds the row and column to the error of a single key column.
 pub(crate) fn key_error(row: usize, column: &KeyColumn, error: KeyError) -> RowsError {
     let why = match error {
         KeyError::Type { wanted, given, .. } => format!("expected {wanted}, got {given}"),
@@ -516,7 +517,7 @@ pub(crate) fn key_error(row: usize, column: &KeyColumn, error: KeyError) -> Rows
     RowsError::Key { row, column: column.name.clone(), ty: column.ty, why }
 }
 
-/// Refuses a key whose columns are too long together.
+/// Rejects a key whose columns are too long in total.
 pub(crate) fn check_key_bytes<'a>(
     row: usize,
     columns: impl Iterator<Item = &'a KeyColumn>,

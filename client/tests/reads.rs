@@ -1,4 +1,4 @@
-//! Reads of a whole client on a transport in memory.
+//! Reads through a complete client, over an in-memory transport.
 
 #![allow(clippy::unwrap_used)] // a test's helper may fail loudly, as the test itself
 
@@ -177,7 +177,7 @@ async fn a_view_reads_on_while_a_feature_is_widened_partition_by_partition() {
                 == if [0, partitions.len()].contains(&ahead) { 1 } else { 2 }
         );
     }
-    // A type that is not wider is no answer, whatever schema it says it is of.
+    // A response with a wider type is invalid unless its schema version is newer.
     let wide = view.get(&rows(0..1), &ReadOptions::default()).await.unwrap();
     assert!(wide.is_complete());
     cluster.state().widened_as = 1;
@@ -192,7 +192,7 @@ async fn a_node_that_waits_for_a_position_leaves_time_to_ask_another() {
     let answer = view.get(&rows(0..8), &ReadOptions::default()).await.unwrap();
     let options = ReadOptions { at_least: Some(answer.position().clone()), ..ReadOptions::default() };
     cluster.state().behind = Some(1);
-    // The node answers other reads, so it is not ejected. The first waits use up the budget of hedges.
+    // The node serves other reads, so it is not ejected. The first waits use up the hedge budget.
     for at in 0..100 {
         let others = async {
             for _ in 0..8 {
@@ -400,7 +400,7 @@ async fn a_caller_over_its_quota_waits_for_its_turn_across_reads() {
     cluster.set(1, Mood::Refusing(ErrorCode::QuotaExceeded));
     assert_eq!(read().await, (1, false));
     cluster.set(1, Mood::Well);
-    // Its turn is 220 ms later, and each read has 50 ms.
+    // Its quota slot is 220 ms later, and each read has 50 ms.
     for wanted in [(0, false), (0, false), (0, false), (1, true), (1, true)] {
         assert_eq!(read().await, wanted);
     }

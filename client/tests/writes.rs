@@ -1,4 +1,4 @@
-//! Writes and administration of a whole client on a transport in memory.
+//! Writes and administration through a complete client, over an in-memory transport.
 
 #![allow(clippy::unwrap_used)] // a test's helper may fail loudly, as the test itself
 
@@ -172,7 +172,7 @@ async fn a_write_does_not_wait_for_handshakes_with_a_dead_node_however_long_the_
     assert_eq!(cluster.asked(Kind::Write).into_iter().filter(|node| *node == 1).count(), 1);
 }
 
-/// A client that has had a write answered after 2 s, and the options of that write.
+/// A client whose last write took 2 s, and the options of that write.
 async fn used_to_slow_writes(cluster: &Cluster) -> (stoa_client::Client<Cluster>, WriteOptions) {
     let (client, (partition, rows)) = (cluster.client().await, batch(cluster, 5));
     let options = WriteOptions { deadline: Duration::from_secs(20), on_lost_answer: OnLostAnswer::Resend, step: None };
@@ -349,7 +349,7 @@ async fn a_batch_that_had_happened_and_is_refused_later_keeps_its_number() {
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let writer = session_writer(&group);
     set_all(&cluster, &Mood::Deaf);
-    // The first call learns the place before it writes.
+    // The first call fetches the session's last sequence number before it writes.
     let ask = writer.write_rows(&[row(1, 0)]).await.unwrap();
     assert!(ask[0].result.is_err());
     set_all(&cluster, &Mood::Well);

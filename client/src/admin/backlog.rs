@@ -1,4 +1,4 @@
-//! How far archivers are behind.
+//! How far archivers lag behind their change streams.
 
 use std::time::Duration;
 

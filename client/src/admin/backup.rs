@@ -31,7 +31,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// How long calls are retried without progress.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The size of a request, which takes about a millisecond to apply, and how many one call has in flight.
+/// The size of one request, which takes about a millisecond to apply, and the number that one call keeps in flight.
 const REQUEST_BYTES: usize = 256 << 10;
 const REQUEST_ROWS: usize = 2_048;
 const REQUESTS_AT_ONCE: usize = 4;
@@ -120,7 +120,7 @@ impl<T: Transport> Client<T> {
         self.restore_rows_counted(group, rows).await.map(drop)
     }
 
-    /// The same, with what became of the rows. Leaders of earlier releases count nothing.
+    /// Like [`Self::restore_rows`], and counts the outcomes of the rows. Leaders of earlier releases report no counts.
     ///
     /// # Errors
     /// As for [`Self::restore_rows`].

@@ -1,4 +1,4 @@
-//! Definitions as teams keep them in files, and what people ask of the catalog.
+//! Applies, changes, lists and searches the definitions in the catalog.
 
 use std::time::Duration;
 
@@ -23,15 +23,16 @@ use crate::error::{AdminError, CallError, check_deadline, failed};
 /// down.
 pub const CONFIRM_LIMIT: Duration = Duration::from_secs(7);
 
-/// How often the definitions are asked for anew.
+/// The most times that a paged listing of the definitions starts over.
 const BEGUN_MAX: u32 = 3;
 
 impl<T: Transport> Client<T> {
-    /// Definitions as they were given, each behind those that it refers to: all, or those of `only` that there are.
+    /// Definitions in their original form, each after those that it refers to. It returns all of them, or those of
+    /// `only` that exist.
     /// Use [`Self::definitions_extended`] to copy or export them: this omits their extensions.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected by nodes of an earlier version, which do not know the question.
+    /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn definitions(&self, only: &[DefinitionId]) -> Result<Vec<Definition>, AdminError> {
         Ok(self.definitions_extended(only).await?.base)
     }
@@ -45,7 +46,7 @@ impl<T: Transport> Client<T> {
         loop {
             let request = DefinitionsRequest { only: only.to_vec(), after };
             let page = match self.ask_catalog("catalog read", Kind::Definitions, &request).await {
-                // The catalog changes faster than it is told: what has come so far is of a version that nobody remembers.
+                // The catalog has changed between pages, and no node still has the version of the earlier pages.
                 Err(AdminError::NotDone { .. }) if after.is_some() && begun < BEGUN_MAX => {
                     (definitions, after, begun) = (Extended::default(), None, begun + 1);
                     continue;
@@ -62,11 +63,11 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// Changes several definitions at once, all or none, if what they rest on is as it was seen.
+    /// Changes several definitions atomically, provided that the definitions in `request.seen` are unchanged.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected with [`ErrorCode::Conflict`](stoa_protocol::ErrorCode::Conflict) if somebody else has changed the
-    /// same meanwhile, or reads what is to go.
+    /// [`AdminError`]: rejected with [`ErrorCode::Conflict`](stoa_protocol::ErrorCode::Conflict) after a concurrent
+    /// change to the same definitions, or if something to be removed is still in use.
     pub async fn change(&self, request: &ChangeRequest, deadline: Duration) -> Result<ChangeAnswer, AdminError> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
@@ -87,7 +88,7 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// What a change would come to; nothing changes.
+    /// The result that a change would have, without applying it.
     ///
     /// # Errors
     /// [`AdminError`]: rejected as the change would be.
@@ -98,7 +99,8 @@ impl<T: Transport> Client<T> {
         })
     }
 
-    /// Finds projects, entities, groups, views and features by words, the best first. What others have defined is found within moments.
+    /// Searches projects, entities, feature groups, views and features by keywords, best match first. Changes by other
+    /// clients appear after a short delay.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -107,8 +109,8 @@ impl<T: Transport> Client<T> {
         answer.map_err(|error| failed("catalog search", error, OPEN_DEADLINE, 1))
     }
 
-    /// What a group, a view or one of their features is made of, and what is made of it. History tables and training
-    /// sets are left out while the metadata group has no leader.
+    /// The upstream and downstream lineage of a feature group, a view or one of their features. History tables and
+    /// training sets are left out while the metadata group has no leader.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -116,7 +118,8 @@ impl<T: Transport> Client<T> {
         Ok(self.gather_lineage(request).await?.found)
     }
 
-    /// The same, with the members of a home cluster whose history tables and training sets are left out.
+    /// Like [`Self::lineage`], and lists the members of a home cluster whose history tables and training sets are left
+    /// out.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -133,10 +136,10 @@ impl<T: Transport> Client<T> {
         Ok(Gathered { found, missing: links.missing })
     }
 
-    /// Lists, adds or ends keys of a project.
+    /// Lists, creates or revokes the API keys of a project.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected for those who do not own the project.
+    /// [`AdminError`]: rejected unless the caller owns the project.
     pub async fn keys(&self, request: &KeysRequest) -> Result<KeysAnswer, AdminError> {
         let shared = &*self.inner.shared;
         let started = shared.now();
@@ -155,8 +158,8 @@ impl<T: Transport> Client<T> {
         answer.map_err(|error| failed(what, error, OPEN_DEADLINE, 1))
     }
 
-    /// Has the catalog take definitions, all or none. Those that stand there already, the same, are left alone, so a
-    /// lost answer is no harm: the call is repeated.
+    /// Applies definitions to the catalog atomically. Definitions that already exist unchanged are left alone, so the
+    /// call is safely retried after a lost response.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -170,15 +173,15 @@ impl<T: Transport> Client<T> {
             let waited = shared.now().since(started);
             upgrade_needed(failed("definition request", failure.last, waited, failure.attempts))
         })?;
-        // What the caller does next may need the map that goes with the definitions.
+        // The caller's next request may need the map that includes these definitions.
         shared.hear_of_map(answer.version);
         Ok(answer)
     }
 
-    /// What the catalog has: projects, entities, groups, views, by kind and name.
+    /// Lists the catalog's projects, entities, feature groups and views, sorted by kind and name.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected by nodes of an earlier version, which do not know the question.
+    /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn list(&self) -> Result<Vec<CatalogItem>, AdminError> {
         let mut items: Vec<CatalogItem> = Vec::new();
         loop {

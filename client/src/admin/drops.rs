@@ -1,4 +1,4 @@
-//! Views, groups, sources and grants leave the catalog.
+//! Drops views, feature groups, sources and grants from the catalog.
 
 use std::time::Duration;
 
@@ -18,13 +18,15 @@ use crate::error::{AdminError, check_deadline, failed};
 /// What can be dropped, by its full name, such as `shop/rank_products@1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Droppable {
-    /// A version of a view. Clients that have it open read on, or follow its redefinition: see [`View`](crate::View).
+    /// A version of a view. Clients that have it open keep reading, or follow its redefinition: see
+    /// [`View`](crate::View).
     View(String),
-    /// A version of a feature group, whose rows are out of reach then: refused while views read it or projects are granted it.
+    /// A version of a feature group, whose rows become inaccessible. It is rejected while views or grants refer to it.
     Group(String),
     /// A source, as `project/name`, with its checkpoints.
     Source(String),
-    /// All that a project was granted of a group: refused while its views read the group.
+    /// Everything that a project was granted of a feature group. It is rejected while the project's views read that
+    /// group.
     Grant {
         /// The group.
         group: String,
@@ -34,13 +36,13 @@ pub enum Droppable {
 }
 
 impl<T: Transport> Client<T> {
-    /// Takes something out of the catalog. Its name is free then, for a definition of whatever kind. A call whose answer was
-    /// lost is repeated, and never takes a namesake that was defined in between.
+    /// Drops something from the catalog, which frees its name for any kind of definition. After a lost response the
+    /// call is retried, and never drops a newer object with the same name.
     ///
     /// It waits up to a second for every node to apply the drop. [`Client::unconfirmed_nodes`] lists any that have not.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected if there is no such thing, or if somebody reads it, in words that say who.
+    /// [`AdminError`]: rejected if the object does not exist or is still in use. The message names its users.
     pub async fn drop(&self, what: &Droppable, deadline: Duration) -> Result<DropAnswer, AdminError> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;

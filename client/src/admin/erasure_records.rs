@@ -13,7 +13,7 @@ use crate::cluster::client::Client;
 use crate::cluster::older_nodes::or_empty;
 use crate::error::AdminError;
 
-/// It covers an election.
+/// Long enough for a leader election.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 impl<T: Transport> Client<T> {

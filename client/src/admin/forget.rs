@@ -34,7 +34,7 @@ use crate::write::writer::is_sealed;
 const DEADLINE: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Feature groups, and partitions of each, that are worked on at a time.
+/// How many feature groups, and how many partitions of each, are processed concurrently.
 const AT_ONCE: usize = 4;
 
 /// What [`Client::forget`] did.

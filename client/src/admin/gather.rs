@@ -78,7 +78,7 @@ impl<T: Transport> Client<T> {
         self.add_members(own, |of| of.group.to_string(), projects, deadline, ask).await
     }
 
-    /// The same for [`Client::training_sets`].
+    /// Like [`Self::all_histories`], for [`Client::training_sets`].
     ///
     /// # Errors
     /// [`AdminError`] if this cluster fails.
@@ -93,7 +93,7 @@ impl<T: Transport> Client<T> {
         self.add_members(own, |of| of.name.clone(), projects, deadline, ask).await
     }
 
-    /// The same for [`Client::sources`]. The version and the time are this cluster's.
+    /// Like [`Self::all_histories`], for [`Client::sources`]. The version and the time are this cluster's.
     ///
     /// # Errors
     /// [`AdminError`] if this cluster fails.
@@ -104,7 +104,7 @@ impl<T: Transport> Client<T> {
         Ok(Gathered { found: SourcesAnswer { sources: all.found, ..own }, missing: all.missing })
     }
 
-    /// The same for [`Client::source_details`].
+    /// Like [`Self::all_histories`], for [`Client::source_details`].
     ///
     /// # Errors
     /// [`AdminError`] if this cluster fails.
@@ -175,7 +175,8 @@ impl<T: Transport> Client<T> {
     }
 }
 
-/// Only the reason tells this from a peer that the client does not trust.
+/// Whether the peer rejected the client's certificate. Only the text distinguishes this from a peer that the client
+/// does not trust.
 fn refuses_certificate(error: &AdminError) -> bool {
     let AdminError::NotDone { last, .. } = error else { return false };
     matches!(&**last, CallError::Transport(TransportError::Untrusted { reason, .. }) if reason.contains("peer refused"))

@@ -29,7 +29,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(20);
 const HOLD: Duration = Duration::from_micros(HOLD_US);
 /// A node that does not respond within this time is not waited for.
 const STATUS_LIMIT: Duration = Duration::from_millis(500);
-/// Nor is a replica that is still behind after this time. It refuses reads of the generation until it has caught up.
+/// A replica that is still behind after this time is no longer waited for. It rejects reads of the generation until it
+/// has caught up.
 const REPLICA_LIMIT: Duration = Duration::from_secs(30);
 
 /// A generation after every partition has logged its schema and settled the earlier writes.

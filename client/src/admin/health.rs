@@ -97,7 +97,7 @@ impl<T: Transport> Client<T> {
         self.ask_version("metadata version request", Kind::Version, &Empty, deadline).await?;
         shared.wait_for_heard_map(NODE_LIMIT.min(end.since(shared.now()) / 2)).await;
         let limit = end.since(shared.now()).clamp(Duration::from_millis(1), CONFIRM_LIMIT);
-        // A node answers a map request only once it has the version that the client has heard of.
+        // A node serves a map request only once it has the newest version that the client has seen.
         let confirm = |node| async move { self.fetch_map(node, limit).await.err().map(|why| (node, why.to_string())) };
         let nodes: Vec<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
         Ok(join_all(nodes.into_iter().map(confirm)).await.into_iter().flatten().collect())

@@ -1,4 +1,4 @@
-//! Administrative calls.
+//! Replaces replicas, and asks single nodes about their state.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use crate::cluster::leader_call::ask_root;
 use crate::error::{AdminError, CallError, check_deadline, failed};
 
 impl<T: Transport> Client<T> {
-    /// Has a replica of a partition replaced by a new one on a node of the same zone, or on its own node by one that is
-    /// built anew. Answers once the root group has taken it; the move goes on by itself. The same call again changes
+    /// Replaces a replica with a new one on a node in the same zone, or rebuilds it on its current node. It returns
+    /// once the metadata group has committed the move, which then runs in the background. Repeating the call changes
     /// nothing.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected if there is no such partition, replica or node, the zone is another one, or a move of the
-    /// partition is under way.
+    /// [`AdminError`]: rejected if the partition, replica or node does not exist, the destination is in another zone,
+    /// or the partition is already being moved.
     pub async fn replace_replica(
         &self,
         asked: ReplaceReplica,
@@ -33,19 +33,19 @@ impl<T: Transport> Client<T> {
         self.place("replica replacement", PlacementRequest::Replica(asked), deadline).await
     }
 
-    /// Gives up the data of a node: all its replicas are built anew by the next data directory that comes with its number.
+    /// Discards a node's data. All of its replicas are rebuilt when the node next starts with a new data directory.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected if there is no such node, if it has another data directory by now, or if what was lost with
-    /// another node is not whole again.
+    /// [`AdminError`]: rejected if the node does not exist, it already has another data directory, or the replicas that
+    /// were lost with another node have not been rebuilt yet.
     pub async fn replace_node(&self, asked: ReplaceNode, deadline: Duration) -> Result<PlacementAnswer, AdminError> {
         self.place("replacement of the node's replicas", PlacementRequest::Node(asked), deadline).await
     }
 
-    /// Gives up a move that has not begun to change voters.
+    /// Aborts a move that has not started to change the voters.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected if there is no such move, or if it has come too far.
+    /// [`AdminError`]: rejected if the move does not exist or can no longer be aborted.
     pub async fn abort_move(&self, asked: AbortMove, deadline: Duration) -> Result<PlacementAnswer, AdminError> {
         self.place("request to abort the move", PlacementRequest::Abort(asked), deadline).await
     }
@@ -67,7 +67,7 @@ impl<T: Transport> Client<T> {
         Ok(answer)
     }
 
-    /// What a node of the map knows of itself.
+    /// The status that a node in the map reports about itself.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -76,7 +76,7 @@ impl<T: Transport> Client<T> {
         self.ask("status request", to, Kind::Status, &Empty, deadline).await
     }
 
-    /// What the node at an address knows of itself, be it in the map or not.
+    /// The status of the node at an address, whether or not it is in the map.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -84,45 +84,45 @@ impl<T: Transport> Client<T> {
         self.ask("status request", Peer { addr, node: None }, Kind::Status, &Empty, deadline).await
     }
 
-    /// What a node's memory is used for, by group.
+    /// A node's memory usage, by feature group.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
+    /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn memory(&self, node: NodeId, deadline: Duration) -> Result<NodeMemory, AdminError> {
         let to = self.peer(node)?;
         self.ask("memory usage request", to, Kind::Memory, &Empty, deadline).await
     }
 
-    /// How full a node's memory is, and what its process has.
+    /// How close a node is to its memory limit, and how much memory its process uses.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
+    /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn room(&self, node: NodeId, deadline: Duration) -> Result<RoomAnswer, AdminError> {
         let to = self.peer(node)?;
         self.ask("free memory request", to, Kind::Room, &Empty, deadline).await
     }
 
-    /// What a node has answered in the last hour.
+    /// Statistics on the requests that a node has served in the last hour.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
+    /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn traffic(&self, node: NodeId, deadline: Duration) -> Result<TrafficAnswer, AdminError> {
         self.ask("traffic statistics request", self.peer(node)?, Kind::Traffic, &Empty, deadline).await
     }
 
-    /// Which projects are open to everybody, as a node knows it.
+    /// The projects that are open to every caller, according to one node.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected by a node of an earlier version, which does not know the question.
+    /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn open_projects(&self, node: NodeId, deadline: Duration) -> Result<OpenAnswer, AdminError> {
         let to = self.peer(node)?;
         self.ask("request for open projects", to, Kind::Open, &Empty, deadline).await
     }
 
-    /// Who changed what at a node, and who was refused, from a record on.
+    /// A node's audit log from a given record on: who changed what, and who was denied access.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected for those who do not administrate the cluster.
+    /// [`AdminError`]: rejected unless the caller administers the cluster.
     pub async fn audit(
         &self,
         node: NodeId,

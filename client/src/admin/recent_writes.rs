@@ -10,7 +10,7 @@ use stoa_protocol::recent_writes::RecentWrites;
 use crate::cluster::leader_call::Again;
 use crate::write::writer::Group;
 
-/// It covers an election.
+/// Long enough for a leader election.
 const DEADLINE: Duration = Duration::from_secs(10);
 const PARTITIONS_AT_ONCE: usize = 64;
 

@@ -85,7 +85,7 @@ fn refusal(error: &AdminError) -> Option<&stoa_protocol::ErrorBody> {
     }
 }
 
-/// Whether the cluster is not ready, so that another node would say the same.
+/// Whether the cluster is not ready, so that another node would return the same error.
 fn is_postponed(error: &AdminError) -> bool {
     refusal(error).is_some_and(|refusal| refusal.code == stoa_protocol::ErrorCode::NotReady)
 }

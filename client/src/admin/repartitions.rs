@@ -1,4 +1,4 @@
-//! Splits and merges of partitions: asking for them, and hearing of them.
+//! Starts and aborts splits and merges of partitions.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::cluster::leader_call::ask_root;
 use crate::error::{AdminError, check_deadline, failed, nobody_asked};
 
 impl<T: Transport> Client<T> {
-    /// Has two partitions take the place of one. Answers once the root group has taken it; it goes on by itself. The same call again
-    /// changes nothing.
+    /// Splits a partition in two. It returns once the metadata group has committed the split, which then runs in the
+    /// background. Repeating the call changes nothing.
     ///
     /// # Errors
     /// [`AdminError`]: rejected if there is no such partition, or another of its set is being split or merged.
@@ -21,18 +21,18 @@ impl<T: Transport> Client<T> {
         self.begin_repartition("split", RepartitionRequest::Split(partition), deadline).await
     }
 
-    /// Has one partition take the place of this one and the next of its set; otherwise as [`split`](Self::split).
+    /// Merges a partition with the next one of its set. Otherwise it is like [`split`](Self::split).
     ///
     /// # Errors
-    /// [`AdminError`], likewise.
+    /// As for [`split`](Self::split).
     pub async fn merge(&self, partition: PartitionId, deadline: Duration) -> Result<Repartition, AdminError> {
         self.begin_repartition("merge", RepartitionRequest::Merge(partition), deadline).await
     }
 
-    /// Gives up a split or merge by its number.
+    /// Aborts a split or merge by its ID.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected if it has switched.
+    /// [`AdminError`]: rejected if the new partitions have already taken over.
     pub async fn abort_repartition(&self, id: PartitionSetId, deadline: Duration) -> Result<(), AdminError> {
         self.repartition("request to abort the split or merge", RepartitionRequest::Abort(id), deadline).await.map(drop)
     }

@@ -12,7 +12,7 @@ use crate::cluster::leader_call::Again;
 use crate::error::WriteError;
 use crate::write::writer::Group;
 
-/// It covers an election.
+/// Long enough for a leader election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
 const PARTITIONS_AT_ONCE: usize = 16;
 

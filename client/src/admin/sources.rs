@@ -26,7 +26,7 @@ impl<T: Transport> Client<T> {
         Ok(self.source_pages(name, None, deadline).await?.answer)
     }
 
-    /// The same with options and counters. A caller that runs a source must apply its options.
+    /// Like [`Self::sources`], with options and counters. A caller that runs a source must apply its options.
     ///
     /// # Errors
     /// As for [`Self::sources`].

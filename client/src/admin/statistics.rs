@@ -1,4 +1,5 @@
-//! The facts of a group or view, put together from all nodes: the rows of each partition from one replica, readers from everywhere.
+//! Collects the statistics of a feature group or view: row statistics from one replica of each partition, and readers
+//! from all nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,37 +16,37 @@ use stoa_protocol::{FeatureGroup, KeyValue, NodeId, PartitionId};
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, failed};
 
-/// How long a node is waited for.
+/// The timeout for each node.
 const NODE_LIMIT: Duration = Duration::from_secs(2);
 
-/// What is so now of a group or a view.
+/// The current statistics of a feature group or view.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Facts {
-    /// What people are told of it.
+    /// Its descriptive metadata.
     pub about: Option<About>,
-    /// The rows of a group.
+    /// The row statistics of a feature group.
     pub rows: RowFacts,
-    /// Who reads it, the busiest first.
+    /// Its readers, busiest first.
     pub readers: Vec<ReaderFacts>,
-    /// Partitions whose rows are left out, since no replica told of them.
+    /// Partitions whose rows are not counted, because no replica reported them.
     pub partitions_missing: BTreeSet<PartitionId>,
-    /// Nodes whose readers are left out, since they did not answer.
+    /// Nodes whose readers are not counted, because they did not respond.
     pub nodes_missing: BTreeSet<NodeId>,
 }
 
 impl<T: Transport> Client<T> {
-    /// The rows of a group, and who reads them.
+    /// The row statistics and readers of a feature group.
     ///
     /// # Errors
-    /// [`AdminError`] if no node answers: rejected by nodes of an earlier version, which do not know the question.
+    /// [`AdminError`] if no node responds. Nodes of earlier releases reject the request.
     pub async fn group_facts(&self, group: &FeatureGroup) -> Result<Facts, AdminError> {
         let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
         let map = self.map();
         self.facts(&Subject::Group(name), map.set(group.set).map_or(&[], |set| &set.partitions)).await
     }
 
-    /// Who reads by a view.
+    /// The readers of a view.
     ///
     /// # Errors
     /// As [`group_facts`](Self::group_facts).
@@ -53,7 +54,8 @@ impl<T: Transport> Client<T> {
         self.facts(&Subject::View(view), &[]).await
     }
 
-    /// A few keys that have rows in a group, to try a read with; none if the nearest node that holds a part of it has no rows.
+    /// A few keys that have rows in a feature group, for trying a read. It is empty if the nearest node with a replica
+    /// has no rows.
     ///
     /// # Errors
     /// [`AdminError`]: rejected unless the caller has a role in the group's project and may read all of its features.
@@ -69,7 +71,7 @@ impl<T: Transport> Client<T> {
         let mut facts = Facts { partitions_missing, nodes_missing: nodes.clone(), ..Facts::default() };
         let mut asked: BTreeMap<NodeId, Vec<PartitionId>> = nodes.iter().map(|node| (*node, Vec::new())).collect();
         let mut failed = BTreeMap::new();
-        // First all nodes; then, for what is missing, one replica after the other.
+        // The first round asks all nodes. Later rounds ask the next replica of each partition that is still missing.
         for turn in 0..partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(1) {
             for partition in partitions.iter().filter(|partition| facts.partitions_missing.contains(&partition.id)) {
                 if let Some(replica) =

@@ -1,4 +1,4 @@
-//! First contact with a cluster, and every later one after all of its nodes were lost.
+//! Finds a cluster through its seeds: when connecting, and again after all known nodes have become unreachable.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use crate::cluster::shared::Shared;
 use crate::cluster::zone::CallerZone;
 use crate::error::{CallError, ConnectError};
 
-/// Between two looks at whether any node is left.
+/// How often the client checks whether any node is still reachable.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Asks one seed after the other for the map, for [`CONNECT_DEADLINE`] at the most.
+/// Asks each seed in turn for the map, for at most [`CONNECT_DEADLINE`].
 pub(crate) async fn first_contact<T: Transport>(
     transport: &T,
     seeds: &[Address],
@@ -65,7 +65,7 @@ pub(crate) async fn first_contact<T: Transport>(
                 match contact.await {
                     Ok(found) => return Ok(found),
                     Err(error) if error.class() == ErrorClass::Reject => return Err(ConnectError::Refused(error)),
-                    // That our own time has run out says less than what was heard before.
+                    // An earlier error is more informative than the expiry of our own deadline.
                     Err(_) if last.is_some() && clock.boot() >= deadline => {}
                     Err(error) => last = Some(error),
                 }
@@ -115,7 +115,7 @@ pub(crate) async fn send_map_request<T: Transport>(
     Ok((header.cluster, body))
 }
 
-/// A map from the wire: of the cluster that its frame names, and with a node at all.
+/// Decodes a map, and checks that it has nodes and belongs to the cluster in the frame header.
 pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Result<ClusterMap, CallError> {
     let unfit = |what: String| CallError::Unfit { from, what };
     let map = ClusterMap::from_bytes(body).map_err(|error| unfit(error.to_string()))?;
@@ -128,8 +128,8 @@ pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Re
     Ok(map)
 }
 
-/// Looks the seeds up again when no node answers any more: all may have come back under other addresses. An IP address may
-/// also lead to a new node.
+/// Resolves the seeds again whenever no node responds, because all nodes may have restarted with other addresses. A
+/// seed's IP address may also lead to a new node.
 pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Address]) {
     loop {
         stoa_env::sleep(LOOK_EVERY).await;

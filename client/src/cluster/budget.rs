@@ -1,25 +1,26 @@
-//! How many extra requests a client may send. Hedges double the load of a slow cluster just when it is slow; a budget
-//! keeps them a small share of all requests (Dean and Barroso, "The Tail at Scale", 2013, give 5 %).
+//! Limits how many extra requests a client may send. Unlimited hedging would double the load on a cluster that is
+//! already slow, so a budget keeps hedges to a small share of all requests (Dean and Barroso, "The Tail at Scale",
+//! 2013, suggest 5 %).
 
 use stoa_env::planted;
 
-/// Share of requests that may be hedges, in thousandths: 5 %. A node sized for the loss of a zone (50 % more load)
-/// does not notice it.
+/// The share of requests that may be hedges, in thousandths: 5 %. That is negligible for a node that is sized for the
+/// loss of a zone (50 % more load).
 pub const HEDGE_PER_MILLE: u64 = 50;
 
-/// Hedges that may follow one another at once. A client of some hundred reads a second sends about this many in the time
-/// until a silent peer is ejected, so that the first reads after the loss of a zone are all hedged.
+/// The most hedges that may be sent back to back. A client with a few hundred reads per second sends about this many
+/// before a silent peer is ejected, so all of the first reads after the loss of a zone can be hedged.
 pub const HEDGE_BURST: u64 = 20;
 
-/// What one hedge costs.
+/// The cost of one hedge, in tokens.
 const TOKEN: u64 = 1_000;
 
-/// A token bucket that requests fill and hedges empty. It needs no clock: its rate is a share of the traffic.
+/// A token bucket that requests fill and hedges drain. It needs no clock, because its rate is a share of the traffic.
 #[derive(Debug, Clone)]
 pub struct HedgeBudget {
     tokens: u64,
-    /// What was sent ahead of the share of the traffic, in the same unit. Counted by itself, so that it tells whether the
-    /// tokens hold it back.
+    /// The cost of the hedges that were sent ahead of their share of the traffic. It is counted separately from
+    /// `tokens`, so that it can verify that they enforce the limit.
     ahead: u64,
 }
 
@@ -30,13 +31,13 @@ impl Default for HedgeBudget {
 }
 
 impl HedgeBudget {
-    /// Counts a request that is no hedge.
+    /// Counts a request that is not a hedge.
     pub fn earn(&mut self) {
         self.tokens = (self.tokens + HEDGE_PER_MILLE).min(HEDGE_BURST * TOKEN);
         self.ahead = self.ahead.saturating_sub(HEDGE_PER_MILLE);
     }
 
-    /// Takes the price of one extra request; false if the budget is used up.
+    /// Pays for one extra request. Returns false if the budget is exhausted.
     #[must_use]
     pub fn spend(&mut self) -> bool {
         if self.tokens < TOKEN && !planted!(HedgeWithoutBudget) {
@@ -47,12 +48,12 @@ impl HedgeBudget {
         true
     }
 
-    /// Hedges that were sent ahead of the share of the traffic, begun ones among them.
+    /// The number of hedges that were sent ahead of their share of the traffic, rounded up.
     pub fn spent(&self) -> u64 {
         self.ahead.div_ceil(TOKEN)
     }
 
-    /// States the invariant: never more than the burst.
+    /// Asserts that the budget holds no more than the burst.
     pub fn check(&self) {
         assert!(self.tokens <= HEDGE_BURST * TOKEN, "the budget holds {} thousandths of a hedge", self.tokens);
     }

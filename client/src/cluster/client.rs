@@ -1,4 +1,4 @@
-//! The client: first contact, then handles of views and groups.
+//! The client handle, its construction, and requests that any node can serve.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,27 +23,28 @@ use crate::cluster::routes::Routes;
 use crate::cluster::shared::Shared;
 use crate::error::{CallError, ConnectError};
 
-/// Time for the first contact with a cluster, over all seeds.
+/// The time allowed for connecting to a cluster, over all seeds.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Time for one seed: a dead one must not use up the time of the others.
+/// The time allowed for one seed, so that a dead seed does not use up the time of the others.
 pub const SEED_LIMIT: Duration = Duration::from_millis(1_000);
 
-/// Time to fetch the definition of a view or group.
+/// The time allowed for fetching the definition of a view or feature group.
 pub const OPEN_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How much of that may go by until the root group says which definitions there are. An election takes less; without a quorum
-/// there is no saying, and what the nodes know is as good as it gets.
+/// How long to wait for the metadata group to report the latest catalog version. It covers an election. Without a
+/// quorum, the client has to rely on what the nodes know.
 const NEWEST_LIMIT: Duration = Duration::from_secs(2);
 
-/// For how long after the root group has given no such answer nobody waits for another one: a service that starts then opens
-/// twenty views in the time of one.
+/// After such a request has failed, it is skipped for this long. A service that starts without a metadata quorum then
+/// waits once, and not once for each view.
 const NEWEST_PAUSE: Duration = Duration::from_secs(10);
 
-/// Time that one node is given for a call that another can do as well.
+/// The timeout for a request that another node could serve as well.
 pub(crate) const NODE_LIMIT: Duration = Duration::from_millis(300);
 
-/// A client of one cluster. Cheap to clone; background work ends with the last handle of client, views and groups.
+/// A client of one cluster. It is cheap to clone. Its background work ends when the last client, view or group handle
+/// is dropped.
 pub struct Client<T: Transport> {
     pub(crate) inner: Arc<Inner<T>>,
 }
@@ -62,11 +63,11 @@ pub(crate) struct Inner<T> {
 }
 
 impl<T: Transport> Client<T> {
-    /// Makes first contact through any of `seeds` and fetches the map. Replicas in `zone` are read first; a name that no
-    /// node has gets a [warning](Self::zone_warning). Runs on the tokio runtime around it.
+    /// Connects through any of `seeds` and fetches the map. Reads prefer replicas in `zone`; an unknown zone causes a
+    /// [warning](Self::zone_warning). It runs on the current Tokio runtime.
     ///
     /// # Errors
-    /// [`ConnectError`] if no seed answers within [`CONNECT_DEADLINE`], or one refuses for good.
+    /// [`ConnectError`] if no seed responds within [`CONNECT_DEADLINE`], or one rejects the client.
     pub async fn with(
         transport: T,
         seeds: Vec<SocketAddr>,
@@ -78,7 +79,7 @@ impl<T: Transport> Client<T> {
         Self::counted(transport, seeds, zone, caller, clock, entropy, Bounds::default()).await
     }
 
-    /// As [`with`](Self::with); what the client bounds is counted in `bounds`, beside what its transport does.
+    /// Like [`with`](Self::with), but tracks the client's limits in `bounds`, which its transport can share.
     ///
     /// # Errors
     /// As [`with`](Self::with).
@@ -120,7 +121,8 @@ impl<T: Transport> Client<T> {
         Self { inner: Arc::new(Inner { shared, tasks: Arc::new(tasks), origin: None }) }
     }
 
-    /// A client on the same connections that asks as somebody else: for a service that is handed the keys or tokens of its own callers.
+    /// A client that shares these connections but makes requests as another caller. It is for a service that receives
+    /// API keys or tokens from its own callers.
     #[must_use]
     pub fn on_behalf(&self, caller: Caller) -> Self {
         let Inner { shared, tasks, origin } = &*self.inner;
@@ -142,36 +144,37 @@ impl<T: Transport> Client<T> {
         )
     }
 
-    /// Goes by this map if it is newer: for a client inside of a node, which hears of maps first.
+    /// Adopts this map if it is newer. It is for a client inside a node, which learns of new maps first.
     pub fn take_map(&self, map: ClusterMap) {
         self.inner.shared.take_map(map);
     }
 
-    /// The map that the client goes by.
+    /// The client's current partition map.
     pub fn map(&self) -> Arc<ClusterMap> {
         self.inner.shared.routes().map().clone()
     }
 
-    /// What this client bounds, and the most of each that there was.
+    /// The client's limits, each with its high-water mark.
     pub fn bounds(&self) -> Vec<Bounded> {
         self.bounds_registry().table()
     }
 
-    /// Where it is counted, for what is built on a client and has bounds of its own.
+    /// The registry of those limits. Code that is built on a client can add its own.
     pub fn bounds_registry(&self) -> &Bounds {
         &self.inner.shared.bounds
     }
 
-    /// Groups may lie in a pool that is newer than this client's map. The answer that brought them has told of the newer one, which is
-    /// on its way; if it does not come, reads and writes say what is missing.
+    /// Waits for a map that has the partition sets of these feature groups, which can be newer than the client's map.
+    /// The response with their definitions has already triggered a map refresh. If that times out, reads and writes
+    /// report the missing set.
     pub(crate) async fn wait_for_sets(&self, groups: &[FeatureGroup]) {
         let has_all = |routes: &Arc<Routes>| groups.iter().all(|group| routes.map().set(group.set).is_some());
         let mut maps = self.inner.shared.watch_routes();
         let _ = stoa_env::timeout(OPEN_DEADLINE, maps.wait_for(has_all)).await;
     }
 
-    /// Hears of the newest definitions, whoever has made them: from then on no node that is behind them answers in their place.
-    /// Where the root group gives no answer, what this client has heard of has to do.
+    /// Learns the latest metadata version from the metadata group. From then on, a node that is behind that version
+    /// waits before it responds. If the metadata group does not respond, the newest version seen so far is used.
     pub(crate) async fn hear_of_newest(&self) {
         let shared = &*self.inner.shared;
         let started = shared.now();
@@ -188,13 +191,14 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// Asks any node for a definition, nearest first. What was defined before the call, by whomever, is seen.
+    /// Sends a metadata request to any node, nearest first. The response includes every change that anyone committed
+    /// before this call.
     pub(crate) async fn fetch<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
         self.hear_of_newest().await;
         self.fetch_heard(kind, request).await
     }
 
-    /// The same, from a node that knows what this client has heard of so far.
+    /// Like [`Self::fetch`], but only guarantees the newest metadata version that this client has seen.
     pub(crate) async fn fetch_heard<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
         let mut answer = None;
         self.fetch_encoded(kind, Encoded(request.to_bytes()), &mut decode_into(&mut answer)).await?;
@@ -251,7 +255,7 @@ impl<T: Transport> Client<T> {
             if let Some(last) = last.filter(|_| over) {
                 return Err(last);
             }
-            // All nodes may be slow, or far away.
+            // All nodes may be slow or far away, so the timeout grows.
             node_limit = (node_limit * 2).min(NODE_LIMIT * 4);
             stoa_env::sleep(pause).await;
         }
@@ -262,7 +266,7 @@ impl<T: Transport> Client<T> {
         self.inner.shared.newest_heard()
     }
 
-    /// Whether a partition has no keys by this client's map: others have taken its place.
+    /// Whether a partition owns no keys in the client's map, because a split or merge has replaced it.
     pub fn has_left(&self, partition: PartitionId) -> bool {
         self.inner.shared.routes().has_left(partition)
     }

@@ -18,7 +18,7 @@ const SYNC_EVERY: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The longest round trip that gives a good sample.
 const PRECISE_US_MAX: i64 = 10_000;
-/// More than the error of any sample.
+/// Smaller backward steps are hidden, to keep the time increasing. It exceeds the error of any sample.
 const STEP_HIDDEN_US_MAX: i64 = 1_000_000;
 /// A partition without a leader must not hold up writes to the others for long.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);

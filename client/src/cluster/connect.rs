@@ -1,4 +1,4 @@
-//! The client as most programs want it: over QUIC, with this machine's clock and chance.
+//! Constructs a client with the real transport, clock and random source.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -13,8 +13,8 @@ use stoa_protocol::message::Caller;
 use crate::cluster::client::Client;
 use crate::error::ConnectError;
 
-/// The credentials of a principal, from a directory with `ca.pem`, `client-PRINCIPAL.pem` and `client-PRINCIPAL.key`, as the nodes
-/// of a local cluster make it. A client reloads these files when they change.
+/// Loads a principal's credentials from a directory with `ca.pem`, `client-PRINCIPAL.pem` and `client-PRINCIPAL.key`,
+/// as created by a local cluster. A client reloads these files when they change.
 ///
 /// # Errors
 /// [`CredentialsError`], which names the file at fault.
@@ -39,7 +39,8 @@ pub fn credentials_or_ca(dir: impl AsRef<Path>, principal: &str) -> Result<Crede
 
 impl Client<QuicTransport> {
     /// Connects to the cluster that any of `seeds` belongs to, as the principal that the credentials name. `zone` is
-    /// where this client runs; `project` is the one on whose behalf it asks. Runs on the tokio runtime around it.
+    /// where this client runs, and `project` is the project that its requests are made for. It runs on the current
+    /// Tokio runtime.
     ///
     /// ```no_run
     /// # use std::path::Path;
@@ -54,7 +55,7 @@ impl Client<QuicTransport> {
     /// ```
     ///
     /// # Errors
-    /// [`ConnectError`]: no socket could be had, no seed answered, or one refused for good.
+    /// [`ConnectError`]: no socket could be opened, no seed responded, or one rejected the client.
     pub async fn connect(
         seeds: Vec<SocketAddr>,
         zone: &str,
@@ -64,23 +65,23 @@ impl Client<QuicTransport> {
         Self::connect_to(seeds.into_iter().map(Address::from).collect(), zone, project, credentials).await
     }
 
-    /// As [`connect`](Self::connect), to nodes that may be called by their names: `"stoa.example.com:7400".parse()?`. Names are looked up
-    /// again when no node answers any more, so that this client finds a cluster that has come back under other addresses.
+    /// Like [`connect`](Self::connect), but seeds can be host names: `"stoa.example.com:7400".parse()?`. Names are
+    /// resolved again when no node responds, so the client finds a cluster that has restarted with other addresses.
     ///
     /// # Errors
-    /// As [`connect`](Self::connect), and if no name is known.
+    /// As for [`connect`](Self::connect), and if no name can be resolved.
     pub async fn connect_to(
         seeds: Vec<Address>,
         zone: &str,
         project: &str,
         credentials: Credentials,
     ) -> Result<Self, ConnectError> {
-        // The principal is that of the certificate.
+        // The principal comes from the certificate.
         Self::connect_as(seeds, zone, Caller { project: project.to_owned(), principal: String::new() }, credentials)
             .await
     }
 
-    /// As [`connect_to`](Self::connect_to), with the rights of a key, as `stoa key create` prints it, and no others.
+    /// Like [`connect_to`](Self::connect_to), with only the permissions of an API key from `stoa key create`.
     ///
     /// # Errors
     /// As [`connect_to`](Self::connect_to), and if there is no such key.
@@ -116,8 +117,8 @@ impl Client<QuicTransport> {
         !self.inner.shared.transport.identity().is_anonymous()
     }
 
-    /// Asks with the rights of an OpenID Connect token from now on, and no others; so do the views and groups that are open. Call it again
-    /// with the next token before this one ends.
+    /// Uses only the permissions of an OpenID Connect token from now on, also in views and groups that are already
+    /// open. Call it again with the next token before this one expires.
     pub fn set_token(&self, token: &str) {
         self.inner.shared.caller.send_modify(|caller| caller.principal = token_principal(token));
     }

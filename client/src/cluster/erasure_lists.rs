@@ -20,7 +20,7 @@ pub(crate) struct Downloaded(Mutex<BTreeMap<Salt, Arc<Records>>>);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Records {
-    /// Revisions cannot be compared across a recovery, which changes the epoch of this.
+    /// Revisions cannot be compared across a recovery, which changes the epoch of this version.
     as_of: MapVersion,
     revision: u64,
     pub(crate) erased: BTreeMap<KeyHash, Erasure>,
@@ -55,7 +55,7 @@ impl<T: Transport> Client<T> {
     }
 }
 
-/// A node that does not know the request keeps the cluster below the version that has erasures.
+/// Treats an unsupported request as an empty list. Such a node keeps the cluster below the version that has erasures.
 pub(crate) fn or_none(answer: Result<ListsAnswer, CallError>, version: MapVersion) -> Result<ListsAnswer, AdminError> {
     match answer {
         Err(error) if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) => {

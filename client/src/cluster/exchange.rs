@@ -1,4 +1,4 @@
-//! One request and its answer as frames: what goes into the header, and what the answer's must say.
+//! Sends one request frame, and validates the header of its response.
 
 use std::time::Duration;
 
@@ -16,19 +16,19 @@ use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, MapVersion, Wire};
 use crate::cluster::older_nodes::hide_secret;
 use crate::error::CallError;
 
-/// What the header of a request says.
+/// The fields of a request header.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ask {
     pub(crate) kind: AnyKind,
     pub(crate) request_id: u64,
-    /// 0 in the first contact alone.
+    /// 0 only while connecting, when the cluster is not known yet.
     pub(crate) cluster: ClusterId,
     pub(crate) map_version: MapVersion,
-    /// How long the node may work on it, if that is less than the answer is waited for.
+    /// How long the node may work on the request, if that is less than the client's timeout.
     pub(crate) remaining: Option<Duration>,
 }
 
-/// Sends a request and checks that what comes back is its answer. The header is that of the answer.
+/// Sends a request and checks that the response matches it. Returns the response's header and body.
 /// `timeline` is set to that of the response, even if that is an error.
 pub(crate) async fn exchange<T: Transport>(
     transport: &T,
@@ -78,7 +78,7 @@ async fn send_traced<T: Transport>(
     let head = TraceHead { trace: span.trace.id, span: span.id, kind: ask.kind.number() };
     let traced = [&head.to_bytes()[..], &body].concat();
     let mut outcome = exchange_untraced(transport, to, ask, (Kind::Traced.into(), &traced), limit, timeline).await;
-    // Nothing came of it, and the head may be the cause: an earlier node does not know it.
+    // The request was not executed. The cause may be the trace header, which adds bytes and which older nodes reject.
     let is_unfit = |error: &CallError| {
         matches!(error, CallError::TooLarge { .. }) || error.to_body().code == ErrorCode::BadRequest
     };
@@ -148,7 +148,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers with the body of the request, and knows no heads of traces.
+    /// Echoes the body of each request, and rejects traced requests.
     #[derive(Clone)]
     struct EarlierNode;
 

@@ -1,4 +1,5 @@
-//! What goes on beside the calls: pings of ejected peers, spare connections, newer maps, and the way back to a cluster of which no node is left.
+//! The client's background task. It pings ejected peers, opens spare connections, refreshes the map, and finds the
+//! cluster again when all known nodes are unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +16,11 @@ use crate::cluster::client::{NODE_LIMIT, nodes_in_use_first};
 use crate::cluster::peers::PING_EVERY;
 use crate::cluster::shared::Shared;
 
-/// Time between two attempts to fetch a map: answers that show a newer one come by the hundred.
+/// The pause between map fetches. Hundreds of responses can announce the same newer map.
 const MAP_PAUSE: Duration = Duration::from_millis(20);
 
-/// Time between two attempts to make spare connections: less than a node takes from its start until the next one may end.
+/// The pause between attempts to open spare connections. In a rolling restart, it is shorter than the time from one
+/// node's start until the next node may stop.
 const SPARE_PAUSE: Duration = Duration::from_millis(400);
 
 /// How often an idle client checks for a newer map.
@@ -26,7 +28,7 @@ const IDLE_POLL: Duration = Duration::from_secs(10);
 
 /// The client's one background task; it ends when its task group is dropped.
 pub(crate) async fn housekeep<T: Transport>(shared: Arc<Shared<T>>, seeds: Vec<Address>) {
-    // Loops of one task, so that a slow ping does not delay a map.
+    // Concurrent loops, so that a slow ping does not delay a map refresh.
     tokio::join!(
         keep_pinging(&shared),
         keep_spares(&shared),
@@ -37,14 +39,14 @@ pub(crate) async fn housekeep<T: Transport>(shared: Arc<Shared<T>>, seeds: Vec<A
 }
 
 async fn keep_pinging<T: Transport>(shared: &Shared<T>) {
-    // They outlast a round, so that a silent node does not delay the return of others.
+    // Pings can outlast an iteration, so that a silent node does not delay the recovery of others.
     let mut pings = FuturesUnordered::new();
     loop {
         if pings.is_empty() {
             std::future::poll_fn(|context| shared.nodes().peers.poll_ejected(context)).await;
         }
         let going_on = pings.by_ref().chain(pending()).collect::<()>();
-        // Half the interval: a due ping is late by no more than that.
+        // Checking at half the interval bounds how late a ping can be.
         let _never_ends = stoa_env::timeout(PING_EVERY / 2, going_on).await;
         let now = shared.now();
         let due = shared.nodes().peers.pings_due(now);
@@ -59,8 +61,9 @@ async fn ping<T: Transport>(shared: &Shared<T>, node: NodeId) {
     shared.nodes().peers.on_ping(node, good, now);
 }
 
-/// Connects ahead of need: when a zone is lost, all of its readers would else shake hands at once, with nodes that are busy electing. A ping
-/// that fails says nothing of its node here: a handshake may take longer, and goes on without it.
+/// Opens connections before they are needed. Otherwise, when a zone is lost, all of its readers would start handshakes
+/// at once with nodes that are busy with elections. A failed ping does not eject the node here, because the handshake
+/// may take longer and continues in the background.
 async fn keep_spares<T: Transport>(shared: &Shared<T>) {
     loop {
         stoa_env::sleep(SPARE_PAUSE).await;
@@ -68,7 +71,7 @@ async fn keep_spares<T: Transport>(shared: &Shared<T>) {
     }
 }
 
-/// The nodes in use that a read may have to turn to, and would need a handshake with.
+/// The nodes that a read may fail over to, that are not ejected, and that have no connection yet.
 fn unconnected<T: Transport>(shared: &Shared<T>) -> Vec<NodeId> {
     let routes = shared.routes();
     let stand_ins = {
@@ -102,14 +105,14 @@ async fn poll_version<T: Transport>(shared: &Shared<T>) {
 async fn keep_map<T: Transport>(shared: &Shared<T>) {
     loop {
         shared.map_wanted_signal.notified().await;
-        // A wish that no node can fulfil (a version that was never committed) ends after one round; the next answer
-        // that shows it renews it.
+        // A request for a version that was never committed is dropped after one round. The next response that mentions
+        // the version renews it.
         fetch_map(shared).await;
         stoa_env::sleep(MAP_PAUSE).await;
     }
 }
 
-/// Asks one node after the other until one has the map that is wanted.
+/// Asks each node in turn until one has the wanted map.
 async fn fetch_map<T: Transport>(shared: &Shared<T>) {
     let routes = shared.routes();
     for node in nodes_in_use_first(shared, &routes) {

@@ -1,17 +1,18 @@
-//! How long a peer takes to answer, over the last seconds.
+//! Tracks a peer's response latency over the last few seconds.
 
 use std::time::Duration;
 
 use stoa_env::BootTime;
 
-/// Half of the window. Two halves take turns, so an estimate covers the last 5 to 10 seconds: long enough for some
-/// hundred answers, short enough to forget yesterday's trouble.
+/// Half of the sliding window. Two histograms alternate, so an estimate covers the last 5 to 10 seconds: long enough
+/// for a few hundred responses, and short enough to forget past incidents.
 const HALF_WINDOW: Duration = Duration::from_secs(5);
 
-/// Answers without which a percentile is guesswork.
+/// The fewest samples that give a meaningful percentile.
 const SAMPLES_MIN: u32 = 20;
 
-/// Four buckets for each power of two of microseconds: an error of at most 19 %. 80 buckets reach one second.
+/// Four buckets for each power of two of microseconds, which gives an error of at most 19 %. 80 buckets reach one
+/// second.
 const BUCKETS: usize = 80;
 
 /// A histogram of latencies over a sliding window.
@@ -20,17 +21,18 @@ pub struct LatencyDigest {
     current: [u32; BUCKETS],
     previous: [u32; BUCKETS],
     turned: BootTime,
-    /// The percentile, and for how many more answers it stands: less than a hundredth of those that it is of.
+    /// The cached percentile, and for how many more samples it is reused. That is less than 1 % of the samples behind
+    /// it.
     known: Option<(Duration, u32)>,
 }
 
 impl LatencyDigest {
-    /// Knows nothing yet.
+    /// An empty histogram.
     pub fn new(now: BootTime) -> Self {
         Self { current: [0; BUCKETS], previous: [0; BUCKETS], turned: now, known: None }
     }
 
-    /// Counts one answer.
+    /// Records one response.
     pub fn record(&mut self, latency: Duration, now: BootTime) {
         self.turn(now);
         let bucket = &mut self.current[bucket_of(latency)];
@@ -38,7 +40,7 @@ impl LatencyDigest {
         self.known = self.known.and_then(|(p95, left)| Some((p95, left.checked_sub(1)?)));
     }
 
-    /// The time within which 95 of 100 answers came, rounded up to its bucket; `None` with too few answers.
+    /// The 95th percentile, rounded up to the end of its bucket. `None` if there are too few samples.
     pub fn p95(&mut self, now: BootTime) -> Option<Duration> {
         self.turn(now);
         if let Some((p95, _)) = self.known {

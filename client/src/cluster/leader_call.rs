@@ -28,32 +28,33 @@ pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 /// How long one node gets for an assessment. It may have to wait for silent nodes twice.
 pub(crate) const ASSESSMENT_LIMIT: Duration = Duration::from_secs(4);
 
-/// How long a node that owes an answer may leave a ping unanswered, and all else: about as long as its followers wait for it.
+/// How long a node with a pending request may leave a ping and everything else unanswered. It is about as long as its
+/// followers wait before an election.
 const SILENCE_MAX: Duration = Duration::from_millis(600);
 
-/// For so long, which an election takes, a node that was silent is sent a request only if it answers a ping within the limit: else the request
-/// would wait there while a successor is ready.
+/// For this long, about the length of an election, a silent node gets a request only after it has responded to a ping.
+/// Otherwise the request would wait there while a new leader is ready.
 const WARY: Duration = Duration::from_secs(2);
 const WARY_PING_LIMIT: Duration = Duration::from_millis(100);
 /// A batch that is resent to a slow leader adds to its load, and its events are then reported as duplicates.
 const PATIENT_LIMIT: Duration = Duration::from_millis(2_500);
 
-/// Whether a request is sent again whose answer was lost.
+/// Whether a request is resent after its response was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Again {
     Never,
     Freely,
     /// Like `Freely`, but a leader that answers pings gets [`PATIENT_LIMIT`].
     Patiently,
-    /// It is a step of a session, so the answer tells what became of the copies before it.
+    /// It has a sequence number in a session, so the response also gives the outcome of earlier attempts.
     AsStep,
 }
 
-/// How a search for a leader ended without an answer.
+/// Why a call to a leader failed.
 pub(crate) struct LeaderFailure {
     pub(crate) last: CallError,
     pub(crate) attempts: u32,
-    /// Whether some attempt may have been carried out.
+    /// Whether any attempt may have been executed.
     pub(crate) open: bool,
 }
 
@@ -66,7 +67,7 @@ pub(crate) fn decode_into<A: Wire>(answer: &mut Option<A>) -> impl FnMut(&[u8]) 
 }
 
 impl<T: Transport> Client<T> {
-    /// Asks the leader of a partition, whoever it is.
+    /// Sends a request to the current leader of a partition.
     pub(crate) async fn ask_leader<R: Wire, A: Wire + Send>(
         &self,
         partition: PartitionId,
@@ -123,7 +124,7 @@ impl<T: Transport> Client<T> {
     }
 }
 
-/// Of a question, which changes nothing: that it may have been answered is no matter.
+/// Turns an unknown outcome into a plain failure, for a request that changes nothing.
 pub(crate) fn asked_in_vain(error: WriteError) -> WriteError {
     match error {
         WriteError::OutcomeUnknown { waited, last } => WriteError::NotTaken { waited, attempts: 0, last },
@@ -131,7 +132,7 @@ pub(crate) fn asked_in_vain(error: WriteError) -> WriteError {
     }
 }
 
-/// Asks the leader of the root group; again after a lost answer, if the table of operations allows that.
+/// Sends a request to the metadata leader. After a lost response it is resent, if its operation may be repeated.
 pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
     shared: &Shared<T>,
     kind: impl Into<AnyKind>,
@@ -141,7 +142,7 @@ pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
     ask_root_tagged(shared, kind.into(), Encoded(request.to_bytes()).into(), deadline).await
 }
 
-/// The same for a request with tagged fields, which an older node may ignore.
+/// Like [`ask_root`], with tagged fields, which an older node may ignore.
 pub(crate) async fn ask_root_tagged<T: Transport, A: Wire + Send>(
     shared: &Shared<T>,
     kind: AnyKind,
@@ -187,10 +188,12 @@ fn call_root<'a, T: Transport>(
     })
 }
 
-/// Asks the leader of a partition, whoever it is, until the deadline. A request whose outcome is open is sent again only
-/// if `again` says that it may be; else there is nothing to gain by waiting for less than the deadline. A slow commit must not
-/// make the same batch come again and again: so a write begins with the [patience](crate::patience) that others have taught, and a node that
-/// is heard and does not answer in time is given twice as long the next time.
+/// Finds the leader of a partition and sends it a request, retrying until the deadline.
+///
+/// A request with an unknown outcome is resent only if `again` allows that. Otherwise a shorter timeout would gain
+/// nothing, so the attempt gets all of the remaining time. A slow commit must not make the client send the same batch
+/// repeatedly. A write therefore starts with the [adaptive timeout](crate::cluster::write_timeout), which doubles
+/// whenever a node that responds to other requests times out.
 async fn search_leader<T: Transport>(
     shared: &Shared<T>,
     partition: PartitionId,
@@ -228,11 +231,12 @@ async fn search_leader<T: Transport>(
         };
         let routes = shared.routes();
         let Some(to) = routes.peer(node) else {
-            // The hint knows a node that the map does not.
+            // The hint names a node that the map lacks.
             shared.want_map(MapVersion(routes.map().version.0 + 1));
             continue;
         };
-        // A request that waits for a handshake gets no further than a ping does.
+        // Without a connection, the request would wait for the same handshake as a ping, so probing continues for
+        // longer.
         let until = if shared.transport.is_connected(to, Channel::Client) { wary_until } else { halfway };
         if let Err(error) = knock(shared, (node, to), until).await {
             unreached = Some(error);
@@ -251,7 +255,7 @@ async fn search_leader<T: Transport>(
             _ if again == Again::Patiently => PATIENT_LIMIT,
             _ => NODE_LIMIT,
         };
-        // Half of the time is left for a successor, should this one be cut off from its followers.
+        // Half of the time is kept for a new leader, in case this one is cut off from its followers.
         let left = deadline.since(sent);
         let limit = patience.max(usual.min(left / 2)).min(left);
         let (answer, alive) = call_watched(shared, (node, to), kind, body, limit, again).await;
@@ -270,7 +274,8 @@ async fn search_leader<T: Transport>(
             Err(error) => error,
         };
         if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::Sealed) {
-            // Until the map has other partitions in its place the seal may be lifted, and a copy that is still on its way applied.
+            // Until the map replaces the partition, the seal may be lifted, and a copy that is still in transit may be
+            // applied.
             if routes.has_left(partition) {
                 return Err(LeaderFailure {
                     last: error,
@@ -284,7 +289,7 @@ async fn search_leader<T: Transport>(
             continue;
         }
         if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::QuotaExceeded) {
-            // It leads, and nobody else would take the request: it waits for its turn.
+            // This node is the leader, so the request waits for quota here.
             search = LeaderSearch::new(Some(node));
             let asked = error.refusal().map_or(0, |refusal| refusal.retry_after_ms);
             let pause = backoff.pause(Duration::from_millis(asked.into()), shared.entropy.next_u64());
@@ -297,11 +302,11 @@ async fn search_leader<T: Transport>(
             last = Some(error);
             break;
         }
-        // One that has no room for the request leads all the same.
+        // A node that has no capacity for the request may still be the leader.
         if !matches!(error, CallError::Transport(TransportError::NoRoom { .. })) {
             shared.leaders().remove(&partition);
         }
-        // A node that is heard is slow; one that is silent may be dead, and is not given more of an election's time.
+        // A node that still responds is only slow. A silent one may be dead, and must not delay the failover further.
         if matches!(error, CallError::Transport(TransportError::TimedOut { .. })) && alive {
             patience = limit.saturating_mul(2);
         }
@@ -318,7 +323,7 @@ async fn search_leader<T: Transport>(
             retry_after = retry_after.max(Duration::from_millis(u64::from(refusal.retry_after_ms)));
         }
         let over = error.class() == ErrorClass::Reject || (open && !resend);
-        // Who does not lead says nothing of why who does has refused.
+        // A redirect must not hide the error that the actual leader returned.
         last = match last {
             Some(told) if error.class() == ErrorClass::Redirect && told.class() != ErrorClass::Redirect => Some(told),
             _ => Some(error),
@@ -331,7 +336,8 @@ async fn search_leader<T: Transport>(
     Err(LeaderFailure { last, attempts: backoff.attempts(), open })
 }
 
-/// Fails if the node is ejected, has answered nobody of late, and a ping does not reach it. All else is left to the request.
+/// Pings a node that is ejected and has not responded recently, and fails if the ping gets no response. Other errors
+/// are left for the request to find.
 async fn knock<T: Transport>(shared: &Shared<T>, (node, to): (NodeId, Peer), until: BootTime) -> Result<(), CallError> {
     let now = shared.now();
     let is_silent = |peers: &Peers| peers.is_ejected(node) && now.since(peers.last_heard(node)) >= NODE_LIMIT;
@@ -346,8 +352,9 @@ async fn knock<T: Transport>(shared: &Shared<T>, (node, to): (NodeId, Peer), unt
     }
 }
 
-/// Calls a node, and pings it whenever it has answered nobody for a while: a leader that commits slowly answers pings, a dead one does not. What may be
-/// sent again does not wait for a silent node until the limit. Returns what came of the call, and whether the node was heard to the end.
+/// Calls a node, and pings it whenever it has been silent for a while: a slow leader responds to pings, and a dead one
+/// does not. A request that may be resent stops waiting for a silent node before `limit`. Returns the outcome, and
+/// whether the node was still responsive at the end.
 pub(crate) async fn call_watched<T: Transport>(
     shared: &Shared<T>,
     (node, to): (NodeId, Peer),
@@ -374,7 +381,7 @@ pub(crate) async fn call_watched<T: Transport>(
                 shared.nodes().peers.on_heard(node, now);
             }
             (quiet_since, alive) = (now, ping.is_ok() || last_heard() > asked);
-            // A ping that failed at once says nothing of a call that is under way. One that found no place on the connection does.
+            // A ping that failed immediately says nothing about the pending call. One that failed after waiting does.
             if !alive && now.since(asked) > ping_limit / 2 && again != Again::Never {
                 shared.nodes().peers.on_failure(node, asked, PeerFailure::Silent, now);
                 return TransportError::TimedOut { addr: to.addr, limit: now.since(sent) };
@@ -389,7 +396,7 @@ pub(crate) async fn call_watched<T: Transport>(
     (answer, alive)
 }
 
-/// What is said when no node could be asked at all.
+/// The error when no node could be contacted.
 fn no_leader(partition: PartitionId) -> CallError {
     nobody_asked(format!("no replica of partition {partition} could be contacted before the deadline"))
 }

@@ -1,14 +1,14 @@
-//! The search for a partition's leader, as a state machine: last known leader first, then whom the answers name, then
-//! the other replicas, each once a round.
+//! A state machine that searches for a partition's leader. It tries the last known leader, then the leaders that
+//! responses name, then the other replicas, each once per round.
 
 use stoa_protocol::NodeId;
 
-/// Whom to ask next.
+/// The next action of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// Ask this node.
     Ask(NodeId),
-    /// All were asked; pause, then begin again.
+    /// Every replica was asked. Pause, then start a new round.
     Pause,
 }
 
@@ -17,7 +17,7 @@ pub enum Step {
 pub struct LeaderSearch {
     hint: Option<NodeId>,
     tried: Vec<NodeId>,
-    /// Those that have said in this round that they hear no leader.
+    /// The number of replicas that have reported in this round that they know no leader.
     leaderless: usize,
 }
 
@@ -27,15 +27,17 @@ impl LeaderSearch {
         Self { hint: last_known, ..Self::default() }
     }
 
-    /// Whom to ask next among `replicas` (in the order of the map, the preferred leader first). Ejected nodes come last.
+    /// Chooses the next node among `replicas`, which are in the map's order, preferred leader first. Ejected nodes come
+    /// last.
     pub fn next(&mut self, replicas: &[NodeId], is_ejected: impl Fn(NodeId) -> bool) -> Step {
-        // A hint outside the map is followed too: the map may be older than the hint. The caller finds no address then.
+        // A hint is followed even if the node is not in the map, which may be outdated. The caller then finds no
+        // address for it.
         let named = self.hint.take().filter(|node| !is_ejected(*node));
         let hint = named.filter(|node| !self.tried.contains(node));
         let rest = || replicas.iter().copied().filter(|node| !self.tried.contains(node));
         let choice = hint.or_else(|| rest().min_by_key(|node| is_ejected(*node)));
-        // Silent for this client, and all other replicas hear no leader or name one that was elected since it was asked: to wait for it would
-        // be to miss the end of the election.
+        // Skip an ejected node if all other replicas know no leader, or one names a leader that was elected after it
+        // was asked. Waiting for the ejected node would miss the end of the election.
         let is_elsewhere = named.is_some() || self.leaderless >= replicas.len().max(3) - 1;
         let is_dead = |node: &NodeId| is_elsewhere && is_ejected(*node);
         match choice.filter(|node| !is_dead(node)) {
@@ -51,12 +53,12 @@ impl LeaderSearch {
         }
     }
 
-    /// A replica hears no leader.
+    /// Records that a replica knows no leader.
     pub fn on_leaderless(&mut self) {
         self.leaderless += 1;
     }
 
-    /// A node named the leader.
+    /// Records the leader that a node has named.
     pub fn on_hint(&mut self, leader: NodeId) {
         self.hint = Some(leader);
     }

@@ -26,7 +26,7 @@ const ANSWERS_MAX: usize = 4_096;
 
 /// What a client knows about other clusters.
 pub(crate) struct Clusters<T> {
-    /// Whoever connected. Background requests to other clusters are made in that name.
+    /// The caller that connected the client. Background requests to other clusters are made as that caller.
     owner: watch::Sender<Caller>,
     state: Mutex<State<T>>,
 }
@@ -53,9 +53,9 @@ impl<T> Clusters<T> {
 /// How current the location of a project must be.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AsOf {
-    /// The metadata that the client has heard of.
+    /// As of the newest metadata that the client has seen.
     Heard,
-    /// All metadata, if its leader responds.
+    /// As of the latest metadata, if the metadata leader responds.
     Now,
 }
 
@@ -251,7 +251,8 @@ impl<T: Transport> Client<T> {
     }
 }
 
-/// The first success, or `error` if there are no calls. A rejected certificate says more than a timeout or reset.
+/// The first success, or `error` if there are no calls. A rejected certificate is more informative than a timeout or
+/// reset.
 async fn first_ok<A, F>(mut calls: FuturesUnordered<F>, mut error: CallError) -> Result<A, CallError>
 where
     F: Future<Output = Result<A, CallError>>,

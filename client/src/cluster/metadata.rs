@@ -23,7 +23,7 @@ use crate::error::{AdminError, check_deadline, failed};
 const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
 
 impl<T: Transport> Client<T> {
-    /// The map as a node has it now; the client goes by it from then on if it is newer.
+    /// Fetches a node's current map. The client adopts it if it is newer than its own.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -40,10 +40,10 @@ impl<T: Transport> Client<T> {
         Ok(map)
     }
 
-    /// The splits and merges that are under way and the last that are done, oldest first. Those that were given up are not among them.
+    /// The running and recently completed splits and merges, oldest first. Aborted ones are not included.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected by nodes of an earlier version, which do not know the question.
+    /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn repartitions(&self) -> Result<Vec<Repartition>, AdminError> {
         let answer = self.fetch::<_, RepartitionsAnswer>(Kind::Repartitions, &Empty).await;
         let answer = answer.map_err(|error| failed("request to list splits and merges", error, OPEN_DEADLINE, 1))?;
@@ -68,7 +68,8 @@ impl<T: Transport> Client<T> {
             .map_err(|error| failed("feature group lookup", error, OPEN_DEADLINE, 1))
     }
 
-    /// Waits for all nodes to apply what this client has heard of, so that none still serves what was just dropped.
+    /// Waits for all nodes to apply the newest metadata that this client has seen, so that none still serves what was
+    /// just dropped.
     /// The drop is committed either way, so half of the time until `end` is left for the caller.
     pub(crate) async fn wait_for_nodes(&self, end: BootTime) {
         let limit = PROPAGATION_LIMIT.min(end.since(self.inner.shared.now()) / 2);

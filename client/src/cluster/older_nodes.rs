@@ -48,7 +48,8 @@ pub(crate) fn or_empty<V: Default>(result: Result<V, AdminError>) -> Result<V, A
     }
 }
 
-/// Nodes that know neither keys nor tokens take one for a name, and repeat it. Errors end up in logs.
+/// Nodes that predate API keys and tokens mistake one for a principal's name, and echo it in an error. It must not
+/// reach the logs.
 pub(crate) fn hide_secret(message: &mut String) {
     let named = message.split_once("the request says it is from ").map(|(_, named)| named);
     if named.is_some_and(|named| named.starts_with(KEY_MARK) || named.starts_with(TOKEN_MARK)) {

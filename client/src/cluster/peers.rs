@@ -1,11 +1,12 @@
-//! What the client knows of each node: how fast it answers, whether it answers at all, which replicas were not ready.
+//! Tracks each node's latency, whether it responds at all, and which of its replicas are not ready.
 //!
-//! A dead zone is silent: nobody sends a reset. So a peer is ejected when it owes answers and nothing at all has been
-//! heard from it for a bounded time. Ejection rests on silence, not on slowness: a slow peer answers, and hedges cover
-//! it; ejecting it would send its load to others that may then be slow too.
+//! A dead zone sends no connection resets. A peer is therefore ejected when it has unanswered requests and has sent
+//! nothing at all for a bounded time. Slowness alone never ejects a peer: hedges cover for a slow peer, and ejecting it
+//! would move its load to others, which might then become slow too.
 //!
-//! An ejected peer is asked only if nothing else is left, is pinged, and returns after several good pings in a row. A read
-//! that it answers counts as one. After a stall all may be ejected, and only some be back: then reads go round until one answers.
+//! An ejected peer is asked only if no other is left. It is pinged, and is restored after several successful pings in a
+//! row; a successful read counts as one. After a stall, all peers may be ejected while only some have recovered. Reads
+//! then rotate among them until one responds.
 
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
@@ -16,29 +17,31 @@ use stoa_protocol::{NodeId, PartitionId};
 
 use crate::cluster::latency::LatencyDigest;
 
-/// Silence after which a peer that owes answers is ejected. Twenty times a good answer; until then hedges keep reads
-/// within 10 ms out of their burst, which must outlast the silence, so it cannot be much longer.
+/// The shortest silence that ejects a peer with unanswered requests, about twenty times a normal latency. Until then,
+/// hedges keep reads within 10 ms. The hedge burst must last that long, so this cannot be much longer.
 pub const SILENCE_MIN: Duration = Duration::from_millis(20);
 
-/// A peer whose 95th percentile is high is given three times that, up to this: twice the default deadline.
+/// A slow peer may be silent for three times its 95th percentile, up to this limit, which is twice the default
+/// deadline.
 pub const SILENCE_MAX: Duration = Duration::from_millis(100);
 
-/// Requests unanswered in a row after which silence counts though no single request waited that long (a hedge answered
-/// each of them first). One or two may be a slow answer that nobody waited for.
+/// After this many consecutive unanswered requests, their combined silence counts, even if hedges completed each one
+/// early. One or two may just be slow responses that nobody waited for.
 pub const UNANSWERED_MIN: u32 = 3;
 
 /// Time between the pings of an ejected peer.
 pub const PING_EVERY: Duration = Duration::from_millis(200);
 
-/// Good pings in a row that bring a peer back: a restarting node answers some before it serves.
+/// The consecutive successful pings that restore a peer. A restarting node responds to some pings before it serves
+/// reads.
 pub const PINGS_TO_RETURN: u32 = 3;
 
-/// How long a replica that said it was not ready is asked last. One read in many tries it again, and pays a round trip
-/// of the own zone.
+/// How long a replica that reported that it is not ready is asked last. Afterwards one read tries it again, at the cost
+/// of a round trip within the zone.
 pub const UNREADY_FOR: Duration = Duration::from_millis(500);
 
-/// Bounds of the time after which a read is hedged. Below 1 ms timers and scheduling are noise; above 5 ms a read could
-/// not be within 10 ms any more. Without observations: the upper bound.
+/// The bounds of the hedge delay. Below 1 ms, timer and scheduling noise dominates. Above 5 ms, a hedged read could not
+/// finish within 10 ms. The upper bound applies until there are enough samples.
 pub const HEDGE_DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(5));
 
 const _: () = {
@@ -46,12 +49,12 @@ const _: () = {
     assert!(SILENCE_MAX.as_nanos() > SILENCE_MIN.as_nanos());
 };
 
-/// All nodes that the client has talked to. Bounded by the nodes of the map: see [`Peers::retain`].
+/// The state of every node that the client has contacted. [`Peers::retain`] limits it to the nodes of the map.
 #[derive(Debug, Clone, Default)]
 pub struct Peers {
     peers: BTreeMap<NodeId, PeerState>,
     unready: BTreeMap<(NodeId, PartitionId), BootTime>,
-    /// The last [`Ejection::place`] that was given out.
+    /// The last [`Ejection::place`] that was assigned.
     places: u64,
     /// Woken by the next ejection.
     pinger: Option<Waker>,
@@ -72,25 +75,26 @@ struct PeerState {
 struct Ejection {
     good_pings: u32,
     next_ping: BootTime,
-    /// Its place in the queue of the ejected: it goes to the end when its turn is over, and to the front, 0, when it answers.
+    /// Its position in the queue of ejected peers. It moves to the end after its turn, and to the front (0) when it
+    /// responds.
     place: u64,
-    /// Requests of its turn, which has [`UNANSWERED_MIN`].
+    /// The requests sent in its current turn, which lasts for [`UNANSWERED_MIN`] requests.
     asked: u32,
 }
 
-/// Why a request to a peer gave no answer.
+/// Why a request to a peer got no valid response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerFailure {
-    /// No connection, or it broke: whatever listens there, it does not serve.
+    /// The connection could not be established, or it broke.
     Connection,
-    /// Nothing came within the request's time.
+    /// The request timed out.
     Silent,
-    /// It answered something that is no answer.
+    /// The response was malformed.
     Garbled,
 }
 
 impl Peers {
-    /// A request goes out.
+    /// Records a read request that the peer is expected to answer promptly.
     pub fn on_sent(&mut self, node: NodeId, now: BootTime) {
         let peer = self.peer(node, now);
         peer.was_read = true;
@@ -98,7 +102,7 @@ impl Peers {
         peer.unanswered = peer.unanswered.saturating_add(1);
     }
 
-    /// A read is sent, whether or not its answer is owed yet.
+    /// Records any read request, including one that does not count as unanswered yet.
     pub(crate) fn on_asked(&mut self, node: NodeId) {
         let Some(ejection) = self.peers.get_mut(&node).and_then(|peer| peer.ejected.as_mut()) else { return };
         ejection.asked += 1;
@@ -108,31 +112,31 @@ impl Peers {
         }
     }
 
-    /// An answer came, whatever it says.
+    /// Records a response and its latency, even if it is an error.
     pub fn on_answer(&mut self, node: NodeId, latency: Duration, now: BootTime) {
         let peer = self.peer(node, now);
         peer.latency.record(latency, now);
         peer.heard(now);
     }
 
-    /// An answer came to a request that does not tell how fast reads are: a write, a ping of a peer in use.
+    /// Records a response whose latency says nothing about reads, such as that to a write or a ping.
     pub fn on_heard(&mut self, node: NodeId, now: BootTime) {
         self.peer(node, now).heard(now);
     }
 
-    /// When a node has last answered anything; long ago if it is not known.
+    /// When a node last responded, or time zero if it is unknown.
     pub(crate) fn last_heard(&self, node: NodeId) -> BootTime {
         self.peers.get(&node).map_or(BootTime(0), |peer| peer.last_heard)
     }
 
-    /// Whether it was ever sent a read that does not wait.
+    /// Whether it was ever sent a read that it had to answer promptly.
     pub(crate) fn was_read(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.was_read)
     }
 
-    /// Somebody else answered first, after `waited`; this peer's answer is not awaited any more.
+    /// Records that another peer responded first, after `waited`, so that this peer's response is no longer awaited.
     pub fn on_overtaken(&mut self, node: NodeId, waited: Duration, now: BootTime) {
-        // Without this, the slow answers of a peer would never be counted, and its percentile would look good.
+        // Otherwise a peer's slow responses would never be counted, and its percentile would be too low.
         self.peer(node, now).latency.record(waited, now);
     }
 
@@ -146,15 +150,15 @@ impl Peers {
         }
     }
 
-    /// When a request sent at `sent` makes its peer silent, if nothing is heard until then.
+    /// When a request that was sent at `sent` makes its peer count as silent, unless the peer responds before.
     pub fn silent_at(&mut self, node: NodeId, sent: BootTime, now: BootTime) -> BootTime {
         let limit = self.silence_limit(node, now);
         let peer = self.peer(node, now);
         sent.max(peer.last_heard).plus(limit)
     }
 
-    /// Ejects the peer if it owes too much for too long; `sent` is when a request went out that still waits. Returns
-    /// whether it is ejected.
+    /// Ejects the peer if it has been silent for too long. `sent` is the send time of a request that is still waiting.
+    /// Returns whether the peer is ejected.
     pub fn judge(&mut self, node: NodeId, sent: Option<BootTime>, now: BootTime) -> bool {
         let limit = self.silence_limit(node, now);
         let peer = self.peer(node, now);
@@ -167,7 +171,7 @@ impl Peers {
         self.is_ejected(node)
     }
 
-    /// Takes a peer out of use until pings bring it back.
+    /// Ejects a peer until pings restore it.
     pub fn eject(&mut self, node: NodeId, now: BootTime) {
         self.places += 1;
         let new = Ejection { good_pings: 0, next_ping: now.plus(PING_EVERY), place: self.places, asked: 0 };
@@ -175,7 +179,7 @@ impl Peers {
         if peer.ejected.is_none() {
             tracing::debug!(%node, unanswered = peer.unanswered, "ejected unresponsive peer");
         }
-        // A failure while ejected starts the count of good pings anew.
+        // A failure while ejected resets the count of successful pings.
         peer.ejected.get_or_insert(new).good_pings = 0;
         self.pinger.take().into_iter().for_each(Waker::wake);
     }
@@ -189,18 +193,18 @@ impl Peers {
         Poll::Pending
     }
 
-    /// Whether the peer is out of use.
+    /// Whether the peer is ejected.
     pub fn is_ejected(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.ejected.is_some())
     }
 
-    /// Whether the peer is in use, or has just answered again after its ejection.
+    /// Whether the peer is not ejected, or has just responded after its ejection.
     pub(crate) fn is_responding(&self, node: NodeId) -> bool {
         let ejection = self.peers.get(&node).and_then(|peer| peer.ejected);
         ejection.is_none_or(|ejection| ejection.place == 0)
     }
 
-    /// Of an ejected peer: its place among all that are. The lowest is asked next.
+    /// An ejected peer's position in the queue of ejected peers. The lowest is asked next.
     pub(crate) fn place_if_ejected(&self, node: NodeId) -> Option<u64> {
         self.peers.get(&node)?.ejected.map(|ejection| ejection.place)
     }
@@ -210,23 +214,23 @@ impl Peers {
         self.unready.is_empty() && self.peers.values().all(|peer| peer.ejected.is_none())
     }
 
-    /// The nodes that are out of use.
+    /// The ejected nodes.
     pub(crate) fn ejected(&self) -> Vec<NodeId> {
         self.peers.iter().filter(|(_, peer)| peer.ejected.is_some()).map(|(node, _)| *node).collect()
     }
 
-    /// Whether no replica is asked last.
+    /// Whether no replica is currently marked as unready.
     pub(crate) fn all_are_ready(&self, now: BootTime) -> bool {
         self.unready.values().all(|until| *until <= now)
     }
 
-    /// A replica said that it cannot serve yet, or halted.
+    /// Records that a replica cannot serve reads yet, or has halted.
     pub fn on_unready(&mut self, node: NodeId, partition: PartitionId, now: BootTime) {
         self.unready.retain(|_, until| *until > now);
         self.unready.insert((node, partition), now.plus(UNREADY_FOR));
     }
 
-    /// Whether the replica said so within [`UNREADY_FOR`].
+    /// Whether the replica was marked as unready within the last [`UNREADY_FOR`].
     pub fn is_unready(&self, node: NodeId, partition: PartitionId, now: BootTime) -> bool {
         self.unready.get(&(node, partition)).is_some_and(|until| *until > now)
     }
@@ -236,12 +240,12 @@ impl Peers {
         self.peers.len()
     }
 
-    /// How many replicas are noted as not ready, some of them perhaps for longer than it counts.
+    /// The number of replicas marked as unready, including expired marks.
     pub fn unready(&self) -> usize {
         self.unready.len()
     }
 
-    /// How long to wait for this peer before another is asked beside it.
+    /// How long to wait for this peer before hedging.
     pub fn hedge_delay(&mut self, node: NodeId, now: BootTime) -> Duration {
         let observed = self.peer(node, now).latency.p95(now);
         observed.map_or(HEDGE_DELAY.1, |p95| p95.clamp(HEDGE_DELAY.0, HEDGE_DELAY.1))
@@ -259,7 +263,7 @@ impl Peers {
         due
     }
 
-    /// The result of a ping, or a read that was answered whole. Returns whether the peer is in use again.
+    /// Records the result of a ping, or a fully successful read. Returns whether the peer is now usable.
     pub fn on_ping(&mut self, node: NodeId, good: bool, now: BootTime) -> bool {
         let peer = self.peer(node, now);
         let Some(ejection) = &mut peer.ejected else { return true };
@@ -282,7 +286,7 @@ impl Peers {
         self.unready.retain(|(node, _), _| known(*node));
     }
 
-    /// States the invariants.
+    /// Asserts the invariants.
     pub fn check(&self) {
         for (node, peer) in &self.peers {
             assert_eq!(peer.silent_since.is_some(), peer.unanswered > 0, "node {node} owes answers since some time");

@@ -1,4 +1,4 @@
-//! How long to wait before asking again.
+//! Backoff between retries.
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use stoa_protocol::limits::DEADLINE_US_MAX;
 
 use crate::error::is_outcome_unknown;
 
-/// The first pause. A leader election takes some hundred milliseconds; starting low costs a few requests and saves the
-/// wait where a redirect was all that was needed.
+/// The first pause. A leader election takes a few hundred milliseconds. Starting low costs a few requests, and avoids
+/// waiting when only a redirect was needed.
 pub const PAUSE_FIRST: Duration = Duration::from_millis(5);
 
-/// The longest pause that grows by itself; a node that names a longer one is obeyed.
+/// The limit of the exponential backoff. A node can still ask for a longer pause.
 pub const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Attempts of one write or one administrative call. The deadline ends every call earlier, but for one that asks many replicas which
-/// refuse at once: three of them are asked about so often in the 60 s that the longest deadline gives.
+/// The most attempts of one write or administrative call. Normally the deadline ends a call first. Three replicas that
+/// fail immediately are asked about this often in 60 s, the longest deadline.
 pub const CALL_ATTEMPTS_MAX: u32 = 512;
 
 const _: () = assert!(
@@ -23,7 +23,7 @@ const _: () = assert!(
     "a call must not run out of attempts before its deadline"
 );
 
-/// The pauses of one call: exponential, with jitter so that clients that failed together do not return together.
+/// The backoff of one call: exponential, with jitter so that clients that failed together do not retry together.
 #[derive(Debug, Clone, Default)]
 pub struct Backoff {
     attempts: u32,
@@ -52,14 +52,14 @@ impl Backoff {
     }
 }
 
-/// Between half and the whole of `whole`.
+/// A random duration between half of `whole` and all of it.
 pub(crate) fn jittered(whole: Duration, random: u64) -> Duration {
     let half = whole / 2;
     let span = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).saturating_add(1);
     half + Duration::from_nanos(random % span)
 }
 
-/// Whether a refusal leaves open what became of the request. All others say that it was not carried out.
+/// Whether a node that responds with this code may have executed the request. All other codes mean that it has not.
 pub fn leaves_outcome_open(code: ErrorCode) -> bool {
     is_outcome_unknown(code)
 }

@@ -1,4 +1,4 @@
-//! The map from one client's point of view: which replica of each partition it would rather ask.
+//! The partition map from one client's point of view: the order in which it prefers each partition's replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,26 +16,27 @@ pub struct Route {
     pub zone: u16,
 }
 
-/// A map, and each partition's replicas in the order in which this client asks them. Worked out once a map.
+/// A map, with each partition's replicas in the order in which this client asks them. It is computed once per map.
 #[derive(Debug, Clone)]
 pub struct Routes {
     map: Arc<ClusterMap>,
     partitions: Vec<(PartitionId, Vec<Route>)>,
     zones: BTreeMap<NodeId, u16>,
-    /// For each set of the map.
+    /// One for each partition set of the map.
     shares: Vec<Shares>,
-    /// Those of sets aside.
+    /// The partitions of auxiliary sets, which own no keys.
     aside: Vec<PartitionId>,
 }
 
-/// The partitions of a set in shares: those of one have their replicas on the same nodes, so a read asks for them together.
+/// Groups the partitions of a set by the nodes that host their replicas. A read asks for the partitions of one replica
+/// set together.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shares {
-    /// The share of each partition, by its place in the set.
+    /// The replica set of each partition, by the partition's index in its set.
     pub of_place: Vec<u32>,
-    /// The first partition of each share, whose routes are those of all.
+    /// The first partition of each replica set. All of its partitions have the same routes.
     pub firsts: Vec<PartitionId>,
-    /// The highest number in the set: a partition with a higher one comes of a later split or merge.
+    /// The highest partition ID in the set. A higher ID comes from a later split or merge.
     pub newest: PartitionId,
 }
 
@@ -56,9 +57,9 @@ impl Shares {
 }
 
 impl Routes {
-    /// Routes of a client in `zone`. Replicas of the own zone come first, then those of the other zones, whose order
-    /// `salt` decides: equal within a client, so that its requests stay few, different between clients, so that the
-    /// load of a lost zone spreads.
+    /// The routes of a client in `zone`. Replicas in that zone come first, and `salt` orders the other zones. The order
+    /// is fixed within a client, which keeps its requests few, and differs between clients, which spreads the load of a
+    /// lost zone.
     pub fn new(map: ClusterMap, zone: &str, salt: u64) -> Self {
         let mut others: Vec<&str> = map.nodes.iter().map(|node| node.zone.as_str()).filter(|z| *z != zone).collect();
         others.sort_unstable();
@@ -93,17 +94,17 @@ impl Routes {
         find_partition(&self.partitions, partition).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether a partition has no keys: of one that had some, others have taken the place.
+    /// Whether a partition owns no keys. If it once had some, a split or merge has replaced it.
     pub(crate) fn has_left(&self, partition: PartitionId) -> bool {
         find_partition(&self.partitions, partition).is_none() || self.aside.contains(&partition)
     }
 
-    /// Whether a position was made by a later map, in partitions that this one would not ask.
+    /// Whether a position comes from a newer map, with partitions that this map lacks.
     pub(crate) fn is_behind(&self, position: &Position) -> bool {
         position.parts().iter().any(|part| self.shares(part.set).is_some_and(|set| part.partition > set.newest))
     }
 
-    /// The shares of a set.
+    /// The replica sets of a partition set.
     pub(crate) fn shares(&self, set: PartitionSetId) -> Option<&Shares> {
         self.shares.get(self.map.sets.iter().position(|of| of.id == set)?)
     }
@@ -115,13 +116,13 @@ impl Routes {
         nodes
     }
 
-    /// The nodes that have a replica of a partition of which one of `these` has one, those included.
+    /// The nodes that share a partition with one of `these`, including those nodes themselves.
     pub(crate) fn stand_ins(&self, these: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
         let shares = self.shares.iter().flat_map(|set| &set.firsts).map(|first| self.of(*first));
         shares.filter(|routes| routes.iter().any(|route| these(route.node))).flatten().map(|route| route.node).collect()
     }
 
-    /// Where a node listens.
+    /// The address of a node.
     pub fn peer(&self, node: NodeId) -> Option<Peer> {
         self.map.node(node).map(|info| Peer { addr: info.addr, node: Some(node.0) })
     }

@@ -12,7 +12,7 @@ use crate::cluster::leader_call::{Again, asked_in_vain};
 use crate::error::WriteError;
 
 impl<T: Transport> Client<T> {
-    /// How far a writer session has come in a partition.
+    /// The last sequence number of a writer session that a partition has applied.
     ///
     /// # Errors
     /// [`WriteError`], never with an unknown outcome.
@@ -26,8 +26,8 @@ impl<T: Transport> Client<T> {
         self.ask_leader(partition, Kind::Session, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
     }
 
-    /// The writer session that was used last in a partition, of those whose numbers have this upper half, and what time it
-    /// is there. `None` if the leader's program does not know the question.
+    /// The most recently used writer session in a partition whose ID has this upper half, and the partition's current
+    /// time. `None` if the leader's release does not support the request.
     ///
     /// # Errors
     /// [`WriteError`], never with an unknown outcome.
@@ -40,7 +40,7 @@ impl<T: Transport> Client<T> {
         let request = NewestSessionRequest { partition, upper_half };
         match self.ask_leader(partition, Kind::NewestSession, &request, deadline, Again::Freely).await {
             Ok(answer) => Ok(Some(answer)),
-            // Nothing else can be wrong with the request.
+            // This request has no other reason to be a bad request.
             Err(WriteError::Rejected(error))
                 if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) =>
             {
@@ -50,10 +50,11 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// As [`newest_session`](Self::newest_session), of several upper halves; of their newest sessions, the one with the highest lower half.
+    /// Like [`newest_session`](Self::newest_session) for several upper halves. Of their newest sessions, it returns the
+    /// one with the highest lower half.
     ///
     /// # Errors
-    /// [`WriteError`], never with an unknown outcome. Nodes of before cluster version 8 refuse the question.
+    /// [`WriteError`], never with an unknown outcome. Nodes before cluster version 8 reject the request.
     pub async fn newest_session_of(
         &self,
         partition: PartitionId,

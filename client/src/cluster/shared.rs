@@ -1,4 +1,4 @@
-//! What all handles of one client share: the transport, the map, what is known of the nodes.
+//! The state that all handles of one client share: the transport, the map, and the health of the nodes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,31 +29,30 @@ use crate::cluster::write_timeout::Patience;
 use crate::cluster::zone::CallerZone;
 use crate::error::CallError;
 
-/// Reads of one client that are under way. A connection carries 256 at a time, and others wait for it: at a millisecond
-/// each, 12,800 have their turn within the default deadline of 50 ms, and what is beyond would only be late. More are
-/// refused with [`ReadError::Overloaded`](crate::ReadError::Overloaded).
+/// The most reads in flight per client. A connection carries 256 at a time, and the others wait. At a millisecond each,
+/// 12,800 are served within the default deadline of 50 ms, so many more would only be late. Further reads fail with
+/// [`ReadError::Overloaded`](crate::ReadError::Overloaded).
 pub const READS_MAX: u64 = 16_384;
 
-/// Batches of one client that are under way: twice the partitions of the largest set, so that one that writes to all of
-/// them, one batch after the other in each, has room. More are refused with
-/// [`WriteError::Overloaded`](crate::WriteError::Overloaded).
+/// The most batches in flight per client. It is twice the partitions of the largest set, which leaves room for a batch
+/// to each of them. Further writes fail with [`WriteError::Overloaded`](crate::WriteError::Overloaded).
 pub const WRITES_MAX: u64 = 2 * SET_PARTITIONS_MAX as u64;
 
-/// How long a map that is needed is waited for before the nodes are asked again.
+/// How long to wait for a needed map before requesting it again.
 const MAP_PATIENCE: Duration = Duration::from_millis(20);
 
-/// Requests that may carry one section. With the pauses between rounds, three replicas are asked so often in the 60 s
-/// that the longest deadline gives: a read ends at its deadline and not before, since a partition without a leader, or
-/// one that has yet to learn a schema, comes back within most deadlines.
+/// The most requests that may carry one sub-request. With the pauses between rounds, three replicas are asked about
+/// this often in 60 s, the longest deadline. A read should keep trying until its deadline, because a partition that
+/// lacks a leader or a schema usually recovers before then.
 pub const SECTION_ATTEMPTS_MAX: u8 = 200;
 
-/// What the machine reads and changes beside itself, of the client as a whole.
+/// The client-wide state that a [`MultiGet`](crate::multi_get::MultiGet) reads and updates.
 pub struct World<'a> {
-    /// Where everything is.
+    /// The replicas of each partition.
     pub routes: &'a Routes,
-    /// What is known of the nodes.
+    /// The health and latency of the nodes.
     pub peers: &'a mut Peers,
-    /// What may be sent beyond the first requests.
+    /// The budget for extra requests.
     pub budget: &'a mut HedgeBudget,
     /// 64 random bits, for jitter.
     pub random: u64,
@@ -75,7 +74,7 @@ impl<T> std::ops::Deref for Shared<T> {
     }
 }
 
-/// What is the same whoever asks.
+/// The part that is the same for every caller identity.
 pub(crate) struct Common<T> {
     pub(crate) transport: T,
     pub(crate) permits: Permits,
@@ -98,19 +97,19 @@ pub(crate) struct Common<T> {
     next_request: AtomicU64,
     map_wanted: AtomicU64,
     map_heard: AtomicU64,
-    /// Until then the root group is not asked what is newest, in boot time.
+    /// The boot time until which the metadata group is not asked for its latest version.
     root_silent: AtomicU64,
     pub(crate) map_wanted_signal: Notify,
 }
 
-/// Counts what a client bounds.
+/// The high-water marks of the client's limits.
 #[derive(Debug)]
 pub(crate) struct Gauges {
     pub(crate) reads: Gauge,
     pub(crate) writes: Gauge,
     /// Attempts of a call that looks for a leader.
     pub(crate) attempts: Gauge,
-    /// Attempts at a section of a read.
+    /// Attempts of one sub-request of a read.
     pub(crate) section_attempts: Gauge,
     hedges: Gauge,
     nodes: Gauge,
@@ -120,7 +119,8 @@ pub(crate) struct Gauges {
 
 impl Gauges {
     fn new(bounds: &Bounds) -> Self {
-        // Those of a set, and the root group; voters of three zones, and one that is to replace another.
+        // The partitions of one set plus the metadata group. Each has up to four replicas: three voters and a
+        // replacement.
         let partitions = SET_PARTITIONS_MAX as u64 + 1;
         Self {
             reads: bounds.node_gauge("client: reads under way", READS_MAX),
@@ -213,13 +213,13 @@ impl<T: Transport> Shared<T> {
         self.routes.subscribe()
     }
 
-    /// Waits for routes of a newer map than this.
+    /// Waits for the routes of a map that is newer than `version`.
     pub(crate) async fn routes_after(&self, version: MapVersion) -> Arc<Routes> {
         let mut maps = self.watch_routes();
         maps.wait_for(|routes| routes.map().version > version).await.expect("the sender is here").clone()
     }
 
-    /// Asks for maps until one is as it should be, or the time is over; the routes then.
+    /// Refreshes the map until its routes satisfy `fits` or `limit` passes, and returns the routes at that time.
     pub(crate) async fn wait_for_map(&self, limit: Duration, fits: impl Fn(&Routes) -> bool) -> Arc<Routes> {
         let end = self.now().plus(limit);
         loop {
@@ -232,12 +232,12 @@ impl<T: Transport> Shared<T> {
         }
     }
 
-    /// The newest map version that this client has or has heard of.
+    /// The newest map version that this client has, or has seen in a response.
     pub(crate) fn newest_heard(&self) -> MapVersion {
         self.routes.borrow().map().version.max(MapVersion(self.map_heard.load(Ordering::Relaxed)))
     }
 
-    /// Waits for the newest map that it has heard of.
+    /// Waits until the client has the map of the newest version that it has seen.
     pub(crate) async fn wait_for_heard_map(&self, limit: Duration) {
         let heard = self.map_heard.load(Ordering::Relaxed);
         self.wait_for_map(limit, |routes| routes.map().version.0 >= heard).await;
@@ -253,12 +253,12 @@ impl<T: Transport> Shared<T> {
         nodes.iter().all(|node| state.peers.is_ejected(*node))
     }
 
-    /// Runs a step of a state machine on what is known of the nodes.
+    /// Runs one step of a read's state machine, with the node state locked.
     pub(crate) fn step<R>(&self, routes: &Routes, step: impl FnOnce(&mut World<'_>) -> R) -> R {
         let mut nodes = self.nodes();
         let NodesState { peers, budget, steps } = &mut *nodes;
         *steps += 1;
-        // Chance enough for jitter, and no system call.
+        // This is random enough for jitter, and needs no system call.
         let random = stoa_protocol::key::partition_hash(&(self.salt ^ *steps).to_le_bytes());
         let stepped = step(&mut World { routes, peers, budget, random });
         self.gauges.hedges.note(nodes.budget.spent());
@@ -266,13 +266,13 @@ impl<T: Transport> Shared<T> {
         stepped
     }
 
-    /// The bytes of a request: who asks, then what.
+    /// Encodes a request body: the caller, then the request.
     pub(crate) fn body<R: Wire>(&self, request: &R) -> Vec<u8> {
         stoa_protocol::message::encode_request(&self.caller.borrow(), request)
     }
 
-    /// One request to one node, without a second try. Notes what the answer tells of the map; what it tells of the node
-    /// is the caller's to note.
+    /// Sends one request to one node, without retries. It records the response's map version, but leaves it to the
+    /// caller to record the node's health.
     pub(crate) async fn call(
         &self,
         to: Peer,
@@ -283,7 +283,7 @@ impl<T: Transport> Shared<T> {
         self.call_for(to, kind.into(), body.into(), limit, None).await
     }
 
-    /// As [`Shared::call`]; the node may work on it for `remaining`, if that is less.
+    /// Like [`Shared::call`], but the node may work on the request for only `remaining`, if that is less than `limit`.
     pub(crate) async fn call_for(
         &self,
         to: Peer,
@@ -294,7 +294,7 @@ impl<T: Transport> Shared<T> {
     ) -> Result<(MapVersion, Bytes), CallError> {
         let map_version = self.routes.borrow().map().version;
         let request_id = self.next_request.fetch_add(1, Ordering::Relaxed);
-        // The newest version this client has heard of: a node that is behind it waits, rather than deny what was defined.
+        // A node that is behind the newest version seen waits for it, instead of reporting a new definition as missing.
         let heard = MapVersion(map_version.0.max(self.map_heard.load(Ordering::Relaxed)));
         let ask = Ask { kind, request_id, cluster: self.cluster, map_version: heard, remaining };
         // An outdated read is sent all the same, because its response shows when to look the name up again.
@@ -324,7 +324,7 @@ impl<T: Transport> Shared<T> {
         result.map(|(header, body)| (header.map_version, body))
     }
 
-    /// As [`Shared::call`], and what came of it is noted for the node.
+    /// Like [`Shared::call`], and records the outcome in the node's health.
     pub(crate) async fn call_node(
         &self,
         node: NodeId,
@@ -352,18 +352,19 @@ impl<T: Transport> Shared<T> {
         result.map(|(_, body)| body)
     }
 
-    /// Notes a version that exists: nodes that are behind it must wait, and the housekeeper fetches it.
+    /// Records a committed map version. Nodes that are behind it must wait from now on, and the housekeeper fetches the
+    /// map.
     pub(crate) fn hear_of_map(&self, version: MapVersion) {
         self.map_heard.fetch_max(version.0, Ordering::Relaxed);
         self.want_map(version);
     }
 
-    /// Whether the root group may be expected to say which definitions are the newest.
+    /// Whether the metadata group should be asked for its latest version, or has recently failed to respond.
     pub(crate) fn root_answers(&self, now: BootTime) -> bool {
         now.0 >= self.root_silent.load(Ordering::Relaxed)
     }
 
-    /// Notes that it did not.
+    /// Stops asking the metadata group for its latest version until this time.
     pub(crate) fn root_is_silent_until(&self, until: BootTime) {
         self.root_silent.store(until.0, Ordering::Relaxed);
     }
@@ -377,18 +378,18 @@ impl<T: Transport> Shared<T> {
         }
     }
 
-    /// Whether somebody has seen, or needs, a newer map than there is.
+    /// Whether a newer map than the current one has been seen or requested.
     pub(crate) fn map_is_wanted(&self) -> bool {
         self.routes.borrow().map().version.0 < self.map_wanted.load(Ordering::Relaxed)
     }
 
-    /// Takes a map, unless it is older than the present one or of another cluster.
+    /// Adopts a map if it is newer than the current one and belongs to this cluster.
     pub(crate) fn take_map(&self, map: ClusterMap) {
         if map.cluster != self.cluster {
             return;
         }
         let new = Arc::new(Routes::new(map, &self.zone.resolved, self.salt));
-        // Compared under the lock: two fetches may end in either order.
+        // Compare under the lock, because two fetches can finish in either order.
         let taken = self.routes.send_if_modified(|present| {
             let newer = new.map().version > present.map().version;
             if newer {
@@ -405,7 +406,7 @@ impl<T: Transport> Shared<T> {
         }
     }
 
-    /// Takes the map of a cluster that was rebuilt or rolled back, whatever its version.
+    /// Adopts the map of a cluster that was rebuilt or rolled back, whatever its version.
     pub(crate) fn replace_map(&self, map: ClusterMap) {
         self.map_heard.store(0, Ordering::Relaxed);
         self.map_wanted.store(0, Ordering::Relaxed);
@@ -420,7 +421,7 @@ impl<T: Transport> Shared<T> {
         self.leaders.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// Notes who leads a partition.
+    /// Records the leader of a partition.
     pub(crate) fn set_leader(&self, partition: PartitionId, leader: NodeId) {
         let mut leaders = self.leaders();
         leaders.insert(partition, leader);
@@ -428,7 +429,7 @@ impl<T: Transport> Shared<T> {
     }
 }
 
-/// What a failed call says of the node; `None` if nothing.
+/// What a failed call indicates about the node's health, if anything.
 pub(crate) fn peer_failure(error: &CallError) -> Option<PeerFailure> {
     match error {
         CallError::Transport(TransportError::TimedOut { .. }) => Some(PeerFailure::Silent),

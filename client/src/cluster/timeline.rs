@@ -166,7 +166,7 @@ impl<T: Transport> Shared<T> {
         Ok(())
     }
 
-    /// Takes a map from a first contact. Its nodes may have other addresses than the client knows.
+    /// Adopts a map that was fetched from a seed. Its nodes may have other addresses than the client knows.
     pub(crate) async fn take_first_map(&self, from: Peer, map: ClusterMap) {
         if self.timelines.current() == TimelineId::NONE && !is_leap(self.newest_heard(), map.version) {
             self.take_map(map);
@@ -176,7 +176,7 @@ impl<T: Transport> Shared<T> {
         }
     }
 
-    /// Judges by the known timelines, and fetches them again unless the position is kept.
+    /// Evaluates `judge` on the known timelines. Unless the verdict is `Kept`, it fetches them again and repeats that.
     pub(crate) async fn judge(&self, judge: impl Fn(&Timelines) -> Verdict) -> Verdict {
         if judge(&self.timelines.all()) == Verdict::Kept {
             return Verdict::Kept;
@@ -204,7 +204,7 @@ impl<T: Transport> Shared<T> {
         }
     }
 
-    /// The same by the known timelines, without a request.
+    /// Like [`Self::check_kept`], by the known timelines and without a request.
     pub(crate) fn check_known(&self, position: &Position) -> Result<(), ReadError> {
         let known = self.timelines.all();
         position.parts().iter().find(|part| judge_part(&known, part) == Verdict::Lost).map_or(Ok(()), |part| {
@@ -217,7 +217,7 @@ impl<T: Transport> Shared<T> {
     async fn fetch_timelines(&self, from: Peer, limit: Duration) -> Result<TimelineId, CallError> {
         let (mut request, mut confirmed) = (Tagged::from(Empty), TimelineId::NONE);
         request.fields.set(WANTS_TIMELINES, Some(&Empty));
-        // With the client's version, the node might wait for it in vain.
+        // Send version 0, because the node might wait for the client's version, which a rolled-back cluster lacks.
         let (kind, request_id, map_version) = (Kind::Map.into(), self.entropy.next_u64(), MapVersion(0));
         let ask = Ask { kind, request_id, cluster: self.cluster, map_version, remaining: None };
         let body = self.body(&request);
@@ -287,7 +287,7 @@ fn relate(
     if !is_leap(version, heard) && (is_first || theirs.contains(ours.current())) {
         return Relation::Continues;
     }
-    // Nodes that `stoa recover` has given up can restart together, and must not win clients back.
+    // Nodes that `stoa recover` has abandoned can restart together, and must not win clients back.
     let is_fenced = version.epoch() < heard.epoch() && (is_first || ours.overlaps(theirs));
     match confirmed == TimelineId::NONE || ours.contains(theirs.current()) || is_fenced {
         true => Relation::Behind,

@@ -19,7 +19,7 @@ pub(crate) const PARTITION_REQUESTS_MAX: usize = 8;
 #[derive(Default)]
 pub(crate) struct Queues(Mutex<BTreeMap<Kind, Weak<Queue>>>);
 
-/// What batches must have in common to be combined.
+/// The properties that batches must have in common to be combined.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Kind {
     /// After a rollback, a schema version can mean other features.

@@ -1,5 +1,7 @@
-//! How long a write is waited for before it is sent again. A busy leader commits the first copy all the same, so with too little patience
-//! every write is made twice, which makes all slower still. So it follows what writes have taken of late, and how many are under way.
+//! The adaptive timeout after which a write is resent.
+//!
+//! A busy leader still commits the first copy, so a timeout that is too short doubles every write and slows the leader
+//! further. The timeout therefore follows the latency of recent writes and the number of writes in flight.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,25 +10,25 @@ use stoa_env::BootTime;
 
 use crate::cluster::client::NODE_LIMIT;
 
-/// After so long a slow write counts half.
+/// The remembered latency of a slow write halves in this time.
 const HALF_LIFE: Duration = Duration::from_secs(4);
 
-/// What each write that is under way adds: a burst fills the queues before any answer has shown how long they are.
+/// What each write in flight adds to the timeout. A burst fills the queues before any response can show the delay.
 const EACH: Duration = Duration::from_millis(2);
-/// Writes that count for that.
+/// The most writes in flight that are counted.
 const OTHERS_MAX: u32 = 1_000;
 
-/// The slowest write of late, and when it was answered.
+/// The latency of the slowest recent write, and when it completed.
 #[derive(Debug, Default)]
 pub(crate) struct Patience(Mutex<(Duration, BootTime)>);
 
 impl Patience {
-    /// For a write that is sent now, beside so many others.
+    /// The timeout for a write that is sent now, while `others` are in flight.
     pub fn limit(&self, others: u32, now: BootTime) -> Duration {
         (NODE_LIMIT + EACH * others.min(OTHERS_MAX)).max(faded(*self.lock(), now) * 2)
     }
 
-    /// One copy of a write was carried out, so long after it was sent. Failures teach nothing: they may take any time.
+    /// Records the latency of a successful attempt. Failures are not recorded, because they can take any time.
     pub fn on_answer(&self, took: Duration, now: BootTime) {
         let mut slowest = self.lock();
         if took > faded(*slowest, now) {

@@ -1,51 +1,57 @@
-//! How many reads of one view may wait for their first answer. As a rule, all. But where more come than are answered, each would wait
-//! longer than the one before until all are late; and to send one costs too much to leave the refusing to nodes. So under overload as
-//! many may wait as are answered in [`QUEUED`] beyond the way itself (Little's law), and the others are refused at once.
+//! Admission control for the reads of one view.
 //!
-//! Many callers that each wait for their answer are no overload, nor is a burst: their queue does not grow.
+//! Normally any number of reads may wait for their first response. When reads arrive faster than they are served, each
+//! waits longer than the last, until all miss their deadlines. Sending a read is too expensive to leave the rejection
+//! to nodes. Under overload, the client therefore admits as many reads as are served within the base latency plus
+//! [`QUEUED`] (Little's law), and rejects the others immediately.
+//!
+//! A burst is not overload, and neither are many callers that each wait for their response: their queue does not keep
+//! growing.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use stoa_env::BootTime;
 
-/// The time in queues under overload. Less than nodes allow, so that they need not refuse one client's reads.
+/// The target queueing delay under overload. It is below the nodes' own limit, so that they need not reject the reads
+/// of a single client.
 const QUEUED: Duration = Duration::from_micros(2_500);
-/// So many may always wait.
+/// This many reads may always wait.
 const LIMIT_MIN: u64 = 24;
-/// With fewer than a connection carries, only a node can say that there is overload.
+/// The number of concurrent requests that a connection carries. With fewer waiting reads, only a node's `Overloaded`
+/// response indicates overload.
 const CROWD: u64 = 256;
-/// How often it is looked at.
+/// How often the limit is recomputed.
 const WINDOW: Duration = Duration::from_millis(10);
-/// How long a crowd lasts before it is overload: longer than it takes to eject a silent node.
+/// How long a backlog must last to count as overload. It exceeds the time needed to eject a silent node.
 const BURST: Duration = Duration::from_millis(30);
-/// Overload is over when nothing was refused for so long.
+/// Overload ends when no read has been rejected for this long.
 const OVER_AFTER: Duration = Duration::from_millis(200);
 
-/// What ended the wait of a read.
+/// How a read's wait for its first response ended.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum First {
     Answer(Duration),
     Overloaded,
     Deadline,
-    /// Its caller, or an error in what it asks.
+    /// The caller cancelled the read, or it failed for a reason unrelated to load.
     Nothing,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Admission(Mutex<State>);
 
-/// A read that waits.
+/// An admitted read that is waiting for its first response.
 pub(crate) struct Ticket<'a>(&'a Admission, First);
 
 #[derive(Debug, Default)]
 struct State {
     waiting: u64,
-    /// Under overload: how many may wait, and when one was refused last.
+    /// Under overload: how many reads may wait, and when one was last rejected.
     limit: Option<(u64, BootTime)>,
-    /// What a read takes without queues.
+    /// The latency of a read without queueing.
     way: Duration,
-    /// Since when there is a crowd, and of how many then.
+    /// When the current backlog began, and its size at that time.
     crowd: Option<(BootTime, u64)>,
     window: Window,
 }
@@ -60,7 +66,7 @@ struct Window {
 }
 
 impl Admission {
-    /// Lets a read begin, or says how many wait.
+    /// Admits a read, or returns the number of waiting reads.
     pub fn enter(&self, now: BootTime) -> Result<Ticket<'_>, u64> {
         let state = &mut *self.lock();
         if now >= state.window.began.plus(WINDOW) {
@@ -85,7 +91,7 @@ impl State {
         if let Some(fastest) = window.fastest {
             self.way = if self.waiting <= LIMIT_MIN { fastest } else { self.way.min(fastest) };
         }
-        // More than the budget of hedges can ask for elsewhere.
+        // "Many" means more than the hedge budget can retry on other nodes.
         let are_many = |count: u64| count * 1_000 > window.answered * crate::cluster::budget::HEDGE_PER_MILLE;
         let is_slow = window.fastest.is_none_or(|fastest| fastest > self.way + QUEUED);
         self.crowd = (self.waiting > CROWD && is_slow).then(|| self.crowd.unwrap_or((now, self.waiting)));
@@ -95,7 +101,7 @@ impl State {
         let begins = are_many(window.refused) || self.crowd.is_some_and(grows);
         let refused = self.limit.map(|(_, refused)| refused).max(begins.then_some(window.began));
         let fitting = window.answered as f64 * (self.way + QUEUED).div_duration_f64(now.since(window.began));
-        // A limit that nothing came up against says nothing of what nodes can do.
+        // A limit that rejected nothing is no evidence of the nodes' capacity, so it doubles.
         let is_slack = |(_, refused): &(u64, BootTime)| *refused < window.began && !begins;
         let fitting = self.limit.filter(is_slack).map_or(fitting as u64, |(limit, _)| limit.saturating_mul(2));
         self.limit = refused.filter(|at| now.since(*at) < OVER_AFTER).map(|at| (LIMIT_MIN.max(fitting), at));
@@ -132,7 +138,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A node that answers 40 reads in a millisecond, `way` after they were sent at the earliest.
+    /// A node that serves 40 reads per millisecond, each no earlier than `way` after it was sent.
     struct Node<'a> {
         admission: &'a Admission,
         way: Duration,
@@ -145,7 +151,7 @@ mod tests {
             Self { admission, way, queue: VecDeque::new(), now: BootTime(0) }
         }
 
-        /// For half a second: reads that were answered, those that were refused, and the longest time.
+        /// Runs for half a second. Returns the number of served and rejected reads, and the highest latency.
         fn run(&mut self, coming: impl Fn(usize) -> usize) -> (usize, usize, Duration) {
             let (mut answered, mut refused, mut longest) = (0, 0, Duration::ZERO);
             for _ in 0..500 {

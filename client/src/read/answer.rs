@@ -1,5 +1,5 @@
-//! What a read gives back: columns in view order. The bytes stay where the nodes' answers put them; a row finds its
-//! place through its entity.
+//! The result of a read: columns in view order. Values are not copied out of the nodes' responses; a row is located
+//! through its entity key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -18,7 +18,7 @@ use crate::read::on_demand::{Computed, ON_DEMAND_GROUP, combined_status};
 use crate::read::plan::{ColumnPlan, KeyPart, ViewPlan};
 use crate::read::split::Split;
 
-/// What became of one value.
+/// The status of one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ValueStatus {
     /// There is a value.
@@ -27,10 +27,10 @@ pub enum ValueStatus {
     Null,
     /// The group has no row for the entity, or part of its key is null.
     NotFound,
-    /// The row is older than its group's time to live. A value may be there all the same.
+    /// The row is older than its feature group's TTL. A value may still be returned.
     Expired,
-    /// The replica that answered may be behind further than [`ReadOptions::level`](crate::ReadOptions) allows. Whatever it
-    /// has is there all the same: a value, or none.
+    /// The replica that responded may be staler than [`ReadOptions::level`](crate::ReadOptions) allows. Its value, if
+    /// it has one, is still returned.
     Stale,
     /// No replica answered within the deadline.
     Unavailable,
@@ -38,19 +38,19 @@ pub enum ValueStatus {
 
 /// The answer to [`View::get`](crate::View::get).
 ///
-/// The rows of a group may come from partitions that are at different schema versions of it, while a new one spreads; each
-/// row is of one of them ([`ViewAnswer::schema_version`]). Where a feature was widened since the view was opened, the column
-/// has the widest type that an answer has it in, and values of partitions that are behind are widened here: a column has one
-/// type.
+/// While a schema change propagates, the rows of a feature group can come from partitions with different schema
+/// versions. Each row has one version ([`ViewAnswer::schema_version`]). A column always has one type: if a feature was
+/// widened after the view was opened, the column has the widest type in any response, and the client widens the other
+/// values.
 pub struct ViewAnswer {
     pub(crate) plan: Arc<ViewPlan>,
     split: Split,
     sections: Vec<Option<SectionRows>>,
-    /// The types of each group's columns, where some are wider than the plan's.
+    /// The column types of each group, if any is wider than in the plan.
     widened: Option<Vec<Vec<FeatureType>>>,
     rows: usize,
     stats: ReadStats,
-    /// Of each mixed section, ascending by partition, once somebody asks for the age of a row.
+    /// The positions and ages in each multi-partition response, sorted by partition. Built on the first call of `age`.
     reaches: OnceLock<Vec<Vec<Reach>>>,
     pub(crate) timeline: TimelineId,
     pub(crate) failure: Option<ErrorBody>,
@@ -89,7 +89,7 @@ impl ViewAnswer {
         }
     }
 
-    /// Number of rows, those asked for.
+    /// The number of rows that were requested.
     pub fn rows(&self) -> usize {
         self.rows
     }
@@ -107,8 +107,9 @@ impl ViewAnswer {
             .or_else(|| self.columns().skip(self.plan.columns.len()).find(|of| of.name() == name))
     }
 
-    /// These columns as the input of a model: Float32, row after row, with `missing` where no value is. Several times as fast as
-    /// value by value. `None` unless all are integers, floats or Bool. Panics if one is of another answer.
+    /// These columns as model input: Float32 in row-major order, with `missing` where there is no value. It is several
+    /// times faster than reading value by value. Returns `None` unless all columns are integers, floats or Bool. Panics
+    /// if a column belongs to another answer.
     pub fn matrix(&self, columns: &[Column<'_>], missing: f32) -> Option<Vec<f32>> {
         use FeatureType as T;
         let mut by_group = vec![Vec::new(); self.plan.groups.len()];
@@ -137,7 +138,7 @@ impl ViewAnswer {
         Some(matrix)
     }
 
-    /// The full names of the groups that were read; their places are the `group` of [`ViewAnswer::event_time`].
+    /// The full names of the groups that were read. Their indexes are the `group` of [`ViewAnswer::event_time`].
     /// A group whose features are all hidden is among them, although no column refers to it.
     ///
     /// On-demand features are in further groups named [`ON_DEMAND_GROUP`]. These have the worst status, latest event
@@ -147,7 +148,8 @@ impl ViewAnswer {
         (0..count).map(|at| self.plan.groups.get(at).map_or(ON_DEMAND_GROUP, |group| &group.name))
     }
 
-    /// What became of a row in a group: the status of each of its values that is not `Null`. Panics beyond the ends.
+    /// The status of a row in a group, which is also that of each of its non-null values. Panics if an index is out of
+    /// range.
     ///
     /// A row of a chained lookup is `Unavailable`, `Stale` or `Expired` also if one of its links is.
     #[inline]
@@ -181,8 +183,8 @@ impl ViewAnswer {
         }
     }
 
-    /// The event time of a row in a group, microseconds since 1970-01-01T00:00:00Z; `None` if there is no row, or no
-    /// answer. Panics beyond the ends.
+    /// The event time of a row in a group, in microseconds since 1970-01-01T00:00:00Z. `None` if the row does not exist
+    /// or no replica responded. Panics if an index is out of range.
     pub fn event_time(&self, row: usize, group: usize) -> Option<i64> {
         if let Some(used) = self.dependencies(group) {
             return used.iter().filter_map(|group| self.event_time(row, *group)).max();
@@ -191,8 +193,8 @@ impl ViewAnswer {
         (section.status(at) != RowStatus::NotFound).then(|| section.event_time(at))
     }
 
-    /// The schema version of the group that a row's values are of: the one that the view was opened with, or a later one.
-    /// `None` if there is no answer. Panics beyond the ends.
+    /// The schema version of a row's values: the one that the view was opened with, or a later one. `None` if no
+    /// replica responded. Panics if an index is out of range.
     pub fn schema_version(&self, row: usize, group: usize) -> Option<u32> {
         if self.dependencies(group).is_some() {
             return None;
@@ -200,19 +202,21 @@ impl ViewAnswer {
         Some(self.section(row, group)?.0.head.schema_version)
     }
 
-    /// Whether every section was answered: no value is `Unavailable`.
+    /// Whether every sub-request got a response, so that no value is `Unavailable`.
     pub fn is_complete(&self) -> bool {
         self.counting().all(|(_, answer)| answer.is_some())
     }
 
-    /// Why values are `Unavailable`, if more is known than that the deadline came.
+    /// Why values are `Unavailable`, if a cause other than the deadline is known.
     pub fn failure(&self) -> Option<&ErrorBody> {
         self.failure.as_ref()
     }
 
-    /// How far a row of a group may be behind: everything that was acknowledged this long before the replica read it is in
-    /// it, as the replica's own clock says; the way of the answer comes on top. `None` if the replica does not know, or did
-    /// not answer. It is zero for a null key, and at least that of the links in a chained lookup. Panics beyond the ends.
+    /// An upper bound on the staleness of a row in a group. The row includes every write that was acknowledged this
+    /// long before the replica read it, by the replica's clock. The response's transit time is not included.
+    ///
+    /// It is `None` if the replica does not know or did not respond, zero for a null key, and at least that of the
+    /// links in a chained lookup. Panics if an index is out of range.
     pub fn age(&self, row: usize, group: usize) -> Option<Duration> {
         if let Some(used) = self.dependencies(group) {
             return used.iter().try_fold(Duration::ZERO, |age, group| Some(age.max(self.age(row, *group)?)));
@@ -243,30 +247,30 @@ impl ViewAnswer {
         reaches.binary_search_by_key(&partition, |reach| reach.partition()).map_or(head.age, |at| reaches[at].age())
     }
 
-    /// The largest age of all rows; `None` if one is not known, or a section was not answered.
+    /// The largest age of all rows. `None` if an age is unknown or a sub-request got no response.
     pub fn age_max(&self) -> Option<Duration> {
         let ages = self.counting().map(|(_, answer)| answer?.head.age);
         ages.reduce(|a, b| a.zip(b).map(|(a, b)| a.max(b))).unwrap_or(Some(Duration::ZERO))
     }
 
-    /// Whether any row may be further behind than the read allows: its values are `Stale`.
+    /// Whether any row may be staler than the read allows, so that its values are `Stale`.
     pub fn is_stale(&self) -> bool {
         self.sections.iter().flatten().any(|section| section.head.stale)
     }
 
-    /// How far the answer reaches: all rows of a partition are at least as new as its place here. Partitions that did
-    /// not answer, in whole or in part, are missing.
+    /// A lower bound on the freshness of the answer: all rows of a partition are at least as new as its index in this
+    /// position. Partitions with any missing response are omitted.
     pub fn position(&self) -> Position {
         self.fold_positions(|a, b| a.min(b), true)
     }
 
-    /// The newest place that any row was read at, for each partition: a later read `at_least` here sees nothing older
-    /// than this answer has shown, which is what a session with monotonic reads wants.
+    /// For each partition, the highest index at which any row was read. A later read with this `at_least` sees nothing
+    /// older than this answer, which gives a session monotonic reads.
     pub fn newest_position(&self) -> Position {
         self.fold_positions(|a, b| a.max(b), false)
     }
 
-    /// What the read took.
+    /// The request counts and duration of the read.
     pub fn stats(&self) -> ReadStats {
         self.stats
     }
@@ -297,7 +301,7 @@ impl ViewAnswer {
         self.computed.as_ref().expect("an index beyond the stored features is of an on-demand feature")
     }
 
-    /// The sections that have its rows, or would have had them.
+    /// The sub-requests that supply the answer's rows, each with its response if it got one.
     fn counting(&self) -> impl Iterator<Item = (usize, Option<&SectionRows>)> {
         self.sections.iter().map(Option::as_ref).enumerate().filter(|(at, _)| !self.split.sections[*at].is_replaced)
     }
@@ -328,13 +332,13 @@ impl ViewAnswer {
         position
     }
 
-    /// Every section by its index, with `None` for those that have no rows of this group.
+    /// Every sub-request by its index, with `None` for those that have no rows of this group.
     pub(crate) fn sections_of(&self, group: usize) -> impl Iterator<Item = Option<&SectionRows>> {
         let all = self.sections.iter().zip(&self.split.sections);
         all.map(move |(rows, asked)| rows.as_ref().filter(|_| asked.group == group && !asked.is_replaced))
     }
 
-    /// Maps the section of each row and its index there.
+    /// Calls `map` for each row, with the index of its sub-request and its index within that.
     #[inline]
     pub(crate) fn map_places<V>(&self, group: usize, map: impl Fn((usize, usize)) -> V) -> Vec<V> {
         self.split.map_places(&self.plan, group, map)
@@ -358,14 +362,15 @@ fn fill_computed(columns: &[Column<'_>], matrix: &mut [f32]) {
     }
 }
 
-/// Brings columns that are of several types to the widest; gives the types if there are others than the plan's.
+/// Converts each column to its widest type in any response. Returns the types, unless all responses have the plan's
+/// schema.
 fn widen_all(plan: &ViewPlan, split: &Split, sections: &mut [Option<SectionRows>]) -> Option<Vec<Vec<FeatureType>>> {
     let group_of = |at: usize| split.sections[at].group;
     let is_newer = |(at, section): (usize, &Option<SectionRows>)| {
         section.as_ref().is_some_and(|rows| rows.head.schema_version > plan.groups[group_of(at)].schema_version)
     };
     if !sections.iter().enumerate().any(is_newer) {
-        return None; // nearly always
+        return None; // the usual case
     }
     let mut types: Vec<Vec<FeatureType>> = plan.groups.iter().map(|group| group.types.clone()).collect();
     for (at, rows) in sections.iter().enumerate().filter_map(|(at, rows)| Some((at, rows.as_ref()?))) {
@@ -384,7 +389,7 @@ fn widen_all(plan: &ViewPlan, split: &Split, sections: &mut [Option<SectionRows>
     Some(types)
 }
 
-/// The rows of a section with columns of these types, to which its own widen.
+/// Re-encodes the rows of a response with wider column types.
 fn widen_section(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
     let layout = BlockLayout::packed(types.iter().copied());
     let mut answer = AnswerWriter::new(1);
@@ -406,31 +411,31 @@ fn widen_section(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
     parsed.expect("what was just written").remove(0).expect("it was written as rows")
 }
 
-/// All accessors panic for a row beyond the end.
+/// All accessors panic if the row is out of range.
 impl<'a> Column<'a> {
     /// Its name in the view.
     pub fn name(&self) -> &'a str {
         &self.plan().name
     }
 
-    /// Its type: that of the view's plan, or a wider one, if the feature was widened since the view was opened.
+    /// Its type: the one in the view's plan, or a wider one if the feature was widened after the view was opened.
     #[inline]
     pub fn ty(&self) -> FeatureType {
         let Some(plan) = self.answer.plan.columns.get(self.at) else { return self.plan().ty };
         self.answer.widened.as_ref().map_or(plan.ty, |types| types[plan.group][plan.place])
     }
 
-    /// The place of its group in [`ViewAnswer::groups`].
+    /// The index of its group in [`ViewAnswer::groups`].
     pub fn group(&self) -> usize {
         self.plan().group
     }
 
-    /// Its place among the columns of its group.
+    /// Its index among the columns of its group.
     pub(crate) fn place(&self) -> usize {
         self.answer.plan.columns[self.at].place
     }
 
-    /// What became of a row's value.
+    /// The status of a row's value.
     pub fn status(&self, row: usize) -> ValueStatus {
         match self.answer.status(row, self.group()) {
             ValueStatus::Present if self.value(row).is_none() => ValueStatus::Null,
@@ -438,7 +443,7 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// The little-endian bytes of a row's value, if one is there.
+    /// The little-endian bytes of a row's value, if it has one.
     #[inline]
     pub fn value(&self, row: usize) -> Option<&'a [u8]> {
         if let Some(values) = self.computed() {
@@ -493,13 +498,13 @@ impl<'a> Column<'a> {
         Some(bytes.chunks_exact(4).map(|b| f32::from_le_bytes(b.try_into().expect("chunks of four"))))
     }
 
-    /// The value by itself, `Null` if none is there.
+    /// An owned copy of the value, or `Null` if there is none.
     pub fn to_value(&self, row: usize) -> Value {
         let value = self.value(row).map(|bytes| Value::decode(self.ty(), bytes));
         value.map_or(Value::Null, |value| value.expect("answers are checked when they come"))
     }
 
-    /// The value as people write it, such as 19.99 or 2026-12-24, if one is there.
+    /// The value formatted for people, such as 19.99 or 2026-12-24, if there is one.
     pub fn text(&self, row: usize) -> Option<String> {
         self.value(row).map(|_| text::value(self.ty(), &self.to_value(row)))
     }

@@ -1,4 +1,4 @@
-//! Whole columns of an answer, as Arrow and numpy have them. Where each row lies is looked up once, for all columns.
+//! Copies whole columns of an answer in the layout of Arrow and NumPy. Each row is located once for all columns.
 
 use stoa_protocol::Width;
 use stoa_protocol::read::RowStatus;
@@ -6,18 +6,18 @@ use stoa_protocol::row_block::{BlockColumn, VALIDITY_AT};
 
 use crate::read::answer::{Column, ViewAnswer};
 
-/// Copies whole columns out of one answer; it must be given columns of no other.
+/// Copies whole columns out of one answer. It must not be given columns of another answer.
 pub struct Columnar<'a> {
     rows: usize,
     groups: Vec<Vec<Alike<'a>>>,
 }
 
-/// The rows of a group that are laid out alike.
+/// The rows of a group that have the same layout.
 struct Alike<'a> {
     columns: &'a [BlockColumn],
-    /// With their places in the answer.
+    /// Each row with its index in the answer.
     rows: Vec<(usize, &'a [u8])>,
-    /// The validity bits that all of them have.
+    /// The validity bits that are set in all of these rows.
     in_all: Vec<u8>,
 }
 
@@ -26,7 +26,7 @@ fn is_set(bits: &[u8], bit: u16) -> bool {
 }
 
 impl<'a> Columnar<'a> {
-    /// Finds the rows.
+    /// Locates the rows of an answer.
     pub fn new(answer: &'a ViewAnswer) -> Self {
         let of_group = |group| {
             let mut all: Vec<Alike> = Vec::new();
@@ -55,7 +55,8 @@ impl<'a> Columnar<'a> {
         Self { rows: answer.rows(), groups: (0..answer.stored_groups()).map(of_group).collect() }
     }
 
-    /// Says how many rows have no value. If there are any, it appends a bit for each row, the lowest first, set where a value is.
+    /// Returns the number of rows without a value. If there are any, it appends a validity bitmap: one bit per row,
+    /// least significant first, set where there is a value.
     pub fn put_validity(&self, column: Column<'_>, out: &mut Vec<u8>) -> usize {
         if let Some(values) = column.computed() {
             let valid = (0..self.rows).filter(|row| values.value(*row).is_some());
@@ -82,7 +83,8 @@ impl<'a> Columnar<'a> {
         self.rows - bits.iter().map(|byte| byte.count_ones() as usize).sum::<usize>()
     }
 
-    /// Appends the little-endian values of all rows, zeros where none is. Panics unless the type has a fixed width.
+    /// Appends the little-endian values of all rows, with zeros for missing values. Panics unless the type has a fixed
+    /// width.
     pub fn put_values(&self, column: Column<'_>, out: &mut Vec<u8>) {
         let Width::Fixed(width) = column.ty().width() else { panic!("{} has no fixed width", column.ty()) };
         let out = grow(out, self.rows * width);
@@ -96,7 +98,7 @@ impl<'a> Columnar<'a> {
         }
         for alike in &self.groups[column.group()] {
             let offset = alike.columns[column.place()].offset as usize;
-            // With a width that the compiler knows, a copy is one instruction.
+            // With a constant width, each copy compiles to one instruction.
             match width {
                 4 => copy(&alike.rows, offset, 4, out),
                 8 => copy(&alike.rows, offset, 8, out),

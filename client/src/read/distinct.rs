@@ -1,25 +1,26 @@
-//! Which of a call's rows name the same entity. A table of a call's lifetime with the hash that decides the partition
-//! anyway, so that an entity costs one hash.
+//! Deduplicates the entity keys of one read. The table reuses the hash that selects the partition, so most keys are
+//! hashed only once.
 
 use smallvec::SmallVec;
 
-/// Numbers distinct keys in the order of their first appearance; the caller keeps them. Crafted collisions cost the caller who sends
-/// them, up to the square of the rows of one call.
+/// Numbers distinct keys in the order of their first appearance. The caller stores the keys. Crafted collisions slow
+/// down only the caller that sends them, at worst quadratically in the rows of one read.
 #[derive(Debug)]
 pub(crate) struct Distinct {
-    /// Numbers plus one, 0 where free; a power of two, so empty that the first place is nearly always free.
+    /// Each slot has a key number plus one, or 0 if it is free. The length is a power of two, and the load is low
+    /// enough that the first probe nearly always finds a free slot.
     table: SmallVec<[u16; 16]>,
     count: u16,
 }
 
 impl Distinct {
-    /// Room for `rows` keys, all of which may differ.
+    /// A table for up to `rows` distinct keys.
     pub(crate) fn new(rows: usize) -> Self {
         assert!(rows < usize::from(u16::MAX), "a read has fewer rows than {rows}");
         Self { table: SmallVec::from_elem(0, (rows * 8).next_power_of_two()), count: 0 }
     }
 
-    /// The number of a key, and whether it is new. `is` says whether it is the one of a number.
+    /// Returns the number of a key, and whether it is new. `is` compares the key with the one that has a given number.
     #[inline]
     pub(crate) fn insert(&mut self, hash: u64, is: impl Fn(u32) -> bool) -> (u32, bool) {
         let table = &mut self.table[..];

@@ -1,4 +1,4 @@
-//! The requests of one read that have not ended. Most reads have a single one, which needs no memory of its own.
+//! The pending requests of one read. Most reads have only one, which needs no allocation.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ impl<'a, F: Future> InFlight<'a, F> {
         self.one.is_none() && self.more.as_ref().is_none_or(FuturesUnordered::is_empty)
     }
 
-    /// A request is large, so it is made where it stays.
+    /// Adds a request. Its future is large, so it is constructed in place.
     #[inline]
     pub fn push(&mut self, request: impl FnOnce() -> F) {
         match self.one.is_none() {
@@ -30,7 +30,7 @@ impl<'a, F: Future> InFlight<'a, F> {
         }
     }
 
-    /// What came of the next one that ends; while there is none, it waits for ever.
+    /// The output of the next request that finishes. It stays pending while there are no requests.
     pub fn next(&mut self) -> impl Future<Output = F::Output> {
         poll_fn(|context| {
             if let Some(Poll::Ready(output)) = self.one.as_mut().as_pin_mut().map(|one| one.poll(context)) {

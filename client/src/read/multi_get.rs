@@ -1,25 +1,25 @@
-//! One multi-get as a state machine: sections in, answers out, in between one request per node, hedges, other replicas
-//! after failures, a bounded number of attempts, and the deadline.
+//! One multi-get as a state machine. It turns sub-requests into one request per node, and handles hedging, failover,
+//! the limit on attempts and the deadline.
 //!
-//! It sends nothing and asks no clock. Whoever drives it carries out what [`MultiGet::poll_action`] says, reports what
-//! came of it, and calls [`MultiGet::on_timer`] at [`MultiGet::poll_timeout`], until [`MultiGet::is_done`].
+//! It sends nothing and reads no clock. The driver performs each [`MultiGet::poll_action`], reports the outcomes, and
+//! calls [`MultiGet::on_timer`] at [`MultiGet::poll_timeout`], until [`MultiGet::is_done`].
 //!
-//! A section is asked from the best replica: own zone before others, the leader before those where the read needs it, ready
-//! before unready, in use before ejected, not failed in this round before failed. What happens then:
+//! A sub-request goes to the best replica. In order of importance, that is one that has not failed in this round, is
+//! not ejected, is ready, is the leader if the read needs it, and is in the client's zone.
 //!
-//! | event | reaction |
+//! | Event | Reaction |
 //! |---|---|
-//! | the request waits longer than its peer's usual | its sections are also asked elsewhere, if the hedge budget allows |
-//! | the peer is silent and ejected | its sections are also asked elsewhere, outside the budget; of a peer that is ejected too, only after a whole silence |
-//! | a section or request fails | asked elsewhere at once; after all replicas failed, again after a pause |
-//! | the node is overloaded | asked elsewhere within the hedge budget, else after a pause; given up if that would outlast the deadline |
-//! | the replica reports that it lags | its answer is kept as a fallback while the others are asked, each once |
-//! | the replica has moved | asked elsewhere, and a newer map is asked for |
-//! | a node declines mixed sections | they are taken apart, and asked for by partitions; what is under way goes on |
-//! | the request is rejected | the whole read ends with that error |
-//! | the deadline | the read ends with what there is |
+//! | A request is slower than usual for its peer | It is hedged, if the budget allows |
+//! | A silent peer is ejected | Fail over, outside the budget. If all are ejected, wait the full silence timeout |
+//! | A sub-request or request fails | Retry elsewhere at once, or after a pause if all replicas have failed |
+//! | A node is overloaded | Retry elsewhere within the budget, else after a pause, unless the deadline is sooner |
+//! | A replica reports that it lags | Keep its response as a fallback, and ask each other replica once |
+//! | A replica has moved | Retry elsewhere, and refresh the map |
+//! | A node declines multi-partition sub-requests | Divide them by partition. Requests in flight continue |
+//! | A request is rejected | The whole read fails with that error |
+//! | The deadline passes | The read ends with the responses so far |
 //!
-//! The first good answer of a section wins; later ones are dropped, so rows of one section are never mixed.
+//! The first valid response to a sub-request wins and later ones are dropped, so its rows always come from one replica.
 
 mod chained;
 mod fresher;
@@ -47,25 +47,25 @@ use crate::read::quota_slots::Turn;
 use crate::read::split::SectionWeight;
 
 const _: () = assert!(
-    // Each round but the first ten, and a few before the deadline, lasts half of the longest pause at the least.
+    // Except for the first ten and a few before the deadline, each round lasts at least half of the longest pause.
     (SECTION_ATTEMPTS_MAX as u64 / 3 - 10) * (ROUND_PAUSE_MAX.as_micros() as u64 / 2) > DEADLINE_US_MAX / 3,
     "a read must not run out of attempts long before its deadline"
 );
 
-/// When a request that may have to wait for a leader is asked elsewhere too: twice the two round trips between zones that
-/// a leader's confirmation takes through another replica.
+/// The hedge delay for a request that may have to wait for a leader. It is twice the two cross-zone round trips that a
+/// leader's confirmation takes through another replica.
 pub const WAITING_HEDGE_DELAY: Duration = Duration::from_millis(20);
 
-/// Something to do.
+/// An action that the driver must perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Send the sections of a request ([`MultiGet::sections_of`]) to a node.
+    /// Send a request with these [sub-requests](MultiGet::sections_of) to a node.
     Send {
         /// The request's number in this read.
         request: usize,
-        /// Where to.
+        /// The destination.
         node: NodeId,
-        /// Why.
+        /// Why the request is sent.
         reason: Reason,
     },
     /// Fetch a map newer than this version, and report it with [`MultiGet::on_map`].
@@ -78,39 +78,39 @@ pub enum Action {
 /// Why a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// The first time.
+    /// It is the first attempt.
     First,
     /// Another replica failed.
     Retry,
-    /// Another replica is slow; paid from the hedge budget.
+    /// Another replica is slow. The hedge budget pays for this request.
     Hedge,
-    /// Another replica's node was ejected for its silence.
+    /// Another replica's node was ejected for not responding.
     Ejected,
 }
 
-/// Why a request as a whole gave nothing.
+/// Why a whole request returned no results.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestFailure {
-    /// No answer that could be understood.
+    /// No valid response arrived.
     Peer(PeerFailure),
-    /// The node refused it.
+    /// The node responded with an error.
     Refused(ErrorBody),
 }
 
-/// Whether another replica is asked beside one that is slow.
+/// Whether a second replica is asked while the first one is slow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Hedging {
     /// Yes, within the budget.
     #[default]
     On,
-    /// No. One that fails, or whose node was ejected for its silence, is replaced all the same.
+    /// No. A replica that fails, or whose node is ejected, is still replaced by another.
     Off,
 }
 
-/// What a read took.
+/// The request counts and duration of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ReadStats {
-    /// Requests sent, of all reasons.
+    /// All requests sent, for any reason.
     pub requests: u32,
     /// Hedges among them.
     pub hedges: u32,
@@ -118,7 +118,7 @@ pub struct ReadStats {
     pub retries: u32,
     /// Requests sent because a peer was ejected.
     pub ejected: u32,
-    /// From the call to its answer.
+    /// The time from the call to its answer.
     pub elapsed: Duration,
 }
 
@@ -126,36 +126,37 @@ pub struct ReadStats {
 pub struct MultiGet {
     sections: Vec<Section>,
     requests: SmallVec<[Request; 1]>,
-    /// The next one is last.
+    /// Pending actions, with the next one last.
     actions: SmallVec<[Action; 2]>,
-    /// Descending.
+    /// The sub-requests that are not packed into requests yet, in descending order of node and reason.
     assigned: SmallVec<[((NodeId, Reason), Numbers); 1]>,
     open: usize,
     deadline: BootTime,
-    /// Whether nodes may have to wait before they can answer: then their silence says nothing for a while.
+    /// Whether nodes may have to wait before they respond. If so, their silence is at first no sign of failure.
     may_wait: bool,
     /// Whether the `stale` flag of an answer means that its replica lags.
     reports_lag: bool,
-    /// Whether the keys of later sections come from the answers to earlier ones.
+    /// Whether the keys of later sub-requests come from the responses to earlier ones.
     is_chained: bool,
     hedging: Hedging,
     rejection: Option<ErrorBody>,
     map_wanted: Option<MapVersion>,
-    /// When its project has quota for it, if it had to wait for that.
+    /// When its project will have quota for it, if it has had to wait for that.
     turn: Option<Turn>,
     stats: ReadStats,
 }
 
-/// Numbers of sections. Most reads have one request of a few, and the machine needs little memory of its own for them.
+/// Indexes of sub-requests. Most reads have one request with a few of them, which need no allocation.
 type Numbers = SmallVec<[u32; 4]>;
 
 struct Section {
     partition: PartitionId,
     weight: SectionWeight,
-    /// The node to ask first, if it is in use: the partition's leader, where only that one can answer by itself.
+    /// The node to ask first unless it is ejected: the partition's leader, if only that can respond without asking
+    /// others.
     first: Option<NodeId>,
     state: State,
-    /// Numbers of the requests that carry it and have not ended.
+    /// The numbers of the unfinished requests that carry it.
     asked: SmallVec<[u32; 3]>,
     /// Nodes that failed in this round.
     failed: Vec<NodeId>,
@@ -164,7 +165,7 @@ struct Section {
     /// When to ask again, after a pause.
     resume: Option<BootTime>,
     last_error: Option<Box<ErrorBody>>,
-    /// Set while a stale answer is held back.
+    /// Set while a stale response is held back.
     search: Option<Box<Search>>,
 }
 
@@ -189,9 +190,9 @@ impl Section {
 enum State {
     Open,
     Answered(SectionRows),
-    /// Attempts are used up, or there is no time for another.
+    /// The attempts are used up, or there is no time for another.
     GivenUp,
-    /// Others stand for it: these, its parts; or the whole that it is a part of.
+    /// It is replaced by its parts, which have these indexes. An empty range marks a part whose parent got a response.
     Replaced(Range<usize>),
 }
 
@@ -199,21 +200,21 @@ struct Request {
     node: NodeId,
     sent: BootTime,
     sections: Numbers,
-    /// Sections that nobody has answered yet.
+    /// The number of its sub-requests that have no response from any node yet.
     open: usize,
     ended: bool,
-    /// Its node was ejected while it waited; an answer is still welcome.
+    /// Whether it is no longer awaited, as after its node was ejected. A late response is still accepted.
     lost: bool,
     hedge_at: Option<BootTime>,
-    /// Whether it counts among its node's unanswered ones. One that may wait does only from `hedge_at` on; so does a hedge, which the first
-    /// request often overtakes before any node could have answered.
+    /// Whether it counts among its node's unanswered requests. A request that may wait counts only from `hedge_at` on.
+    /// So does a hedge, because the first request often completes before any node could have served the hedge.
     is_owed: bool,
-    /// Until then its silence says nothing of its node.
+    /// Until this time, a missing response does not count against its node.
     patient_until: BootTime,
 }
 
 impl MultiGet {
-    /// A read of these sections, each a partition and a weight, until `deadline`.
+    /// A read of these sub-requests, each given by its partition and size, that ends by `deadline`.
     pub fn new(sections: impl Iterator<Item = (PartitionId, SectionWeight)>, deadline: BootTime) -> Self {
         let sections: Vec<Section> = sections.map(Section::new).collect();
         Self {
@@ -234,32 +235,33 @@ impl MultiGet {
         }
     }
 
-    /// Tells that nodes may have to wait before they can answer, for no longer than half of the time they are given. To be
-    /// called before [`MultiGet::start`].
+    /// Declares that nodes may wait before they respond, for at most half of the time that they are given. Call it
+    /// before [`MultiGet::start`].
     pub fn expect_waits(&mut self) {
         self.may_wait = true;
     }
 
-    /// Sets whether a slow replica has another asked beside it; by default it has.
+    /// Turns hedging on or off. It is on by default.
     pub fn set_hedging(&mut self, hedging: Hedging) {
         self.hedging = hedging;
     }
 
-    /// Has sections asked first at these nodes, before nearer ones: for reads that need the leader of their partition. To
-    /// be called before [`MultiGet::start`].
+    /// Sends each sub-request to the given node first, even if another is nearer. It is for reads that need a
+    /// partition's leader. Call it before [`MultiGet::start`].
     pub fn prefer(&mut self, first: impl Fn(PartitionId) -> Option<NodeId>) {
         self.sections.iter_mut().for_each(|section| section.first = first(section.partition));
     }
 
-    /// Asks for all sections. Called once, first.
+    /// Sends all sub-requests. Call it once, before reporting any event.
     pub fn start(&mut self, now: BootTime, world: &mut World<'_>) {
         self.start_from(0, now, world);
     }
 
-    /// Asks for the sections from number `first` on.
+    /// Sends the sub-requests from index `first` on.
     pub(crate) fn start_from(&mut self, first: usize, now: BootTime, world: &mut World<'_>) {
         let (ejected, all_are_ready) = (world.peers.ejected(), world.peers.all_are_ready(now));
-        // Sections in a row that go to the nearest replica in use, on one node: all, as a rule.
+        // Assign runs of sub-requests whose nearest usable replica is on the same node. Usually one run has all of
+        // them.
         let mut at = first;
         while at < self.sections.len() {
             let nearest = |section: &Section| {
@@ -279,7 +281,7 @@ impl MultiGet {
         self.flush(now, world);
     }
 
-    /// In place of [`MultiGet::start_from`]: what the turn's node has is not asked for until then.
+    /// Like [`MultiGet::start_from`], but sub-requests with a replica on the slot's node wait until the slot is due.
     pub(crate) fn start_in_turn(
         &mut self,
         first: usize,
@@ -297,12 +299,12 @@ impl MultiGet {
         self.flush(now, world);
     }
 
-    /// Its turn, if that is still to come.
+    /// Its quota slot, if that is still in the future.
     pub(crate) fn turn(&self, now: BootTime) -> Option<Turn> {
         self.turn.filter(|(due, _)| *due > now)
     }
 
-    /// The results of a request came, one for each of its sections, in order.
+    /// Handles the response to a request, which has one result for each of its sub-requests, in order.
     pub fn on_answer(
         &mut self,
         request: usize,
@@ -314,7 +316,7 @@ impl MultiGet {
         assert_eq!(results.len(), sections.len(), "the driver checks that an answer fits its request");
         let (node, sent) = (self.requests[request].node, self.requests[request].sent);
         match self.may_wait {
-            true => world.peers.on_heard(node, now), // how long it waited is not how slow it is
+            true => world.peers.on_heard(node, now), // a wait on the node is not latency
             false => world.peers.on_answer(node, now.since(sent), now),
         }
         if results.iter().all(Result::is_ok) {
@@ -335,9 +337,11 @@ impl MultiGet {
         self.flush(now, world);
     }
 
-    /// A node has declined the mixed sections of a request. Unless they have their answers, every open section gives way to the parts that
-    /// `take_apart` makes of it, if any: they get the next numbers and its pause, and that node is asked first. So no request has sections of both
-    /// kinds. An answer to the whole is still welcome.
+    /// Handles a node declining the multi-partition sub-requests of a request.
+    ///
+    /// Unless those already have responses, every open sub-request is replaced by the parts that `take_apart` returns
+    /// for it, so that no request has both kinds. The parts get the next indexes, inherit its pause, and go to the same
+    /// node first. A late response to the undivided sub-request is still accepted.
     pub(crate) fn on_declined(
         &mut self,
         request: usize,
@@ -371,7 +375,7 @@ impl MultiGet {
         self.flush(now, world);
     }
 
-    /// A request gave no results.
+    /// Handles a request that returned no results.
     pub fn on_failure(&mut self, request: usize, failure: RequestFailure, now: BootTime, world: &mut World<'_>) {
         let Some(sections) = self.end(request) else { return };
         let (node, sent) = (self.requests[request].node, self.requests[request].sent);
@@ -392,7 +396,7 @@ impl MultiGet {
         self.flush(now, world);
     }
 
-    /// Time has passed: hedges, ejections, pauses that end.
+    /// Handles the hedges, ejections and retries that are due.
     pub fn on_timer(&mut self, now: BootTime, world: &mut World<'_>) {
         if now >= self.deadline {
             return;
@@ -421,7 +425,7 @@ impl MultiGet {
         self.flush(now, world);
     }
 
-    /// There is a newer map in `world`: sections that wait need not wait on.
+    /// Handles a newer map in `world`. Paused sub-requests are retried immediately.
     pub fn on_map(&mut self, now: BootTime, world: &mut World<'_>) {
         self.map_wanted = None;
         for at in 0..self.sections.len() {
@@ -433,12 +437,12 @@ impl MultiGet {
         self.flush(now, world);
     }
 
-    /// The next thing to do.
+    /// The next action to perform.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.actions.pop()
     }
 
-    /// When to call [`MultiGet::on_timer`] at the latest; never after the deadline.
+    /// The latest time to call [`MultiGet::on_timer`]. It is never after the deadline.
     pub fn poll_timeout(&self, now: BootTime, peers: &mut Peers) -> BootTime {
         let waiting = self.requests.iter().filter(|request| !request.ended && !request.lost);
         let requests = waiting.map(|request| {
@@ -455,23 +459,24 @@ impl MultiGet {
         self.open == 0 || self.rejection.is_some() || now >= self.deadline
     }
 
-    /// The sections that a request carries, in its order.
+    /// The indexes of the sub-requests that a request carries, in order.
     pub fn sections_of(&self, request: usize) -> &[u32] {
         &self.requests[request].sections
     }
 
-    /// The partitions of the sections that have no answer yet.
+    /// The partitions of the sub-requests that have no response yet.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = PartitionId> {
         let open = self.sections.iter().filter(|section| matches!(section.state, State::Open));
         open.filter(|section| section.search.is_none()).map(|section| section.partition)
     }
 
-    /// The most attempts that were made at a section.
+    /// The highest number of attempts of any sub-request.
     pub fn attempts_worst(&self) -> u8 {
         self.sections.iter().map(|section| section.attempts).max().unwrap_or(0)
     }
 
-    /// Ends the read: the answer of each section, or `None`; what it took; or the error that every node would give.
+    /// Ends the read. Returns each sub-request's response, if any, and the statistics, or the error that rejected the
+    /// read.
     pub fn finish(
         mut self,
         now: BootTime,
@@ -491,13 +496,13 @@ impl MultiGet {
         Ok((self.sections.into_iter().map(answer).collect(), self.stats))
     }
 
-    /// The last error of each section that has no answer.
+    /// The last error of each sub-request that has no response.
     pub fn last_errors(&self) -> impl Iterator<Item = &ErrorBody> {
         let open = self.sections.iter().filter(|section| matches!(section.state, State::Open | State::GivenUp));
         open.filter(|section| section.search.is_none()).filter_map(|section| section.last_error.as_deref())
     }
 
-    /// Why a section has no answer.
+    /// Why a sub-request has no response.
     pub(crate) fn failure(&self, now: BootTime) -> Option<ErrorBody> {
         let Some((due, node)) = self.turn(now).filter(|_| self.open > 0) else {
             return self.last_errors().next().cloned();
@@ -506,7 +511,7 @@ impl MultiGet {
         Some(ErrorBody { retry_after_ms: due.since(now).as_micros().div_ceil(1_000) as u32, ..error })
     }
 
-    /// States the invariants.
+    /// Asserts the invariants.
     pub fn check(&self) {
         let open = self.sections.iter().filter(|section| matches!(section.state, State::Open)).count();
         assert_eq!(self.open, open, "sections without an answer are counted once");
@@ -545,7 +550,7 @@ impl MultiGet {
             State::Answered(_) => return,
             State::Open => self.open -= 1,
             State::GivenUp => {}
-            // A part whose whole has been answered.
+            // This is a part whose parent already has a response.
             State::Replaced(parts) if parts.is_empty() => return,
             State::Replaced(parts) => {
                 for part in parts.clone() {
@@ -568,12 +573,12 @@ impl MultiGet {
                 if !self.may_wait && other.is_owed {
                     world.peers.on_overtaken(other.node, now.since(other.sent), now);
                 }
-                other.lost = true; // nothing of it is awaited
+                other.lost = true; // it has no open sub-request left
             }
         }
     }
 
-    /// Nothing more is asked for a section.
+    /// Ends the attempts for a sub-request, and puts it in this state.
     fn replace(&mut self, at: usize, state: State) {
         let section = &mut self.sections[at];
         section.resume = None;
@@ -618,20 +623,20 @@ impl MultiGet {
                 let seen = world.routes.map().version;
                 self.want_map(MapVersion(seen.0.max(map_version.0.saturating_sub(1))));
             }
-            // Another node would not be asked for long either.
+            // Another node would soon run out of quota too.
             ErrorCode::QuotaExceeded if !has_fallback => {
                 self.turn = self.turn.max(Some((now.plus(retry_after), node)));
                 let pause = jittered(ROUND_PAUSE * 4, world.random).max(retry_after);
                 self.sections[at].resume = Some(now.plus(pause));
                 return;
             }
-            // Retries of a busy cluster make it busier: one answer is asked again elsewhere for one token.
+            // Retries add to the overload, so retrying one response's sub-requests elsewhere costs one hedge token.
             ErrorCode::Overloaded if !*paid.get_or_insert_with(|| world.budget.spend()) => {
                 if has_fallback {
                     return self.fall_back(at, now, world);
                 }
                 if section.asked.is_empty() && now.plus(retry_after) >= self.deadline {
-                    // The caller has more of knowing it now.
+                    // Waiting cannot help, so the caller is told now.
                     (section.state, section.resume, self.open) = (State::GivenUp, None, self.open - 1);
                     return;
                 }
@@ -646,7 +651,7 @@ impl MultiGet {
         }
     }
 
-    /// Assigns a section to its best replica, or to a pause, or gives it up.
+    /// Assigns a sub-request to its best replica, schedules a retry after a pause, or gives up on it.
     fn ask(&mut self, at: usize, reason: Reason, now: BootTime, world: &mut World<'_>) {
         let section = &self.sections[at];
         if !matches!(section.state, State::Open) {
@@ -664,7 +669,7 @@ impl MultiGet {
         }
         match self.choose(at, now, world) {
             Some((route, fresh)) if fresh => self.assign(at, route.node, reason),
-            _ if section.asked.iter().any(|&r| !self.requests[r as usize].lost) => {} // somebody is asked still
+            _ if section.asked.iter().any(|&r| !self.requests[r as usize].lost) => {} // another request is pending
             choice => {
                 if choice.is_none() {
                     self.want_map(world.routes.map().version);
@@ -678,7 +683,7 @@ impl MultiGet {
         }
     }
 
-    /// The best replica that is not being asked, and whether it has not failed in this round.
+    /// The best replica without a pending request for it, and whether that has not failed in this round.
     fn choose(&self, at: usize, now: BootTime, world: &World<'_>) -> Option<(Route, bool)> {
         let section = &self.sections[at];
         let busy = |node| section.asked.iter().any(|&r| self.requests[r as usize].node == node);
@@ -707,8 +712,9 @@ impl MultiGet {
         &mut self.assigned[at].1
     }
 
-    /// Whether others are asked in its place. Where all are ejected, as after a pause of the network or of this process, each has its time:
-    /// to ask all three for every read would overload them when they are back.
+    /// Whether to fail over from a request. If all replicas are ejected, as after a pause of the network or of this
+    /// process, each gets its full silence timeout. Sending every read to all three would overload them when they
+    /// return.
     fn is_lost(&self, request: &Request, now: BootTime, world: &mut World<'_>) -> bool {
         if now < request.patient_until || !world.peers.judge(request.node, Some(request.sent), now) {
             return false;
@@ -718,7 +724,7 @@ impl MultiGet {
             || now >= world.peers.silent_at(request.node, request.sent, now)
     }
 
-    /// A request's peer was ejected: what it still owes is asked elsewhere, outside the budget.
+    /// Handles the ejection of a request's peer: its open sub-requests go elsewhere, outside the hedge budget.
     fn lose(&mut self, request: usize, now: BootTime, world: &mut World<'_>) {
         self.requests[request].lost = true;
         let node = self.requests[request].node;
@@ -728,7 +734,7 @@ impl MultiGet {
         }
     }
 
-    /// A request is slow: what it still owes is asked elsewhere too, for one token a node.
+    /// Hedges a slow request: its open sub-requests also go elsewhere, for one token per node.
     fn hedge(&mut self, request: usize, now: BootTime, world: &mut World<'_>) {
         if self.hedging == Hedging::Off {
             return;
@@ -743,13 +749,13 @@ impl MultiGet {
         }
         for (node, sections) in by_node {
             if !world.budget.spend() {
-                return; // ejection, or the slow answer itself, must do
+                return; // wait for the slow response or an ejection
             }
             sections.into_iter().for_each(|at| self.assign(at, node, Reason::Hedge));
         }
     }
 
-    /// Open sections of a request that no other request, still hopeful, carries.
+    /// The open sub-requests of a request that no other awaited request carries.
     fn sections_without_other(&self, request: usize) -> Vec<usize> {
         let alone = |at: &usize| {
             let section = &self.sections[*at];

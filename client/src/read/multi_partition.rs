@@ -1,5 +1,6 @@
-//! Whether a read asks in [mixed](stoa_protocol::read::MIXED) sections. All do, until a node declines: it has a replica that catches up, say,
-//! or is of an earlier version. From then on one read in each [`PAUSE`] tries, and pays a round trip if it is declined.
+//! Decides whether a read uses [multi-partition](stoa_protocol::read::MIXED) sub-requests. All reads do until a node
+//! declines one, for example because a replica is catching up or the node runs an earlier release. From then on, one
+//! read per [`PAUSE`] probes, at the cost of a round trip if it is declined too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,14 +9,14 @@ use stoa_env::BootTime;
 
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// When the next read may try, in boot time; [`ALL`] while all may.
+/// The boot time at which the next read may probe, or [`ALL`] while every read may use them.
 #[derive(Debug, Default)]
 pub(crate) struct Mixing(AtomicU64);
 
 const ALL: u64 = 0;
 
 impl Mixing {
-    /// Of a read that begins.
+    /// Whether a read that starts now may use multi-partition sub-requests.
     pub fn may_mix(&self, now: BootTime) -> bool {
         let next = self.0.load(Ordering::Relaxed);
         next == ALL || (now.0 >= next && self.exchange(next, now.plus(PAUSE).0))
@@ -25,7 +26,8 @@ impl Mixing {
         self.0.store(now.plus(PAUSE).0, Ordering::Relaxed);
     }
 
-    /// Mixed sections of a read were answered. If it is the one that tried, and nothing was declined since, all may mix again.
+    /// Records that a read's multi-partition sub-requests were served. If that read was the probe, and nothing was
+    /// declined since, all reads may use them again.
     pub fn on_answered(&self, began: BootTime) {
         if self.0.load(Ordering::Relaxed) != ALL {
             self.exchange(began.plus(PAUSE).0, ALL);

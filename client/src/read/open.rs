@@ -16,7 +16,7 @@ impl<T: Transport> Client<T> {
     /// project, and follows the project when that moves.
     ///
     /// # Errors
-    /// [`ReadError`] if the name is none, the cluster has no such view, or no node answers within [`OPEN_DEADLINE`].
+    /// [`ReadError`] if the name is invalid, the view does not exist, or no node responds within [`OPEN_DEADLINE`].
     pub async fn view(&self, name: &str) -> Result<View<T>, ReadError> {
         parse_full_name("the name of a view", name)?;
         let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
@@ -34,10 +34,10 @@ impl<T: Transport> Client<T> {
         self.fetch(Kind::View, &request).await.map_err(|error| view_not_opened(name, error))
     }
 
-    /// Opens a view whose definition is at hand, without a question to the cluster. It does not follow a redefinition.
+    /// Opens a view from its definition, without a request to the cluster. It does not follow a redefinition.
     ///
     /// # Errors
-    /// [`ReadError::View`] if it does not hold together.
+    /// [`ReadError::View`] if the definition is inconsistent.
     pub fn view_of(&self, definition: &ViewDefinition) -> Result<View<T>, ReadError> {
         let plan =
             ViewPlan::new(definition).map_err(|what| ReadError::View { view: definition.view.full_name(), what })?;

@@ -1,4 +1,5 @@
-//! What a view needs of its caller and of each group, worked out once when the view is opened.
+//! The keys that a view needs from its caller and the features that it reads from each group. The plan is computed
+//! once, when the view is opened.
 
 use std::collections::BTreeSet;
 
@@ -8,31 +9,34 @@ use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureType, KeyColumn, KeyTyp
 
 use crate::error::RowsError;
 
-/// A view made ready for reading.
+/// A view that is prepared for reading.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewPlan {
     /// `project/name@version`.
     pub name: String,
     /// The key columns that a caller gives.
     pub keys: Vec<KeyColumn>,
-    /// The different keys that the groups are read by. Groups that share one are looked up with the same keys.
+    /// The distinct entity keys that the groups are read by. Groups that share one are looked up with the same key
+    /// values.
     pub entities: Vec<EntityPlan>,
-    /// The groups read, each once for each key that it is read by: once for buyers and once for sellers.
+    /// The groups that are read. A group appears once for each key that it is read by, such as the buyer and the
+    /// seller.
     /// A group whose features are all hidden has no column.
     pub groups: Vec<GroupPlan>,
     /// The columns of the answer, in view order.
     pub columns: Vec<ColumnPlan>,
 }
 
-/// One key: which of the view's key columns make it up, and where it lies.
+/// One entity key: the view's key columns that form it, and its partition set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EntityPlan {
-    /// Places among the view's key columns, in the order of the canonical key. For a [chained](GroupPlan::is_chained)
-    /// key: the columns that it depends on, also through its links, ascending. [`GroupPlan::key`] has its parts.
+    /// Indexes in the view's key columns, in the order of the canonical key. For a [chained](GroupPlan::is_chained)
+    /// key, these are the columns that it depends on, also through its links, ascending. [`GroupPlan::key`] has its
+    /// parts.
     pub columns: Vec<usize>,
     /// How many of them decide the partition.
     pub partition_by: usize,
-    /// Where its partitions lie.
+    /// The partition set that stores its rows.
     pub set: PartitionSetId,
 }
 
@@ -43,19 +47,19 @@ pub struct GroupPlan {
     pub id: FeatureGroupId,
     /// `project/name@version`.
     pub name: String,
-    /// The schema that the places are of.
+    /// The schema version that `features` refers to.
     pub schema_version: u32,
-    /// Place of its key in [`ViewPlan::entities`].
+    /// The index of its key in [`ViewPlan::entities`].
     pub entity: usize,
-    /// Places of the features read, in view order, including hidden ones.
+    /// The positions of the features that are read, in view order, including hidden ones.
     pub features: Vec<u16>,
     /// Their types.
     pub types: Vec<FeatureType>,
-    /// The same as a block of an answer names them.
+    /// The types as a response encodes them.
     pub(crate) types_said: Vec<u8>,
-    /// Bytes of a row in an answer, estimated.
+    /// The estimated size of one row in a response.
     pub(crate) answer_bytes_a_row: usize,
-    /// The columns whose bytes can be wrong for their type, though of the right length.
+    /// The columns whose values must be validated, because bytes of the right length can still be invalid for the type.
     pub(crate) doubtful: Vec<usize>,
     key: Vec<KeyPart>,
     /// The round in which it is read, from 0.
@@ -100,9 +104,10 @@ impl KeyPart {
     }
 }
 
-/// What an answer has for a row beside its values: event time, status, and at the most what is said of its partition.
+/// The most bytes that a response has per row besides the values: event time, status, and its partition's position and
+/// age.
 const ROW_HEAD_BYTES: usize = 9 + 16;
-/// What a value of variable width is taken to have, with its place.
+/// The assumed size of a variable-width value, including its offset.
 const VARIABLE_BYTES_GUESS: usize = 4 + 32;
 
 impl GroupPlan {
@@ -133,14 +138,15 @@ pub struct ColumnPlan {
     pub name: String,
     /// Its type when the view was opened; see [`Column::ty`](crate::Column::ty).
     pub ty: FeatureType,
-    /// Place of its group in [`ViewPlan::groups`].
+    /// The index of its group in [`ViewPlan::groups`].
     pub group: usize,
-    /// Its place in that group's [`GroupPlan::features`].
+    /// Its index in that group's [`GroupPlan::features`].
     pub place: usize,
 }
 
 impl ViewPlan {
-    /// Works the plan out, with a column for every stored feature, hidden or not. The error says how the definition contradicts itself.
+    /// Computes the plan, with a column for every stored feature, hidden or not. The error describes an inconsistency
+    /// in the definition.
     pub fn new(definition: &ViewDefinition) -> Result<Self, String> {
         let view = &definition.view;
         let mut plan = Self {
@@ -183,7 +189,7 @@ impl ViewPlan {
         Ok(plan)
     }
 
-    /// Where each of the view's key columns stands among the caller's columns.
+    /// The index of each of the view's key columns among the caller's columns.
     pub fn match_columns(&self, given: &[String]) -> Result<Vec<usize>, RowsError> {
         match_columns(&self.name, &self.keys, given)
     }
@@ -254,7 +260,7 @@ fn given_keys(lookup: &Lookup, all: &[Lookup]) -> Vec<usize> {
     lookup.keys.iter().flat_map(keys).collect()
 }
 
-/// Where each of `keys` stands among the columns `given`, each of which must be one of `keys`.
+/// The index of each of `keys` among the columns `given`, which must all be in `keys`.
 pub(crate) fn match_columns<C: FromIterator<usize>>(
     of: &str,
     keys: &[KeyColumn],
@@ -287,7 +293,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A household group, two product groups of one entity, and a product x store group that sits with its product.
+    /// A household group, two product groups of one entity, and a product x store group that is partitioned by product.
     pub(crate) fn shop() -> ViewDefinition {
         let key = |name: &str| (name.to_owned(), KeyType::Int64);
         let make = |id, name: &str, keys: &[(String, KeyType)], partition_by| {

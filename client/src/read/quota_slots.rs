@@ -1,5 +1,8 @@
-//! A read that is over its project's quota is told when to come back, which may be after its deadline. The next read of the view then
-//! waits in its place. Else callers that ask again at once would cost a node more by refusals than the quota lets them by answers.
+//! Carries quota waits over from one read of a view to the next.
+//!
+//! A read that exceeds its project's quota is told when to retry, which may be after its deadline. The view's next read
+//! then waits for that slot instead. Otherwise, callers that retry immediately would cost a node more in rejections
+//! than their quota allows in reads.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -8,26 +11,26 @@ use std::time::Duration;
 use stoa_env::BootTime;
 use stoa_protocol::NodeId;
 
-/// Turns that are kept, one for each caller that goes on asking.
+/// The most slots that are kept. Each caller that keeps reading needs one.
 const TURNS_MAX: usize = 1_024;
-/// After this a node is asked again whatever it has said: the quota may have been raised.
+/// The longest wait, whatever the node has said, because the quota may have been raised.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// When a node has quota for a read.
+/// The time at which a node will have quota for a read.
 pub(crate) type Turn = (BootTime, NodeId);
 
-/// The turns that reads of one view were given, and could not wait for.
+/// The slots that reads of one view were given but could not wait for.
 #[derive(Debug, Default)]
 pub(crate) struct Turns(Mutex<VecDeque<Turn>>);
 
 impl Turns {
-    /// Until when a new read is to wait, if at all.
+    /// The slot that a new read must wait for, if any.
     pub(crate) fn take(&self, now: BootTime) -> Option<Turn> {
         let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         std::iter::from_fn(|| turns.pop_front()).find(|(at, _)| *at > now)
     }
 
-    /// A read has ended before its turn.
+    /// Keeps the slot of a read that ended before it was due.
     pub(crate) fn leave(&self, (at, node): Turn, now: BootTime) {
         let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if turns.len() < TURNS_MAX {

@@ -32,7 +32,7 @@ use crate::read::view::{Binding, ReadOptions, View};
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// What has become of a view's name. All clones of the view share it.
+/// Tracks the current definition of a view's name. All clones of the view share it.
 pub(crate) struct Redefinition<T: Transport> {
     /// Unset until the first lookup, so that reads of a view that was never dropped take no lock.
     latest: OnceLock<watch::Sender<Arc<Lookup<T>>>>,
@@ -170,7 +170,7 @@ impl<T: Transport> Redefinition<T> {
         }
     }
 
-    /// A lookup that reflects all metadata that the client has heard of. `None` if the runtime is shutting down.
+    /// A lookup that reflects all metadata that the client has seen. `None` if the runtime is shutting down.
     async fn refresh(self: &Arc<Self>, used: &View<T>) -> Option<Result<Arc<Lookup<T>>, ReadError>> {
         let version = used.inner.shared.newest_heard();
         let guard = self.looking_up.clone().lock_owned().await;

@@ -1,4 +1,4 @@
-//! The rows that a caller asks for: named key columns, a value of each for every row.
+//! The entity keys of a read: named key columns, with one value per row in each.
 
 use stoa_protocol::KeyValue;
 use stoa_protocol::limits::READ_ROWS_MAX;
@@ -19,7 +19,7 @@ use crate::read::inputs::Inputs;
 #[derive(Debug, Clone, Default)]
 pub struct Rows {
     columns: Vec<String>,
-    /// Row after row.
+    /// In row-major order.
     values: Vec<KeyValue>,
     /// Which of `values` are null. It ends with the last null.
     nulls: Vec<bool>,
@@ -28,7 +28,7 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// No rows yet, under these columns.
+    /// An empty list of rows with these columns.
     pub fn new(columns: &[&str]) -> Self {
         Self {
             columns: columns.iter().map(|name| (*name).to_owned()).collect(),
@@ -39,17 +39,18 @@ impl Rows {
         }
     }
 
-    /// The same, with room for so many rows.
+    /// Like [`Rows::new`], with capacity for `rows` rows.
     pub fn with_capacity(columns: &[&str], rows: usize) -> Self {
         Self { values: Vec::with_capacity(columns.len() * rows.min(READ_ROWS_MAX)), ..Self::new(columns) }
     }
 
-    /// Adds a row: one value for each column, in the order of [`Rows::new`]. Refused beyond [`READ_ROWS_MAX`] rows.
+    /// Adds a row with one value for each column, in the order of [`Rows::new`]. It fails beyond [`READ_ROWS_MAX`]
+    /// rows.
     #[inline]
     pub fn push(&mut self, values: &[KeyValue]) -> Result<(), RowsError> {
         self.check_room(values.len())?;
         for value in values {
-            // Without a call for what most keys are.
+            // Most keys are integers, which are copied without a call to `clone`.
             self.values.push(if let KeyValue::Int(number) = value { KeyValue::Int(*number) } else { value.clone() });
         }
         self.rows += 1;
@@ -97,7 +98,7 @@ impl Rows {
         self.values.chunks_exact(self.columns.len()).map(move |row| &row[column])
     }
 
-    /// The value of a row under a column, or `None` if it is null; panics beyond the ends.
+    /// The value of a row in a column, or `None` if it is null. Panics if an index is out of range.
     pub fn get(&self, row: usize, column: usize) -> Option<&KeyValue> {
         let value = self.value(row, column);
         (self.nulls.get(row * self.columns.len() + column) != Some(&true)).then_some(value)

@@ -1,5 +1,9 @@
-//! Rows become sections: which entities of which group are asked for together, each once, and where every row finds its answer. A
-//! section has the keys of one partition, or is [mixed](MIXED): of all partitions whose replicas lie on the same nodes.
+//! Divides the rows of a read into sub-requests. It deduplicates the keys of each entity, and records where each row
+//! finds its result.
+//!
+//! A sub-request reads one feature group. Its keys belong to one partition or, in a [multi-partition](MIXED)
+//! sub-request, to any partitions whose replicas are on the same nodes. The wire protocol and some public fields call a
+//! sub-request a *section*, and a multi-partition one *mixed*.
 
 mod deferred;
 mod merged;
@@ -25,72 +29,72 @@ use crate::read::distinct::Distinct;
 use crate::read::plan::{EntityPlan, GroupPlan, ViewPlan, match_columns};
 use crate::read::rows::Rows;
 
-/// Key bytes of one section. A section must fit a request with room beside it; a quarter of a MiB is a thousand keys of
-/// two long strings.
+/// The most key bytes in one sub-request, which must fit into a request with room to spare. A quarter of a MiB holds a
+/// thousand keys of two long strings.
 pub(crate) const SECTION_KEY_BYTES_MAX: usize = 256 << 10;
 
 const _: () = assert!(stoa_protocol::limits::KEY_BYTES_MAX <= SECTION_KEY_BYTES_MAX, "a section takes any key");
 
-/// Estimated bytes of one section's answer. Requests are filled by whole sections, so sections must be small against a
-/// frame of 8 MiB.
+/// The largest estimated response to one sub-request. Requests are packed from whole sub-requests, so those must be
+/// small compared to a frame of 8 MiB.
 const SECTION_ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// As many as a view has entities or groups, or a small read has rows: so few need no memory of their own.
+/// A short list that needs no allocation, such as a view's entities or groups, or the rows of a small read.
 pub type Few<T> = SmallVec<[T; 4]>;
 
-/// A call's rows, split.
+/// The rows of one read, divided into sub-requests.
 #[derive(Debug)]
 pub struct Split {
-    /// What is asked, one for each partition (or part of one) and group.
+    /// The sub-requests: one for each group and chunk of keys.
     pub sections: Vec<SectionPlan>,
-    /// For each entity of the plan: where its keys are. Behind these, those of each section that was taken apart.
+    /// The keys of each entity of the plan, followed by those of each sub-request that was divided by partition.
     pub entities: Vec<EntitySlots>,
-    /// For each group of the plan: its first section; its chunks follow.
+    /// For each group of the plan, the index of its first sub-request. Those of its other chunks follow directly.
     pub first_section: Few<u32>,
     /// The bytes of all keys.
     bytes: Vec<u8>,
-    /// If it has mixed sections: the map that they are by.
+    /// The map that the multi-partition sub-requests were built from, if there are any.
     mixed: Option<Arc<ClusterMap>>,
-    /// For each section, as far as any was taken apart: those that stand for it.
+    /// For each sub-request, the indexes of its parts if it was divided by partition. It ends with the last such one.
     apart: Vec<Range<usize>>,
 }
 
-/// One section: one group's features for one chunk of an entity's keys.
+/// One sub-request: the features of one group for one chunk of an entity's keys.
 #[derive(Debug, Clone, Copy)]
 pub struct SectionPlan {
-    /// The partition; of a mixed one the first of its share, whose replicas are asked.
+    /// The partition whose replicas are asked. In a multi-partition sub-request, it is the first of its replica set.
     pub partition: PartitionId,
-    /// The answer must cover at least this index of the partition's log.
+    /// The response must reflect at least this index of the partition's log.
     pub at_least: LogIndex,
-    /// Place of the group in the plan.
+    /// The index of the group in the plan.
     pub group: usize,
-    /// Place of its keys in [`Split::entities`].
+    /// The index of its keys in [`Split::entities`].
     pub slots: usize,
-    /// Place of the chunk among those there.
+    /// The index of its chunk among those keys' chunks.
     pub chunk: usize,
-    /// Whether its keys are of any partitions of a share.
+    /// Whether it is a multi-partition sub-request, with keys from any partitions of one replica set.
     pub is_mixed: bool,
-    /// Whether the answer has its rows from others, or it only stands for rows without a key.
+    /// Whether other sub-requests supply its rows, or it is only a placeholder for rows without a key.
     pub(crate) is_replaced: bool,
-    /// What it weighs.
+    /// Its size.
     pub weight: SectionWeight,
 }
 
-/// What a section adds to a request and to its answer, in bytes, roughly.
+/// The approximate bytes that a sub-request adds to a request and to its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SectionWeight {
     /// In the request.
     pub request_bytes: usize,
-    /// In the answer, estimated.
+    /// In the response, estimated.
     pub answer_bytes: usize,
 }
 
-/// Where the answers for one entity's keys are.
+/// Locates the results for one entity's keys.
 #[derive(Debug, Default)]
 pub struct EntitySlots {
     /// For each row: the number of its key among the distinct ones.
     pub key_of_row: Few<u32>,
-    /// For each distinct key: its chunk, and its place there. Empty if there is one chunk, which has them in their order.
+    /// For each distinct key: its chunk, and its index there. Empty if a single chunk has all keys in order.
     pub place_of_key: Few<(u32, u32)>,
     /// The distinct keys, chunk after chunk.
     keys: Vec<Key>,
@@ -98,7 +102,7 @@ pub struct EntitySlots {
 }
 
 impl EntitySlots {
-    /// The chunk of a key, and its place there.
+    /// The chunk of a key, and its index there.
     #[inline]
     fn place(&self, key: u32) -> (usize, u32) {
         self.place_of_key.get(key as usize).map_or((0, key), |&(chunk, at)| (chunk as usize, at))
@@ -109,11 +113,11 @@ impl EntitySlots {
 #[derive(Debug, Clone, Copy, Default)]
 struct Key {
     number: u32,
-    /// The place of its partition in the set, or of its share.
+    /// The index of its partition in the set, or of its replica set.
     part: u32,
-    /// What decides its partition.
+    /// The hash that selects its partition.
     hash: u64,
-    /// Where its bytes are.
+    /// Its range in [`Split::bytes`].
     start: u32,
     end: u32,
 }
@@ -124,13 +128,14 @@ impl Key {
     }
 }
 
-/// Keys of one partition or share, at most as many as one section may have.
+/// Keys of one partition or replica set, no more than fit into one sub-request.
 #[derive(Debug)]
 struct Chunk {
     partition: PartitionId,
     keys: Range<usize>,
     key_bytes: usize,
-    /// If they were taken apart: the place of the parts in [`Split::entities`], which all groups of the entity share.
+    /// If they were divided by partition: the index of the parts in [`Split::entities`], which all groups of the entity
+    /// share.
     apart: Option<usize>,
 }
 
@@ -141,7 +146,7 @@ impl Split {
         Self::by(unchained(plan)?, rows, (map, None), at_least, &[])
     }
 
-    /// Splits `rows` into mixed sections.
+    /// Splits `rows` into multi-partition sub-requests.
     pub fn mixed(plan: &ViewPlan, rows: &Rows, routes: &Routes) -> Result<Self, ReadError> {
         Self::by(unchained(plan)?, rows, (routes.map(), Some(routes)), None, &[])
     }
@@ -180,7 +185,8 @@ impl Split {
         Ok(split)
     }
 
-    /// Adds a section for each partition that a mixed one has keys of, and gives them. They stand for it, unless it is answered after all.
+    /// Adds and returns one sub-request for each partition that a multi-partition one has keys in. They replace it,
+    /// unless it still gets a response.
     pub(crate) fn take_apart(&mut self, plan: &ViewPlan, section: usize) -> &[SectionPlan] {
         let SectionPlan { group, slots, chunk, .. } = self.sections[section];
         let slots = self.entities[slots].chunks[chunk].apart.unwrap_or_else(|| {
@@ -198,7 +204,7 @@ impl Split {
         &self.sections[first..]
     }
 
-    /// Decides for each section that was taken apart whether its own answer counts, or those of its parts.
+    /// Decides for each divided sub-request whether its own response is used, or those of its parts.
     /// In a chained read both can: the parts that were answered first keep their rows.
     pub(crate) fn settle(&mut self, answers: &[Option<SectionRows>]) {
         for (whole, parts) in self.apart.iter().enumerate().filter(|(_, parts)| !parts.is_empty()) {
@@ -213,14 +219,14 @@ impl Split {
         found.map_or(self.sections[section].partition, |found| found.id)
     }
 
-    /// Where the answer for a row of a group is: its section, and the place there.
+    /// Locates the result for a row of a group: the index of its sub-request, and its index there.
     #[inline]
     pub fn place(&self, plan: &ViewPlan, group: usize, row: usize) -> (usize, usize) {
         let whole = self.first_place(plan, group, row);
         self.place_in_part(whole).filter(|(part, _)| !self.sections[*part].is_replaced).unwrap_or(whole)
     }
 
-    /// The place of a row in the section that first asked for it.
+    /// The location of a row in the sub-request that first asked for it.
     #[inline]
     fn first_place(&self, plan: &ViewPlan, group: usize, row: usize) -> (usize, usize) {
         let slots = &self.entities[plan.groups[group].entity];
@@ -228,7 +234,7 @@ impl Split {
         (self.first_section[group] as usize + chunk, at as usize)
     }
 
-    /// The same key's place among the parts of its section, if that was taken apart.
+    /// The same key's location among the parts of its sub-request, if that was divided by partition.
     #[inline]
     fn place_in_part(&self, (section, at): (usize, usize)) -> Option<(usize, usize)> {
         let parts = self.apart.get(section).filter(|parts| !parts.is_empty())?;
@@ -236,7 +242,7 @@ impl Split {
         Some((parts.start + chunk, at as usize))
     }
 
-    /// Maps the [place](Self::place) of every row, with the lookups that rows share made once.
+    /// Calls `map` with the [location](Self::place) of every row. Lookups that the rows share are made once.
     #[inline]
     pub(crate) fn map_places<V>(&self, plan: &ViewPlan, group: usize, map: impl Fn((usize, usize)) -> V) -> Vec<V> {
         let (slots, first) = (&self.entities[plan.groups[group].entity], self.first_section[group] as usize);
@@ -253,11 +259,11 @@ impl Split {
         self.keys(section).iter().map(|key| &self.bytes[key.bytes()])
     }
 
-    /// Appends the bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest) for these sections. Groups that are read by
-    /// the same keys name them once.
+    /// Appends a [`ReadRequest`](stoa_protocol::read::ReadRequest) for these sub-requests. Keys that several groups
+    /// share are sent once.
     pub fn put_request(&self, plan: &ViewPlan, level: ReadLevel, sections: &[u32], out: &mut Vec<u8>) {
         let (mut groups, mut count) = (Few::new(), 0);
-        // Keys of an entity that lie side by side.
+        // Contiguous ranges of an entity's keys.
         let mut runs: Few<(usize, Range<usize>)> = Few::new();
         let mut projection_of: Few<_> = smallvec![None; plan.groups.len()];
         let mut first_key_of: Few<Few<_>> =
@@ -294,8 +300,9 @@ impl Split {
         put_list(&asked, out);
     }
 
-    /// Whether an answer is one to a section: as many rows and columns, of the same types, of the schema asked or a newer
-    /// one. A newer one has the features asked for still at their places, some in a wider type; the whole answer is of it.
+    /// Checks that a response matches a sub-request: the same number of rows, the same column types, and the requested
+    /// schema version or a newer one. A newer schema has the requested features at the same positions, possibly with
+    /// wider types, and applies to the whole response.
     pub fn fits(&self, plan: &ViewPlan, section: usize, answer: &SectionRows) -> Result<(), String> {
         let asked = &self.sections[section];
         let group = &plan.groups[asked.group];
@@ -330,12 +337,12 @@ impl Split {
         &self.entities[slots].keys[self.entities[slots].chunks[chunk].keys.clone()]
     }
 
-    /// The set of a section's keys, if there are mixed sections.
+    /// The partition set of a sub-request's keys, if the read has multi-partition sub-requests.
     fn set_of(&self, plan: &ViewPlan, section: usize) -> Option<&PartitionSet> {
         self.mixed.as_ref()?.set(plan.entities[plan.groups[self.sections[section].group].entity].set)
     }
 
-    /// Adds a section of a group for each chunk of these keys.
+    /// Adds a sub-request of a group for each chunk of these keys.
     fn push_group(&mut self, plan: &ViewPlan, group: usize, slots: usize, at_least: Option<&Position>) {
         let GroupPlan { features, answer_bytes_a_row, .. } = &plan.groups[group];
         let is_mixed = self.mixed.is_some() && slots < plan.entities.len();
@@ -370,7 +377,7 @@ fn keys_max(plan: &ViewPlan, entity: usize) -> usize {
     (SECTION_ANSWER_BYTES_MAX / row_bytes).max(1)
 }
 
-/// Whether rows are of a newer schema, with the columns asked for, each of its type or a wider one.
+/// Whether the rows have a newer schema, in which each requested column has the same type or a wider one.
 fn is_widened(group: &GroupPlan, rows: &SectionRows) -> bool {
     let fits = |(found, asked): (FeatureType, &FeatureType)| found == *asked || widens(*asked, found);
     rows.head.schema_version > group.schema_version
@@ -378,7 +385,7 @@ fn is_widened(group: &GroupPlan, rows: &SectionRows) -> bool {
         && rows.types().zip(&group.types).all(fits)
 }
 
-/// What the keys of an entity are divided among: the partitions of its set, or their shares.
+/// The units that an entity's keys are divided among: the partitions of its set, or their replica sets.
 #[derive(Clone, Copy)]
 struct Parts<'a> {
     set: &'a PartitionSet,
@@ -417,8 +424,8 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Appends the distinct keys of one entity to `bytes`, and numbers them: gives the number of each row's key, and the keys. `columns` has the
-/// place among the rows' columns for each of the plan's.
+/// Appends the distinct keys of one entity to `bytes`, and numbers them. Returns the number of each row's key, and the
+/// keys. `columns` maps the plan's key columns to those of `rows`.
 fn number_keys(
     (plan, entity): (&ViewPlan, &EntityPlan),
     (rows, columns): (&Rows, &[usize]),
@@ -436,7 +443,7 @@ fn number_keys(
         Ok((hash, if prefix == key.len() { hash } else { partition_hash(key) }))
     };
     match entity.columns[..] {
-        // What most keys are, in a loop of its own.
+        // Most keys are a single Int64, which gets a specialized loop.
         [column] if plan.keys[column].ty == KeyType::Int64 && entity.partition_by == 1 => {
             let mut values = rows.column(columns[column]);
             number_by(rows.len(), bytes, |row, bytes| match values.next() {
@@ -452,7 +459,7 @@ fn number_keys(
     }
 }
 
-/// `append` appends the key of each row in turn, and gives the hash that decides its partition, and that of all of it.
+/// `append` appends the key of each row in turn, and returns its partition hash and the hash of the whole key.
 #[inline(always)]
 fn number_by(
     rows: usize,
@@ -477,7 +484,7 @@ fn number_by(
     Ok((key_of_row, keys))
 }
 
-/// Hands keys to their parts, and cuts them into chunks.
+/// Assigns keys to their partitions or replica sets, and divides them into chunks.
 fn in_parts(mut keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
     let key_bytes = keys.iter().map(|key| (key.end - key.start) as usize).sum();
     if parts.count() == 1 && (1..=keys_max).contains(&keys.len()) && key_bytes <= SECTION_KEY_BYTES_MAX {
@@ -488,7 +495,7 @@ fn in_parts(mut keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlot
     in_chunks(by_part(keys, parts.count()), parts, keys_max)
 }
 
-/// Sorts, by counting unless the keys are far fewer than the parts.
+/// Sorts keys by part, with a counting sort unless there are far fewer keys than parts.
 fn by_part(mut keys: Vec<Key>, parts: usize) -> Vec<Key> {
     if keys.len() * 16 <= parts.max(16) {
         keys.sort_by_key(|key| key.part);
@@ -506,7 +513,7 @@ fn by_part(mut keys: Vec<Key>, parts: usize) -> Vec<Key> {
     sorted
 }
 
-/// Cuts sorted keys where the part changes, or a section is full.
+/// Divides sorted keys wherever the part changes or a sub-request is full.
 fn in_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
     let (mut place_of_key, mut chunks, mut start) = (Few::from_elem((0, 0), keys.len()), SmallVec::new(), 0);
     while let Some(first) = keys.get(start) {

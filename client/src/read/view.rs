@@ -1,4 +1,4 @@
-//! Reading a view: the driver of [`MultiGet`] on a transport.
+//! Reads a view by driving a [`MultiGet`] over a transport.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,18 +31,18 @@ use crate::read::redefinition::Redefinition;
 use crate::read::rows::Rows;
 use crate::read::split::{Deferred, Merged, Split};
 
-/// How a read is to be done.
+/// The settings of a read.
 #[derive(Debug, Clone)]
 pub struct ReadOptions {
-    /// When the answer must be there, from the call: 50 ms by default, up to 60 s. What is missing then is
-    /// `Unavailable`.
+    /// The time allowed for the read: 50 ms by default, up to 60 s. Values that are missing by then are `Unavailable`.
     pub deadline: Duration,
     /// Read nothing older than this: a position from a write or an earlier read.
     pub at_least: Option<Position>,
-    /// How new the answer must be beyond that. By default a replica of the own zone answers with what it has, and says how
-    /// old that may be ([`ViewAnswer::age`]). If it lags or has no quorum, a fresher replica answers where one is reachable.
+    /// The consistency level. By default, a replica in the client's zone responds with its current state and reports
+    /// its staleness ([`ViewAnswer::age`]). If it lags or has no quorum, a fresher replica is used where one is
+    /// reachable.
     pub level: ReadLevel,
-    /// Whether another replica is asked beside one that is slow: on, by default.
+    /// Whether a second replica is asked while the first one is slow. It is on by default.
     pub hedging: Hedging,
 }
 
@@ -58,18 +58,19 @@ impl Default for ReadOptions {
 }
 
 impl ReadOptions {
-    /// With this level.
+    /// Sets the consistency level.
     pub fn at_level(self, level: ReadLevel) -> Self {
         Self { level, ..self }
     }
 
-    /// Local, and at most this far behind: a replica that is further behind refuses, and another one is asked. Where none
-    /// is young enough by the deadline, values are `Unavailable`.
+    /// Local reads with bounded staleness. A replica that is staler rejects the read, and another one is asked. If none
+    /// is fresh enough by the deadline, the values are `Unavailable`.
     pub fn at_most_behind(self, max_staleness: Duration) -> Self {
         self.at_level(ReadLevel::Local { max_staleness: Some(max_staleness), on_stale: OnStale::Refuse })
     }
 
-    /// Linearizable, by read index: whatever was acknowledged before the read, or shown by an earlier one, is in it.
+    /// Linearizable reads by ReadIndex. The answer includes every write that was acknowledged, or shown by another
+    /// read, before this read began.
     pub fn linearizable(self) -> Self {
         self.at_level(ReadLevel::Linearizable { by: ConfirmBy::ReadIndex })
     }
@@ -104,12 +105,12 @@ pub(crate) enum Binding {
     Detached,
 }
 
-/// What the reads of a view leave to those that follow.
+/// State that the reads of a view pass on to later reads.
 #[derive(Default)]
 struct Habits {
     turns: Turns,
     admission: Admission,
-    /// Of reads that take any age, and of those with a bound on it, which are declined more often.
+    /// One for reads without a staleness bound, and one for reads with a bound, which are declined more often.
     mixing: [Mixing; 2],
 }
 
@@ -119,7 +120,7 @@ struct Read<'a> {
     started: BootTime,
     routes: Arc<Routes>,
     ticket: Option<Ticket<'a>>,
-    /// `None` unless its sections are mixed.
+    /// `None` unless it uses multi-partition sub-requests.
     mixing: Option<&'a Mixing>,
     /// The last TLS authentication failure, which the state machine sees only as a node that did not respond.
     tls_failure: Option<Box<ErrorBody>>,
@@ -152,11 +153,11 @@ struct Message {
     request: usize,
     to: Peer,
     body: FramedBody,
-    /// How long its answer is waited for.
+    /// The timeout for its response.
     limit: Duration,
     /// Whether the node may have to wait before it can answer.
     may_wait: bool,
-    /// How many it has.
+    /// The number of sub-requests on the wire.
     sections: usize,
     merged: Option<Box<Merged>>,
 }
@@ -239,12 +240,12 @@ impl<T: Transport> View<T> {
         Client { inner }.view_definition(&self.plan.name).await
     }
 
-    /// Reads the features of these rows. The answer is there by the deadline; what no replica gave by then is
-    /// `Unavailable` in it. Dropping the future gives the read up.
+    /// Reads the features of these rows. It returns by the deadline, and values that no replica has delivered by then
+    /// are `Unavailable`. Dropping the future cancels the read.
     ///
     /// # Errors
-    /// [`ReadError`] if the rows do not fit the view, or if the cluster rejects the request as such;
-    /// [`ReadError::Overloaded`] at once while more reads come than are answered.
+    /// [`ReadError`] if the rows do not fit the view, or the cluster rejects the request. It fails immediately with
+    /// [`ReadError::Overloaded`] while reads arrive faster than they are served.
     pub async fn get(&self, rows: &Rows, options: &ReadOptions) -> Result<ViewAnswer, ReadError> {
         if options.deadline.is_zero() || options.deadline > Duration::from_micros(DEADLINE_US_MAX) {
             return Err(ReadError::Deadline { given: options.deadline });
@@ -256,26 +257,27 @@ impl<T: Transport> View<T> {
         }
     }
 
-    /// Reads through this definition, whatever has become of its name.
+    /// Reads through this definition, even if its name now has another.
     pub(crate) async fn get_once(
         &self,
         rows: &Rows,
         options: &ReadOptions,
         started: BootTime,
     ) -> Result<ViewAnswer, ReadError> {
-        // What may wait for a leader, a position or its quota says nothing of queues.
+        // Reads that may wait for a leader, a position or quota bypass admission, because their latency is not
+        // queueing.
         let turn = self.habits.turns.take(started);
         let may_wait = options.at_least.is_some() || options.level != ReadLevel::default() || turn.is_some();
         let is_urgent = options.deadline <= DEADLINE_URGENT_MAX && !may_wait;
         let ticket = match is_urgent.then(|| self.habits.admission.enter(started)).transpose() {
             Ok(ticket) => ticket,
             Err(under_way) => {
-                // A caller that asks again at once must leave the runtime to the reads that are under way.
+                // A caller that retries immediately must yield the runtime to the reads in flight.
                 tokio::task::coop::consume_budget().await;
                 return Err(ReadError::Overloaded { under_way });
             }
         };
-        // Boxed, so that a refusal costs next to nothing. The box comes first, so that its kilobytes are not copied.
+        // The future is boxed, so that a rejection stays cheap. Allocating first avoids copying its kilobytes.
         Box::into_pin(Box::write(Box::new_uninit(), self.read(rows, options, started, turn, ticket))).await
     }
 
@@ -378,7 +380,7 @@ impl<T: Transport> View<T> {
         true
     }
 
-    /// A machine that has been started.
+    /// Creates and starts the state machine of a read.
     fn machine(&self, split: &Split, read: &Read<'_>, turn: Option<Turn>, now: BootTime) -> MultiGet {
         let sections = split.sections.iter().map(|section| (section.partition, section.weight));
         let mut machine = MultiGet::new(sections, read.deadline());
@@ -410,8 +412,8 @@ impl<T: Transport> View<T> {
         }
     }
 
-    /// Carries out what the machine says until it is done, and says when that was. `None` if the read must begin anew: a partition that it
-    /// waits for has been split or merged.
+    /// Performs the machine's actions until it is done, and returns that time. Returns `None` if the read must restart,
+    /// because a partition that it waits for has been split or merged.
     async fn drive(
         &self,
         machine: &mut MultiGet,
@@ -431,7 +433,8 @@ impl<T: Transport> View<T> {
             if read.deferred.is_some() && self.next_round(machine, split, read, now) {
                 is_first = in_flight.is_empty();
             }
-            // Not only when the map comes: mixed sections are taken apart by the map that they were made by.
+            // Checked on every pass, because multi-partition sub-requests are later divided by the map that they were
+            // built from.
             if has_new_map && machine.awaited().any(|partition| read.routes.has_left(partition)) {
                 return None;
             }
@@ -460,7 +463,7 @@ impl<T: Transport> View<T> {
             }
             let wake = machine.poll_timeout(now, &mut shared.nodes().peers);
             let wake = read.deferred.as_ref().and_then(|of| of.wake_at(now)).map_or(wake, |round| round.min(wake));
-            // A first request is answered or hedged before any map could help it.
+            // A first request completes or is hedged before a new map could help it.
             let heeds_maps = !std::mem::take(&mut is_first) || in_flight.is_empty();
             tokio::select! {
                 biased;
@@ -481,7 +484,7 @@ impl<T: Transport> View<T> {
         }
     }
 
-    /// The bytes of a [`ReadRequest`](stoa_protocol::read::ReadRequest), behind who asks.
+    /// Encodes the caller and a [`ReadRequest`](stoa_protocol::read::ReadRequest).
     fn body(&self, level: ReadLevel, split: &Split, sections: &[u32], merged: Option<&Merged>) -> FramedBody {
         let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
         let mut body = FramedBody::with_capacity(bytes + 256);
@@ -508,8 +511,8 @@ impl<T: Transport> View<T> {
     async fn send(&self, message: Message) -> Outcome {
         let shared = &*self.inner.shared;
         let Message { request, to, body, limit, may_wait, sections, merged } = message;
-        // A node waits for a position that it has not applied, or for a leader, with all sections of the request. Half of the
-        // time is left to ask another one.
+        // A node that waits for a position or a leader delays all sub-requests of the request. Half of the time is kept
+        // for asking another node.
         let remaining = may_wait.then_some(limit / 2);
         let result = shared.call_for(to, Kind::Read.into(), body, limit, remaining).await;
         let results = result.and_then(|(_, body)| {
@@ -523,7 +526,7 @@ impl<T: Transport> View<T> {
         (request, results)
     }
 
-    /// Tells the machine what came of a request.
+    /// Reports the outcome of a request to the state machine.
     fn take(
         &self,
         machine: &mut MultiGet,
@@ -572,7 +575,7 @@ impl<T: Transport> View<T> {
             match result {
                 Ok(rows) => {
                     if let Err(what) = split.fits(&self.plan, at as usize, rows) {
-                        // Another replica may do better; this one is asked last for a while.
+                        // Another replica may respond correctly. This one is asked last for a while.
                         *result = Err(ErrorBody::new(ErrorCode::NotReady, format!("unexpected response: {what}")));
                     }
                 }
@@ -590,7 +593,7 @@ fn first<V>(outcome: &Result<V, CallError>, took: Duration) -> Option<First> {
         Ok(_) => Some(First::Answer(took)),
         Err(CallError::Refused { error, .. }) if error.code == ErrorCode::Overloaded => Some(First::Overloaded),
         Err(CallError::Refused { .. }) => Some(First::Nothing),
-        // It goes on to another queue.
+        // The read keeps waiting, now for another node.
         Err(_) => None,
     }
 }

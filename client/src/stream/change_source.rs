@@ -1,4 +1,5 @@
-//! Which replica is asked for the changes of one partition, and when what none of them has is a gap. No clock in here.
+//! Chooses the replica that serves one partition's changes, and decides when entries that no replica has are a gap. It
+//! reads no clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,34 +7,35 @@ use std::time::Duration;
 use stoa_env::BootTime;
 use stoa_protocol::{LogIndex, NodeId};
 
-/// After all replicas were asked in vain.
+/// The pause after every replica has failed.
 const PAUSE: Duration = Duration::from_millis(200);
-/// For how long another replica serves before a nearer one is tried again.
+/// How long a fallback replica is used before a nearer one is tried again.
 const DETOUR: Duration = Duration::from_secs(10);
-/// How long a replica that does not answer is waited for when the others lack something: time for its node to start again.
+/// How long to wait for a silent replica when the others have compacted the needed entries. It lets a node restart.
 const GAP_PATIENCE: Duration = Duration::from_secs(10);
 
-/// What to do for a partition.
+/// The next action for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Ask(NodeId),
     Pause(BootTime),
-    /// Tell that these entries are lost, the first and the last.
+    /// Report that the entries from the first index to the second are lost.
     Gap(LogIndex, LogIndex),
 }
 
-/// The search for one partition's changes.
+/// The state of reading one partition's changes.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeSource {
-    /// All up to here has come; `None` until it is known where the log is now.
+    /// All entries up to this index have arrived. `None` until the current end of the log is known.
     pub(crate) after: Option<LogIndex>,
-    /// Whether a request is under way.
+    /// Whether a request is in flight.
     pub(crate) is_asked: bool,
-    /// Whether all replicas were asked in vain since the last answer.
+    /// Whether every replica has failed since the last successful response.
     pub(crate) is_stalled: bool,
     pub(crate) paused_until: BootTime,
     pub(crate) found_at: Option<BootTime>,
-    /// Who was asked in vain, with the index after which its log begins if that was why.
+    /// The replicas that have failed. If the cause was log compaction, the value is the index after which the log
+    /// begins.
     missed: BTreeMap<NodeId, Option<LogIndex>>,
     missed_at: BootTime,
     lacking_since: Option<BootTime>,
@@ -44,7 +46,7 @@ impl ChangeSource {
         Self { after, ..Self::default() }
     }
 
-    /// The next step, with the replicas in the order in which they are preferred.
+    /// The next step. `replicas` is in order of preference.
     pub(crate) fn step(&mut self, replicas: &[NodeId], now: BootTime) -> Step {
         if now < self.paused_until {
             return Step::Pause(self.paused_until);
@@ -57,7 +59,7 @@ impl ChangeSource {
         if let Some((after, last)) = self.after.zip(begins.min())
             && (all_lack || now.since(*self.lacking_since.get_or_insert(now)) >= GAP_PATIENCE)
         {
-            // The silent ones are not waited for again: meanwhile the others would cut more.
+            // Do not wait for the silent replicas again, because the others would compact more of their logs meanwhile.
             self.missed.retain(|_, begin| begin.is_none());
             self.after = Some(last);
             return Step::Gap(LogIndex(after.0 + 1), last);

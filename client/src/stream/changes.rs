@@ -1,7 +1,8 @@
-//! The change stream: every batch that was applied to a group, once, in the order of its partition's log.
+//! The change stream: every batch that was applied to a feature group, once, in the order of its partition's log.
 //!
-//! One request at a time goes to each node, for all partitions that are read there, and none while changes wait to be taken: a stream
-//! holds one answer a node at the most. Where partitions have split or merged, the old logs are read to their seals before the new ones.
+//! Each node gets one request at a time, for all partitions that are read from it. No request is sent while changes
+//! wait for the caller, so a stream buffers at most one response per node. After a split or merge, the old logs are
+//! read up to their seals before the new ones.
 
 mod timeline;
 
@@ -22,12 +23,12 @@ use crate::error::{AdminError, CallError};
 use crate::stream::change_source::{ChangeSource, Step};
 use crate::stream::scan::{Scan, ScanError};
 
-/// How long an answer is waited for: the node's own wait, and twice that for the way.
+/// The request timeout: the node's long poll, plus twice that for the network.
 const CALL_LIMIT: Duration = Duration::from_millis(3 * CHANGES_WAIT_MS_MAX as u64);
-/// How long a stream may look for the present: two replicas may be silent.
+/// How long opening a stream may take to find the current end of the logs. It allows for two silent replicas.
 const NOW_LIMIT: Duration = OPEN_DEADLINE.saturating_add(CALL_LIMIT.saturating_mul(2));
 
-/// Between two looks at the map for a partition that it lacks.
+/// The pause between checks of the map for a partition that it lacks.
 const MAP_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a node waits for entries that are known to be committed, and may all belong to other feature groups.
@@ -36,25 +37,25 @@ const HURRIED_WAIT_MS: u32 = 10;
 /// Where a stream begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum After {
-    /// At the first entry of every log; what has been cut is told as gaps.
+    /// At the first entry of every log. Compacted entries are reported as gaps.
     Start,
-    /// With all that is written once the stream is open, and maybe some batches of the last seconds.
+    /// With every write after the stream is opened, and possibly some from the seconds before.
     Now,
-    /// Behind what [`Changes::position`] gave.
+    /// After a position from [`Changes::position`].
     Position(ChangePosition),
     /// With the existing rows and tombstones from a [scan](crate::scan), as batches with index 0, and then with every
     /// change since the scan began. Register a consumer first, so that the logs are retained meanwhile.
     Snapshot,
 }
 
-/// What a stream tells.
+/// An item of a change stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// A batch was applied.
     Batch {
-        /// Where.
+        /// The partition that applied it.
         partition: PartitionId,
-        /// Its place and its rows.
+        /// Its log index and its rows.
         batch: LoggedBatch,
     },
     /// These entries were compacted, or they restored rows from a backup. Their changes are not delivered.
@@ -62,28 +63,28 @@ pub enum Change {
     /// After a rebuild or rollback of the cluster, every partition has a gap from index 1: changes that were delivered
     /// earlier may be undone, and [`Changes::definition`] may be a different one.
     Gap {
-        /// Whose log.
+        /// The partition whose entries are missing.
         partition: PartitionId,
-        /// The first that is missed.
+        /// The first missing index.
         first: LogIndex,
-        /// The last.
+        /// The last missing index.
         last: LogIndex,
     },
 }
 
-/// Why a stream does not open or go on. None of them loses a change: the stream stays where it is.
+/// Why a stream cannot open or continue. No error loses a change, because the position does not move.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangesError {
-    /// The group's definition cannot be had.
+    /// The feature group could not be looked up.
     #[error(transparent)]
     Group(#[from] AdminError),
-    /// The position is of other logs.
+    /// The position belongs to other logs.
     #[error(transparent)]
     Position(#[from] DecodeError),
-    /// A right is missing, the group was dropped, or the node does not know the request.
+    /// A permission is missing, the feature group was dropped, or the node does not support the request.
     #[error("change stream request was rejected: {0}")]
     Rejected(Box<CallError>),
-    /// No replica of some partitions answers; ask again.
+    /// No replica of these partitions responds. The call can be repeated.
     #[error("no replica is currently serving the change stream for {} partitions", .0.len())]
     Unavailable(Vec<PartitionId>),
 }
@@ -99,7 +100,7 @@ impl From<ScanError> for ChangesError {
     }
 }
 
-/// The changes of one group.
+/// The change stream of one feature group.
 pub struct Changes<T: Transport> {
     client: Client<T>,
     definition: FeatureGroup,
@@ -107,15 +108,15 @@ pub struct Changes<T: Transport> {
     defined_at: MapVersion,
     was_redefined: bool,
     restart: Option<timeline::Restart>,
-    /// Of what was handed to the caller.
+    /// The position after the changes that were returned to the caller.
     position: ChangePosition,
-    /// For each of its ranges.
+    /// One for each range of `position`.
     sources: Vec<ChangeSource>,
-    /// What has come, each with the range that it moves on, and to where.
+    /// Received changes, each with the range that it advances and that range's new index.
     arrived: VecDeque<(usize, LogIndex, Option<Change>)>,
     calls: JoinSet<Called>,
     asked: BTreeSet<NodeId>,
-    /// Splits and merges that it has heard of and not passed, oldest first.
+    /// Known splits and merges that the position has not passed yet, oldest first.
     ahead: Vec<Repartition>,
     /// The scan of [`After::Snapshot`] until it ends, and what is left of its last page.
     snapshot: Option<Box<(Scan<T>, Vec<Change>)>>,
@@ -130,10 +131,10 @@ struct Called {
 }
 
 impl<T: Transport> Client<T> {
-    /// Opens the changes of a group by its full name, such as `shop/product_activity@1`.
+    /// Opens the change stream of a feature group by its full name, such as `shop/product_activity@1`.
     ///
     /// # Errors
-    /// [`ChangesError`]. That a right is missing may be told only by the first [`Changes::next`].
+    /// [`ChangesError`]. A missing permission may only be reported by the first [`Changes::next`].
     pub async fn changes(&self, group: &str, after: After) -> Result<Changes<T>, ChangesError> {
         let definition = self.definition_of(group).await?;
         let (defined_at, timeline) = (self.catalog_version(), self.inner.shared.timelines.current());
@@ -160,7 +161,7 @@ impl<T: Transport> Client<T> {
                 given.check_fits(&start).map(|()| given)?
             }
             After::Position(given) => {
-                // Both come to the newest partitions, whichever map each is of.
+                // Advance both positions to the newest partitions, because they may come from different maps.
                 let all = self.repartitions().await?;
                 all.iter().for_each(|repartition| _ = start.pass(repartition));
                 given.check_leads_to(&start, &all).map(|()| given)?
@@ -194,10 +195,10 @@ impl<T: Transport> Client<T> {
 }
 
 impl<T: Transport> Changes<T> {
-    /// The next change; `None` if none came within `wait`. To drop the future loses nothing.
+    /// The next change, or `None` if none arrives within `wait`. Dropping the future loses nothing.
     ///
     /// # Errors
-    /// [`ChangesError`]; `Unavailable` in the place of `None` if some partitions are [stalled](Self::stalled).
+    /// [`ChangesError`]. `Unavailable` is returned instead of `None` if some partitions are [stalled](Self::stalled).
     pub async fn next(&mut self, wait: Duration) -> Result<Option<Change>, ChangesError> {
         if self.is_in_snapshot()
             && let Some(change) = Box::pin(self.next_of_snapshot()).await?
@@ -260,7 +261,8 @@ impl<T: Transport> Changes<T> {
         Ok(changes.pop())
     }
 
-    /// The place behind all that [`Changes::next`] has given. It also moves while other groups are written and this one is not.
+    /// The position after everything that [`Changes::next`] has returned. It also advances when only other feature
+    /// groups are written.
     pub fn position(&self) -> &ChangePosition {
         &self.position
     }
@@ -270,7 +272,7 @@ impl<T: Transport> Changes<T> {
         &self.definition
     }
 
-    /// Partitions all of whose replicas were asked in vain. They are asked again, and the others go on.
+    /// The partitions whose replicas have all failed. They are retried, and the other partitions continue meanwhile.
     pub fn stalled(&self) -> Vec<PartitionId> {
         self.partitions(|source| source.is_stalled)
     }
@@ -338,11 +340,11 @@ impl<T: Transport> Changes<T> {
         Ok(None)
     }
 
-    /// Goes on from logs that were read to their seals, or are erased, to those that took their place; says whether it has. All that has
-    /// arrived was handed over.
+    /// Moves from logs that were read up to their seals, or were erased, to the logs that replaced them. Returns
+    /// whether it made progress. All received changes must have been returned to the caller.
     async fn pass_repartitions(&mut self) -> Result<bool, ChangesError> {
         let routes = self.client.inner.shared.routes();
-        // One with a higher number than all in the map has not left it, but is yet to come into it.
+        // A partition whose ID is higher than any in the map has not been retired: the map does not have it yet.
         let newest = routes.shares(self.definition.set).map(|set| set.newest);
         let left: Vec<_> =
             self.partitions(|_| true).into_iter().filter(|id| routes.has_left(*id) && Some(*id) < newest).collect();
@@ -380,18 +382,18 @@ impl<T: Transport> Changes<T> {
         Ok(true)
     }
 
-    /// The index behind which the log of a partition that has left has no changes.
+    /// The index after which the log of a retired partition has no changes.
     fn seal_of(&self, partition: PartitionId) -> Option<LogIndex> {
         self.ahead.iter().find_map(|of| of.source(partition)).map(|(source, _)| source.index)
     }
 
-    /// Gives up the requests that are under way.
+    /// Cancels the requests in flight.
     fn hang_up(&mut self) {
         (self.calls, self.asked) = (JoinSet::new(), BTreeSet::new());
         self.sources.iter_mut().for_each(|source| source.is_asked = false);
     }
 
-    /// Asks whoever can be asked, and waits for one answer, or until a pause is over.
+    /// Sends the requests that are due, then waits for one response or the end of a pause.
     async fn fetch(&mut self, limit: Duration) -> Result<(), ChangesError> {
         let limit = self.ask().min(limit);
         if !self.arrived.is_empty() {
@@ -405,7 +407,7 @@ impl<T: Transport> Changes<T> {
         Ok(())
     }
 
-    /// Sends requests, and says when to look again if no answer comes.
+    /// Sends the requests that are due. Returns how long to wait if no response arrives.
     fn ask(&mut self) -> Duration {
         let shared = &self.client.inner.shared;
         let (routes, now, ejected) = (shared.routes(), shared.now(), shared.nodes().peers.ejected());
@@ -444,7 +446,7 @@ impl<T: Transport> Changes<T> {
 
     fn send(&mut self, node: NodeId, to: Peer, mut ranges: Vec<usize>) {
         let shared = self.client.inner.shared.clone();
-        // The first may fill the answer.
+        // Start at a random partition, because the first one may fill the whole response.
         let first = shared.entropy.next_u64() % ranges.len() as u64;
         ranges.rotate_left(first as usize);
         ranges.iter().for_each(|at| self.sources[*at].is_asked = true);
@@ -453,7 +455,7 @@ impl<T: Transport> Changes<T> {
         let request = ChangesRequest {
             group: self.position.group,
             incarnation: self.position.set_incarnation(),
-            // That a stall is over is news by itself.
+            // The end of a stall must be reported promptly, even if there are no changes.
             wait_ms: if ranges.iter().any(|at| self.sources[*at].is_stalled) { 0 } else { wait_ms },
             after: ranges.iter().map(|at| (self.position.ranges[*at].partition, self.sources[*at].after)).collect(),
         };
@@ -469,10 +471,10 @@ impl<T: Transport> Changes<T> {
         self.asked.remove(&node);
         ranges.iter().for_each(|at| self.sources[*at].is_asked = false);
         match answer {
-            // Its indexes may mean other entries.
+            // In another timeline, the response's indexes may refer to other entries.
             _ if !self.is_in_current_timeline() => {}
             Ok(answer) => ranges.into_iter().zip(answer.partitions).for_each(|(at, told)| self.note(node, at, told)),
-            // It waits for its turn, and does not use up the quota of the next node as well.
+            // Wait for quota on this node, instead of using up the next node's quota too.
             Err(CallError::Refused { error, .. }) if error.code == ErrorCode::QuotaExceeded => {
                 let until = now.plus(Duration::from_millis(error.retry_after_ms.into()));
                 ranges.into_iter().for_each(|at| self.sources[at].paused_until = until);
@@ -507,7 +509,7 @@ impl<T: Transport> Changes<T> {
     }
 }
 
-/// An answer that goes on from where the request stands.
+/// Decodes a response, and checks that it continues from the request's indexes.
 fn decode(request: &ChangesRequest, body: &[u8]) -> Result<ChangesAnswer, DecodeError> {
     let answer = ChangesAnswer::from_bytes(body)?;
     let follows = request.after.iter().zip(&answer.partitions).all(|((_, after), told)| {

@@ -1,4 +1,4 @@
-//! Followers of changes for whom logs are held.
+//! Registers change stream consumers, for which nodes retain their logs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,11 +15,13 @@ use crate::cluster::leader_call::ask_root;
 use crate::error::{AdminError, check_deadline, failed};
 
 impl<T: Transport> Client<T> {
-    /// Has each node hold up to `hold_bytes` of the logs of a group's partitions, 1 GiB at the most, until the follower
-    /// [releases](Self::release_changes) them. For one that is registered it sets the size.
+    /// Makes each node retain up to `hold_bytes` (at most 1 GiB) of the logs of a feature group's partitions, until the
+    /// consumer [acknowledges](Self::release_changes) them. For a consumer that is already registered, it changes the
+    /// limit.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected without the right to follow the group, if the name is somebody else's, or beyond a limit.
+    /// [`AdminError`]: rejected without permission to consume the change stream, if the name belongs to another caller,
+    /// or if a limit is exceeded.
     pub async fn register_follower(
         &self,
         group: &str,
@@ -30,29 +32,29 @@ impl<T: Transport> Client<T> {
         self.register(group, name, Some(hold_bytes), deadline).await
     }
 
-    /// Removes a follower, if it is registered.
+    /// Removes a consumer, if it is registered.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected if it is somebody else's.
+    /// [`AdminError`]: rejected if it belongs to another caller.
     pub async fn remove_follower(&self, group: &str, name: &str, deadline: Duration) -> Result<(), AdminError> {
         self.register(group, name, None, deadline).await
     }
 
-    /// The registered followers of a group, the oldest first.
+    /// The registered consumers of a feature group, oldest first.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected without the right to follow the group or to change it.
+    /// [`AdminError`]: rejected without permission to consume or change the feature group.
     pub async fn followers(&self, group: &str) -> Result<Vec<Follower>, AdminError> {
         let group = self.definition_of(group).await?.id;
         let answer = self.fetch_heard::<_, FollowersAnswer>(Kind::Followers, &group).await;
         Ok(answer.map_err(|error| failed("consumer listing", error, OPEN_DEADLINE, 1))?.followers)
     }
 
-    /// Tells the nodes that a follower will not ask again for anything up to a position. One that is not reached holds on to it until
-    /// a later call, within the follower's size.
+    /// Tells the nodes that a consumer no longer needs anything up to a position. A node that is not reached retains
+    /// those entries until a later call, within the consumer's limit.
     ///
     /// # Errors
-    /// [`AdminError`] if no node took it.
+    /// [`AdminError`] if no node accepted it.
     pub async fn release_changes(
         &self,
         name: &str,
@@ -65,7 +67,7 @@ impl<T: Transport> Client<T> {
         let body = shared.body(&ReleaseRequest { name: name.to_owned(), position: position.clone() });
         let mut nodes: BTreeSet<NodeId> =
             position.ranges.iter().flat_map(|range| routes.of(range.partition)).map(|route| route.node).collect();
-        // One that is known to be silent would take the whole deadline each time.
+        // An ejected node would use up the whole deadline on every call.
         let ejected = shared.nodes().peers.ejected();
         nodes.retain(|node| !ejected.contains(node));
         if nodes.is_empty() {
@@ -73,7 +75,7 @@ impl<T: Transport> Client<T> {
         }
         let call = |node| Some(shared.call_node(node, routes.peer(node)?, Kind::Release, &body, deadline));
         let calls: Vec<_> = nodes.into_iter().filter_map(call).collect();
-        // A success says most, then a refusal.
+        // Prefer a success, then an error that a node returned.
         let told = join_all(calls).await.into_iter().map(Result::err);
         let error = told.min_by_key(|error| error.as_ref().map(|error| error.refusal().is_none())).flatten();
         error.map_or(Ok(()), |error| Err(failed("consumer acknowledgement", error, shared.now().since(started), 1)))

@@ -1,4 +1,4 @@
-//! A client's copy of the erasure lists, for backups and for keeping erased events out of history.
+//! Keeps erased events out of history and backups.
 
 use std::sync::Arc;
 

@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 /// The pause after every replica has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Leaders that are asked for their commit index at a time.
+/// How many leaders are asked for their commit index concurrently.
 const LEADERS_AT_ONCE: usize = 32;
 
 /// Why a scan cannot start or continue. The cursor does not move on an error.
@@ -77,7 +77,7 @@ pub struct Scan<T: Transport> {
     defined_at: MapVersion,
     cursor: ScanCursor,
     for_backup: bool,
-    /// They are sent with each request.
+    /// Tagged fields that are sent with each request.
     fields: TaggedFields,
     /// Nodes that have failed for the current partition. They are asked last.
     failed: Vec<NodeId>,
@@ -151,7 +151,8 @@ impl<T: Transport> Client<T> {
         self.position_after_writes(group, None).await
     }
 
-    /// The same for a scan of some canonical keys. Other partitions are not asked, and are at their start.
+    /// Like [`Self::committed_position`], for a scan of some canonical keys. Other partitions are not asked, and are at
+    /// their start.
     ///
     /// # Errors
     /// [`ScanError::Unavailable`] if the partition of a key has no quorum.

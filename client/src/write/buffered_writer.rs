@@ -118,7 +118,7 @@ impl<T: Transport> BufferedWriter<T> {
         self.wait_for(|status| status.bytes == 0 || status.error.is_some()).await.error.map_or(Ok(()), Err)
     }
 
-    /// A row that leaders reject would hold up its queue for ever.
+    /// Rejects invalid rows early, because a row that leaders reject would block its queue forever.
     fn check(&self, batches: &[RowBatch]) -> Result<(), WriteError> {
         let Some((error, results)) = self.shared.group.first_rejection(batches) else { return Ok(()) };
         let (group, _context) = (self.shared.group.clone(), self.runtime.enter());

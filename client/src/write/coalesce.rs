@@ -20,7 +20,7 @@ use crate::write::writer::{OnLostAnswer, WriteOptions};
 /// Larger batches gain little from sharing a request.
 const SMALL_ROWS_MAX: usize = 64;
 const SMALL_BYTES_MAX: usize = 16 << 10;
-/// Batches in one request.
+/// The most batches in one request.
 const COMBINED_MAX: usize = 64;
 const _: () = assert!(COMBINED_MAX * SMALL_ROWS_MAX <= BATCH_ROWS_MAX);
 const _: () = assert!(COMBINED_MAX * SMALL_BYTES_MAX <= BATCH_BYTES_MAX);

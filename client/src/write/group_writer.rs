@@ -1,7 +1,7 @@
-//! Writing many rows: split by partition, laid out in batches, sent to each partition's leader.
+//! Writes many rows: splits them by partition, encodes them as batches, and sends each batch to its partition's leader.
 //!
-//! Batches of one partition go one after the other, which keeps their order and a session's steps without gaps; the
-//! partitions go side by side ([`Pipeline`](crate::pipeline::Pipeline)).
+//! The batches of one partition are sent one at a time, which keeps them in order and leaves no gap in a session's
+//! sequence numbers. Different partitions are written concurrently ([`Pipeline`](crate::pipeline::Pipeline)).
 
 pub(crate) mod rounds;
 mod successor;
@@ -42,24 +42,24 @@ pub struct WriteRow {
     pub values: Option<Vec<Value>>,
 }
 
-/// What became of one batch.
+/// The outcome of one batch.
 #[derive(Debug)]
 pub struct BatchResult {
     /// The partition.
     pub partition: PartitionId,
-    /// Places of its rows among those given; empty for a batch of an earlier call that was sent again.
+    /// The indexes of its rows among those of the call. Empty for a resent batch of an earlier call.
     pub rows: Vec<u32>,
     /// The result.
     pub result: Result<WriteAnswer, WriteError>,
 }
 
-/// How a writer works.
+/// The settings of a [`GroupWriter`].
 #[derive(Debug, Clone, Copy)]
 pub struct WriterOptions {
     /// For each batch, as [`WriteOptions::deadline`].
     pub deadline: Duration,
-    /// A writer session for exactly-once: a number that no other writer uses. Its steps begin at 1; a writer that
-    /// continues a session asks each partition how far it has come.
+    /// A writer session for exactly-once writes: an ID that no other writer uses. Its sequence numbers start at 1. A
+    /// writer that resumes a session asks each partition for the last one.
     pub session: Option<u128>,
     /// As [`WriteOptions::on_lost_answer`].
     pub on_lost_answer: OnLostAnswer,
@@ -72,8 +72,8 @@ impl Default for WriterOptions {
     }
 }
 
-/// Writes rows of one group. Calls may be made at the same time. Batches of one partition go in turn within a call, and with a session
-/// across calls too. Use one writer at a time for a session.
+/// Writes rows of one feature group. Calls may run concurrently. The batches of one partition are sent in order within
+/// a call and, with a session, across calls too. Use only one writer at a time for a session.
 ///
 /// Without a session, small concurrent calls through the same client share requests. Each still gets its own result.
 pub struct GroupWriter<T: Transport> {
@@ -93,16 +93,16 @@ struct Job {
     partition: PartitionId,
     rows: Vec<u32>,
     batch: RowBatch,
-    /// What became of a batch of an earlier call that had to be settled before this one.
+    /// The outcome of an earlier call's batch that had to be resolved before this one.
     settled: Option<Result<WriteAnswer, WriteError>>,
     /// Whether a partition that has since been split or merged may have applied these rows.
     maybe_applied: bool,
 }
 
 impl<T: Transport> Group<T> {
-    /// A writer of these features, by whatever names they have, in the order in which rows give their values. It goes on
-    /// when the group's schema changes: values are taken in the types of the schema with which the group was opened, and of
-    /// features that were dropped since they are passed over.
+    /// A writer for the named features, in the order in which rows give their values. It keeps working after a schema
+    /// change: values must have the types from when the group was opened, and values of features that were dropped
+    /// since are ignored.
     ///
     /// # Errors
     /// [`WriteError::Rows`] if the group has no such feature, or one is named twice.
@@ -214,7 +214,7 @@ impl<T: Transport> GroupWriter<T> {
         Ok(jobs)
     }
 
-    /// Nodes refuse a key that is none, wherever it is sent.
+    /// The partition of a key. A malformed key can go to any partition, because every node rejects it.
     fn partition_of(&self, map: &ClusterMap, key: &[u8]) -> Result<PartitionId, WriteError> {
         let group = self.group.definition();
         let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };
@@ -223,7 +223,7 @@ impl<T: Transport> GroupWriter<T> {
         set.partition_of(hash).map(|of| of.id).ok_or_else(|| missing(format!("partition set {} is empty", set.name)))
     }
 
-    /// For each feature of a batch, ascending: its place among a row's values.
+    /// For each feature of a batch, in ascending order: the index of its value in a row.
     pub(crate) fn order(&self) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.features.len()).collect();
         order.sort_by_key(|&at| self.features[at]);
@@ -245,7 +245,8 @@ impl<T: Transport> GroupWriter<T> {
         let (settled, result) = match self.options.session {
             None => (None, self.write_plain(job.partition, &job.batch).await),
             Some(session) => match self.write_step(job.partition, session, &job.batch).await {
-                // The batch was not applied, and the writer now asks the partition where the session stands.
+                // The batch was not applied. The next attempt asks the partition for the session's last sequence
+                // number.
                 (settled, Err(error)) if self.was_rolled_back(settled.as_ref(), &error) => {
                     let (earlier, result) = Box::pin(self.write_step(job.partition, session, &job.batch)).await;
                     (settled.or(earlier), result)
@@ -277,8 +278,8 @@ impl<T: Transport> GroupWriter<T> {
         session.is_none() && (self.has_event_id || (is_wanted && batch.is_idempotent(self.group.definition())))
     }
 
-    /// Writes a batch as the next step of the session. First is what became of an earlier batch that was open still, if
-    /// there was one; if it could not be settled, this one is not sent.
+    /// Writes a batch with the session's next sequence number. If an earlier batch still has an unknown outcome, that
+    /// batch is resolved first, and its outcome is the first result. If that fails, this batch is not sent.
     async fn write_step(
         &self,
         partition: PartitionId,
@@ -302,7 +303,7 @@ impl<T: Transport> GroupWriter<T> {
             None => None,
         };
         let result = match &settled {
-            // It stays open, and goes before this one to the partitions that have their keys now.
+            // The earlier batch stays unresolved, and is sent before this one to the partitions that now own its keys.
             Some(Err(error)) if is_sealed(error) => return (None, Err(error.clone())),
             Some(Err(_)) => Err(WriteError::Skipped { partition }),
             _ => self.send_step(partition, session, place, batch, SentBefore::No).await,
@@ -310,8 +311,8 @@ impl<T: Transport> GroupWriter<T> {
         let errors = [settled.as_ref().and_then(|settled| settled.as_ref().err()), result.as_ref().err()];
         let lost = |error| has_code(error, ErrorCode::SessionGap) || has_code(error, ErrorCode::SessionConflict);
         if errors.into_iter().flatten().any(lost) {
-            // The partition has forgotten the session, or another writer has it too: what this one knows of its place is
-            // worth nothing.
+            // The partition has evicted the session, or another writer uses it too, so the cached session state is
+            // invalid.
             *held = None;
         }
         (settled, result)
@@ -326,7 +327,8 @@ impl<T: Transport> GroupWriter<T> {
         sent_before: SentBefore,
     ) -> Result<WriteAnswer, WriteError> {
         let WriterOptions { deadline, on_lost_answer, .. } = self.options;
-        // Twice at most: a number is contested only until it is used, and an uncontested one is not refused as taken.
+        // This runs at most twice: a number is contested only until it is used, and a conflict on an uncontested one is
+        // not retried.
         loop {
             let step = Some(SessionStep { session, sequence: place.next() });
             place.on_send(batch);
@@ -338,7 +340,7 @@ impl<T: Transport> GroupWriter<T> {
                     return Ok(answer);
                 }
                 Err(error) if error.may_have_happened() => return Err(error),
-                // Another batch has the number: this one was not applied under it, and the next number is free.
+                // Another batch has used this number. This batch was not applied, and the next number is free.
                 Err(error) if has_code(&error, ErrorCode::SessionConflict) && place.on_taken() => {}
                 Err(error) if sent_before == SentBefore::No => {
                     place.on_never_taken();
@@ -349,7 +351,7 @@ impl<T: Transport> GroupWriter<T> {
         }
     }
 
-    /// A batch that may have happened earlier is refused now: what became of it only a quorum can tell.
+    /// Handles an error for a batch that an earlier attempt may have applied. Only a quorum read can tell its outcome.
     async fn settle_refused(
         &self,
         partition: PartitionId,
@@ -358,7 +360,7 @@ impl<T: Transport> GroupWriter<T> {
         refused: WriteError,
     ) -> Result<WriteAnswer, WriteError> {
         let WriteError::Rejected(last) = &refused else {
-            // It was not taken this time, and may be the next time.
+            // This attempt was not accepted, but a later one may be.
             return Err(refused);
         };
         if has_code(&refused, ErrorCode::SessionGap) {
@@ -372,8 +374,8 @@ impl<T: Transport> GroupWriter<T> {
             return Err(refused);
         }
         if !place.on_used() {
-            // The number was contested, so it may be another batch that was applied. The next one is nobody else's, and
-            // this one is refused.
+            // The number was contested, so the applied batch may be another one. This batch counts as rejected, and the
+            // next number is uncontested.
             return Err(refused);
         }
         let incarnation = self.group.client.map().set(self.group.definition().set).map_or(0, |set| set.incarnation);
@@ -381,7 +383,7 @@ impl<T: Transport> GroupWriter<T> {
     }
 }
 
-/// Whether an earlier call has sent the batch already, with an outcome that is not known.
+/// Whether an earlier call has already sent the batch, with an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SentBefore {
     Yes,
@@ -404,7 +406,7 @@ fn finish(partition: PartitionId, rows: Vec<u32>, builder: RowBatchBuilder) -> O
     builder.finish().map(|batch| Job { partition, rows, batch, settled: None, maybe_applied: false })
 }
 
-/// Bytes of a row's values of variable width, not less.
+/// An upper bound on the bytes of a row's variable-width values.
 fn row_bytes(row: &WriteRow) -> usize {
     row.values.iter().flatten().map(value_bytes).sum()
 }

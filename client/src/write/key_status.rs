@@ -1,4 +1,5 @@
-//! What became of keys: whether there is a row, and if it was deleted, until when older events stay out.
+//! Encodes keys, and looks up their status: whether a key has a row or, after a delete, until when older events are
+//! ignored.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::write::writer::Group;
 /// The most key bytes in one request, as in a sub-request of a read.
 const REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
 
-/// Keys of one partition, with their places among those asked for.
+/// The keys of one request, with their indexes among the caller's keys.
 struct Part {
     places: Vec<usize>,
     keys: KeyBlock,
@@ -36,14 +37,14 @@ impl<T: Transport> Group<T> {
     /// The canonical key of these values, given in the order of the entity's key columns.
     ///
     /// # Errors
-    /// [`RowsError`] if there are more or fewer, or one is not of its column's type.
+    /// [`RowsError`] if the number of values is wrong, or one does not have its column's type.
     pub fn key(&self, values: &[KeyValue]) -> Result<Vec<u8>, RowsError> {
         let mut key = Vec::new();
         self.encode_key(0, values, &mut key)?;
         Ok(key)
     }
 
-    /// Appends the canonical key of a row, which is named by its place in errors.
+    /// Appends the canonical key of a row. Errors refer to the row by the index `row`.
     pub(crate) fn encode_key(&self, row: usize, values: &[KeyValue], key: &mut Vec<u8>) -> Result<(), RowsError> {
         let columns = &self.definition().entity.keys;
         if values.len() != columns.len() {
@@ -57,11 +58,12 @@ impl<T: Transport> Group<T> {
         check_key_bytes(row, columns.iter(), key.len())
     }
 
-    /// What became of these keys ([`Group::key`]), in their order, with all that was acknowledged before: the leaders of their
-    /// partitions are asked. Meant for messages, of some thousand keys at the most; rows are read through a view.
+    /// The status of these keys ([`Group::key`]), in the same order. It asks the partition leaders, so it reflects
+    /// every acknowledged write. It is meant for diagnostic messages about at most a few thousand keys; use a view to
+    /// read rows.
     ///
     /// # Errors
-    /// [`WriteError`], as a write has it, never with an unknown outcome. Nodes of an earlier version refuse the question.
+    /// [`WriteError`] as for a write, but never with an unknown outcome. Nodes of earlier releases reject the request.
     pub async fn fates(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
         let map = self.client.map();
         match self.ask_fates(keys, deadline).await {
@@ -93,7 +95,7 @@ impl<T: Transport> Group<T> {
         Ok(fates)
     }
 
-    /// The keys by partition, in parts that a request takes.
+    /// Divides the keys by partition, into parts that fit one request.
     fn parts(&self, keys: &[Vec<u8>]) -> Result<Vec<(PartitionId, Part)>, WriteError> {
         let (group, map) = (self.definition(), self.client.map());
         let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };

@@ -1,4 +1,5 @@
-//! The way of many batches to their partitions, for writers of rows and for loads alike: the driver of [`Lanes`].
+//! Sends many batches to their partitions, for row writers and bulk loads. It drives the state machine in
+//! `send_queues.rs`.
 
 use std::future::{Ready, ready};
 
@@ -14,27 +15,31 @@ use crate::error::WriteError;
 pub use crate::write::send_queues::{BATCHES_IN_FLIGHT_MAX, BYTES_IN_FLIGHT_MAX};
 use crate::write::send_queues::{Lanes, Ticket};
 
-/// Numbered batches of one partition that may be under way: one on the wire, one in the leader's log, one in those of the others, one in apply.
+/// The most numbered batches in flight per partition: one each on the wire, in the leader's log, in the followers' logs
+/// and in apply.
 const DEPTH_MAX: usize = 4;
 
-/// With so many batches, or bytes, that have not ended it [is full](Pipeline::is_full): enough wait that no partition goes without.
+/// A pipeline [is full](Pipeline::is_full) with this many incomplete batches or bytes. That is enough to keep every
+/// partition busy.
 const BATCHES_FULL: usize = 4 * BATCHES_IN_FLIGHT_MAX;
 const BYTES_FULL: usize = 2 * BYTES_IN_FLIGHT_MAX;
 
-/// What keeps the batches of a partition in their order.
+/// How the batches of a partition are kept in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// Each is sent when the one before it is applied.
     OneByOne,
-    /// They are steps of a session in which a number always means the same rows, as those of a load. Up to four are under way; one that
-    /// overtakes is refused by its partition, and sent again.
+    /// By their sequence numbers in a session where a number always means the same rows, as in a load. Up to four are
+    /// in flight. The partition rejects one that arrives early, and it is sent again.
     ByNumbers,
 }
 
-/// Sends batches: those of a partition in their order, partitions side by side, with [`BATCHES_IN_FLIGHT_MAX`] and [`BYTES_IN_FLIGHT_MAX`] under
-/// way. A job `J` is a batch with whatever its owner needs; `send` makes one attempt, with its retries, and brings the job back.
+/// Sends batches in order within a partition, and concurrently across partitions, with up to [`BATCHES_IN_FLIGHT_MAX`]
+/// batches and [`BYTES_IN_FLIGHT_MAX`] bytes in flight. A job `J` is a batch with whatever its owner needs. `send`
+/// writes one job, including retries, and returns it with the result.
 ///
-/// It works only while [`next`](Self::next) is awaited. What is under way when it is dropped arrives or does not.
+/// It makes progress only while [`next`](Self::next) is awaited. Batches that are in flight when it is dropped may or
+/// may not be applied.
 pub struct Pipeline<J, S, F: Future> {
     lanes: Lanes<J>,
     send: S,
@@ -47,7 +52,7 @@ where
     S: FnMut(PartitionId, J) -> F,
     F: Future<Output = (J, Result<WriteAnswer, WriteError>)>,
 {
-    /// An empty one, which counts what is under way in `bounds`.
+    /// An empty pipeline, which tracks its limits in `bounds`.
     pub fn new(order: Order, bounds: &Bounds, send: S) -> Self {
         let gauges = [
             bounds.gauge("client: batches of a pipeline under way", BATCHES_IN_FLIGHT_MAX as u64),
@@ -57,7 +62,7 @@ where
         Self { lanes, send, under_way: FuturesUnordered::new(), gauges }
     }
 
-    /// Adds a batch of so many bytes behind the others of its partition.
+    /// Queues a batch of this size behind the others of its partition.
     pub fn push(&mut self, partition: PartitionId, bytes: usize, job: J) {
         self.lanes.push(partition, bytes, job);
     }
@@ -68,13 +73,13 @@ where
         held.batches >= BATCHES_FULL || held.bytes >= BYTES_FULL
     }
 
-    /// Sends nothing more: what waits ends as [`WriteError::Skipped`].
+    /// Stops sending. Batches that are still waiting complete with [`WriteError::Skipped`].
     pub fn stop(&mut self) {
         self.lanes.stop();
     }
 
-    /// The next batch that has ended, with all before it in its partition; `None` if there is none to wait for. After a failure no batch of its
-    /// partition is sent any more. Nothing is lost if the future is dropped.
+    /// The next batch that has completed, along with all earlier ones of its partition, or `None` if the pipeline is
+    /// empty. After a failure, no more batches of that partition are sent. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<(J, Result<WriteAnswer, WriteError>)> {
         loop {
             while let Some((ticket, job)) = self.lanes.poll_send() {

@@ -87,7 +87,7 @@ pub struct RowWriter<T: Transport> {
     shared: Arc<Shared<T>>,
     /// The positions of its features, ascending.
     features: Vec<u16>,
-    /// For each of them, its index in a row's values. `None` if they are in that order.
+    /// For each feature, its index in a row's values. `None` if the values are already in that order.
     order: Option<Vec<usize>>,
 }
 

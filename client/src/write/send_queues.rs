@@ -1,13 +1,14 @@
-//! Which batches are sent when, as a state machine: a lane for each partition, whose batches end in their order.
+//! A state machine that decides when batches are sent. Each partition has a queue, whose batches complete in order.
 //!
-//! The first batch of a lane is sent as soon as there is room. Those behind it are sent **ahead** only where they are numbered, so that the partition
-//! refuses what overtakes, and only while few are under way: many partitions keep the nodes busy as it is.
+//! The first batch of a queue is sent as soon as the limits allow. Later ones are sent **ahead** only if they have
+//! sequence numbers, so that the partition rejects any that arrive out of order. That happens only while few batches
+//! are in flight, because many partitions keep the nodes busy anyway.
 //!
-//! | what ends | then |
+//! | Event | Reaction |
 //! |---|---|
-//! | a batch is applied | its lane may have one more under way, up to its depth |
-//! | one that was sent ahead fails | it waits until it is the first, and its lane sends none ahead for a while, twice as long each time |
-//! | the first one fails | its lane sends nothing any more |
+//! | A batch is applied | Its queue may have one more batch in flight, up to the maximum depth |
+//! | A batch sent ahead fails | It waits until it is first. Sending ahead pauses, twice as long each time |
+//! | The first batch fails | Its queue sends nothing more |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,36 +17,38 @@ use stoa_protocol::message::WriteAnswer;
 
 use crate::error::WriteError;
 
-/// Batches under way at once: enough to fill the group commits of three nodes.
+/// The most batches in flight: enough to fill the group commits of three nodes.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 64;
-/// With so many bytes under way no more are sent: half of what the log of one node lets wait.
+/// No more batches are sent while this many bytes are in flight. It is half of what one node's log can queue.
 pub const BYTES_IN_FLIGHT_MAX: usize = 32 << 20;
-/// With so many under way none is sent ahead: four for each of 12 partitions, which leaves room for first batches.
+/// No batch is sent ahead while this many are in flight. That allows four for each of 12 partitions, and leaves room
+/// for the first batches of other queues.
 const AHEAD_BELOW: usize = 48;
 
-/// Batches that go one by one after the first that was sent ahead has failed: a refusal costs as much as a write, so it must be rare.
+/// How many batches are sent one at a time after the first failure of a batch sent ahead. A rejection costs as much as
+/// a write, so it must be rare.
 const PAUSE_FIRST: u64 = 16;
 
 pub(crate) type Outcome = Result<WriteAnswer, WriteError>;
 
-/// A batch that was sent: its partition, and how many came into its lane before it.
+/// Identifies a sent batch by its partition and the number of batches that entered the queue before it.
 pub(crate) type Ticket = (PartitionId, u64);
 
 pub(crate) struct Lanes<J> {
     depth_max: usize,
     lanes: BTreeMap<PartitionId, Lane<J>>,
-    /// Those whose first batch waits, in the order in which it came to that.
+    /// The partitions whose first batch is waiting to be sent, in order of arrival.
     due: VecDeque<PartitionId>,
-    /// Those whose first batch is under way.
+    /// The partitions whose first batch is in flight.
     busy: BTreeSet<PartitionId>,
     ended: VecDeque<(J, Outcome)>,
     in_flight: Load,
-    /// All that have not ended.
+    /// All batches that have not completed.
     held: Load,
     is_stopped: bool,
 }
 
-/// Some batches.
+/// A number of batches, and their total size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Load {
     pub batches: usize,
@@ -54,11 +57,12 @@ pub(crate) struct Load {
 
 struct Lane<J> {
     slots: VecDeque<Slot<J>>,
-    /// Batches that have left it.
+    /// The number of batches that have left the queue.
     gone: u64,
-    /// How many may be under way.
+    /// How many batches may be in flight.
     depth: usize,
-    /// That does not grow before so many have left it, and the next pause is so long.
+    /// `depth` does not grow until this many batches have left. `pause` is the length of the next such pause, in
+    /// batches.
     paused_until: u64,
     pause: u64,
     has_failed: bool,
@@ -70,7 +74,7 @@ struct Slot<J> {
 }
 
 enum State<J> {
-    /// With the failure of an attempt that may have happened.
+    /// Not in flight. It has the error of an earlier attempt, if that attempt may have been applied.
     Waits(J, Option<WriteError>),
     Sent {
         ahead: bool,
@@ -90,7 +94,7 @@ impl Load {
 }
 
 impl<J> Lanes<J> {
-    /// With up to so many batches of a partition under way.
+    /// Queues that each have at most `depth_max` batches in flight.
     pub fn new(depth_max: usize) -> Self {
         let (lanes, due, busy, ended, in_flight, held) = Default::default();
         Self { depth_max, lanes, due, busy, ended, in_flight, held, is_stopped: false }
@@ -116,14 +120,14 @@ impl<J> Lanes<J> {
         }
     }
 
-    /// Sends nothing more; what is under way goes on.
+    /// Stops sending. Batches in flight still complete.
     pub fn stop(&mut self) {
         self.is_stopped = true;
         self.lanes.values_mut().for_each(|lane| lane.has_failed = true);
         std::mem::take(&mut self.due).into_iter().for_each(|partition| self.advance(partition));
     }
 
-    /// The next batch to send, which [`on_end`](Self::on_end) is to bring back.
+    /// The next batch to send. Report its outcome with [`on_end`](Self::on_end).
     pub fn poll_send(&mut self) -> Option<(Ticket, J)> {
         if self.in_flight.batches >= BATCHES_IN_FLIGHT_MAX || self.in_flight.bytes >= BYTES_IN_FLIGHT_MAX {
             return None;
@@ -150,7 +154,7 @@ impl<J> Lanes<J> {
                 State::Ended(job, Ok(answer))
             }
             Err(error) if ahead => {
-                // Those behind it fail for the same reason.
+                // The batches behind it fail for the same reason, so only the first failure starts a pause.
                 if std::mem::replace(&mut lane.depth, 1) > 1 {
                     (lane.paused_until, lane.pause) = (number + lane.pause, lane.pause * 2);
                 }
@@ -163,7 +167,7 @@ impl<J> Lanes<J> {
         }
     }
 
-    /// The next batch that has ended, with all before it in its partition.
+    /// The next batch that has completed, along with all earlier ones of its partition.
     pub fn poll_ended(&mut self) -> Option<(J, Outcome)> {
         self.ended.pop_front()
     }
@@ -177,7 +181,7 @@ impl<J> Lanes<J> {
         (self.in_flight.batches < AHEAD_BELOW).then(|| self.busy.iter().filter_map(next).min_by_key(|(_, at)| *at))?
     }
 
-    /// A lane has another first batch, or that has ended.
+    /// Updates a queue after its first batch has changed or completed.
     fn advance(&mut self, partition: PartitionId) {
         let lane = self.lanes.get_mut(&partition).expect("it has a batch");
         self.busy.remove(&partition);
@@ -204,7 +208,7 @@ impl<J> Lanes<J> {
     }
 }
 
-/// That a batch was not taken this time says nothing of an attempt before that may have happened.
+/// Keeps an unknown outcome: that this attempt was not accepted says nothing about an earlier one.
 fn still_open(before: Option<WriteError>, now: WriteError) -> WriteError {
     match (before, now) {
         (
@@ -216,7 +220,7 @@ fn still_open(before: Option<WriteError>, now: WriteError) -> WriteError {
 }
 
 impl<J> Slot<J> {
-    /// Its state, in whose place another is to be put.
+    /// Takes the state and leaves a placeholder, which the caller must overwrite.
     fn take(&mut self) -> State<J> {
         std::mem::replace(&mut self.state, State::Sent { ahead: false, open: None })
     }
@@ -254,7 +258,7 @@ mod tests {
         std::iter::from_fn(|| lanes.poll_send()).collect()
     }
 
-    /// A lane of ten batches, of which the first is applied.
+    /// A queue of ten batches, of which the first has been applied.
     fn begun() -> Lanes<u64> {
         let mut lanes = Lanes::new(4);
         (0..10).for_each(|number| lanes.push(ONE, 100, number));
@@ -331,7 +335,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..ProptestConfig::default() })]
 
-        /// Partitions take a number only after the one before, and batches reach them in any order. One may be refused for good.
+        /// Partitions accept sequence numbers only in order, batches arrive in any order, and one may be rejected
+        /// permanently.
         #[test]
         fn every_batch_ends_once_and_in_its_order_and_only_those_behind_a_bad_one_fail(
             partitions in prop::collection::vec(0..3_u64, 1..60),

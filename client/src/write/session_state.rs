@@ -1,17 +1,18 @@
-//! A writer session's place in one partition: which number comes next, and who may have it already.
+//! The state of a writer session in one partition: the next sequence number, and whether another batch may have it.
 //!
-//! A partition answers a number that it has applied with "repeated" and applies nothing. So a number that two batches
-//! share loses one of them, acknowledged. Three rules keep that from happening:
+//! A partition responds to a number that it has already applied with "repeated", and applies nothing. If two batches
+//! shared a number, one would be acknowledged but lost. Three rules prevent that:
 //!
-//! 1. One batch at a time has the next number. Whoever writes holds the place meanwhile.
-//! 2. A batch whose outcome is open keeps its number, over failures and dropped calls, until an answer says that it was
-//!    applied, or it is refused for good and a quorum says that it was not.
-//! 3. Even then a copy of it may still be on its way, as may a batch of a writer that had the session before. The number
-//!    is *contested*: the next batch takes it, and if a partition says that another batch has it (`SessionConflict`), takes
-//!    the one after it as well.
+//! 1. Only one batch at a time has the next number. A write holds the lock on this state until it ends.
+//! 2. A batch with an unknown outcome keeps its number through failures and cancelled calls. It does so until a
+//!    response says that it was applied, or until it is rejected permanently and a quorum confirms that it was not
+//!    applied.
+//! 3. Even then a copy of it may still be in transit, as may a batch from the session's previous writer. The number is
+//!    then *contested*: the next batch uses it, and moves on to the following number if the partition reports that
+//!    another batch has it (`SessionConflict`).
 //!
-//! Partitions compare the contents of batches under one number: "repeated" is said of these very rows, and a mistake here
-//! is refused, and not acknowledged.
+//! Partitions also compare the contents of batches with the same number. They respond with "repeated" only to identical
+//! rows, so a bug here causes an error and not a false acknowledgment.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,19 +23,20 @@ use stoa_protocol::{PartitionId, RowBatch};
 
 use crate::cluster::routes::Routes;
 
-/// The place in one partition.
+/// The state of a session in one partition.
 #[derive(Debug)]
 pub(crate) struct SessionPlace {
     /// The last number known to be applied.
     last: u64,
-    /// The batch that has the next number, with an outcome that is not known.
+    /// The batch that has the next number, while its outcome is unknown.
     open: Option<RowBatch>,
     /// Whether a batch that this writer does not wait for may have the next number.
     contested: bool,
 }
 
 impl SessionPlace {
-    /// As a quorum tells it. Who wrote before, and what of that is still on its way, nobody can know.
+    /// Starts from the last number that a quorum reports. A previous writer's batch may still be in transit, so the
+    /// next number is contested.
     pub fn new(last: u64) -> Self {
         Self { last, open: None, contested: true }
     }
@@ -44,22 +46,23 @@ impl SessionPlace {
         self.last + 1
     }
 
-    /// The batch that must be settled before any other is sent.
+    /// The batch whose outcome must be resolved before any other is sent.
     pub fn open(&self) -> Option<RowBatch> {
         self.open.clone()
     }
 
-    /// A batch is about to be sent with the next number. Noted first: the call may be dropped at any time.
+    /// Records that a batch gets the next number. Call it before sending, because the call can be cancelled at any
+    /// time.
     pub fn on_send(&mut self, batch: &RowBatch) {
         self.open = Some(batch.clone());
     }
 
-    /// The batch was applied under the next number: this time, or when it was sent before.
+    /// Records that the batch was applied with the next number, by this attempt or an earlier one.
     pub fn on_applied(&mut self) {
         *self = Self { last: self.last + 1, open: None, contested: false };
     }
 
-    /// The next number is used up; false if another batch may have used it.
+    /// Records that the next number has been used. Returns false if another batch may have used it.
     #[must_use]
     pub fn on_used(&mut self) -> bool {
         let by_another = self.contested;
@@ -67,8 +70,8 @@ impl SessionPlace {
         !by_another
     }
 
-    /// The next number was refused, as another batch has it; false if nobody else could have had it, which means that two
-    /// writers use the session.
+    /// Records that another batch has the next number. Returns false if the number was not contested, which means that
+    /// two writers use the session.
     #[must_use]
     pub fn on_taken(&mut self) -> bool {
         if self.contested {
@@ -78,22 +81,23 @@ impl SessionPlace {
         false
     }
 
-    /// The batch was refused, and no copy of it was ever let go unanswered.
+    /// Records that the batch was not applied, and that no attempt has an unknown outcome.
     pub fn on_never_taken(&mut self) {
         self.open = None;
     }
 
-    /// The batch was refused for good, and a quorum said then that it was not applied; a copy may be on its way.
+    /// Records that the batch was rejected permanently, and that a quorum then reported it as not applied. A copy may
+    /// still be in transit.
     pub fn on_given_up(&mut self) {
         self.open = None;
         self.contested = true;
     }
 }
 
-/// A place that is learnt when it is first needed; whoever writes holds it meanwhile.
+/// The state is fetched when it is first needed. A write holds the lock until it ends.
 pub(crate) type HeldPlace = Arc<tokio::sync::Mutex<Option<SessionPlace>>>;
 
-/// The places in all partitions written to. Bounded by the partitions of the group's set.
+/// The session's state in each partition that it has written to. Its size is bounded by the group's partition set.
 #[derive(Debug)]
 pub(crate) struct SessionPlaces {
     places: Mutex<BTreeMap<PartitionId, HeldPlace>>,
@@ -113,7 +117,7 @@ impl SessionPlaces {
         place
     }
 
-    /// Those in partitions that were split or merged.
+    /// The states in partitions that were split or merged.
     pub fn of_left(&self, routes: &Routes) -> Vec<(PartitionId, HeldPlace)> {
         let places = self.places.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         places.iter().filter(|(id, _)| routes.has_left(**id)).map(|(id, place)| (*id, place.clone())).collect()

@@ -1,4 +1,4 @@
-//! Writing: one batch to its partition's leader, found and found again within the deadline.
+//! An open feature group, and writing one batch to its partition's leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,28 +14,27 @@ use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::leader_call::Again;
 use crate::error::WriteError;
 
-/// What to do when a request's answer is lost, so that it may have been carried out.
+/// What to do when the response to a write is lost, so that it may have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnLostAnswer {
-    /// Send it again if it is a step of a writer session, which is applied once; else report
+    /// Resend it if it belongs to a writer session, which applies it only once. Otherwise report
     /// [`WriteError::OutcomeUnknown`].
     #[default]
     Report,
-    /// Send it again in any case. Right for batches that nobody else's rows can come between: the second application
-    /// finds its own event times and changes nothing. Aggregates would count it again, so a
-    /// [`GroupWriter`](crate::GroupWriter) never resends events without a session, an origin or an ID.
-    /// It always resends events with IDs.
+    /// Always resend it. That is safe if no other writer's rows can come in between, because the second copy has the
+    /// same event times and changes nothing. Aggregates would count it twice, so a [`GroupWriter`](crate::GroupWriter)
+    /// never resends events without a session, an origin or an ID. It always resends events with IDs.
     Resend,
 }
 
-/// How a batch is to be written.
+/// The settings of a write.
 #[derive(Debug, Clone, Copy)]
 pub struct WriteOptions {
-    /// When the result must be known: 5 s by default, up to 60 s.
+    /// The time allowed for the write: 5 s by default, up to 60 s.
     pub deadline: Duration,
-    /// The batch's place in a writer session, if it is part of one.
+    /// The batch's writer session and sequence number, if it has them.
     pub step: Option<SessionStep>,
-    /// What to do when an answer is lost.
+    /// What to do when the response is lost.
     pub on_lost_answer: OnLostAnswer,
 }
 
@@ -114,7 +113,8 @@ impl<T: Transport> Client<T> {
     /// this on [`Client::for_project`].
     ///
     /// # Errors
-    /// [`WriteError`] if the name is none, the cluster has no such group, or no node answers within [`OPEN_DEADLINE`].
+    /// [`WriteError`] if the name is invalid, the feature group does not exist, or no node responds within
+    /// [`OPEN_DEADLINE`].
     pub async fn group(&self, name: &str) -> Result<Group<T>, WriteError> {
         let (project, short, version) = parse_full_name("the name of a feature group", name)?;
         let request = GroupRequest { project, name: short, version };
@@ -128,17 +128,18 @@ impl<T: Transport> Client<T> {
         Ok(Group::new(self.clone(), definition).with_checks(&checks).following())
     }
 
-    /// The same of a group. Its writers do not follow its name.
+    /// Opens a feature group from its definition, without a request to the cluster. Its writers do not follow its name.
     pub fn group_of(&self, definition: FeatureGroup) -> Group<T> {
         Group::new(self.clone(), definition)
     }
 
-    /// Writes a batch, all of whose keys lie in `partition`; done when it is durable on a quorum and applied on the
-    /// leader.
+    /// Writes a batch whose keys all belong to `partition`. It returns once the batch is durable on a quorum and
+    /// applied on the leader.
     ///
     /// # Errors
-    /// [`WriteError`]; [`WriteError::may_have_happened`] says whether the batch may have been applied. If the partition
-    /// [has left](Self::has_left), [`GroupWriter::write_batch`](crate::GroupWriter::write_batch) finds those that have its keys now.
+    /// [`WriteError`]. [`WriteError::may_have_happened`] says whether the batch may have been applied. If the partition
+    /// [is retired](Self::has_left), [`GroupWriter::write_batch`](crate::GroupWriter::write_batch) finds the partitions
+    /// that now own its keys.
     pub async fn write(
         &self,
         partition: PartitionId,
@@ -168,7 +169,7 @@ impl<T: Transport> Client<T> {
     }
 }
 
-/// Whether a sealed partition has refused a request, and it has not happened.
+/// Whether a sealed partition has rejected the request, so that it was not applied.
 pub(crate) fn is_sealed(error: &WriteError) -> bool {
     !error.may_have_happened() && error.code() == Some(ErrorCode::Sealed)
 }

@@ -1,5 +1,5 @@
-//! A cluster of three nodes in three zones, answering from a `BTreeMap`, behind a transport in memory. Time is tokio's
-//! paused clock, so that a test decides what passes.
+//! A fake cluster of three nodes in three zones, which serves from a `BTreeMap` over an in-memory transport. It uses
+//! Tokio's paused clock, so tests control the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -29,17 +29,17 @@ pub enum Mood {
     Well,
     /// Requests vanish.
     Silent,
-    /// Carries requests out, and their answers vanish.
+    /// Executes requests, but the responses are lost.
     Deaf,
-    /// Requests are delayed on their way, until [`Cluster::deliver_late`].
+    /// Requests are delayed in transit until [`Cluster::deliver_late`].
     Late,
-    /// Nobody listens.
+    /// Connections are refused.
     Down,
     /// Answers after this time, except pings, which need no work.
     Slow(Duration),
-    /// Refuses reads and writes so.
+    /// Rejects reads and writes with this code.
     Refusing(ErrorCode),
-    /// Answers with bytes that are no frame.
+    /// Responds with bytes that are not a frame.
     Garbled,
     /// Belongs to another cluster.
     Foreign,
@@ -58,38 +58,38 @@ pub struct State {
     /// The last number of each session, and the bytes of its batch.
     pub sessions: BTreeMap<(PartitionId, u128), (u64, Vec<u8>)>,
     pub map_version: u64,
-    /// Whether the first partitions are sealed, and others have their keys.
+    /// Whether the original partitions are sealed, and others own their keys.
     is_repartitioned: bool,
     pub hide_from: Option<u64>,
-    /// Nodes that never apply any position: they wait for it as long as they may.
+    /// A node that never reaches a requested position, and waits for it as long as it may.
     pub behind: Option<u64>,
     /// Nodes that report lag, and how many entries and seconds they are behind.
     pub lagging: BTreeMap<u64, u64>,
-    /// The schema version that the partitions have learnt; the client opens its views at 1.
+    /// The partitions' schema version. The client opens its views at 1.
     pub schema_version: u32,
     /// Partitions that are at schema 2, in which every Int32 is an Int64.
     pub widened: BTreeSet<PartitionId>,
-    /// The schema that they say they are at.
+    /// The schema version that those partitions report.
     pub widened_as: u32,
-    /// Batches that are carried out before all others are refused.
+    /// The number of batches that are applied before all others are rejected.
     pub refuse_after: Option<usize>,
-    /// What its leaders stamp.
+    /// The time that its leaders report.
     pub time_us: i64,
     /// The event times of all rows that were written.
     pub event_times: BTreeSet<i64>,
-    /// Whether its program is one that does not know [`Kind::NewestSession`].
+    /// Whether its release predates [`Kind::NewestSession`].
     pub is_early: bool,
     /// Nodes that decline mixed sections.
     pub declining: BTreeSet<u64>,
-    /// The sections of every read that was answered.
+    /// The number of sub-requests in each read that was served.
     pub sections: Vec<usize>,
-    /// Whether each partition is as many entries further, and as many milliseconds old, as its number says.
+    /// Whether each partition's ID is added to its applied index, and used as its age in milliseconds.
     pub is_uneven: bool,
-    /// Requests that are still on their way, and to whom.
+    /// Requests that are still in transit, each with its destination.
     pub late: Vec<(u64, Bytes)>,
     /// Nodes that the client has no connection to, until they answer a call.
     pub unconnected: BTreeSet<u64>,
-    /// The moods that the next writes meet, whatever node they go to.
+    /// The behaviors for the next writes, whichever node they go to.
     pub write_moods: std::collections::VecDeque<Mood>,
     /// Replaces the default view. Reads through any other view are then rejected.
     pub view: Option<tagged::Tagged<ViewAnswer>>,
@@ -129,7 +129,7 @@ impl Clock for TokioClock {
     }
 }
 
-/// Counts.
+/// A counter in place of random numbers.
 #[derive(Default)]
 pub struct Counter(AtomicU64);
 
@@ -205,7 +205,7 @@ impl Cluster {
         nodes
     }
 
-    /// What was delayed arrives.
+    /// Delivers the delayed requests.
     pub fn deliver_late(&self) {
         let late = std::mem::take(&mut self.state().late);
         assert!(!late.is_empty(), "nothing is on its way");
@@ -495,7 +495,7 @@ impl State {
             let age = lag.map(Duration::from_secs).or(more.map(Duration::from_millis));
             Reach::new(partition, LogIndex(self.index + more.unwrap_or(0) - lag.unwrap_or(0)), age).unwrap()
         };
-        // Descending: nothing may rest on their order.
+        // Descending, because the client must not rely on their order.
         let reaches: Vec<Reach> = partitions.into_iter().rev().map(reach).collect();
         let head = SectionHead {
             schema_version: if widened { self.widened_as } else { self.schema_version },

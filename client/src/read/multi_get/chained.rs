@@ -1,4 +1,4 @@
-//! What a chained read needs of the state machine: responses before the read ends, and more sections after it has begun.
+//! Support for chained reads: access to responses before the read ends, and adding sub-requests after it has started.
 
 use stoa_protocol::PartitionId;
 use stoa_protocol::row_block::SectionRows;
@@ -12,7 +12,7 @@ impl MultiGet {
         self.is_chained = true;
     }
 
-    /// Adds sections, which [`MultiGet::start_from`] then requests.
+    /// Adds sub-requests, which [`MultiGet::start_from`] then sends.
     pub(crate) fn extend(&mut self, sections: impl ExactSizeIterator<Item = (PartitionId, SectionWeight)>) {
         self.open += sections.len();
         self.sections.extend(sections.map(Section::new));

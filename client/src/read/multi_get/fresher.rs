@@ -28,9 +28,9 @@ pub(super) struct Search {
 }
 
 enum Fallback {
-    /// The freshest answer so far, and who gave it.
+    /// The freshest response so far, and the node that sent it.
     Rows(NodeId, SectionRows),
-    /// That of the mixed section that this one was split from.
+    /// The fallback of the multi-partition sub-request that this one was divided from.
     Parent(usize),
 }
 

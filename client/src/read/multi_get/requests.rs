@@ -6,11 +6,12 @@ use stoa_protocol::limits::{FRAME_BYTES_MAX, READ_SECTIONS_MAX};
 
 use super::{Action, MultiGet, Numbers, Reason, Request, State, WAITING_HEDGE_DELAY, World};
 
-/// Bytes of sections in one request and, estimated, in its answer: half a frame, as the estimate may be off by two.
+/// The most bytes in one request, and in its estimated response. It is half a frame, because the estimate can be off by
+/// a factor of two.
 const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
 
 impl MultiGet {
-    /// Makes requests of what was assigned: one for each node and reason, more only where one would be too large.
+    /// Turns the assignments into requests: one per node and reason, or several if one would be too large.
     pub(super) fn flush(&mut self, now: BootTime, world: &mut World<'_>) {
         while let Some(((node, reason), mut sections)) = self.assigned.pop() {
             if reason != Reason::First {

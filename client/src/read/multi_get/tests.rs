@@ -1,4 +1,4 @@
-//! Scripts: a read over partitions 2, 3, … of three nodes, one in each zone; the client sits in zone a with node 1.
+//! Scripted reads of partitions 2, 3, … on three nodes, one per zone. The client is in zone a, with node 1.
 
 use stoa_protocol::LogIndex;
 use stoa_protocol::read::{SectionHead, SectionResult};
@@ -49,7 +49,7 @@ impl Script {
         script
     }
 
-    /// A new read of the same client, 50 ms long.
+    /// Starts a new read of the same client, with a deadline of 50 ms.
     fn begin(&mut self, sections: u64) {
         self.begin_for(sections, Duration::from_millis(50));
     }
@@ -76,7 +76,7 @@ impl Script {
         result
     }
 
-    /// Lets time pass, with a timer call at every moment asked for.
+    /// Advances the time, and calls the timer whenever the read asks for it.
     fn pass(&mut self, ms: f64) {
         let end = self.now.plus(Duration::from_secs_f64(ms / 1_000.0));
         loop {
@@ -119,7 +119,7 @@ impl Script {
         self.read.is_done(self.now)
     }
 
-    /// Whether a node gets all sections of a new read.
+    /// The node that gets all sub-requests of a new read.
     fn first_choice(&mut self) -> NodeId {
         self.begin(4);
         assert_eq!(self.sent.len(), 1);
@@ -188,7 +188,7 @@ fn with_hedging_off_a_slow_replica_is_waited_for_until_its_node_is_ejected() {
 #[test]
 fn only_what_is_still_missing_is_hedged() {
     let mut script = Script::new(3);
-    // Node A answers one section and fails two, which go to B; B is slow then.
+    // Node A serves one sub-request and fails two. They go to B, which is slow.
     let error = || Err(ErrorBody::new(ErrorCode::NotReady, "replaying"));
     let results = vec![error(), Ok(answer_of(1)), error()];
     script.step(|read, now, world| read.on_answer(0, results, now, world));
@@ -325,7 +325,7 @@ fn reads_that_may_wait_take_turns_at_ejected_nodes_too() {
     assert_eq!(script.sent.iter().map(|(_, node, _)| *node).collect::<Vec<_>>(), [A, A, A, B, B, B, C]);
 }
 
-/// Reads of which the own zone answers each so long after its hedge went out, every 30 ms.
+/// Runs a read every 30 ms. The local zone responds to each one `after_ms` after its hedge was sent.
 fn hedges_that_lose(script: &mut Script, reads: usize, after_ms: f64) {
     for _ in 0..reads {
         script.budget = HedgeBudget::default();

@@ -37,7 +37,7 @@ const NULL_KEY: u32 = 1;
 const NO_LINK: u32 = 2;
 /// The number of the first real key.
 const FIRST_KEY: u32 = 3;
-/// The section of those three until the read ends.
+/// The sub-request index of the three special key numbers, until the read ends.
 const NO_SECTION: u32 = 1 << 31;
 
 /// The entities of one read that [`Split::by`] leaves out.

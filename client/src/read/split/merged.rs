@@ -1,7 +1,8 @@
-//! Merges the mixed sections of a request into one sub-request per feature group.
+//! Merges the multi-partition sub-requests of a request into one per feature group on the wire.
 //!
-//! With several nodes per zone, the partitions of one node have their other replicas on different nodes. The state machine
-//! keeps a section for each replica set, so that each can be hedged and retried on its own. Only the wire format is merged.
+//! With several nodes per zone, the partitions of one node have their other replicas on different nodes. The state
+//! machine keeps a sub-request for each replica set, so that each can be hedged and retried on its own. Only the wire
+//! format is merged.
 
 use stoa_protocol::ErrorBody;
 use stoa_protocol::codec::{Wire, put_list};
@@ -14,9 +15,9 @@ use crate::read::plan::ViewPlan;
 
 type Results = Vec<Result<SectionRows, ErrorBody>>;
 
-/// The sub-requests of one request.
+/// The merged sub-requests of one request.
 pub(crate) struct Merged {
-    /// For each section of the request: its sub-request, its first row there, and its number of rows.
+    /// For each original sub-request: the merged one that contains it, its first row there, and its number of rows.
     places: Vec<(usize, u32, u32)>,
     sub_requests: Few<SubRequest>,
 }
@@ -98,8 +99,8 @@ impl Merged {
         put_list(&asked, out);
     }
 
-    /// Turns a result per sub-request into one per section, without copying rows. Each keeps the age and the positions
-    /// of its whole sub-request, which include its own.
+    /// Turns one result per merged sub-request into one per original, without copying rows. Each keeps the age and the
+    /// positions of the whole merged response, which include its own.
     pub fn divide(&self, results: &Results) -> Results {
         let part = |&(number, first, count): &(usize, u32, u32)| {
             let (mut rows, expected) = (results[number].clone()?, self.sub_requests[number].rows);

@@ -15,7 +15,8 @@ use crate::error::WriteError;
 
 /// Batches are combined up to this size. Larger requests are hardly cheaper, and each is copied while it is sent.
 pub(crate) const REQUEST_BYTES_MAX: usize = 256 << 10;
-/// Requests in flight: in total, and for one partition, whose plain rows have a queue per set of features.
+/// The most requests in flight. A partition can have several, because plain rows have one queue per set of
+/// features.
 const REQUESTS_MAX: usize = 256;
 /// The approximate memory of a batch beyond its encoding, and that of each column.
 const BATCH_OVERHEAD_BYTES: usize = 256;
@@ -32,7 +33,7 @@ pub(crate) struct Queues {
     partitions: Vec<(u64, PartitionId)>,
     /// Counts the changes of `partitions`.
     routing: u64,
-    /// None is empty.
+    /// No queue in this map is empty.
     queues: BTreeMap<QueueId, Queue>,
     /// The number of queued parts of each unfinished submission.
     unfinished: BTreeMap<u64, usize>,
@@ -43,9 +44,9 @@ pub(crate) struct Queues {
 
 #[derive(Default)]
 struct Queue {
-    /// Each with the number of its submission.
+    /// Each part with the number of its submission.
     parts: VecDeque<(u64, RowBatch)>,
-    /// How many of them are in flight.
+    /// How many of the parts are in flight.
     sent: usize,
     failures: u32,
     error: Option<WriteError>,
@@ -53,7 +54,7 @@ struct Queue {
 
 pub(crate) struct Request {
     pub batch: RowBatch,
-    /// The failed attempts right before this one.
+    /// The number of consecutive failed attempts before this one.
     pub failures: u32,
     queue: QueueId,
     routing: u64,
@@ -136,7 +137,7 @@ impl Queues {
             .collect()
     }
 
-    /// Takes the outcome of a request: the number of rows that the store skipped, or an error.
+    /// Records the outcome of a request: the number of rows that the store skipped, or an error.
     pub fn finish(&mut self, request: &Request, result: Result<usize, WriteError>) {
         let Some(queue) = self.queues.get_mut(&request.queue).filter(|_| request.routing == self.routing) else {
             return;
@@ -200,7 +201,7 @@ impl Queues {
 }
 
 impl Queue {
-    /// Combines the first parts.
+    /// Combines the first parts into one batch, and marks them as in flight.
     fn send(&mut self) -> RowBatch {
         let (batches, first) = (self.parts.iter().map(|(_, batch)| batch), &self.parts[0].1);
         let (mut rows, mut bytes) = (0, 0);

@@ -1,5 +1,6 @@
-//! The batches of one call, sent until each has its outcome. One whose partition was split or merged before it took the batch is cut anew by
-//! the newer map, and its parts are sent in the next round. So is one with an unknown outcome, if it may be resent.
+//! Sends the batches of one call until each has an outcome. If a partition is split or merged before it accepts a
+//! batch, the batch is divided by the newer map, and its parts are sent in the next round. So is a batch with an
+//! unknown outcome, if it may be resent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,12 +13,13 @@ use crate::error::{WriteError, nobody_asked};
 use crate::write::pipeline::{Order, Pipeline};
 use crate::write::writer::is_sealed;
 
-/// Rounds of one call. A partition is seldom replaced while a batch is on its way, and hardly its successor as well.
+/// The most rounds of one call. A partition is rarely replaced while a batch is in flight, and its successor almost
+/// never is too.
 const ROUNDS_MAX: usize = 3;
 
 impl<T: Transport> GroupWriter<T> {
-    /// Writes the rows of a batch that was laid out for partitions which have been split or merged since; otherwise as
-    /// [`write_rows`](Self::write_rows). The batch may have any features of the group.
+    /// Writes the rows of a batch that was built for partitions which may have been split or merged since. Otherwise it
+    /// is like [`write_rows`](Self::write_rows). The batch may have any features of the group.
     ///
     /// # Errors
     /// [`WriteError::NoPartition`] if the map has none for the group; nothing was sent then.
@@ -77,12 +79,13 @@ impl<T: Transport> GroupWriter<T> {
         if error.may_have_happened() { self.may_resend(batch) } else { error.class() != ErrorClass::Reject }
     }
 
-    /// Forgets the session's places in partitions that have left. A batch whose outcome was open there is told, or given back in parts.
+    /// Forgets the session's state in retired partitions. A batch with an unknown outcome there is added to `results`,
+    /// or returned in parts to be sent again.
     async fn settle_left(&self, results: &mut Vec<BatchResult>) -> Vec<Job> {
         let (Some(session), mut jobs) = (self.options.session, Vec::new()) else { return Vec::new() };
         let routes = self.group.client.inner.shared.routes();
         for (partition, held) in self.places.of_left(&routes) {
-            // Another call is at it.
+            // Another call is resolving it.
             let Ok(mut held) = held.try_lock() else { continue };
             if let Some((open, place)) = held.as_mut().and_then(|place| Some((place.open()?, place))) {
                 let result = self.send_step(partition, session, place, &open, SentBefore::Yes).await;
@@ -99,7 +102,8 @@ impl<T: Transport> GroupWriter<T> {
         jobs
     }
 
-    /// The parts of a batch by the present map. `rows` are the places of its rows in the call, if it is of this call.
+    /// Divides a batch by the current map. `rows` has the indexes of its rows in the call, and is empty for a batch of
+    /// an earlier call.
     fn cut(&self, batch: &RowBatch, rows: &[u32]) -> Result<Vec<Job>, WriteError> {
         let (map, mut parts) = (self.group.client.map(), BTreeMap::<PartitionId, Vec<u32>>::new());
         for at in 0..batch.rows() {
@@ -114,7 +118,7 @@ impl<T: Transport> GroupWriter<T> {
     }
 }
 
-/// Like [`still_unknown`], but without a session not even a rejection settles an earlier attempt.
+/// Like [`still_unknown`], but without a session not even a rejection resolves an earlier attempt.
 pub(crate) fn unknown(error: WriteError) -> WriteError {
     match error {
         WriteError::Rejected(last) => WriteError::OutcomeUnknown { waited: Duration::ZERO, last },
@@ -122,7 +126,7 @@ pub(crate) fn unknown(error: WriteError) -> WriteError {
     }
 }
 
-/// That it was not taken this time says nothing of the time before.
+/// Keeps the outcome unknown: that this attempt was not accepted says nothing about an earlier one.
 fn still_unknown(error: WriteError) -> WriteError {
     match error {
         WriteError::Rejected(_) | WriteError::OutcomeUnknown { .. } => error,

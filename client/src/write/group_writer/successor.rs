@@ -11,7 +11,7 @@ use crate::error::WriteError;
 use crate::write::writer::OnLostAnswer;
 
 impl<T: Transport> GroupWriter<T> {
-    /// Writes to the latest known feature group of this name, and what that refuses to its successor.
+    /// Writes to the latest known feature group of this name. Rows that fail because it is gone go to its successor.
     pub(super) async fn write_by_name(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
         let mut latest = self.successor.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let known = latest.as_deref().unwrap_or(self);

@@ -29,9 +29,9 @@ pub(super) struct Buffer {
     /// When each request started.
     in_flight: BTreeMap<PartitionId, BootTime>,
     paused_until: Option<BootTime>,
-    /// No rows are accepted while there are any, which bounds them.
+    /// No rows are accepted while this is not empty, which bounds its size.
     failed: Vec<FailedRows>,
-    /// How often failed rows were taken, and the error of the last time.
+    /// How often failed rows were taken, and the error at the last time.
     taken: (u64, Option<BufferError>),
 }
 
@@ -150,8 +150,8 @@ impl Buffer {
         self.paused_until.or_else(|| self.waiting().map(|(_, due)| due).min())
     }
 
-    /// If the partition has failed, so do the rows behind the request. Otherwise a flush would wait for one deadline
-    /// after another.
+    /// Records the outcome of a request. If the whole partition has failed, the rows queued behind it fail too.
+    /// Otherwise a flush would wait for one deadline after another.
     pub fn finish(&mut self, request: &Request, failed: Vec<FailedRows>) {
         let partition = request.partition();
         self.in_flight.remove(&partition);

@@ -17,11 +17,11 @@ use crate::write::group_writer::rounds::unknown;
 use crate::write::group_writer::{BatchResult, GroupWriter, WriterOptions};
 use crate::write::writer::{Group, OnLostAnswer};
 
-/// How often a batch moves on to another generation, cluster or session.
+/// How often a batch may restart with another generation, cluster or session.
 const RESTARTS_MAX: u8 = 3;
 /// The pause before a throttled batch is sent again.
 const THROTTLE_PAUSE: Duration = Duration::from_millis(100);
-/// How a partition refuses an event that is older than the IDs that its key remembers.
+/// Part of the error for an event that is older than the event IDs that its key remembers.
 const UNCHECKED_EVENT: &str = "may be a duplicate";
 
 /// The feature group that has the writer's name.
@@ -53,7 +53,7 @@ impl<T: Transport> Target<T> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Looks the name up again, unless another request has done so. `None` if it means no compatible feature group.
+    /// Looks the name up again, unless another request has done so. `None` if no compatible feature group has the name.
     async fn follow(&self, used: &Arc<Group<T>>) -> Option<()> {
         if !Arc::ptr_eq(used, &self.current()) {
             return Some(());
@@ -138,7 +138,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
         if is_gone || group.client().is_outdated() {
             return self.target.follow(group).await.is_some();
         }
-        // The partition has evicted the session, and the writer now asks where it stands.
+        // The partition has evicted the session. The next attempt asks it for the last sequence number.
         error.code() == Some(ErrorCode::SessionGap)
     }
 

@@ -14,7 +14,7 @@ use crate::error::RowsError;
 use crate::write::buffered_writer::queues::REQUEST_BYTES_MAX;
 use crate::write::group_writer::{invalid_value, value_bytes};
 
-/// Each row searches them.
+/// The most open batches, because each new row searches them linearly.
 const BATCHES_MAX: usize = 64;
 /// The approximate memory of an entry in [`Open::last`].
 const ENTRY_BYTES: usize = 48;
