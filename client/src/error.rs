@@ -492,7 +492,7 @@ pub(crate) fn check_deadline(given: Duration) -> Result<(), AdminError> {
     if fits { Ok(()) } else { Err(AdminError::Deadline { given }) }
 }
 
-pub(crate) fn failed(what: &'static str, error: CallError, waited: Duration, attempts: u32) -> AdminError {
+pub(crate) fn admin_error(what: &'static str, error: CallError, waited: Duration, attempts: u32) -> AdminError {
     match error.class() {
         ErrorClass::Reject => AdminError::Rejected { what, error: error.into() },
         _ => AdminError::NotDone { what, waited, attempts, last: error.into() },
@@ -500,7 +500,7 @@ pub(crate) fn failed(what: &'static str, error: CallError, waited: Duration, att
 }
 
 /// An error that no node has caused, with an unspecified address.
-pub(crate) fn nobody_asked(what: String) -> CallError {
+pub(crate) fn local_error(what: String) -> CallError {
     let addr = SocketAddr::from(([0, 0, 0, 0], 0));
     CallError::Unfit { from: addr, what }
 }

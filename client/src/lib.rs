@@ -46,6 +46,7 @@
 #[cfg(feature = "admin")]
 mod admin;
 mod cluster;
+mod compat;
 pub mod error;
 mod read;
 #[cfg(feature = "stream")]
@@ -71,11 +72,15 @@ pub use admin::project_memory::ClusterMemory;
 #[cfg(feature = "admin")]
 pub use admin::sample::Sample;
 #[cfg(feature = "admin")]
-pub use admin::statistics::Facts;
+pub use admin::statistics::Statistics;
 pub use cluster::client::Client;
 pub use cluster::connect::{credentials, credentials_or_ca};
 pub use cluster::shared::{READS_MAX, WRITES_MAX};
 pub use cluster::{budget, client, latency, leaders, peers, retry, routes};
+#[cfg(feature = "admin")]
+#[doc(hidden)]
+pub use compat::Facts;
+pub use compat::{multi_get, split};
 pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, WriteError};
 pub use read::answer::{Column, ValueStatus, ViewAnswer};
 pub use read::columnar::Columnar;
@@ -83,7 +88,7 @@ pub use read::multi_get::{Hedging, ReadStats};
 pub use read::on_demand::ON_DEMAND_GROUP;
 pub use read::rows::Rows;
 pub use read::view::{ReadOptions, View};
-pub use read::{answer, inputs, multi_get, plan, rows, split, view};
+pub use read::{answer, inputs, plan, rows, view};
 pub use stoa_env::trace::{Span, Trace};
 pub use stoa_env::{Credentials, CredentialsError};
 pub use stoa_protocol::aggregate::Origin;

@@ -55,7 +55,7 @@ async fn columns_come_in_view_order_with_a_status_for_every_value() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_beyond_those_that_may_be_under_way_is_refused_and_asks_nobody() {
+async fn a_read_over_the_in_flight_limit_is_rejected_without_a_request() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let view = client.view("test/rank@1").await.unwrap();
@@ -80,7 +80,7 @@ async fn one_request_to_one_node_asks_for_every_entity_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_declines_mixed_sections_is_asked_by_partitions_for_a_second_and_the_answers_are_alike() {
+async fn a_node_that_declines_multi_partition_reads_is_read_by_partition_for_a_second_with_equal_results() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
     cluster.state().is_uneven = true;
@@ -106,7 +106,7 @@ async fn a_node_that_declines_mixed_sections_is_asked_by_partitions_for_a_second
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hedge_that_is_declined_leaves_the_first_request_its_chance_and_is_asked_by_partitions_beside_it() {
+async fn a_declined_hedge_is_retried_by_partition_while_the_first_request_continues() {
     for (first_ms, others_ms, wanted_ms) in [(15, 8, 15..19), (45, 2, 9..15)] {
         let cluster = Cluster::new();
         let view = cluster.client().await.view("test/rank@1").await.unwrap();
@@ -131,7 +131,7 @@ async fn a_view_opens_when_all_nodes_are_slow() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_reads_on_when_a_feature_is_appended_to_a_group() {
+async fn a_view_keeps_working_when_a_feature_is_appended_to_a_group() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
     cluster.state().schema_version = 2;
@@ -145,7 +145,7 @@ async fn a_view_reads_on_when_a_feature_is_appended_to_a_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_view_reads_on_while_a_feature_is_widened_partition_by_partition() {
+async fn a_view_keeps_working_while_a_feature_is_widened_partition_by_partition() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let view = client.view("test/rank@1").await.unwrap();
@@ -274,7 +274,7 @@ async fn a_zone_that_stays_silent_after_a_stall_of_all_nodes_costs_few_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pings_keep_their_pace_while_some_are_not_answered() {
+async fn pings_keep_their_interval_while_some_are_not_answered() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
     cluster.set(1, Mood::Silent);
@@ -321,7 +321,7 @@ async fn a_read_survives_nodes_that_are_down_not_ready_or_talk_nonsense() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_deadline_brings_what_there_is() {
+async fn a_read_returns_unavailable_values_at_its_deadline() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
     (1..=3).for_each(|node| cluster.set(node, Mood::Silent));
@@ -334,7 +334,7 @@ async fn the_deadline_brings_what_there_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_shows_a_newer_map_brings_it() {
+async fn a_response_with_a_newer_map_version_triggers_a_refresh() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let view = client.view("test/rank@1").await.unwrap();
@@ -390,7 +390,7 @@ async fn a_dropped_client_ends_its_background_work() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_over_its_quota_waits_for_its_turn_across_reads() {
+async fn a_caller_over_its_quota_waits_for_its_slot_across_reads() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();
     let read = async || {

@@ -44,7 +44,7 @@ async fn a_redirect_is_followed_and_remembered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_beyond_those_that_may_be_under_way_is_refused_and_sent_nowhere() {
+async fn a_write_over_the_in_flight_limit_is_rejected_without_a_request() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
@@ -89,7 +89,7 @@ async fn a_silent_leader_is_not_sent_the_write_again_though_the_others_still_nam
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_answer_is_an_open_outcome_unless_the_batch_may_be_sent_again() {
+async fn a_lost_response_is_an_unknown_outcome_unless_the_batch_may_be_resent() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
@@ -109,7 +109,7 @@ async fn a_lost_answer_is_an_open_outcome_unless_the_batch_may_be_sent_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_step_of_a_session_is_sent_again_and_applied_once() {
+async fn a_batch_in_a_session_is_resent_and_applied_once() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
@@ -238,7 +238,7 @@ async fn a_busy_leader_that_goes_silent_is_left_within_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_ends_at_its_deadline_with_what_it_met() {
+async fn a_write_ends_at_its_deadline_with_its_last_error() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let (partition, rows) = batch(&cluster, 5);
@@ -280,7 +280,7 @@ async fn a_row_that_does_not_fit_stops_the_call_before_anything_is_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_writer_settles_an_open_batch_before_the_next() {
+async fn a_session_writer_resolves_an_unknown_outcome_before_the_next_batch() {
     let cluster = Cluster::new();
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let options = WriterOptions { session: Some(4), deadline: Duration::from_secs(1), ..WriterOptions::default() };
@@ -311,7 +311,7 @@ fn units(cluster: &Cluster, id: i64) -> i32 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_open_batch_that_finds_no_leader_the_second_time_may_still_have_happened() {
+async fn an_unresolved_batch_that_finds_no_leader_on_retry_may_still_have_happened() {
     let cluster = Cluster::new();
     let writer = session_writer(&cluster.client().await.group("test/product@1").await.unwrap());
     writer.write_rows(&[row(1, 1)]).await.unwrap();
@@ -325,7 +325,7 @@ async fn an_open_batch_that_finds_no_leader_the_second_time_may_still_have_happe
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_number_of_a_batch_that_may_yet_arrive_costs_no_other_batch_its_rows() {
+async fn a_delayed_batch_does_not_lose_the_rows_of_the_next_one_with_its_number() {
     let cluster = Cluster::new();
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let writer = session_writer(&group);
@@ -385,7 +385,7 @@ async fn a_call_that_is_dropped_leaves_its_number_taken() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_writer_that_continues_a_session_loses_nothing_to_what_its_predecessor_left_on_the_way() {
+async fn a_writer_that_resumes_a_session_loses_nothing_to_a_delayed_batch_of_its_predecessor() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     let group = client.group("test/product@1").await.unwrap();
@@ -440,7 +440,7 @@ async fn a_second_writer_of_a_session_costs_the_first_no_acknowledged_row() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_was_forgotten_is_begun_again() {
+async fn an_evicted_session_starts_over() {
     let cluster = Cluster::new();
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let writer = session_writer(&group);
@@ -454,7 +454,7 @@ async fn a_session_that_was_forgotten_is_begun_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_one_writer_side_by_side_take_turns() {
+async fn concurrent_calls_of_one_writer_are_serialized() {
     let cluster = Cluster::new();
     let group = cluster.client().await.group("test/product@1").await.unwrap();
     let writer = group.writer(&["p_name", "p_units"], WriterOptions { session: Some(4), ..WriterOptions::default() });
@@ -471,7 +471,7 @@ async fn calls_of_one_writer_side_by_side_take_turns() {
 
 #[cfg(feature = "admin")]
 #[tokio::test(start_paused = true)]
-async fn definitions_go_to_the_root_leader_and_their_map_is_fetched() {
+async fn definitions_go_to_the_metadata_leader_and_their_map_is_fetched() {
     let cluster = Cluster::new();
     let client = cluster.client().await;
     cluster.state().leader = 2;

@@ -9,7 +9,7 @@ use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::{ErrorClass, PartitionSetId, Wire};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, failed};
+use crate::error::{AdminError, admin_error};
 
 /// A node that takes longer is left out.
 const NODE_LIMIT: Duration = Duration::from_secs(1);
@@ -20,17 +20,18 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`] if no node responds.
     pub async fn has_history_in(&self, set: PartitionSetId) -> Result<bool, AdminError> {
-        match self.fetch_heard::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty).await {
+        match self.fetch_as_seen::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty).await {
             Ok(answer) => Ok(answer.backlogs.iter().any(|backlog| backlog.set == set)),
             // The node is too old to know the request, so the cluster is too old for history.
             Err(error) if error.class() == ErrorClass::Reject => Ok(false),
-            Err(error) => Err(failed("history backlog request", error, OPEN_DEADLINE, 1)),
+            Err(error) => Err(admin_error("history backlog request", error, OPEN_DEADLINE, 1)),
         }
     }
 
     /// Whether a feature group has history. False if no node responds within a second.
     pub async fn has_history(&self, group: stoa_protocol::FeatureGroupId) -> bool {
-        let answer = stoa_env::timeout(NODE_LIMIT, self.fetch_heard::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty));
+        let answer =
+            stoa_env::timeout(NODE_LIMIT, self.fetch_as_seen::<_, BacklogAnswer>(Kind::HistoryBacklog, &Empty));
         matches!(answer.await, Ok(Ok(answer)) if answer.backlogs.iter().any(|backlog| backlog.group == group))
     }
 

@@ -23,18 +23,18 @@ use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::{Again, ask_root};
+use crate::cluster::leader_call::{Resend, ask_metadata_leader};
 use crate::cluster::older_nodes::or_empty;
-use crate::error::{AdminError, WriteError, failed};
+use crate::error::{AdminError, WriteError, admin_error};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 /// How long calls are retried without progress.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_LIMIT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The size of one request, which takes about a millisecond to apply, and the number that one call keeps in flight.
 const REQUEST_BYTES: usize = 256 << 10;
 const REQUEST_ROWS: usize = 2_048;
-const REQUESTS_AT_ONCE: usize = 4;
+const REQUESTS_IN_FLIGHT_MAX: usize = 4;
 
 impl<T: Transport> Client<T> {
     /// The catalog, or one project of it, including every change that was acknowledged before this call.
@@ -51,7 +51,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: also rejected if an extension is newer than this client.
     pub async fn export_catalog_extended(&self, project: Option<&str>) -> Result<Extended<CatalogExport>, AdminError> {
-        let end = self.inner.shared.now().plus(PATIENCE);
+        let end = self.inner.shared.now().plus(RETRY_LIMIT);
         loop {
             match self.try_export(project).await {
                 Err(AdminError::NotDone { .. }) if self.inner.shared.now() < end => stoa_env::sleep(RETRY_PAUSE).await,
@@ -62,14 +62,14 @@ impl<T: Transport> Client<T> {
 
     async fn try_export(&self, project: Option<&str>) -> Result<Extended<CatalogExport>, AdminError> {
         let shared = &self.inner.shared;
-        let newest = ask_root(shared, Kind::Version, &Empty, shared.now().plus(DEADLINE)).await;
+        let newest = ask_metadata_leader(shared, Kind::Version, &Empty, shared.now().plus(DEADLINE)).await;
         let newest: stoa_protocol::message::VersionAnswer =
-            newest.map_err(|failure| failed("catalog export", failure.last, DEADLINE, failure.attempts))?;
-        shared.hear_of_map(newest.version);
+            newest.map_err(|failure| admin_error("catalog export", failure.last, DEADLINE, failure.attempts))?;
+        shared.observe_version(newest.version);
         let fetch = |after| async move {
             let request = ExportRequest { project: project.map(str::to_owned), after };
-            let page = self.fetch_heard(Kind::ExportCatalog, &request).await;
-            let page = page.map_err(|error| failed("catalog export", error, OPEN_DEADLINE, 1))?;
+            let page = self.fetch_as_seen(Kind::ExportCatalog, &request).await;
+            let page = page.map_err(|error| admin_error("catalog export", error, OPEN_DEADLINE, 1))?;
             Extended::<CatalogExport>::from_response(page).map_err(AdminError::from)
         };
         let mut export = fetch(None).await?;
@@ -88,8 +88,9 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected unless the caller is an operator.
     pub async fn backup_command(&self, command: &BackupCommand) -> Result<(), AdminError> {
         let shared = &self.inner.shared;
-        let done = ask_root(shared, Kind::Backup, command, shared.now().plus(PATIENCE)).await;
-        done.map(|Empty| ()).map_err(|failure| failed("metadata update", failure.last, PATIENCE, failure.attempts))
+        let done = ask_metadata_leader(shared, Kind::Backup, command, shared.now().plus(RETRY_LIMIT)).await;
+        done.map(|Empty| ())
+            .map_err(|failure| admin_error("metadata update", failure.last, RETRY_LIMIT, failure.attempts))
     }
 
     /// Where the whole cluster has been backed up to, and when the last such backup began.
@@ -100,7 +101,7 @@ impl<T: Transport> Client<T> {
         &self,
         scope: Option<&ErasureScope>,
     ) -> Result<(BackupDestinations, Option<i64>), AdminError> {
-        or_empty(self.ask_added::<ListBackupDestinations>("backup status request", &scope.cloned(), PATIENCE).await)
+        or_empty(self.ask_added::<ListBackupDestinations>("backup status request", &scope.cloned(), RETRY_LIMIT).await)
     }
 
     /// Adds to [`Self::backup_destinations`]. It does nothing before cluster version 15.
@@ -108,7 +109,9 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected unless the caller is an operator.
     pub async fn add_backup_destination(&self, location: String) -> Result<(), AdminError> {
-        or_empty(self.ask_added::<AddBackupDestination>("metadata update", &location, PATIENCE).await.map(|Empty| ()))
+        or_empty(
+            self.ask_added::<AddBackupDestination>("metadata update", &location, RETRY_LIMIT).await.map(|Empty| ()),
+        )
     }
 
     /// Merges scanned rows with distinct keys into a feature group, following failovers, splits and merges. For each
@@ -129,7 +132,7 @@ impl<T: Transport> Client<T> {
         group: &FeatureGroup,
         rows: &StoredRows,
     ) -> Result<RestoreCounts, WriteError> {
-        self.send_rows(group, rows, (Kind::Restore, Again::Freely)).await
+        self.send_rows(group, rows, (Kind::Restore, Resend::Always)).await
     }
 
     /// Replaces rows of a mirror. A request whose outcome is unknown is not repeated: it could arrive after later writes.
@@ -138,7 +141,7 @@ impl<T: Transport> Client<T> {
     /// [`WriteError`]: rejected unless the caller is the mirror's writer. Some rows may have been written.
     pub async fn replace_rows(&self, group: &FeatureGroup, rows: &StoredRows) -> Result<(), WriteError> {
         if rows.iter().all(|row| row.len() <= BATCH_BYTES_MAX) {
-            return self.send_rows(group, rows, (Kind::Replace, Again::Never)).await.map(drop);
+            return self.send_rows(group, rows, (Kind::Replace, Resend::Never)).await.map(drop);
         }
         // A row that exceeds a log entry is replaced by its first part, and then merged with the others.
         let mut firsts = Vec::new();
@@ -146,7 +149,7 @@ impl<T: Transport> Client<T> {
             let parts = StoredRow::decode(row, rows.layout())?.split(BATCH_BYTES_MAX / 2);
             parts[0].encode(rows.layout(), &mut firsts);
         }
-        self.send_rows(group, &StoredRows::new(rows.layout().clone(), firsts.into())?, (Kind::Replace, Again::Never))
+        self.send_rows(group, &StoredRows::new(rows.layout().clone(), firsts.into())?, (Kind::Replace, Resend::Never))
             .await?;
         self.restore_rows(group, rows).await
     }
@@ -155,7 +158,7 @@ impl<T: Transport> Client<T> {
         &self,
         group: &FeatureGroup,
         rows: &StoredRows,
-        (kind, again): (Kind, Again),
+        (kind, resend): (Kind, Resend),
     ) -> Result<RestoreCounts, WriteError> {
         let shared = &self.inner.shared;
         let route = |rows: &StoredRows| {
@@ -171,14 +174,14 @@ impl<T: Transport> Client<T> {
             request.fields.set(CLIENT_VERSION, is_counted.then_some(&SPOKEN_VERSIONS.1));
             let partition = request.message.partition;
             (
-                self.ask_leader::<_, Tagged<Empty>>(partition, kind, &request, DEADLINE, again).await,
+                self.ask_leader::<_, Tagged<Empty>>(partition, kind, &request, DEADLINE, resend).await,
                 (request.message, is_counted),
             )
         };
         let mut counts = RestoreCounts::default();
         let (mut queue, mut sent, mut progress) = (route(rows)?, FuturesUnordered::new(), shared.now());
         loop {
-            while sent.len() < REQUESTS_AT_ONCE
+            while sent.len() < REQUESTS_IN_FLIGHT_MAX
                 && let Some(request) = queue.pop()
             {
                 sent.push(send(request));
@@ -192,8 +195,8 @@ impl<T: Transport> Client<T> {
                 Some((Err(error), _))
                     if error.class() == ErrorClass::Reject
                         || stoa_protocol::memory_quota::mentions_refusal(&error.to_string())
-                        || (again == Again::Never && error.may_have_happened())
-                        || shared.now().since(progress) > PATIENCE =>
+                        || (resend == Resend::Never && error.may_have_happened())
+                        || shared.now().since(progress) > RETRY_LIMIT =>
                 {
                     return Err(error);
                 }

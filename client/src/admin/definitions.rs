@@ -15,16 +15,16 @@ use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchR
 
 use crate::admin::gather::Gathered;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::ask_root;
+use crate::cluster::leader_call::ask_metadata_leader;
 use crate::cluster::older_nodes::upgrade_needed;
-use crate::error::{AdminError, CallError, check_deadline, failed};
+use crate::error::{AdminError, CallError, admin_error, check_deadline};
 
 /// A deadline for [`Client::unconfirmed_nodes`] that is enough to find the metadata leader and wait for a node that is
 /// down.
 pub const CONFIRM_LIMIT: Duration = Duration::from_secs(7);
 
 /// The most times that a paged listing of the definitions starts over.
-const BEGUN_MAX: u32 = 3;
+const RESTARTS_MAX: u32 = 3;
 
 impl<T: Transport> Client<T> {
     /// Definitions in their original form, each after those that it refers to. It returns all of them, or those of
@@ -42,13 +42,13 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: a request for all definitions is also rejected if an extension is newer than this client.
     pub async fn definitions_extended(&self, only: &[DefinitionId]) -> Result<Extended<Vec<Definition>>, AdminError> {
-        let (mut definitions, mut after, mut begun) = (Extended::from(Vec::new()), None, 0);
+        let (mut definitions, mut after, mut restarts) = (Extended::from(Vec::new()), None, 0);
         loop {
             let request = DefinitionsRequest { only: only.to_vec(), after };
             let page = match self.ask_catalog("catalog read", Kind::Definitions, &request).await {
                 // The catalog has changed between pages, and no node still has the version of the earlier pages.
-                Err(AdminError::NotDone { .. }) if after.is_some() && begun < BEGUN_MAX => {
-                    (definitions, after, begun) = (Extended::default(), None, begun + 1);
+                Err(AdminError::NotDone { .. }) if after.is_some() && restarts < RESTARTS_MAX => {
+                    (definitions, after, restarts) = (Extended::default(), None, restarts + 1);
                     continue;
                 }
                 answer => answer?,
@@ -72,9 +72,11 @@ impl<T: Transport> Client<T> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
         let started = shared.now();
-        let result = ask_root(shared, Kind::Change, request, started.plus(deadline)).await;
+        let result = ask_metadata_leader(shared, Kind::Change, request, started.plus(deadline)).await;
         let answer: ChangeAnswer = result
-            .map_err(|failure| failed("catalog update", failure.last, shared.now().since(started), failure.attempts))
+            .map_err(|failure| {
+                admin_error("catalog update", failure.last, shared.now().since(started), failure.attempts)
+            })
             .map_err(upgrade_needed)?;
         self.finish_change(request, answer, started.plus(deadline)).await;
         Ok(answer)
@@ -82,7 +84,7 @@ impl<T: Transport> Client<T> {
 
     /// Makes a committed change visible to this client's next calls.
     pub(crate) async fn finish_change(&self, request: &ChangeRequest, answer: ChangeAnswer, deadline: BootTime) {
-        self.inner.shared.hear_of_map(answer.version);
+        self.inner.shared.observe_version(answer.version);
         if request.gone.iter().any(|id| matches!(id, DefinitionId::Of(Subject::Group(_) | Subject::View(_)))) {
             self.wait_for_nodes(deadline).await;
         }
@@ -105,8 +107,8 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`].
     pub async fn search(&self, request: &SearchRequest) -> Result<SearchAnswer, AdminError> {
-        let answer: Result<SearchAnswer, CallError> = self.fetch_heard(Kind::Search, request).await;
-        answer.map_err(|error| failed("catalog search", error, OPEN_DEADLINE, 1))
+        let answer: Result<SearchAnswer, CallError> = self.fetch_as_seen(Kind::Search, request).await;
+        answer.map_err(|error| admin_error("catalog search", error, OPEN_DEADLINE, 1))
     }
 
     /// The upstream and downstream lineage of a feature group, a view or one of their features. History tables and
@@ -144,8 +146,10 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let end = started.plus(OPEN_DEADLINE);
-        let result = ask_root(shared, Kind::Keys, request, end).await;
-        result.map_err(|failure| failed("API key request", failure.last, shared.now().since(started), failure.attempts))
+        let result = ask_metadata_leader(shared, Kind::Keys, request, end).await;
+        result.map_err(|failure| {
+            admin_error("API key request", failure.last, shared.now().since(started), failure.attempts)
+        })
     }
 
     async fn ask_catalog<R: Wire, A: Wire + Send>(
@@ -155,7 +159,7 @@ impl<T: Transport> Client<T> {
         request: &R,
     ) -> Result<A, AdminError> {
         let answer: Result<A, CallError> = self.fetch(kind, request).await;
-        answer.map_err(|error| failed(what, error, OPEN_DEADLINE, 1))
+        answer.map_err(|error| admin_error(what, error, OPEN_DEADLINE, 1))
     }
 
     /// Applies definitions to the catalog atomically. Definitions that already exist unchanged are left alone, so the
@@ -168,13 +172,13 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let request = ApplyRequest { definitions };
-        let result = ask_root(shared, Kind::Apply, &request, started.plus(deadline)).await;
+        let result = ask_metadata_leader(shared, Kind::Apply, &request, started.plus(deadline)).await;
         let answer: ApplyAnswer = result.map_err(|failure| {
             let waited = shared.now().since(started);
-            upgrade_needed(failed("definition request", failure.last, waited, failure.attempts))
+            upgrade_needed(admin_error("definition request", failure.last, waited, failure.attempts))
         })?;
         // The caller's next request may need the map that includes these definitions.
-        shared.hear_of_map(answer.version);
+        shared.observe_version(answer.version);
         Ok(answer)
     }
 
@@ -188,7 +192,7 @@ impl<T: Transport> Client<T> {
             let after = items.last().map(|item| (item.kind, item.name.clone()));
             let answer: Result<ListAnswer, CallError> = self.fetch(Kind::List, &ListRequest { after }).await;
             let ListAnswer { items: next, more } =
-                answer.map_err(|error| failed("catalog listing", error, OPEN_DEADLINE, 1))?;
+                answer.map_err(|error| admin_error("catalog listing", error, OPEN_DEADLINE, 1))?;
             let is_last = !more || next.is_empty();
             items.extend(next);
             if is_last {

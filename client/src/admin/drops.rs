@@ -12,8 +12,8 @@ use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, FeatureGroupId, Wire};
 
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::ask_root;
-use crate::error::{AdminError, check_deadline, failed};
+use crate::cluster::leader_call::ask_metadata_leader;
+use crate::error::{AdminError, admin_error, check_deadline};
 
 /// What can be dropped, by its full name, such as `shop/rank_products@1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,10 +59,10 @@ impl<T: Transport> Client<T> {
             }
             Droppable::Source(name) => return self.drop_source(name, deadline).await,
         };
-        let result = ask_root(shared, Kind::Drop, &request, started.plus(deadline)).await;
+        let result = ask_metadata_leader(shared, Kind::Drop, &request, started.plus(deadline)).await;
         let answer: DropAnswer =
-            result.map_err(|failure| failed(DROP, failure.last, shared.now().since(started), failure.attempts))?;
-        shared.hear_of_map(answer.version);
+            result.map_err(|failure| admin_error(DROP, failure.last, shared.now().since(started), failure.attempts))?;
+        shared.observe_version(answer.version);
         self.wait_for_nodes(started.plus(deadline)).await;
         Ok(answer)
     }
@@ -91,7 +91,9 @@ impl<T: Transport> Client<T> {
 
     async fn find<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, AdminError> {
         let started = self.inner.shared.now();
-        self.fetch(kind, request).await.map_err(|error| failed(DROP, error, self.inner.shared.now().since(started), 1))
+        self.fetch(kind, request)
+            .await
+            .map_err(|error| admin_error(DROP, error, self.inner.shared.now().since(started), 1))
     }
 }
 

@@ -7,9 +7,9 @@ use stoa_protocol::erasure::{CHANGE_KEYS_MAX, ErasureChange, ErasureChanged, Lis
 use stoa_protocol::message::Kind;
 
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::ask_root;
+use crate::cluster::leader_call::ask_metadata_leader;
 use crate::cluster::older_nodes::upgrade_needed;
-use crate::error::{AdminError, failed};
+use crate::error::{AdminError, admin_error};
 
 /// How long a change of a list may take. It covers an election.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -39,10 +39,10 @@ impl<T: Transport> Client<T> {
         let lifted = change.lifted.chunks(CHANGE_KEYS_MAX).map(|part| (Vec::new(), part.to_vec()));
         for (erased, lifted) in erased.chain(lifted) {
             let part = ErasureChange { list: change.list.clone(), erased, lifted };
-            let answer = ask_root(shared, Kind::Erase, &part, shared.now().plus(DEADLINE)).await;
+            let answer = ask_metadata_leader(shared, Kind::Erase, &part, shared.now().plus(DEADLINE)).await;
             let answer: ErasureChanged = answer
-                .map_err(|failure| upgrade_needed(failed("erasure", failure.last, DEADLINE, failure.attempts)))?;
-            shared.hear_of_map(answer.version);
+                .map_err(|failure| upgrade_needed(admin_error("erasure", failure.last, DEADLINE, failure.attempts)))?;
+            shared.observe_version(answer.version);
             changed += u64::from(answer.changed);
         }
         Ok(changed)

@@ -41,7 +41,7 @@ impl<T: Transport> Client<T> {
         if request.extensions.is_empty() {
             return self.plan(&request.base).await;
         }
-        self.hear_of_newest().await;
+        self.sync_version().await;
         self.ask_added::<PlanExtended>("plan request", request, OPEN_DEADLINE).await
     }
 
@@ -53,7 +53,7 @@ impl<T: Transport> Client<T> {
         if command.extensions.is_empty() {
             return self.backup_command(&command.base).await;
         }
-        self.ask_added::<BackupExtended>("metadata update", command, crate::admin::backup::PATIENCE).await.map(drop)
+        self.ask_added::<BackupExtended>("metadata update", command, crate::admin::backup::RETRY_LIMIT).await.map(drop)
     }
 
     /// [`Self::federate`] with extensions.
@@ -70,7 +70,7 @@ impl<T: Transport> Client<T> {
         let outcome = self
             .ask_added::<FederateExtended>("federation command", command, crate::admin::federation::DEADLINE)
             .await?;
-        self.hear_of_newest().await;
+        self.sync_version().await;
         Ok(outcome)
     }
 }

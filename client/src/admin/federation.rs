@@ -17,14 +17,14 @@ use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, MemberStatus};
 use stoa_protocol::message::Kind;
 
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::Again;
+use crate::cluster::leader_call::Resend;
 use crate::cluster::older_nodes::{federation_upgrade_needed, or_empty};
 use crate::error::{AdminError, WriteError};
 
 /// How long a change may take. It covers an election.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
-const FENCES_AT_ONCE: usize = 16;
+const FENCES_IN_FLIGHT_MAX: usize = 16;
 
 impl<T: Transport> Client<T> {
     /// Changes the federation in this cluster.
@@ -34,7 +34,7 @@ impl<T: Transport> Client<T> {
     pub async fn federate(&self, command: &FederationCommand) -> Result<FederationOutcome, AdminError> {
         let outcome = self.ask_metadata("federation command", Kind::Federate, command, DEADLINE).await;
         let outcome = outcome.map_err(federation_upgrade_needed)?;
-        self.hear_of_newest().await;
+        self.sync_version().await;
         Ok(outcome)
     }
 
@@ -44,7 +44,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected unless the caller is an operator.
     pub async fn failover(&self, command: &FailoverCommand) -> Result<(), AdminError> {
         self.ask_added::<Failover>("failover command", command, DEADLINE).await?;
-        self.hear_of_newest().await;
+        self.sync_version().await;
         Ok(())
     }
 
@@ -117,10 +117,10 @@ impl<T: Transport> Client<T> {
     pub async fn fence(&self, position: ChangePosition, promotion: u64) -> Result<ChangePosition, WriteError> {
         let fence = |range: RangePosition| async move {
             let request = FenceRequest { partition: range.partition, group: position.group, promotion };
-            let index = self.ask_leader(range.partition, Kind::Fence, &request, DEADLINE, Again::Freely).await;
+            let index = self.ask_leader(range.partition, Kind::Fence, &request, DEADLINE, Resend::Always).await;
             index.map(|index| RangePosition { index, ..range })
         };
-        let ranges = stream::iter(position.ranges).map(fence).buffered(FENCES_AT_ONCE).try_collect().await?;
+        let ranges = stream::iter(position.ranges).map(fence).buffered(FENCES_IN_FLIGHT_MAX).try_collect().await?;
         Ok(ChangePosition { ranges, ..position })
     }
 }

@@ -25,17 +25,17 @@ use stoa_protocol::{
 };
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::Again;
+use crate::cluster::leader_call::Resend;
 use crate::cluster::older_nodes::{or_empty, upgrade_needed};
-use crate::error::{AdminError, WriteError, failed};
+use crate::error::{AdminError, WriteError, admin_error};
 use crate::write::writer::is_sealed;
 
 /// How long one request may take, and how long a feature group is retried. Both cover an election.
 const DEADLINE: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_LIMIT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How many feature groups, and how many partitions of each, are processed concurrently.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 
 /// What [`Client::forget`] did.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected unless the caller is an operator or owns every affected project.
     pub async fn plan_erasure(&self, request: &ErasurePlanRequest) -> Result<ErasurePlan, AdminError> {
         let plan = self.fetch(Kind::ErasurePlan, request).await;
-        plan.map_err(|error| upgrade_needed(failed("erasure plan", error, OPEN_DEADLINE, 1)))
+        plan.map_err(|error| upgrade_needed(admin_error("erasure plan", error, OPEN_DEADLINE, 1)))
     }
 
     /// Erases keys of an entity from every feature group whose key contains them, and blocks their old events for
@@ -174,7 +174,7 @@ impl<T: Transport> Client<T> {
         let purge = Purge { client: self, list: &list, erased_us, keys };
         // By index, because a closure that takes a reference would keep this future from being `Send`.
         let purges = stream::iter(0..plan.groups.len()).map(|at| purge.group(&plan.groups[at]));
-        let groups: Vec<_> = purges.buffered(AT_ONCE).collect().await;
+        let groups: Vec<_> = purges.buffered(CONCURRENCY).collect().await;
         let (mut later, ours) = (BTreeMap::new(), BTreeSet::from_iter(&hashes));
         for &(hash, us) in groups.iter().flat_map(|group| &group.later).filter(|(hash, _)| ours.contains(hash)) {
             later.entry(hash).and_modify(|known| *known = us.max(*known)).or_insert(us);
@@ -278,7 +278,7 @@ impl<T: Transport> Purge<'_, T> {
             work.retain(|partition, _| !erased.partitions.contains(partition));
             let purges = stream::iter(work).map(|(partition, rows)| self.partition(kind, group, partition, rows));
             let mut failure = None;
-            for (partition, purged, result) in purges.buffered(AT_ONCE).collect::<Vec<_>>().await {
+            for (partition, purged, result) in purges.buffered(CONCURRENCY).collect::<Vec<_>>().await {
                 erased.later.extend(purged.later);
                 match result {
                     Ok(()) => {
@@ -290,7 +290,7 @@ impl<T: Transport> Purge<'_, T> {
             }
             let Some(error) = failure else { return Ok(()) };
             let is_final = error.class() == ErrorClass::Reject && !is_sealed(&error);
-            if is_final || shared.now() >= *end.get_or_insert(shared.now().plus(PATIENCE)) {
+            if is_final || shared.now() >= *end.get_or_insert(shared.now().plus(RETRY_LIMIT)) {
                 return Err(error);
             }
             shared.want_map(MapVersion(map.version.0 + 1));
@@ -342,7 +342,7 @@ impl<T: Transport> Purge<'_, T> {
             let request =
                 PurgeRequest { partition, group: group.id, salt: self.list.salt, erased_us: self.erased_us, rows };
             let Purged { deleted, later, next } =
-                match self.client.ask_leader(partition, kind, &request, DEADLINE, Again::Freely).await {
+                match self.client.ask_leader(partition, kind, &request, DEADLINE, Resend::Always).await {
                     Ok(purged) => purged,
                     Err(error) => return (partition, total, Err(error)),
                 };

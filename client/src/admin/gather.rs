@@ -57,7 +57,7 @@ impl<T: Transport> Client<T> {
     pub async fn clusters_of(&self, projects: BTreeSet<&str>) -> BTreeMap<String, String> {
         let mut clusters = BTreeMap::new();
         for project in projects {
-            let Ok(Some(cluster)) = self.locate(project, AsOf::Heard).await else { break };
+            let Ok(Some(cluster)) = self.locate(project, AsOf::Seen).await else { break };
             clusters.insert(project.to_owned(), cluster.name);
         }
         clusters

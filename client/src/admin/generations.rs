@@ -19,12 +19,12 @@ use stoa_protocol::message::{NodeStatus, ReplicaStatus};
 use stoa_protocol::rebuild::{RebuildCommand, Redefinition};
 use stoa_protocol::{DecodeError, ErrorClass, ErrorCode, FeatureGroup, FeatureGroupId, NodeId, ViewId};
 
-use crate::admin::backup::PATIENCE;
+use crate::admin::backup::RETRY_LIMIT;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::{ATTEMPT_LIMIT, Again};
-use crate::error::{AdminError, WriteError, failed, nobody_asked};
+use crate::cluster::leader_call::{ATTEMPT_LIMIT, Resend};
+use crate::error::{AdminError, WriteError, admin_error, local_error};
 
-const FENCES_AT_ONCE: usize = 32;
+const FENCES_IN_FLIGHT_MAX: usize = 32;
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 const HOLD: Duration = Duration::from_micros(HOLD_US);
 /// A node that does not respond within this time is not waited for.
@@ -56,7 +56,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected if the caller cannot see it, or with `WrongVersion` by nodes of earlier releases.
     pub async fn generations(&self, group: &str) -> Result<Generations, AdminError> {
         let name = FullName::parse("the name of a feature group", group)?;
-        let found = self.list_generations(Some(name), PATIENCE).await?.pop();
+        let found = self.list_generations(Some(name), RETRY_LIMIT).await?.pop();
         Ok(found.ok_or_else(|| DecodeError::invalid("the list of generations", "empty", group))?)
     }
 
@@ -138,8 +138,8 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]. Writers may replace rows, and owners may also roll back and discard. All else needs an operator.
     pub async fn change_generation(&self, command: &GenerationCommand) -> Result<(), AdminError> {
-        self.ask_added::<ChangeGeneration>("generation change", command, PATIENCE).await?;
-        self.hear_of_newest().await;
+        self.ask_added::<ChangeGeneration>("generation change", command, RETRY_LIMIT).await?;
+        self.sync_version().await;
         Ok(())
     }
 
@@ -151,9 +151,9 @@ impl<T: Transport> Client<T> {
         // Unlike a lookup, this fails if the newest metadata version is unknown.
         self.generations(group).await?;
         let definition = self.for_generation(id).definition_of(group).await?;
-        let (shared, end) = (&self.inner.shared, self.inner.shared.now().plus(PATIENCE));
+        let (shared, end) = (&self.inner.shared, self.inner.shared.now().plus(RETRY_LIMIT));
         loop {
-            shared.wait_for_heard_map(OPEN_DEADLINE).await;
+            shared.wait_for_seen_map(OPEN_DEADLINE).await;
             let last = match self.fence_partitions(&definition).await {
                 Ok(fenced) => return Ok(fenced),
                 Err(
@@ -161,10 +161,10 @@ impl<T: Transport> Client<T> {
                     | WriteError::NotTaken { last, .. }
                     | WriteError::OutcomeUnknown { last, .. },
                 ) => *last,
-                Err(other) => nobody_asked(other.to_string()),
+                Err(other) => local_error(other.to_string()),
             };
             if last.class() == ErrorClass::Reject || shared.now() >= end {
-                return Err(failed("generation fence", last, PATIENCE, 1));
+                return Err(admin_error("generation fence", last, RETRY_LIMIT, 1));
             }
             stoa_env::sleep(POLL_PAUSE).await;
         }
@@ -197,7 +197,7 @@ impl<T: Transport> Client<T> {
         let end = shared.now().plus(HOLD + HOLD / 3);
         loop {
             let is_last = shared.now() >= end;
-            match self.ask_added::<HoldGroups>("lease request", &hold, PATIENCE).await {
+            match self.ask_added::<HoldGroups>("lease request", &hold, RETRY_LIMIT).await {
                 Err(AdminError::Rejected { error, .. }) if !is_last && error.to_body().code == ErrorCode::Conflict => {
                     stoa_env::sleep(HOLD / 12).await;
                 }
@@ -226,7 +226,7 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<Vec<Generations>, AdminError> {
         let list = self.ask_added::<ListGenerations>("generation listing", &name, deadline).await?;
-        self.inner.shared.hear_of_map(list.version);
+        self.inner.shared.observe_version(list.version);
         Ok(list.groups)
     }
 
@@ -242,11 +242,11 @@ impl<T: Transport> Client<T> {
                 kind,
                 &(range.partition, definition.id),
                 ATTEMPT_LIMIT,
-                Again::Freely,
+                Resend::Always,
             )
             .await
         });
-        let fences: Vec<Fenced> = fences.buffered(FENCES_AT_ONCE).try_collect().await?;
+        let fences: Vec<Fenced> = fences.buffered(FENCES_IN_FLIGHT_MAX).try_collect().await?;
         position.ranges.iter_mut().zip(&fences).for_each(|(range, fenced)| range.index = fenced.index);
         Ok(FencedGeneration {
             definition: definition.clone(),

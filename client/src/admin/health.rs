@@ -11,9 +11,9 @@ use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{NodeId, Wire};
 
-use crate::cluster::client::{Client, NODE_LIMIT, nodes_in_use_first};
-use crate::cluster::leader_call::{ASSESSMENT_LIMIT, ask_root};
-use crate::error::{AdminError, check_deadline, failed};
+use crate::cluster::client::{Client, NODE_LIMIT, nodes_by_preference};
+use crate::cluster::leader_call::{ASSESSMENT_LIMIT, ask_metadata_leader};
+use crate::error::{AdminError, admin_error, check_deadline};
 
 const PING_LIMIT: Duration = Duration::from_secs(1);
 /// How long a node gets to confirm a metadata version.
@@ -31,7 +31,7 @@ impl<T: Transport> Client<T> {
         let end = shared.now().plus(deadline);
         let (mut first, mut failure, mut unreached) = (None, None, None);
         let routes = shared.routes();
-        let mut nodes = nodes_in_use_first(shared, &routes);
+        let mut nodes = nodes_by_preference(shared, &routes);
         // The metadata nodes are in three zones, so a zone outage costs one attempt.
         nodes.sort_by_key(|node| {
             (shared.nodes().peers.is_ejected(*node), routes.map().root.iter().all(|of| of.node != *node))
@@ -43,7 +43,7 @@ impl<T: Transport> Client<T> {
             }
             if let Err(error) = shared.call_node(node, to, Kind::Ping, &shared.body(&Empty), left.min(PING_LIMIT)).await
             {
-                unreached = Some(failed(WHAT, error, deadline - left, 1));
+                unreached = Some(admin_error(WHAT, error, deadline - left, 1));
                 continue;
             }
             let answer = self.ask(WHAT, to, Kind::Health, &Empty, left.min(ASSESSMENT_LIMIT)).await;
@@ -95,7 +95,7 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let end = shared.now().plus(deadline);
         self.ask_version("metadata version request", Kind::Version, &Empty, deadline).await?;
-        shared.wait_for_heard_map(NODE_LIMIT.min(end.since(shared.now()) / 2)).await;
+        shared.wait_for_seen_map(NODE_LIMIT.min(end.since(shared.now()) / 2)).await;
         let limit = end.since(shared.now()).clamp(Duration::from_millis(1), CONFIRM_LIMIT);
         // A node serves a map request only once it has the newest version that the client has seen.
         let confirm = |node| async move { self.fetch_map(node, limit).await.err().map(|why| (node, why.to_string())) };
@@ -113,10 +113,10 @@ impl<T: Transport> Client<T> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
         let started = shared.now();
-        let result = ask_root(shared, kind, request, started.plus(deadline)).await;
+        let result = ask_metadata_leader(shared, kind, request, started.plus(deadline)).await;
         let VersionAnswer { version } =
-            result.map_err(|failure| failed(what, failure.last, shared.now().since(started), failure.attempts))?;
-        shared.hear_of_map(version);
+            result.map_err(|failure| admin_error(what, failure.last, shared.now().since(started), failure.attempts))?;
+        shared.observe_version(version);
         Ok(())
     }
 }

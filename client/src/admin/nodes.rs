@@ -14,8 +14,8 @@ use stoa_protocol::traffic::TrafficAnswer;
 use stoa_protocol::{NodeId, PartitionId, Wire};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::ask_root;
-use crate::error::{AdminError, CallError, check_deadline, failed};
+use crate::cluster::leader_call::ask_metadata_leader;
+use crate::error::{AdminError, CallError, admin_error, check_deadline};
 
 impl<T: Transport> Client<T> {
     /// Replaces a replica with a new one on a node in the same zone, or rebuilds it on its current node. It returns
@@ -60,10 +60,10 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let end = started.plus(deadline);
-        let result = ask_root(shared, Kind::Placement, &request, end).await;
+        let result = ask_metadata_leader(shared, Kind::Placement, &request, end).await;
         let answer: PlacementAnswer =
-            result.map_err(|failure| failed(what, failure.last, shared.now().since(started), failure.attempts))?;
-        shared.hear_of_map(answer.version);
+            result.map_err(|failure| admin_error(what, failure.last, shared.now().since(started), failure.attempts))?;
+        shared.observe_version(answer.version);
         Ok(answer)
     }
 
@@ -97,7 +97,7 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
-    pub async fn room(&self, node: NodeId, deadline: Duration) -> Result<RoomAnswer, AdminError> {
+    pub async fn memory_usage(&self, node: NodeId, deadline: Duration) -> Result<RoomAnswer, AdminError> {
         let to = self.peer(node)?;
         self.ask("free memory request", to, Kind::Room, &Empty, deadline).await
     }
@@ -162,7 +162,7 @@ impl<T: Transport> Client<T> {
         let answer = result.and_then(|(_, body)| {
             A::from_bytes(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
         });
-        answer.map_err(|error| failed(what, error, shared.now().since(started), 1))
+        answer.map_err(|error| admin_error(what, error, shared.now().since(started), 1))
     }
 
     /// Makes a node take cluster time from the nodes' clocks after they have jumped, and returns the new time. Call it

@@ -7,11 +7,11 @@ use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::offline::{Unserved, UnservedList};
 use stoa_protocol::{KeyValue, RowBatch, RowBatchBuilder};
 
-use crate::admin::backup::PATIENCE;
+use crate::admin::backup::RETRY_LIMIT;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::leader_call::decode_into;
 use crate::cluster::older_nodes::is_unknown_request;
-use crate::error::{AdminError, RowsError, failed};
+use crate::error::{AdminError, RowsError, admin_error};
 use crate::write::writer::Group;
 
 impl<T: Transport> Client<T> {
@@ -24,7 +24,7 @@ impl<T: Transport> Client<T> {
         let (kind, mut list) = (AnyKind::Added(AddedKind::ListUnserved), None::<UnservedList>);
         let result = self.ask_any_node(kind, self.inner.shared.body(&of), &mut decode_into(&mut list)).await;
         match result {
-            Err(error) if !is_unknown_request(&error) => Err(failed("catalog request", error, OPEN_DEADLINE, 1)),
+            Err(error) if !is_unknown_request(&error) => Err(admin_error("catalog request", error, OPEN_DEADLINE, 1)),
             _ => Ok(list.unwrap_or_default().groups),
         }
     }
@@ -52,8 +52,8 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected if the caller may not write it, or it is offline-only again.
     pub async fn finish_refill(&self, end: &ChangePosition) -> Result<(), AdminError> {
         self.wait_for_replicas(end).await;
-        self.ask_added::<FinishRefill>("refill completion", &end.group, PATIENCE).await?;
-        self.hear_of_newest().await;
+        self.ask_added::<FinishRefill>("refill completion", &end.group, RETRY_LIMIT).await?;
+        self.sync_version().await;
         Ok(())
     }
 }

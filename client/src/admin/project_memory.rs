@@ -41,7 +41,7 @@ impl<T: Transport> Client<T> {
         all
     }
 
-    /// [`Self::room`], with the caller's projects on that node unless its release does not measure them.
+    /// [`Self::memory_usage`], with the caller's projects on that node unless its release does not measure them.
     ///
     /// # Errors
     /// If the node does not respond.

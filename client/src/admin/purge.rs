@@ -6,7 +6,7 @@ use stoa_protocol::erasure::Salt;
 use stoa_protocol::message::Empty;
 use stoa_protocol::purge::PurgeStatus;
 
-use crate::admin::backup::PATIENCE;
+use crate::admin::backup::RETRY_LIMIT;
 use crate::cluster::client::Client;
 use crate::error::AdminError;
 
@@ -16,7 +16,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected unless the caller is an operator or may read an erasure list.
     pub async fn purge_status(&self) -> Result<PurgeStatus, AdminError> {
-        self.ask_added::<DescribePurges>("purge status request", &Empty, PATIENCE).await
+        self.ask_added::<DescribePurges>("purge status request", &Empty, RETRY_LIMIT).await
     }
 
     /// Starts a purge of all pending erasures, after the running one if there is one. It does not wait.
@@ -24,6 +24,6 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected unless the caller may add to the erasure list with this salt.
     pub async fn start_purge(&self, salt: Salt) -> Result<(), AdminError> {
-        self.ask_added::<StartPurge>("purge request", &salt, PATIENCE).await.map(drop)
+        self.ask_added::<StartPurge>("purge request", &salt, RETRY_LIMIT).await.map(drop)
     }
 }

@@ -7,12 +7,12 @@ use stoa_env::Transport;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::recent_writes::RecentWrites;
 
-use crate::cluster::leader_call::Again;
+use crate::cluster::leader_call::Resend;
 use crate::write::writer::Group;
 
 /// Long enough for a leader election.
 const DEADLINE: Duration = Duration::from_secs(10);
-const PARTITIONS_AT_ONCE: usize = 64;
+const CONCURRENT_PARTITIONS_MAX: usize = 64;
 
 impl<T: Transport> Group<T> {
     /// One response per partition, or `None` if a partition is unavailable or its leader is of an earlier release.
@@ -21,8 +21,8 @@ impl<T: Transport> Group<T> {
         let partitions = Vec::from_iter(client.map().set(group.set)?.partitions.iter().map(|partition| partition.id));
         let responses = stream::iter(partitions).map(|partition| async move {
             let request = ((partition, group.id), session);
-            client.ask_leader::<_, RecentWrites>(partition, kind, &request, DEADLINE, Again::Freely).await
+            client.ask_leader::<_, RecentWrites>(partition, kind, &request, DEADLINE, Resend::Always).await
         });
-        responses.buffer_unordered(PARTITIONS_AT_ONCE).try_collect().await.ok()
+        responses.buffer_unordered(CONCURRENT_PARTITIONS_MAX).try_collect().await.ok()
     }
 }

@@ -34,7 +34,7 @@ impl<T: Transport> Client<T> {
     pub async fn histories(&self, deadline: Duration) -> Result<Vec<HistoryStatus>, AdminError> {
         let answer: HistoriesAnswer =
             self.ask_records("history status request", Kind::Histories, &Empty, deadline).await?;
-        self.inner.shared.hear_of_map(answer.version);
+        self.inner.shared.observe_version(answer.version);
         Ok(answer.histories)
     }
 

@@ -10,8 +10,8 @@ use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorClass, MapVersion, NodeId, PartitionId, ROOT_PARTITION};
 
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::ask_root;
-use crate::error::{AdminError, failed, nobody_asked};
+use crate::cluster::leader_call::ask_metadata_leader;
+use crate::error::{AdminError, admin_error, local_error};
 
 /// How long a node may take to show that it is running.
 const CONTACT_LIMIT: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ impl<T: Transport> Client<T> {
             }
             first_error.get_or_insert(error);
         }
-        Err(first_error.unwrap_or_else(|| failed(WHAT, nobody_asked("no node is known".into()), Duration::ZERO, 0)))
+        Err(first_error.unwrap_or_else(|| admin_error(WHAT, local_error("no node is known".into()), Duration::ZERO, 0)))
     }
 
     async fn ask_coordinator(
@@ -65,14 +65,15 @@ impl<T: Transport> Client<T> {
     /// The Raft groups, including the metadata group, that do not confirm a quorum after the recovery that started `epoch`.
     pub async fn groups_without_quorum(&self, epoch: u64) -> Vec<PartitionId> {
         let shared = &*self.inner.shared;
-        shared.hear_of_map(MapVersion::of_epoch(epoch));
-        shared.wait_for_heard_map(CONTACT_LIMIT).await;
+        shared.observe_version(MapVersion::of_epoch(epoch));
+        shared.wait_for_seen_map(CONTACT_LIMIT).await;
         let map = self.map();
         let partitions = map.partitions_in_use().map(|partition| async {
             // The leader responds only after a quorum has confirmed it.
             self.session(partition.id, 0, CONTACT_LIMIT).await.is_err().then_some(partition.id)
         });
-        let metadata = ask_root::<_, _, VersionAnswer>(shared, Kind::Version, &Empty, shared.now().plus(CONTACT_LIMIT));
+        let metadata =
+            ask_metadata_leader::<_, _, VersionAnswer>(shared, Kind::Version, &Empty, shared.now().plus(CONTACT_LIMIT));
         let (metadata, partitions) = tokio::join!(metadata, join_all(partitions));
         metadata.is_err().then_some(ROOT_PARTITION).into_iter().chain(partitions.into_iter().flatten()).collect()
     }

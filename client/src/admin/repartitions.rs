@@ -8,8 +8,8 @@ use stoa_protocol::repartition::{Repartition, RepartitionRequest, RepartitionsAn
 use stoa_protocol::{PartitionId, PartitionSetId};
 
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::ask_root;
-use crate::error::{AdminError, check_deadline, failed, nobody_asked};
+use crate::cluster::leader_call::ask_metadata_leader;
+use crate::error::{AdminError, admin_error, check_deadline, local_error};
 
 impl<T: Transport> Client<T> {
     /// Splits a partition in two. It returns once the metadata group has committed the split, which then runs in the
@@ -43,8 +43,11 @@ impl<T: Transport> Client<T> {
         asked: RepartitionRequest,
         deadline: Duration,
     ) -> Result<Repartition, AdminError> {
-        let unfit = || nobody_asked(format!("the {what} is missing from the response"));
-        self.repartition(what, asked, deadline).await?.pop().ok_or_else(|| failed(what, unfit(), Duration::ZERO, 1))
+        let unfit = || local_error(format!("the {what} is missing from the response"));
+        self.repartition(what, asked, deadline)
+            .await?
+            .pop()
+            .ok_or_else(|| admin_error(what, unfit(), Duration::ZERO, 1))
     }
 
     async fn repartition(
@@ -56,10 +59,10 @@ impl<T: Transport> Client<T> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
         let started = shared.now();
-        let result = ask_root(shared, Kind::Repartition, &asked, started.plus(deadline)).await;
+        let result = ask_metadata_leader(shared, Kind::Repartition, &asked, started.plus(deadline)).await;
         let answer: RepartitionsAnswer =
-            result.map_err(|failure| failed(what, failure.last, shared.now().since(started), failure.attempts))?;
-        shared.hear_of_map(answer.version);
+            result.map_err(|failure| admin_error(what, failure.last, shared.now().since(started), failure.attempts))?;
+        shared.observe_version(answer.version);
         Ok(answer.repartitions)
     }
 }

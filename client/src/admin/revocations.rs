@@ -4,7 +4,7 @@ use stoa_env::Transport;
 use stoa_protocol::added_operations::{ListRevocations, MergeRevocations};
 use stoa_protocol::revocation::{Effect, Revocation, Revocations};
 
-use crate::admin::backup::PATIENCE;
+use crate::admin::backup::RETRY_LIMIT;
 use crate::cluster::client::Client;
 use crate::cluster::older_nodes::or_empty;
 use crate::error::AdminError;
@@ -18,7 +18,7 @@ impl<T: Transport> Client<T> {
         let mut all = Revocations::default();
         loop {
             let request = (project.map(str::to_owned), all.records.last().map(|last| last.rule.clone()));
-            match or_empty(self.ask_added::<ListRevocations>("revocation list request", &request, PATIENCE).await)? {
+            match or_empty(self.ask_added::<ListRevocations>("revocation list request", &request, RETRY_LIMIT).await)? {
                 Some(page) if !page.records.is_empty() => all.records.extend(page.records),
                 end => return Ok(end.map(|_| all)),
             }
@@ -33,7 +33,7 @@ impl<T: Transport> Client<T> {
         let mut rest = records.iter();
         while rest.len() > 0 {
             let request = (Revocations::page(&mut rest), effect);
-            self.ask_added::<MergeRevocations>("revocation list update", &request, PATIENCE).await?;
+            self.ask_added::<MergeRevocations>("revocation list update", &request, RETRY_LIMIT).await?;
         }
         Ok(())
     }

@@ -8,13 +8,13 @@ use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::row_count::{CountPage, CountRequest};
 
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::Again;
+use crate::cluster::leader_call::Resend;
 use crate::error::WriteError;
 use crate::write::writer::Group;
 
 /// Long enough for a leader election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
-const PARTITIONS_AT_ONCE: usize = 16;
+const CONCURRENT_PARTITIONS_MAX: usize = 16;
 
 impl<T: Transport> Group<T> {
     /// Counts the stored rows or, given a TTL in microseconds, those that are served now and are older than that.
@@ -29,7 +29,7 @@ impl<T: Transport> Group<T> {
         })?;
         let requests = Vec::from_iter(set.partitions.iter().map(|of| CountRequest::new(of.id, group.id, ttl_us)));
         let counts = stream::iter(requests).map(|request| count_partition(client, request));
-        let counts: Vec<u64> = counts.buffer_unordered(PARTITIONS_AT_ONCE).try_collect().await?;
+        let counts: Vec<u64> = counts.buffer_unordered(CONCURRENT_PARTITIONS_MAX).try_collect().await?;
         Ok(counts.into_iter().sum())
     }
 }
@@ -38,7 +38,7 @@ async fn count_partition<T: Transport>(client: &Client<T>, mut request: CountReq
     let (kind, mut total) = (AnyKind::Added(AddedKind::CountRows), 0);
     loop {
         let (rows, next): CountPage =
-            client.ask_leader(request.partition, kind, &request, PAGE_DEADLINE, Again::Freely).await?;
+            client.ask_leader(request.partition, kind, &request, PAGE_DEADLINE, Resend::Always).await?;
         total += rows;
         match next {
             Some(next) => request.first_hash = next,

@@ -89,7 +89,7 @@ impl<T: Transport> Client<T> {
             all.details.extend(details);
             (all.answer.now_us, all.answer.next) = (page.now_us, page.next);
         }
-        self.inner.shared.hear_of_map(all.answer.version);
+        self.inner.shared.observe_version(all.answer.version);
         Ok(all)
     }
 }

@@ -14,7 +14,7 @@ use stoa_protocol::message::Kind;
 use stoa_protocol::{FeatureGroup, KeyValue, NodeId, PartitionId};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, failed};
+use crate::error::{AdminError, admin_error};
 
 /// The timeout for each node.
 const NODE_LIMIT: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ const NODE_LIMIT: Duration = Duration::from_secs(2);
 /// The current statistics of a feature group or view.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct Facts {
+pub struct Statistics {
     /// Its descriptive metadata.
     pub about: Option<About>,
     /// The row statistics of a feature group.
@@ -40,18 +40,18 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`] if no node responds. Nodes of earlier releases reject the request.
-    pub async fn group_facts(&self, group: &FeatureGroup) -> Result<Facts, AdminError> {
+    pub async fn group_statistics(&self, group: &FeatureGroup) -> Result<Statistics, AdminError> {
         let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
         let map = self.map();
-        self.facts(&Subject::Group(name), map.set(group.set).map_or(&[], |set| &set.partitions)).await
+        self.statistics(&Subject::Group(name), map.set(group.set).map_or(&[], |set| &set.partitions)).await
     }
 
     /// The readers of a view.
     ///
     /// # Errors
-    /// As [`group_facts`](Self::group_facts).
-    pub async fn view_facts(&self, view: FullName) -> Result<Facts, AdminError> {
-        self.facts(&Subject::View(view), &[]).await
+    /// As [`group_statistics`](Self::group_statistics).
+    pub async fn view_statistics(&self, view: FullName) -> Result<Statistics, AdminError> {
+        self.statistics(&Subject::View(view), &[]).await
     }
 
     /// A few keys that have rows in a feature group, for trying a read. It is empty if the nearest node with a replica
@@ -60,48 +60,50 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected unless the caller has a role in the group's project and may read all of its features.
     pub async fn examples(&self, group: &FeatureGroup) -> Result<Vec<Vec<KeyValue>>, AdminError> {
-        let answer = self.fetch_heard(Kind::Examples, &ExamplesRequest { group: group.id }).await;
-        let keys: KeyBlock = answer.map_err(|error| failed("request for example keys", error, OPEN_DEADLINE, 1))?;
+        let answer = self.fetch_as_seen(Kind::Examples, &ExamplesRequest { group: group.id }).await;
+        let keys: KeyBlock =
+            answer.map_err(|error| admin_error("request for example keys", error, OPEN_DEADLINE, 1))?;
         Ok(keys.iter().filter_map(|key| decode_key(&group.entity.key_types(), key).ok()).collect())
     }
 
-    async fn facts(&self, of: &Subject, partitions: &[PartitionInfo]) -> Result<Facts, AdminError> {
+    async fn statistics(&self, of: &Subject, partitions: &[PartitionInfo]) -> Result<Statistics, AdminError> {
         let nodes: BTreeSet<NodeId> = self.map().nodes.iter().map(|node| node.id).collect();
         let partitions_missing = partitions.iter().map(|partition| partition.id).collect();
-        let mut facts = Facts { partitions_missing, nodes_missing: nodes.clone(), ..Facts::default() };
+        let mut statistics = Statistics { partitions_missing, nodes_missing: nodes.clone(), ..Statistics::default() };
         let mut asked: BTreeMap<NodeId, Vec<PartitionId>> = nodes.iter().map(|node| (*node, Vec::new())).collect();
         let mut failed = BTreeMap::new();
         // The first round asks all nodes. Later rounds ask the next replica of each partition that is still missing.
-        for turn in 0..partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(1) {
-            for partition in partitions.iter().filter(|partition| facts.partitions_missing.contains(&partition.id)) {
+        for round in 0..partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(1) {
+            for partition in partitions.iter().filter(|partition| statistics.partitions_missing.contains(&partition.id))
+            {
                 if let Some(replica) =
-                    partition.replicas.get(turn).filter(|replica| !failed.contains_key(&replica.node))
+                    partition.replicas.get(round).filter(|replica| !failed.contains_key(&replica.node))
                 {
                     asked.entry(replica.node).or_default().push(partition.id);
                 }
             }
             let ask = |(node, partitions)| async move {
-                (node, self.facts_at(node, &FactsRequest { of: of.clone(), partitions }).await)
+                (node, self.statistics_at(node, &FactsRequest { of: of.clone(), partitions }).await)
             };
             for (node, answer) in join_all(std::mem::take(&mut asked).into_iter().map(ask)).await {
                 match answer {
-                    Ok(answer) => facts.take(node, answer),
+                    Ok(answer) => statistics.take(node, answer),
                     Err(error) => _ = failed.insert(node, error),
                 }
             }
         }
         match failed.pop_first() {
-            Some((_, error)) if facts.nodes_missing == nodes => Err(error),
-            _ => Ok(Facts { readers: ReaderFacts::merged(facts.readers), ..facts }),
+            Some((_, error)) if statistics.nodes_missing == nodes => Err(error),
+            _ => Ok(Statistics { readers: ReaderFacts::merged(statistics.readers), ..statistics }),
         }
     }
 
-    async fn facts_at(&self, node: NodeId, request: &FactsRequest) -> Result<FactsAnswer, AdminError> {
+    async fn statistics_at(&self, node: NodeId, request: &FactsRequest) -> Result<FactsAnswer, AdminError> {
         self.ask("statistics request", self.peer(node)?, Kind::Facts, request, NODE_LIMIT).await
     }
 }
 
-impl Facts {
+impl Statistics {
     fn take(&mut self, node: NodeId, answer: FactsAnswer) {
         self.about = answer.about;
         self.rows.add(answer.rows);

@@ -8,13 +8,13 @@ use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMarks};
 use stoa_protocol::{PartitionId, RowBatch};
 
-use crate::cluster::leader_call::{Again, asked_in_vain};
+use crate::cluster::leader_call::{Resend, as_query_error};
 use crate::error::WriteError;
 use crate::write::writer::Group;
 
 /// Long enough for a leader election.
 const PAGE_DEADLINE: Duration = Duration::from_secs(5);
-const PARTITIONS_AT_ONCE: usize = 16;
+const CONCURRENT_PARTITIONS_MAX: usize = 16;
 
 impl<T: Transport> Group<T> {
     /// The highest offset and newest event time of each stream. The nodes read all rows for this.
@@ -26,7 +26,8 @@ impl<T: Transport> Group<T> {
         let missing =
             || WriteError::NoPartition { what: format!("no partition set {set}"), map_version: map.version.0 };
         let partitions = Vec::from_iter(map.set(set).ok_or_else(missing)?.partitions.iter().map(|of| of.id));
-        let mut found = stream::iter(partitions).map(|id| self.marks_of(id)).buffer_unordered(PARTITIONS_AT_ONCE);
+        let mut found =
+            stream::iter(partitions).map(|id| self.marks_of(id)).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
         let mut all = StreamMarks::new();
         while let Some(marks) = found.try_next().await? {
             marks.into_values().for_each(|mark| mark.add_to(&mut all));
@@ -46,7 +47,7 @@ impl<T: Transport> Group<T> {
     ) -> Result<Option<i64>, WriteError> {
         let (kind, request) =
             (AnyKind::Added(AddedKind::CheckEvents), ((partition, batch.group()), batch.bytes().to_vec()));
-        self.client().ask_leader(partition, kind, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
+        self.client().ask_leader(partition, kind, &request, deadline, Resend::Always).await.map_err(as_query_error)
     }
 
     async fn marks_of(&self, partition: PartitionId) -> Result<StreamMarks, WriteError> {
@@ -54,7 +55,7 @@ impl<T: Transport> Group<T> {
         let mut request: MarksRequest = ((partition, self.definition().id), None);
         loop {
             let page: MarksPage =
-                self.client().ask_leader(partition, kind, &request, PAGE_DEADLINE, Again::Freely).await?;
+                self.client().ask_leader(partition, kind, &request, PAGE_DEADLINE, Resend::Always).await?;
             page.marks.into_iter().for_each(|mark| mark.add_to(&mut marks));
             request.1 = page.bookmark;
             if request.1.is_none() {

@@ -9,17 +9,17 @@ use stoa_protocol::message::{Caller, Empty, Kind, encode_request};
 use stoa_protocol::{ClusterId, ClusterMap, ErrorClass, MapVersion, Wire};
 
 use crate::cluster::client::{CONNECT_DEADLINE, SEED_LIMIT};
-use crate::cluster::exchange::{Ask, exchange};
+use crate::cluster::exchange::{RequestParams, exchange};
 use crate::cluster::retry::Backoff;
 use crate::cluster::shared::Shared;
 use crate::cluster::zone::CallerZone;
 use crate::error::{CallError, ConnectError};
 
 /// How often the client checks whether any node is still reachable.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Asks each seed in turn for the map, for at most [`CONNECT_DEADLINE`].
-pub(crate) async fn first_contact<T: Transport>(
+pub(crate) async fn bootstrap<T: Transport>(
     transport: &T,
     seeds: &[Address],
     zone: &str,
@@ -103,7 +103,7 @@ pub(crate) async fn send_map_request<T: Transport>(
     entropy: &dyn Entropy,
     limit: Duration,
 ) -> Result<(ClusterId, Bytes), CallError> {
-    let ask = Ask {
+    let params = RequestParams {
         kind: Kind::Map.into(),
         request_id: entropy.next_u64(),
         cluster: ClusterId(0),
@@ -111,7 +111,7 @@ pub(crate) async fn send_map_request<T: Transport>(
         remaining: None,
     };
     let (header, body) =
-        exchange(transport, Peer { addr, node: None }, ask, body.into(), limit, &mut Default::default()).await?;
+        exchange(transport, Peer { addr, node: None }, params, body.into(), limit, &mut Default::default()).await?;
     Ok((header.cluster, body))
 }
 
@@ -130,17 +130,17 @@ pub(crate) fn check_map(from: SocketAddr, cluster: ClusterId, body: &[u8]) -> Re
 
 /// Resolves the seeds again whenever no node responds, because all nodes may have restarted with other addresses. A
 /// seed's IP address may also lead to a new node.
-pub(crate) async fn keep_contact<T: Transport>(shared: &Shared<T>, seeds: &[Address]) {
+pub(crate) async fn rediscovery_loop<T: Transport>(shared: &Shared<T>, seeds: &[Address]) {
     loop {
-        stoa_env::sleep(LOOK_EVERY).await;
-        if !shared.is_lost() {
+        stoa_env::sleep(CHECK_INTERVAL).await;
+        if !shared.all_are_ejected() {
             continue;
         }
         let caller = shared.caller.borrow().clone();
         for seed in seeds {
             for addr in seed.look_up().await.unwrap_or_default() {
                 match ask_for_map(&shared.transport, addr, &caller, &*shared.entropy, SEED_LIMIT).await {
-                    Ok(map) => shared.take_first_map(Peer { addr, node: None }, map).await,
+                    Ok(map) => shared.take_seed_map(Peer { addr, node: None }, map).await,
                     Err(error) => tracing::debug!(%addr, %error, "could not fetch the partition map from seed"),
                 }
             }

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_year_saves_no_more_than_the_burst() {
+    fn a_long_time_without_hedges_saves_no_more_than_the_burst() {
         let mut budget = HedgeBudget::default();
         (0..1_000_000).for_each(|_| budget.earn());
         budget.check();

@@ -14,9 +14,9 @@ use stoa_protocol::versions::SPOKEN_VERSIONS;
 use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, MapVersion, PartitionId, Wire};
 use tokio::sync::watch;
 
-use crate::cluster::bootstrap::first_contact;
+use crate::cluster::bootstrap::bootstrap;
 use crate::cluster::housekeeper::housekeep;
-use crate::cluster::leader_call::{Decode, ask_root, decode_into};
+use crate::cluster::leader_call::{Decode, ask_metadata_leader, decode_into};
 use crate::cluster::older_nodes::rejects_tagged_fields;
 use crate::cluster::retry::Backoff;
 use crate::cluster::routes::Routes;
@@ -105,7 +105,7 @@ impl<T: Transport> Client<T> {
         entropy: Arc<dyn Entropy>,
         bounds: Bounds,
     ) -> Result<Self, ConnectError> {
-        let (map, zone) = first_contact(&transport, &seeds, zone, &caller, &*clock, &*entropy).await?;
+        let (map, zone) = bootstrap(&transport, &seeds, zone, &caller, &*clock, &*entropy).await?;
         let shared = Shared::new(transport, clock, entropy, watch::Sender::new(caller), zone, map, bounds);
         let client = Self::start(shared, seeds);
         if let Some(warning) = client.zone_warning() {
@@ -175,18 +175,18 @@ impl<T: Transport> Client<T> {
 
     /// Learns the latest metadata version from the metadata group. From then on, a node that is behind that version
     /// waits before it responds. If the metadata group does not respond, the newest version seen so far is used.
-    pub(crate) async fn hear_of_newest(&self) {
+    pub(crate) async fn sync_version(&self) {
         let shared = &*self.inner.shared;
         let started = shared.now();
-        if !shared.root_answers(started) {
+        if !shared.may_sync_version(started) {
             return;
         }
         let end = started.plus(NEWEST_LIMIT);
-        match ask_root(shared, Kind::Version, &Empty, end).await {
-            Ok(VersionAnswer { version }) => shared.hear_of_map(version),
+        match ask_metadata_leader(shared, Kind::Version, &Empty, end).await {
+            Ok(VersionAnswer { version }) => shared.observe_version(version),
             Err(failure) => {
                 tracing::debug!(error = %failure.last, "could not get the latest catalog version");
-                shared.root_is_silent_until(shared.now().plus(NEWEST_PAUSE));
+                shared.pause_version_sync(shared.now().plus(NEWEST_PAUSE));
             }
         }
     }
@@ -194,12 +194,12 @@ impl<T: Transport> Client<T> {
     /// Sends a metadata request to any node, nearest first. The response includes every change that anyone committed
     /// before this call.
     pub(crate) async fn fetch<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
-        self.hear_of_newest().await;
-        self.fetch_heard(kind, request).await
+        self.sync_version().await;
+        self.fetch_as_seen(kind, request).await
     }
 
     /// Like [`Self::fetch`], but only guarantees the newest metadata version that this client has seen.
-    pub(crate) async fn fetch_heard<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
+    pub(crate) async fn fetch_as_seen<R: Wire, A: Wire + Send>(&self, kind: Kind, request: &R) -> Result<A, CallError> {
         let mut answer = None;
         self.fetch_encoded(kind, Encoded(request.to_bytes()), &mut decode_into(&mut answer)).await?;
         Ok(answer.expect("a successful call has decoded its response"))
@@ -235,7 +235,7 @@ impl<T: Transport> Client<T> {
         loop {
             let routes = shared.routes();
             let mut last = None;
-            for node in nodes_in_use_first(shared, &routes) {
+            for node in nodes_by_preference(shared, &routes) {
                 let limit = node_limit.min(deadline.since(shared.now()));
                 let Some(to) = routes.peer(node).filter(|_| !limit.is_zero()) else { continue };
                 let result = shared.call_node(node, to, kind, &body, limit).await;
@@ -263,17 +263,17 @@ impl<T: Transport> Client<T> {
 
     /// The newest catalog version that any response has mentioned. It increases whenever a definition changes.
     pub fn catalog_version(&self) -> MapVersion {
-        self.inner.shared.newest_heard()
+        self.inner.shared.newest_seen()
     }
 
     /// Whether a partition owns no keys in the client's map, because a split or merge has replaced it.
-    pub fn has_left(&self, partition: PartitionId) -> bool {
-        self.inner.shared.routes().has_left(partition)
+    pub fn is_retired(&self, partition: PartitionId) -> bool {
+        self.inner.shared.routes().is_retired(partition)
     }
 }
 
 /// All nodes of the map: nearest first, ejected ones last.
-pub(crate) fn nodes_in_use_first<T: Transport>(shared: &Shared<T>, routes: &Routes) -> Vec<stoa_protocol::NodeId> {
+pub(crate) fn nodes_by_preference<T: Transport>(shared: &Shared<T>, routes: &Routes) -> Vec<stoa_protocol::NodeId> {
     let mut nodes = routes.nodes();
     let state = shared.nodes();
     nodes.sort_by_key(|node| state.peers.is_ejected(*node));

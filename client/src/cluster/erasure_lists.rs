@@ -10,13 +10,13 @@ use stoa_protocol::{ErrorCode, MapVersion};
 use tokio::sync::Mutex;
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::error::{AdminError, CallError, failed};
+use crate::error::{AdminError, CallError, admin_error};
 
 const WHAT: &str = "erasure list request";
 
 /// The lists that a client has downloaded. Its filters share them.
 #[derive(Default)]
-pub(crate) struct Downloaded(Mutex<BTreeMap<Salt, Arc<Records>>>);
+pub(crate) struct ErasureListCache(Mutex<BTreeMap<Salt, Arc<Records>>>);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Records {
@@ -28,15 +28,15 @@ pub(crate) struct Records {
 
 impl<T: Transport> Client<T> {
     pub(crate) async fn erasure_lists(&self) -> Result<ListsAnswer, AdminError> {
-        let heard = self.catalog_version();
-        or_none(self.fetch(Kind::ErasureLists, &Empty).await, heard)
+        let seen = self.catalog_version();
+        or_none(self.fetch(Kind::ErasureLists, &Empty).await, seen)
     }
 
     /// Fetches the records that have changed since the last call.
     pub(crate) async fn download(&self, list: &ListSummary, as_of: MapVersion) -> Result<Arc<Records>, AdminError> {
         let mut downloaded = self.inner.shared.erasures.0.lock().await;
         let known = downloaded.entry(list.id.salt).or_default();
-        if known.as_of.epoch() != as_of.epoch() || self.inner.shared.has_lost(known.as_of) {
+        if known.as_of.epoch() != as_of.epoch() || self.inner.shared.is_rolled_back(known.as_of) {
             *known = Arc::default();
         }
         if known.revision >= list.revision {
@@ -45,8 +45,8 @@ impl<T: Transport> Client<T> {
         let (records, mut next) = (Arc::make_mut(known), Some(KeyHash::default()));
         while let Some(from) = next {
             let request = ListPageRequest { salt: list.id.salt, since: records.revision, from };
-            let page = self.fetch_heard::<_, ListPage>(Kind::ErasurePage, &request).await;
-            let page = page.map_err(|error| failed(WHAT, error, OPEN_DEADLINE, 1))?;
+            let page = self.fetch_as_seen::<_, ListPage>(Kind::ErasurePage, &request).await;
+            let page = page.map_err(|error| admin_error(WHAT, error, OPEN_DEADLINE, 1))?;
             records.erased.extend(page.erased);
             next = page.next;
         }
@@ -61,6 +61,6 @@ pub(crate) fn or_none(answer: Result<ListsAnswer, CallError>, version: MapVersio
         Err(error) if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) => {
             Ok(ListsAnswer { version, lists: Vec::new() })
         }
-        answer => answer.map_err(|error| failed(WHAT, error, OPEN_DEADLINE, 1)),
+        answer => answer.map_err(|error| admin_error(WHAT, error, OPEN_DEADLINE, 1)),
     }
 }

@@ -18,7 +18,7 @@ use crate::error::CallError;
 
 /// The fields of a request header.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ask {
+pub(crate) struct RequestParams {
     pub(crate) kind: AnyKind,
     pub(crate) request_id: u64,
     /// 0 only while connecting, when the cluster is not known yet.
@@ -33,82 +33,87 @@ pub(crate) struct Ask {
 pub(crate) async fn exchange<T: Transport>(
     transport: &T,
     to: Peer,
-    ask: Ask,
+    params: RequestParams,
     body: FramedBody,
     limit: Duration,
     timeline: &mut TimelineId,
 ) -> Result<(FrameHeader, Bytes), CallError> {
-    if let Some(span) = Span::begin(SpanKind::Client, || format!("stoa/{:?}", ask.kind)) {
-        return Box::pin(send_traced(transport, to, ask, body.into_body(), limit, span, timeline)).await;
+    if let Some(span) = Span::begin(SpanKind::Client, || format!("stoa/{:?}", params.kind)) {
+        return Box::pin(send_traced(transport, to, params, body.into_body(), limit, span, timeline)).await;
     }
-    let request = seal(ask, ask.kind, body, limit)?;
-    if matches!(ask.kind, AnyKind::Base(Kind::Scan | Kind::Changes)) {
-        return open(to, ask, &Box::pin(transport.call_bulk(to, request, limit)).await?, timeline);
+    let request = encode_request(params, params.kind, body, limit)?;
+    if matches!(params.kind, AnyKind::Base(Kind::Scan | Kind::Changes)) {
+        return decode_response(to, params, &Box::pin(transport.call_bulk(to, request, limit)).await?, timeline);
     }
-    let response = match ask.kind == Kind::Read {
+    let response = match params.kind == Kind::Read {
         true => transport.call_unordered(to, request, limit).await,
         false => transport.call(to, Channel::Client, request, limit).await,
     };
-    open(to, ask, &response?, timeline)
+    decode_response(to, params, &response?, timeline)
 }
 
 /// Like [`exchange`], but without a span, and in a frame of this kind.
 pub(crate) async fn exchange_untraced<T: Transport>(
     transport: &T,
     to: Peer,
-    ask: Ask,
+    params: RequestParams,
     (kind, body): (AnyKind, &[u8]),
     limit: Duration,
     timeline: &mut TimelineId,
 ) -> Result<(FrameHeader, Bytes), CallError> {
-    let request = seal(ask, kind, body.into(), limit)?;
-    open(to, ask, &transport.call(to, Channel::Client, request, limit).await?, timeline)
+    let request = encode_request(params, kind, body.into(), limit)?;
+    decode_response(to, params, &transport.call(to, Channel::Client, request, limit).await?, timeline)
 }
 
 async fn send_traced<T: Transport>(
     transport: &T,
     to: Peer,
-    ask: Ask,
+    params: RequestParams,
     body: Vec<u8>,
     limit: Duration,
     mut span: Box<Span>,
     timeline: &mut TimelineId,
 ) -> Result<(FrameHeader, Bytes), CallError> {
     span.attributes.push(("server.address", to.addr.to_string()));
-    let head = TraceHead { trace: span.trace.id, span: span.id, kind: ask.kind.number() };
+    let head = TraceHead { trace: span.trace.id, span: span.id, kind: params.kind.number() };
     let traced = [&head.to_bytes()[..], &body].concat();
-    let mut outcome = exchange_untraced(transport, to, ask, (Kind::Traced.into(), &traced), limit, timeline).await;
+    let mut outcome = exchange_untraced(transport, to, params, (Kind::Traced.into(), &traced), limit, timeline).await;
     // The request was not executed. The cause may be the trace header, which adds bytes and which older nodes reject.
     let is_unfit = |error: &CallError| {
         matches!(error, CallError::TooLarge { .. }) || error.to_body().code == ErrorCode::BadRequest
     };
     if outcome.as_ref().is_err_and(is_unfit) {
-        outcome = exchange_untraced(transport, to, ask, (ask.kind, &body), limit, timeline).await;
+        outcome = exchange_untraced(transport, to, params, (params.kind, &body), limit, timeline).await;
     }
     span.error = outcome.as_ref().err().map(|error| format!("{:?}", error.to_body().code));
     outcome
 }
 
-fn seal(ask: Ask, kind: AnyKind, body: FramedBody, limit: Duration) -> Result<Bytes, CallError> {
+fn encode_request(params: RequestParams, kind: AnyKind, body: FramedBody, limit: Duration) -> Result<Bytes, CallError> {
     let limit_bytes = FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
     if body.len() > limit_bytes {
         return Err(CallError::TooLarge { bytes: body.len(), limit: limit_bytes });
     }
     let header = FrameHeader {
         kind: kind.number(),
-        request_id: ask.request_id,
-        cluster: ask.cluster,
-        map_version: ask.map_version,
-        remaining_us: u64::try_from(ask.remaining.unwrap_or(limit).min(limit).as_micros())
+        request_id: params.request_id,
+        cluster: params.cluster,
+        map_version: params.map_version,
+        remaining_us: u64::try_from(params.remaining.unwrap_or(limit).min(limit).as_micros())
             .unwrap_or(u64::MAX)
             .min(DEADLINE_US_MAX),
     };
     Ok(seal_frame(&header, body))
 }
 
-fn open(to: Peer, ask: Ask, answer: &Bytes, timeline: &mut TimelineId) -> Result<(FrameHeader, Bytes), CallError> {
+fn decode_response(
+    to: Peer,
+    params: RequestParams,
+    answer: &Bytes,
+    timeline: &mut TimelineId,
+) -> Result<(FrameHeader, Bytes), CallError> {
     let (header, body) = decode_frame(answer).map_err(|error| CallError::Frame { from: to.addr, error })?;
-    check(to, ask, &header)?;
+    check_header(to, params, &header)?;
     *timeline = TimelineId::of_response(&header);
     if header.kind != KIND_ERROR {
         return Ok((header, body));
@@ -123,15 +128,15 @@ fn open(to: Peer, ask: Ask, answer: &Bytes, timeline: &mut TimelineId) -> Result
     }
 }
 
-fn check(to: Peer, ask: Ask, header: &FrameHeader) -> Result<(), CallError> {
+fn check_header(to: Peer, params: RequestParams, header: &FrameHeader) -> Result<(), CallError> {
     let unfit = |what| Err(CallError::Unfit { from: to.addr, what });
-    if ask.cluster != ClusterId(0) && header.cluster != ask.cluster {
-        return Err(CallError::WrongCluster { from: to.addr, wanted: ask.cluster, found: header.cluster });
+    if params.cluster != ClusterId(0) && header.cluster != params.cluster {
+        return Err(CallError::WrongCluster { from: to.addr, wanted: params.cluster, found: header.cluster });
     }
-    if header.request_id != ask.request_id {
-        return unfit(format!("request ID is {}; expected {}", header.request_id, ask.request_id));
+    if header.request_id != params.request_id {
+        return unfit(format!("request ID is {}; expected {}", header.request_id, params.request_id));
     }
-    let wanted = ask.kind.number() | ANSWER;
+    let wanted = params.kind.number() | ANSWER;
     if header.kind != wanted && header.kind != KIND_ERROR {
         return unfit(format!("message kind is {:#06x}; expected {wanted:#06x} or {KIND_ERROR:#06x}", header.kind));
     }
@@ -166,7 +171,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_goes_without_its_trace_where_that_is_not_known_or_does_not_fit() {
         let to = Peer { addr: ([127, 0, 0, 1], 1).into(), node: None };
-        let ask = Ask {
+        let params = RequestParams {
             kind: Kind::Read.into(),
             request_id: 1,
             cluster: ClusterId(1),
@@ -180,7 +185,7 @@ mod tests {
                 .over(exchange(
                     &EarlierNode,
                     to,
-                    ask,
+                    params,
                     body[..].into(),
                     Duration::from_secs(1),
                     &mut TimelineId::default(),

@@ -11,8 +11,8 @@ use stoa_env::{Address, Channel, Transport};
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::{MapVersion, NodeId};
 
-use crate::cluster::bootstrap::{check_map, keep_contact};
-use crate::cluster::client::{NODE_LIMIT, nodes_in_use_first};
+use crate::cluster::bootstrap::{check_map, rediscovery_loop};
+use crate::cluster::client::{NODE_LIMIT, nodes_by_preference};
 use crate::cluster::peers::PING_EVERY;
 use crate::cluster::shared::Shared;
 
@@ -30,24 +30,24 @@ const IDLE_POLL: Duration = Duration::from_secs(10);
 pub(crate) async fn housekeep<T: Transport>(shared: Arc<Shared<T>>, seeds: Vec<Address>) {
     // Concurrent loops, so that a slow ping does not delay a map refresh.
     tokio::join!(
-        keep_pinging(&shared),
-        keep_spares(&shared),
-        keep_map(&shared),
-        poll_version(&shared),
-        keep_contact(&shared, &seeds)
+        ping_loop(&shared),
+        spare_connection_loop(&shared),
+        map_refresh_loop(&shared),
+        idle_poll_loop(&shared),
+        rediscovery_loop(&shared, &seeds)
     );
 }
 
-async fn keep_pinging<T: Transport>(shared: &Shared<T>) {
+async fn ping_loop<T: Transport>(shared: &Shared<T>) {
     // Pings can outlast an iteration, so that a silent node does not delay the recovery of others.
     let mut pings = FuturesUnordered::new();
     loop {
         if pings.is_empty() {
             std::future::poll_fn(|context| shared.nodes().peers.poll_ejected(context)).await;
         }
-        let going_on = pings.by_ref().chain(pending()).collect::<()>();
+        let running = pings.by_ref().chain(pending()).collect::<()>();
         // Checking at half the interval bounds how late a ping can be.
-        let _never_ends = stoa_env::timeout(PING_EVERY / 2, going_on).await;
+        let _never_ends = stoa_env::timeout(PING_EVERY / 2, running).await;
         let now = shared.now();
         let due = shared.nodes().peers.pings_due(now);
         pings.extend(due.into_iter().map(|node| ping(shared, node)));
@@ -64,7 +64,7 @@ async fn ping<T: Transport>(shared: &Shared<T>, node: NodeId) {
 /// Opens connections before they are needed. Otherwise, when a zone is lost, all of its readers would start handshakes
 /// at once with nodes that are busy with elections. A failed ping does not eject the node here, because the handshake
 /// may take longer and continues in the background.
-async fn keep_spares<T: Transport>(shared: &Shared<T>) {
+async fn spare_connection_loop<T: Transport>(shared: &Shared<T>) {
     loop {
         stoa_env::sleep(SPARE_PAUSE).await;
         join_all(unconnected(shared).into_iter().map(|node| ping(shared, node))).await;
@@ -74,23 +74,23 @@ async fn keep_spares<T: Transport>(shared: &Shared<T>) {
 /// The nodes that a read may fail over to, that are not ejected, and that have no connection yet.
 fn unconnected<T: Transport>(shared: &Shared<T>) -> Vec<NodeId> {
     let routes = shared.routes();
-    let stand_ins = {
+    let failover_nodes = {
         let peers = &shared.nodes().peers;
-        let mut nodes = routes.stand_ins(|node| peers.was_read(node));
+        let mut nodes = routes.failover_nodes(|node| peers.was_read(node));
         nodes.retain(|node| !peers.is_ejected(*node));
         nodes
     };
     let lacks =
         |node: &NodeId| routes.peer(*node).is_some_and(|to| !shared.transport.is_connected(to, Channel::Client));
-    stand_ins.into_iter().filter(lacks).collect()
+    failover_nodes.into_iter().filter(lacks).collect()
 }
 
 /// Every response carries the map version. Without one, an idle client could outlive all the nodes that it knows.
-async fn poll_version<T: Transport>(shared: &Shared<T>) {
+async fn idle_poll_loop<T: Transport>(shared: &Shared<T>) {
     loop {
         stoa_env::sleep(IDLE_POLL).await;
         let (routes, now) = (shared.routes(), shared.now());
-        let nodes = nodes_in_use_first(shared, &routes);
+        let nodes = nodes_by_preference(shared, &routes);
         if nodes.iter().any(|node| now.since(shared.nodes().peers.last_heard(*node)) < IDLE_POLL) {
             continue;
         }
@@ -102,7 +102,7 @@ async fn poll_version<T: Transport>(shared: &Shared<T>) {
     }
 }
 
-async fn keep_map<T: Transport>(shared: &Shared<T>) {
+async fn map_refresh_loop<T: Transport>(shared: &Shared<T>) {
     loop {
         shared.map_wanted_signal.notified().await;
         // A request for a version that was never committed is dropped after one round. The next response that mentions
@@ -115,7 +115,7 @@ async fn keep_map<T: Transport>(shared: &Shared<T>) {
 /// Asks each node in turn until one has the wanted map.
 async fn fetch_map<T: Transport>(shared: &Shared<T>) {
     let routes = shared.routes();
-    for node in nodes_in_use_first(shared, &routes) {
+    for node in nodes_by_preference(shared, &routes) {
         if !shared.map_is_wanted() {
             return;
         }

@@ -20,30 +20,30 @@ const BUCKETS: usize = 80;
 pub struct LatencyDigest {
     current: [u32; BUCKETS],
     previous: [u32; BUCKETS],
-    turned: BootTime,
+    rotated_at: BootTime,
     /// The cached percentile, and for how many more samples it is reused. That is less than 1 % of the samples behind
     /// it.
-    known: Option<(Duration, u32)>,
+    cached: Option<(Duration, u32)>,
 }
 
 impl LatencyDigest {
     /// An empty histogram.
     pub fn new(now: BootTime) -> Self {
-        Self { current: [0; BUCKETS], previous: [0; BUCKETS], turned: now, known: None }
+        Self { current: [0; BUCKETS], previous: [0; BUCKETS], rotated_at: now, cached: None }
     }
 
     /// Records one response.
     pub fn record(&mut self, latency: Duration, now: BootTime) {
-        self.turn(now);
+        self.rotate(now);
         let bucket = &mut self.current[bucket_of(latency)];
         *bucket = bucket.saturating_add(1);
-        self.known = self.known.and_then(|(p95, left)| Some((p95, left.checked_sub(1)?)));
+        self.cached = self.cached.and_then(|(p95, left)| Some((p95, left.checked_sub(1)?)));
     }
 
     /// The 95th percentile, rounded up to the end of its bucket. `None` if there are too few samples.
     pub fn p95(&mut self, now: BootTime) -> Option<Duration> {
-        self.turn(now);
-        if let Some((p95, _)) = self.known {
+        self.rotate(now);
+        if let Some((p95, _)) = self.cached {
             return Some(p95);
         }
         let counts = || self.current.iter().zip(&self.previous).map(|(a, b)| a.saturating_add(*b));
@@ -57,18 +57,18 @@ impl LatencyDigest {
             seen += u64::from(count);
             seen >= wanted
         });
-        self.known = at.map(|at| (bucket_end(at), total / 128));
+        self.cached = at.map(|at| (bucket_end(at), total / 128));
         at.map(bucket_end)
     }
 
-    fn turn(&mut self, now: BootTime) {
-        let age = now.since(self.turned);
+    fn rotate(&mut self, now: BootTime) {
+        let age = now.since(self.rotated_at);
         if age < HALF_WINDOW {
             return;
         }
         self.previous = if age < HALF_WINDOW * 2 { self.current } else { [0; BUCKETS] };
         self.current = [0; BUCKETS];
-        (self.turned, self.known) = (now, None);
+        (self.rotated_at, self.cached) = (now, None);
     }
 }
 

@@ -21,7 +21,7 @@ use crate::cluster::older_nodes::rejects_tagged_fields;
 use crate::cluster::peers::{PeerFailure, Peers};
 use crate::cluster::retry::Backoff;
 use crate::cluster::shared::{Shared, WRITES_MAX};
-use crate::error::{CallError, WriteError, nobody_asked};
+use crate::error::{CallError, WriteError, local_error};
 
 /// How long a responsive leader gets before a request is sent again.
 pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
@@ -34,20 +34,20 @@ const SILENCE_MAX: Duration = Duration::from_millis(600);
 
 /// For this long, about the length of an election, a silent node gets a request only after it has responded to a ping.
 /// Otherwise the request would wait there while a new leader is ready.
-const WARY: Duration = Duration::from_secs(2);
-const WARY_PING_LIMIT: Duration = Duration::from_millis(100);
+const PROBE_PERIOD: Duration = Duration::from_secs(2);
+const PROBE_LIMIT: Duration = Duration::from_millis(100);
 /// A batch that is resent to a slow leader adds to its load, and its events are then reported as duplicates.
-const PATIENT_LIMIT: Duration = Duration::from_millis(2_500);
+const LONG_ATTEMPT_LIMIT: Duration = Duration::from_millis(2_500);
 
 /// Whether a request is resent after its response was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Again {
+pub(crate) enum Resend {
     Never,
-    Freely,
-    /// Like `Freely`, but a leader that answers pings gets [`PATIENT_LIMIT`].
-    Patiently,
+    Always,
+    /// Like `Always`, but a leader that answers pings gets [`LONG_ATTEMPT_LIMIT`].
+    AfterLongTimeout,
     /// It has a sequence number in a session, so the response also gives the outcome of earlier attempts.
-    AsStep,
+    InSession,
 }
 
 /// Why a call to a leader failed.
@@ -55,7 +55,7 @@ pub(crate) struct LeaderFailure {
     pub(crate) last: CallError,
     pub(crate) attempts: u32,
     /// Whether any attempt may have been executed.
-    pub(crate) open: bool,
+    pub(crate) may_be_applied: bool,
 }
 
 /// Decodes a response and keeps it for the caller. The leader search takes this instead of a type parameter, so that it is
@@ -74,7 +74,7 @@ impl<T: Transport> Client<T> {
         kind: impl Into<AnyKind>,
         request: &R,
         deadline: Duration,
-        again: Again,
+        resend: Resend,
     ) -> Result<A, WriteError> {
         let (shared, kind, mut answer) = (&self.inner.shared, kind.into(), None);
         let body = match shared.mark.filter(|_| kind == Kind::Write) {
@@ -85,7 +85,7 @@ impl<T: Transport> Client<T> {
                 encode_request(&caller, request)
             }
         };
-        self.call_leader(partition, (kind, &body), deadline, again, &mut decode_into(&mut answer)).await?;
+        self.call_leader(partition, (kind, &body), deadline, resend, &mut decode_into(&mut answer)).await?;
         Ok(answer.expect("a successful call has decoded its response"))
     }
 
@@ -94,7 +94,7 @@ impl<T: Transport> Client<T> {
         partition: PartitionId,
         request: (AnyKind, &[u8]),
         deadline: Duration,
-        again: Again,
+        resend: Resend,
         decode: Decode<'_>,
     ) -> Result<(), WriteError> {
         if deadline.is_zero() || deadline > Duration::from_micros(DEADLINE_US_MAX) {
@@ -107,7 +107,7 @@ impl<T: Transport> Client<T> {
             let map_version = shared.routes().map().version.0;
             return Err(WriteError::NoPartition { what: format!("no partition {partition}"), map_version });
         }
-        let Err(failure) = search_leader(shared, partition, request, started.plus(deadline), again, decode).await
+        let Err(failure) = search_leader(shared, partition, request, started.plus(deadline), resend, decode).await
         else {
             return Ok(());
         };
@@ -117,7 +117,7 @@ impl<T: Transport> Client<T> {
             shared.cluster_clock.invalidate();
         }
         Err(match last.class() {
-            _ if failure.open => WriteError::OutcomeUnknown { waited, last },
+            _ if failure.may_be_applied => WriteError::OutcomeUnknown { waited, last },
             ErrorClass::Reject => WriteError::Rejected(last),
             _ => WriteError::NotTaken { waited, attempts: failure.attempts, last },
         })
@@ -125,7 +125,7 @@ impl<T: Transport> Client<T> {
 }
 
 /// Turns an unknown outcome into a plain failure, for a request that changes nothing.
-pub(crate) fn asked_in_vain(error: WriteError) -> WriteError {
+pub(crate) fn as_query_error(error: WriteError) -> WriteError {
     match error {
         WriteError::OutcomeUnknown { waited, last } => WriteError::NotTaken { waited, attempts: 0, last },
         other => other,
@@ -133,30 +133,30 @@ pub(crate) fn asked_in_vain(error: WriteError) -> WriteError {
 }
 
 /// Sends a request to the metadata leader. After a lost response it is resent, if its operation may be repeated.
-pub(crate) async fn ask_root<T: Transport, R: Wire, A: Wire + Send>(
+pub(crate) async fn ask_metadata_leader<T: Transport, R: Wire, A: Wire + Send>(
     shared: &Shared<T>,
     kind: impl Into<AnyKind>,
     request: &R,
     deadline: BootTime,
 ) -> Result<A, LeaderFailure> {
-    ask_root_tagged(shared, kind.into(), Encoded(request.to_bytes()).into(), deadline).await
+    ask_metadata_leader_tagged(shared, kind.into(), Encoded(request.to_bytes()).into(), deadline).await
 }
 
-/// Like [`ask_root`], with tagged fields, which an older node may ignore.
-pub(crate) async fn ask_root_tagged<T: Transport, A: Wire + Send>(
+/// Like [`ask_metadata_leader`], with tagged fields, which an older node may ignore.
+pub(crate) async fn ask_metadata_leader_tagged<T: Transport, A: Wire + Send>(
     shared: &Shared<T>,
     kind: AnyKind,
     request: Tagged<Encoded>,
     deadline: BootTime,
 ) -> Result<A, LeaderFailure> {
     let mut answer = None;
-    call_root(shared, kind, request, deadline, &mut decode_into(&mut answer)).await?;
+    call_metadata_leader(shared, kind, request, deadline, &mut decode_into(&mut answer)).await?;
     Ok(answer.expect("a successful call has decoded its response"))
 }
 
 /// Boxed, so that its state and drop code are not part of every caller's future.
 #[inline(never)]
-fn call_root<'a, T: Transport>(
+fn call_metadata_leader<'a, T: Transport>(
     shared: &'a Shared<T>,
     kind: AnyKind,
     mut tagged: Tagged<Encoded>,
@@ -164,7 +164,7 @@ fn call_root<'a, T: Transport>(
     decode: Decode<'a>,
 ) -> BoxFuture<'a, Result<(), LeaderFailure>> {
     Box::pin(async move {
-        let again = if kind.repeat() == Repeat::Freely { Again::Freely } else { Again::Never };
+        let resend = if kind.repeat() == Repeat::Freely { Resend::Always } else { Resend::Never };
         if kind != Kind::Version {
             let id = u128::from(shared.entropy.next_u64()) << 64 | u128::from(shared.entropy.next_u64());
             tagged.fields.set(REQUEST_ID, Some(&id));
@@ -179,18 +179,18 @@ fn call_root<'a, T: Transport>(
             {
                 tagged.fields.set(CHECKED_AGAINST, Some(&checks));
             }
-            match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, again, decode).await {
+            match search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged)), deadline, resend, decode).await {
                 Err(failure) if rejects_tagged_fields(&failure.last) => {}
                 outcome => return outcome,
             }
         }
-        search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged.message)), deadline, again, decode).await
+        search_leader(shared, ROOT_PARTITION, (kind, &shared.body(&tagged.message)), deadline, resend, decode).await
     })
 }
 
 /// Finds the leader of a partition and sends it a request, retrying until the deadline.
 ///
-/// A request with an unknown outcome is resent only if `again` allows that. Otherwise a shorter timeout would gain
+/// A request with an unknown outcome is resent only if `resend` allows that. Otherwise a shorter timeout would gain
 /// nothing, so the attempt gets all of the remaining time. A slow commit must not make the client send the same batch
 /// repeatedly. A write therefore starts with the [adaptive timeout](crate::cluster::write_timeout), which doubles
 /// whenever a node that responds to other requests times out.
@@ -199,18 +199,18 @@ async fn search_leader<T: Transport>(
     partition: PartitionId,
     (kind, body): (AnyKind, &[u8]),
     deadline: BootTime,
-    again: Again,
+    resend: Resend,
     decode: Decode<'_>,
 ) -> Result<(), LeaderFailure> {
-    let resend = again != Again::Never;
+    let may_resend = resend != Resend::Never;
     let mut search = LeaderSearch::new(shared.leaders().get(&partition).copied());
     let mut backoff = Backoff::default();
-    let mut open = false;
+    let mut may_be_applied = false;
     let mut retry_after = Duration::ZERO;
-    let (mut last, mut unreached): (Option<CallError>, _) = (None, None);
-    let mut patience = if resend { NODE_LIMIT } else { deadline.since(shared.now()) };
+    let (mut last, mut probe_error): (Option<CallError>, _) = (None, None);
+    let mut min_limit = if may_resend { NODE_LIMIT } else { deadline.since(shared.now()) };
     let halfway = shared.now().plus(deadline.since(shared.now()) / 2);
-    let wary_until = shared.now().plus(WARY).min(halfway);
+    let probe_until = shared.now().plus(PROBE_PERIOD).min(halfway);
     while shared.now() < deadline && backoff.attempt() {
         shared.gauges.attempts.note(backoff.attempts().into());
         let step = {
@@ -237,28 +237,28 @@ async fn search_leader<T: Transport>(
         };
         // Without a connection, the request would wait for the same handshake as a ping, so probing continues for
         // longer.
-        let until = if shared.transport.is_connected(to, Channel::Client) { wary_until } else { halfway };
-        if let Err(error) = knock(shared, (node, to), until).await {
-            unreached = Some(error);
+        let until = if shared.transport.is_connected(to, Channel::Client) { probe_until } else { halfway };
+        if let Err(error) = probe_if_silent(shared, (node, to), until).await {
+            probe_error = Some(error);
             continue;
         }
         let sent = shared.now();
         let others = shared.gauges.writes.now().saturating_sub(1) as u32;
-        let usual = match kind {
-            AnyKind::Base(Kind::Write) => shared.patience.limit(others, sent),
+        let default_limit = match kind {
+            AnyKind::Base(Kind::Write) => shared.write_timeout.limit(others, sent),
             AnyKind::Base(Kind::Lifecycle) => ASSESSMENT_LIMIT,
             AnyKind::Base(Kind::Restore | Kind::Backup | Kind::Erase | Kind::Purge) => ATTEMPT_LIMIT,
             AnyKind::Added(AddedKind::BackupExtended | AddedKind::FederateExtended) => ATTEMPT_LIMIT,
             AnyKind::Base(Kind::Federate | Kind::Sync | Kind::Fence) => ATTEMPT_LIMIT,
             AnyKind::Added(AddedKind::Failover) => ATTEMPT_LIMIT,
             AnyKind::Added(AddedKind::ChangeGeneration | AddedKind::FenceGeneration) => ATTEMPT_LIMIT,
-            _ if again == Again::Patiently => PATIENT_LIMIT,
+            _ if resend == Resend::AfterLongTimeout => LONG_ATTEMPT_LIMIT,
             _ => NODE_LIMIT,
         };
         // Half of the time is kept for a new leader, in case this one is cut off from its followers.
         let left = deadline.since(sent);
-        let limit = patience.max(usual.min(left / 2)).min(left);
-        let (answer, alive) = call_watched(shared, (node, to), kind, body, limit, again).await;
+        let limit = min_limit.max(default_limit.min(left / 2)).min(left);
+        let (answer, alive) = call_watched(shared, (node, to), kind, body, limit, resend).await;
         let answer = answer.and_then(|body| {
             decode(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
         });
@@ -266,7 +266,7 @@ async fn search_leader<T: Transport>(
             Ok(()) => {
                 if kind == Kind::Write {
                     let now = shared.now();
-                    shared.patience.on_answer(now.since(sent), now);
+                    shared.write_timeout.on_answer(now.since(sent), now);
                 }
                 shared.set_leader(partition, node);
                 return Ok(());
@@ -276,16 +276,16 @@ async fn search_leader<T: Transport>(
         if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::Sealed) {
             // Until the map replaces the partition, the seal may be lifted, and a copy that is still in transit may be
             // applied.
-            if routes.has_left(partition) {
+            if routes.is_retired(partition) {
                 return Err(LeaderFailure {
                     last: error,
                     attempts: backoff.attempts(),
-                    open: open && again != Again::AsStep,
+                    may_be_applied: may_be_applied && resend != Resend::InSession,
                 });
             }
             (search, last) = (LeaderSearch::new(Some(node)), Some(error));
             let pause = backoff.pause(Duration::ZERO, shared.entropy.next_u64()).min(deadline.since(shared.now()));
-            shared.wait_for_map(pause, |routes| routes.has_left(partition)).await;
+            shared.wait_for_map(pause, |routes| routes.is_retired(partition)).await;
             continue;
         }
         if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::QuotaExceeded) {
@@ -308,9 +308,9 @@ async fn search_leader<T: Transport>(
         }
         // A node that still responds is only slow. A silent one may be dead, and must not delay the failover further.
         if matches!(error, CallError::Transport(TransportError::TimedOut { .. })) && alive {
-            patience = limit.saturating_mul(2);
+            min_limit = limit.saturating_mul(2);
         }
-        open |= error.leaves_outcome_open() && !planted!(UnknownIsFailed);
+        may_be_applied |= error.leaves_outcome_open() && !planted!(UnknownIsFailed);
         if let Some(refusal) = error.refusal() {
             if let Some(leader) = refusal.leader {
                 search.on_hint(leader);
@@ -322,29 +322,35 @@ async fn search_leader<T: Transport>(
             }
             retry_after = retry_after.max(Duration::from_millis(u64::from(refusal.retry_after_ms)));
         }
-        let over = error.class() == ErrorClass::Reject || (open && !resend);
+        let is_final = error.class() == ErrorClass::Reject || (may_be_applied && !may_resend);
         // A redirect must not hide the error that the actual leader returned.
         last = match last {
-            Some(told) if error.class() == ErrorClass::Redirect && told.class() != ErrorClass::Redirect => Some(told),
+            Some(earlier) if error.class() == ErrorClass::Redirect && earlier.class() != ErrorClass::Redirect => {
+                Some(earlier)
+            }
             _ => Some(error),
         };
-        if over {
+        if is_final {
             break;
         }
     }
-    let last = last.or(unreached).unwrap_or_else(|| no_leader(partition));
-    Err(LeaderFailure { last, attempts: backoff.attempts(), open })
+    let last = last.or(probe_error).unwrap_or_else(|| no_leader(partition));
+    Err(LeaderFailure { last, attempts: backoff.attempts(), may_be_applied })
 }
 
 /// Pings a node that is ejected and has not responded recently, and fails if the ping gets no response. Other errors
 /// are left for the request to find.
-async fn knock<T: Transport>(shared: &Shared<T>, (node, to): (NodeId, Peer), until: BootTime) -> Result<(), CallError> {
+async fn probe_if_silent<T: Transport>(
+    shared: &Shared<T>,
+    (node, to): (NodeId, Peer),
+    until: BootTime,
+) -> Result<(), CallError> {
     let now = shared.now();
     let is_silent = |peers: &Peers| peers.is_ejected(node) && now.since(peers.last_heard(node)) >= NODE_LIMIT;
-    if until.since(now) < WARY_PING_LIMIT || !is_silent(&shared.nodes().peers) {
+    if until.since(now) < PROBE_LIMIT || !is_silent(&shared.nodes().peers) {
         return Ok(());
     }
-    match shared.call(to, Kind::Ping, &shared.body(&Empty), WARY_PING_LIMIT).await {
+    match shared.call(to, Kind::Ping, &shared.body(&Empty), PROBE_LIMIT).await {
         Err(error @ CallError::Transport(TransportError::TimedOut { .. } | TransportError::NotSent { .. })) => {
             Err(error)
         }
@@ -361,18 +367,18 @@ pub(crate) async fn call_watched<T: Transport>(
     kind: AnyKind,
     body: &[u8],
     limit: Duration,
-    again: Again,
+    resend: Resend,
 ) -> (Result<Bytes, CallError>, bool) {
     let (sent, mut alive) = (shared.now(), false);
     let (pause, ping_limit) = (NODE_LIMIT.min(limit / 2), SILENCE_MAX.min(limit / 2));
     let last_heard = || shared.nodes().peers.last_heard(node);
     let silence = async {
-        let mut quiet_since = sent;
+        let mut silent_since = sent;
         loop {
-            stoa_env::sleep(quiet_since.plus(pause).since(shared.now())).await;
+            stoa_env::sleep(silent_since.plus(pause).since(shared.now())).await;
             let (asked, heard) = (shared.now(), last_heard());
-            if heard > quiet_since {
-                (quiet_since, alive) = (heard, true);
+            if heard > silent_since {
+                (silent_since, alive) = (heard, true);
                 continue;
             }
             let ping = shared.call(to, Kind::Ping, &shared.body(&Empty), ping_limit).await;
@@ -380,9 +386,9 @@ pub(crate) async fn call_watched<T: Transport>(
             if ping.is_ok() {
                 shared.nodes().peers.on_heard(node, now);
             }
-            (quiet_since, alive) = (now, ping.is_ok() || last_heard() > asked);
+            (silent_since, alive) = (now, ping.is_ok() || last_heard() > asked);
             // A ping that failed immediately says nothing about the pending call. One that failed after waiting does.
-            if !alive && now.since(asked) > ping_limit / 2 && again != Again::Never {
+            if !alive && now.since(asked) > ping_limit / 2 && resend != Resend::Never {
                 shared.nodes().peers.on_failure(node, asked, PeerFailure::Silent, now);
                 return TransportError::TimedOut { addr: to.addr, limit: now.since(sent) };
             }
@@ -398,7 +404,7 @@ pub(crate) async fn call_watched<T: Transport>(
 
 /// The error when no node could be contacted.
 fn no_leader(partition: PartitionId) -> CallError {
-    nobody_asked(format!("no replica of partition {partition} could be contacted before the deadline"))
+    local_error(format!("no replica of partition {partition} could be contacted before the deadline"))
 }
 
 /// The replicas of a partition in the order of the map, the preferred leader first.

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_elected_since_it_was_asked_is_asked_again_before_a_silent_node() {
+    fn a_newly_elected_leader_is_asked_again_before_a_silent_node() {
         let (mut search, is_silent) = (LeaderSearch::default(), |node: NodeId| node.0 == 1);
         assert_eq!(search.next(&REPLICAS, is_silent), Step::Ask(NodeId(2)));
         search.on_leaderless();

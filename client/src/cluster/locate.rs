@@ -15,7 +15,7 @@ use crate::cluster::bootstrap::ask_for_map;
 use crate::cluster::client::{Client, Inner, OPEN_DEADLINE};
 use crate::cluster::shared::Shared;
 use crate::cluster::zone::CallerZone;
-use crate::error::{AdminError, CallError, failed, nobody_asked};
+use crate::error::{AdminError, CallError, admin_error, local_error};
 
 /// How long another cluster's nodes get to respond. They are all asked at once.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
@@ -54,7 +54,7 @@ impl<T> Clusters<T> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AsOf {
     /// As of the newest metadata that the client has seen.
-    Heard,
+    Seen,
     /// As of the latest metadata, if the metadata leader responds.
     Now,
 }
@@ -69,7 +69,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`] if the cluster is unreachable or rejects the credentials.
     pub async fn for_project(&self, name: &str) -> Result<Self, AdminError> {
         let found = Box::pin(self.find_project(name, AsOf::Now)).await;
-        found.map_err(|error| failed("connection to the project's cluster", error, OPEN_DEADLINE, 1))
+        found.map_err(|error| admin_error("connection to the project's cluster", error, OPEN_DEADLINE, 1))
     }
 
     /// As [`Client::for_project`], but if that fails and this cluster mirrors the project, this cluster.
@@ -78,7 +78,7 @@ impl<T: Transport> Client<T> {
     /// As for [`Client::for_project`].
     pub async fn for_project_or_mirror(&self, name: &str) -> Result<Self, AdminError> {
         let found = Box::pin(self.find_view(name)).await;
-        found.map_err(|error| failed("connection to the project's cluster", error, OPEN_DEADLINE, 1))
+        found.map_err(|error| admin_error("connection to the project's cluster", error, OPEN_DEADLINE, 1))
     }
 
     /// A client of a cluster from [`Client::federation`], with the same credentials. Connections are reused.
@@ -88,7 +88,7 @@ impl<T: Transport> Client<T> {
     pub async fn for_cluster(&self, cluster: &ClusterInfo) -> Result<Self, AdminError> {
         let (origin, started) = (self.origin(), self.inner.shared.now());
         let connected = Box::pin(origin.connect_cluster(cluster)).await;
-        connected.map_err(|error| failed("connection", error, self.inner.shared.now().since(started), 1))
+        connected.map_err(|error| admin_error("connection", error, self.inner.shared.now().since(started), 1))
     }
 
     /// Makes the next [`Client::for_cluster`] start from the cluster's seeds.
@@ -138,7 +138,7 @@ impl<T: Transport> Client<T> {
                 // The caller's next request reports a rejection in its own terms.
                 _ if id == shared.cluster => return Ok(asked),
                 // A cluster that has left its federation keeps its projects.
-                Ok(None) if as_of == AsOf::Heard && id == self.inner.shared.cluster => return Ok(asked),
+                Ok(None) if as_of == AsOf::Seen && id == self.inner.shared.cluster => return Ok(asked),
                 other => {
                     error = other.err();
                     origin.clone()
@@ -147,7 +147,7 @@ impl<T: Transport> Client<T> {
             hops += 1;
             if hops > 1 && shared.now() >= end {
                 let message = format!("the cluster of project {project} has not synchronized with the home cluster");
-                return Err(error.unwrap_or_else(|| nobody_asked(message)));
+                return Err(error.unwrap_or_else(|| local_error(message)));
             }
             if hops > 2 {
                 stoa_env::sleep(DISAGREEMENT_PAUSE).await;
@@ -157,15 +157,15 @@ impl<T: Transport> Client<T> {
 
     pub(crate) async fn locate(&self, project: &str, as_of: AsOf) -> Result<Option<ClusterInfo>, CallError> {
         if as_of == AsOf::Now {
-            self.hear_of_newest().await;
+            self.sync_version().await;
         }
-        let (clusters, version) = (&self.inner.shared.clusters, self.inner.shared.newest_heard());
+        let (clusters, version) = (&self.inner.shared.clusters, self.inner.shared.newest_seen());
         if let Some((_, found)) =
             clusters.lock().answers.get(project).filter(|(known, _)| self.inner.shared.reflects(*known, version))
         {
             return Ok(found.clone());
         }
-        let found: Option<ClusterInfo> = match self.fetch_heard(Kind::Locate, &project.to_owned()).await {
+        let found: Option<ClusterInfo> = match self.fetch_as_seen(Kind::Locate, &project.to_owned()).await {
             // A node that does not know the request keeps its cluster out of any federation.
             Err(error) if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) => None,
             answer => answer?,
@@ -206,15 +206,15 @@ impl<T: Transport> Client<T> {
             return Err(CallError::Refused { from, error: ErrorBody::new(ErrorCode::Forbidden, message) });
         }
         let transport =
-            shared.transport.for_cluster(cluster.id.0, &cluster.contact.authorities).map_err(nobody_asked)?;
-        if let Some(known) = self.connected(cluster.id).filter(|known| !known.inner.shared.is_lost()) {
+            shared.transport.for_cluster(cluster.id.0, &cluster.contact.authorities).map_err(local_error)?;
+        if let Some(known) = self.connected(cluster.id).filter(|known| !known.inner.shared.all_are_ejected()) {
             return Ok(known);
         }
         let seeds = cluster.seeds.iter().chain(&cluster.contact.addresses).filter_map(|seed| seed.parse().ok());
         let seeds: Vec<Address> = seeds.collect();
         let (seed, map) = self.probe(&transport, &seeds, cluster).await?;
         if let Some(known) = self.connected(cluster.id) {
-            known.inner.shared.take_first_map(seed, map).await;
+            known.inner.shared.take_seed_map(seed, map).await;
             return Ok(known);
         }
         let caller = shared.clusters.owner.borrow().clone();
@@ -235,7 +235,7 @@ impl<T: Transport> Client<T> {
     ) -> Result<(Peer, ClusterMap), CallError> {
         let shared = &self.inner.shared;
         let caller = &shared.clusters.owner.borrow().clone();
-        let no_address = || nobody_asked(format!("no address of cluster {} could be resolved", cluster.name));
+        let no_address = || local_error(format!("no address of cluster {} could be resolved", cluster.name));
         let ask = |addr| async move {
             let map = ask_for_map(transport, addr, caller, &*shared.entropy, CONNECT_LIMIT).await?;
             match map.cluster == cluster.id {
@@ -288,7 +288,7 @@ mod tests {
             TransportError::Broken { addr, reason: "reset".to_owned() },
         ];
         let calls = errors.map(|error| std::future::ready(Err::<(), _>(CallError::Transport(error))));
-        let error = first_ok(calls.into_iter().collect(), nobody_asked(String::new())).await.unwrap_err();
+        let error = first_ok(calls.into_iter().collect(), local_error(String::new())).await.unwrap_err();
         assert!(error.to_string().contains("unknown issuer"), "{error}");
     }
 }

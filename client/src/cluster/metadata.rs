@@ -15,9 +15,9 @@ use stoa_protocol::{ClusterMap, NodeId, Wire};
 
 use crate::cluster::bootstrap::check_map;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::ask_root_tagged;
+use crate::cluster::leader_call::ask_metadata_leader_tagged;
 use crate::cluster::older_nodes::{federation_upgrade_needed, operation_upgrade_needed, or_empty};
-use crate::error::{AdminError, check_deadline, failed};
+use crate::error::{AdminError, admin_error, check_deadline};
 
 /// How long a drop waits for a node to apply it. Healthy nodes take milliseconds; one that is down costs this much.
 const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ impl<T: Transport> Client<T> {
         let result = shared.call_node(node, to, Kind::Map, &body, deadline).await;
         let map = result
             .and_then(|body| check_map(to.addr, shared.routes().map().cluster, &body))
-            .map_err(|error| failed("partition map request", error, deadline, 1))?;
+            .map_err(|error| admin_error("partition map request", error, deadline, 1))?;
         shared.take_map(map.clone());
         Ok(map)
     }
@@ -46,8 +46,9 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected by nodes of earlier releases, which do not support the request.
     pub async fn repartitions(&self) -> Result<Vec<Repartition>, AdminError> {
         let answer = self.fetch::<_, RepartitionsAnswer>(Kind::Repartitions, &Empty).await;
-        let answer = answer.map_err(|error| failed("request to list splits and merges", error, OPEN_DEADLINE, 1))?;
-        self.inner.shared.wait_for_heard_map(OPEN_DEADLINE).await;
+        let answer =
+            answer.map_err(|error| admin_error("request to list splits and merges", error, OPEN_DEADLINE, 1))?;
+        self.inner.shared.wait_for_seen_map(OPEN_DEADLINE).await;
         Ok(answer.repartitions)
     }
 
@@ -65,7 +66,7 @@ impl<T: Transport> Client<T> {
         let found = self.fetch(Kind::Group, &GroupRequest { project, name, version }).await;
         found
             .map(|group: Tagged<_>| group.message)
-            .map_err(|error| failed("feature group lookup", error, OPEN_DEADLINE, 1))
+            .map_err(|error| admin_error("feature group lookup", error, OPEN_DEADLINE, 1))
     }
 
     /// Waits for all nodes to apply the newest metadata that this client has seen, so that none still serves what was
@@ -113,7 +114,7 @@ impl<T: Transport> Client<T> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
         let started = shared.now();
-        let answer = ask_root_tagged(shared, kind, request, started.plus(deadline)).await;
-        answer.map_err(|failure| failed(what, failure.last, shared.now().since(started), failure.attempts))
+        let answer = ask_metadata_leader_tagged(shared, kind, request, started.plus(deadline)).await;
+        answer.map_err(|failure| admin_error(what, failure.last, shared.now().since(started), failure.attempts))
     }
 }

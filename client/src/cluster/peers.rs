@@ -54,8 +54,8 @@ const _: () = {
 pub struct Peers {
     peers: BTreeMap<NodeId, PeerState>,
     unready: BTreeMap<(NodeId, PartitionId), BootTime>,
-    /// The last [`Ejection::place`] that was assigned.
-    places: u64,
+    /// The last [`Ejection::rank`] that was assigned.
+    last_rank: u64,
     /// Woken by the next ejection.
     pinger: Option<Waker>,
 }
@@ -77,7 +77,7 @@ struct Ejection {
     next_ping: BootTime,
     /// Its position in the queue of ejected peers. It moves to the end after its turn, and to the front (0) when it
     /// responds.
-    place: u64,
+    rank: u64,
     /// The requests sent in its current turn, which lasts for [`UNANSWERED_MIN`] requests.
     asked: u32,
 }
@@ -107,8 +107,8 @@ impl Peers {
         let Some(ejection) = self.peers.get_mut(&node).and_then(|peer| peer.ejected.as_mut()) else { return };
         ejection.asked += 1;
         if ejection.asked == UNANSWERED_MIN {
-            self.places += 1;
-            (ejection.place, ejection.asked) = (self.places, 0);
+            self.last_rank += 1;
+            (ejection.rank, ejection.asked) = (self.last_rank, 0);
         }
     }
 
@@ -159,13 +159,13 @@ impl Peers {
 
     /// Ejects the peer if it has been silent for too long. `sent` is the send time of a request that is still waiting.
     /// Returns whether the peer is ejected.
-    pub fn judge(&mut self, node: NodeId, sent: Option<BootTime>, now: BootTime) -> bool {
+    pub fn eject_if_silent(&mut self, node: NodeId, sent: Option<BootTime>, now: BootTime) -> bool {
         let limit = self.silence_limit(node, now);
         let peer = self.peer(node, now);
-        let one_waits = sent.is_some_and(|sent| now >= sent.max(peer.last_heard).plus(limit));
-        let many_went = peer.unanswered >= UNANSWERED_MIN
+        let one_timed_out = sent.is_some_and(|sent| now >= sent.max(peer.last_heard).plus(limit));
+        let many_unanswered = peer.unanswered >= UNANSWERED_MIN
             && peer.silent_since.is_some_and(|since| now >= since.max(peer.last_heard).plus(limit));
-        if peer.ejected.is_none() && (one_waits || many_went) {
+        if peer.ejected.is_none() && (one_timed_out || many_unanswered) {
             self.eject(node, now);
         }
         self.is_ejected(node)
@@ -173,8 +173,8 @@ impl Peers {
 
     /// Ejects a peer until pings restore it.
     pub fn eject(&mut self, node: NodeId, now: BootTime) {
-        self.places += 1;
-        let new = Ejection { good_pings: 0, next_ping: now.plus(PING_EVERY), place: self.places, asked: 0 };
+        self.last_rank += 1;
+        let new = Ejection { good_pings: 0, next_ping: now.plus(PING_EVERY), rank: self.last_rank, asked: 0 };
         let peer = self.peer(node, now);
         if peer.ejected.is_none() {
             tracing::debug!(%node, unanswered = peer.unanswered, "ejected unresponsive peer");
@@ -201,16 +201,16 @@ impl Peers {
     /// Whether the peer is not ejected, or has just responded after its ejection.
     pub(crate) fn is_responding(&self, node: NodeId) -> bool {
         let ejection = self.peers.get(&node).and_then(|peer| peer.ejected);
-        ejection.is_none_or(|ejection| ejection.place == 0)
+        ejection.is_none_or(|ejection| ejection.rank == 0)
     }
 
     /// An ejected peer's position in the queue of ejected peers. The lowest is asked next.
-    pub(crate) fn place_if_ejected(&self, node: NodeId) -> Option<u64> {
-        self.peers.get(&node)?.ejected.map(|ejection| ejection.place)
+    pub(crate) fn rank_if_ejected(&self, node: NodeId) -> Option<u64> {
+        self.peers.get(&node)?.ejected.map(|ejection| ejection.rank)
     }
 
     /// Whether no node is ejected and no replica is known to be unready.
-    pub fn all_are_well(&self) -> bool {
+    pub fn all_are_healthy(&self) -> bool {
         self.unready.is_empty() && self.peers.values().all(|peer| peer.ejected.is_none())
     }
 
@@ -269,7 +269,7 @@ impl Peers {
         let Some(ejection) = &mut peer.ejected else { return true };
         ejection.good_pings = if good { ejection.good_pings + 1 } else { 0 };
         if good {
-            (ejection.place, ejection.asked) = (0, 0);
+            (ejection.rank, ejection.asked) = (0, 0);
         }
         if ejection.good_pings < PINGS_TO_RETURN {
             return false;
@@ -316,7 +316,7 @@ impl PeerState {
         self.last_heard = now;
         self.silent_since = None;
         self.unanswered = 0;
-        self.ejected.iter_mut().for_each(|ejection| (ejection.place, ejection.asked) = (0, 0));
+        self.ejected.iter_mut().for_each(|ejection| (ejection.rank, ejection.asked) = (0, 0));
     }
 }
 
@@ -334,8 +334,8 @@ mod tests {
     fn a_peer_that_answers_nothing_is_ejected_and_returns_after_good_pings() {
         let mut peers = Peers::default();
         peers.on_sent(NODE, at(0));
-        assert!(!peers.judge(NODE, Some(at(0)), at(19)));
-        assert!(peers.judge(NODE, Some(at(0)), at(20)));
+        assert!(!peers.eject_if_silent(NODE, Some(at(0)), at(19)));
+        assert!(peers.eject_if_silent(NODE, Some(at(0)), at(20)));
         assert_eq!(peers.pings_due(at(100)), []);
         let mut now = 220;
         for good in [true, true, false, true, true] {
@@ -346,7 +346,7 @@ mod tests {
         }
         assert_eq!(peers.pings_due(at(now)), [NODE]);
         assert!(peers.on_ping(NODE, true, at(now)));
-        assert!(!peers.judge(NODE, None, at(now + 1_000)), "old debts are forgiven");
+        assert!(!peers.eject_if_silent(NODE, None, at(now + 1_000)), "old debts are forgiven");
         peers.check();
     }
 
@@ -357,9 +357,9 @@ mod tests {
             peers.on_sent(NODE, at(ms));
             peers.on_overtaken(NODE, Duration::from_millis(6), at(ms + 6));
         }
-        assert!(!peers.judge(NODE, None, at(27)), "two slow answers are no silence");
+        assert!(!peers.eject_if_silent(NODE, None, at(27)), "two slow answers are no silence");
         peers.on_sent(NODE, at(28));
-        assert!(peers.judge(NODE, None, at(28)), "three in 28 ms are");
+        assert!(peers.eject_if_silent(NODE, None, at(28)), "three in 28 ms are");
     }
 
     #[test]
@@ -367,13 +367,13 @@ mod tests {
         let mut peers = Peers::default();
         for n in 0..50 {
             peers.on_sent(NODE, at(n * 15));
-            assert!(!peers.judge(NODE, Some(at(n * 15)), at(n * 15 + 15)));
+            assert!(!peers.eject_if_silent(NODE, Some(at(n * 15)), at(n * 15 + 15)));
             peers.on_answer(NODE, Duration::from_millis(15), at(n * 15 + 15));
         }
         assert_eq!(peers.hedge_delay(NODE, at(800)), HEDGE_DELAY.1);
         peers.on_sent(NODE, at(1_000));
-        assert!(!peers.judge(NODE, Some(at(1_000)), at(1_040)), "it is given three times its percentile");
-        assert!(peers.judge(NODE, Some(at(1_000)), at(1_000 + 100)));
+        assert!(!peers.eject_if_silent(NODE, Some(at(1_000)), at(1_040)), "it is given three times its percentile");
+        assert!(peers.eject_if_silent(NODE, Some(at(1_000)), at(1_000 + 100)));
     }
 
     #[test]

@@ -46,15 +46,15 @@ impl Backoff {
     /// The next pause: between half and the whole of 5, 10, 20 … 500 ms, and at least what the node asked for.
     /// `random` is 64 random bits.
     pub fn pause(&mut self, retry_after: Duration, random: u64) -> Duration {
-        let whole = PAUSE_FIRST.saturating_mul(1 << self.pauses.min(10)).min(PAUSE_MAX);
+        let ceiling = PAUSE_FIRST.saturating_mul(1 << self.pauses.min(10)).min(PAUSE_MAX);
         self.pauses += 1;
-        jittered(whole, random).max(retry_after)
+        jittered(ceiling, random).max(retry_after)
     }
 }
 
-/// A random duration between half of `whole` and all of it.
-pub(crate) fn jittered(whole: Duration, random: u64) -> Duration {
-    let half = whole / 2;
+/// A random duration between half of `ceiling` and all of it.
+pub(crate) fn jittered(ceiling: Duration, random: u64) -> Duration {
+    let half = ceiling / 2;
     let span = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).saturating_add(1);
     half + Duration::from_nanos(random % span)
 }
@@ -72,15 +72,15 @@ mod tests {
     fn pauses_grow_with_jitter_to_a_bound_and_obey_the_node() {
         let mut backoff = Backoff::default();
         for (at, random) in (0..20).zip([0, u64::MAX, 7, 1 << 40].into_iter().cycle()) {
-            let whole = PAUSE_FIRST.saturating_mul(1 << at.min(10)).min(PAUSE_MAX);
+            let ceiling = PAUSE_FIRST.saturating_mul(1 << at.min(10)).min(PAUSE_MAX);
             let pause = backoff.pause(Duration::ZERO, random);
-            assert!(pause >= whole / 2 && pause <= whole, "{pause:?} of {whole:?}");
+            assert!(pause >= ceiling / 2 && pause <= ceiling, "{pause:?} of {ceiling:?}");
         }
         assert_eq!(backoff.pause(Duration::from_secs(2), 1), Duration::from_secs(2));
     }
 
     #[test]
-    fn a_replica_that_is_out_has_done_nothing_and_one_that_halted_may_have() {
+    fn a_failed_replica_has_executed_nothing_but_a_halted_one_may_have() {
         assert!(!leaves_outcome_open(ErrorCode::ReplicaOut));
         assert!(leaves_outcome_open(ErrorCode::Halted));
     }

@@ -23,36 +23,36 @@ pub struct Routes {
     partitions: Vec<(PartitionId, Vec<Route>)>,
     zones: BTreeMap<NodeId, u16>,
     /// One for each partition set of the map.
-    shares: Vec<Shares>,
+    replica_sets: Vec<ReplicaSets>,
     /// The partitions of auxiliary sets, which own no keys.
-    aside: Vec<PartitionId>,
+    auxiliary: Vec<PartitionId>,
 }
 
 /// Groups the partitions of a set by the nodes that host their replicas. A read asks for the partitions of one replica
 /// set together.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Shares {
+pub(crate) struct ReplicaSets {
     /// The replica set of each partition, by the partition's index in its set.
-    pub of_place: Vec<u32>,
+    pub of_partition: Vec<u32>,
     /// The first partition of each replica set. All of its partitions have the same routes.
     pub firsts: Vec<PartitionId>,
     /// The highest partition ID in the set. A higher ID comes from a later split or merge.
     pub newest: PartitionId,
 }
 
-impl Shares {
+impl ReplicaSets {
     fn of(set: &PartitionSet, routes: &BTreeMap<PartitionId, Vec<Route>>) -> Self {
-        let (mut shares, mut known) = (Self::default(), BTreeMap::new());
+        let (mut replica_sets, mut known) = (Self::default(), BTreeMap::new());
         for partition in &set.partitions {
             let nodes: Vec<NodeId> = routes[&partition.id].iter().map(|route| route.node).collect();
-            let share = *known.entry(nodes).or_insert_with(|| {
-                shares.firsts.push(partition.id);
-                shares.firsts.len() as u32 - 1
+            let replica_set = *known.entry(nodes).or_insert_with(|| {
+                replica_sets.firsts.push(partition.id);
+                replica_sets.firsts.len() as u32 - 1
             });
-            shares.of_place.push(share);
-            shares.newest = shares.newest.max(partition.id);
+            replica_sets.of_partition.push(replica_set);
+            replica_sets.newest = replica_sets.newest.max(partition.id);
         }
-        shares
+        replica_sets
     }
 }
 
@@ -64,8 +64,8 @@ impl Routes {
         let mut others: Vec<&str> = map.nodes.iter().map(|node| node.zone.as_str()).filter(|z| *z != zone).collect();
         others.sort_unstable();
         others.dedup();
-        let turn = (salt % others.len().max(1) as u64) as usize;
-        others.rotate_left(turn);
+        let rotation = (salt % others.len().max(1) as u64) as usize;
+        others.rotate_left(rotation);
         let number = |of: &str| others.iter().position(|z| *z == of).map_or(0, |at| at as u16 + 1);
         let zones: BTreeMap<NodeId, u16> = map.nodes.iter().map(|node| (node.id, number(&node.zone))).collect();
         let mut partitions = BTreeMap::new();
@@ -78,10 +78,10 @@ impl Routes {
             routes.sort_by_key(|route| (route.zone, route.node));
             partitions.insert(partition.id, routes);
         }
-        let shares = map.sets.iter().map(|set| Shares::of(set, &partitions)).collect();
-        let aside =
+        let replica_sets = map.sets.iter().map(|set| ReplicaSets::of(set, &partitions)).collect();
+        let auxiliary =
             map.sets.iter().filter(|set| set.is_aside()).flat_map(|set| &set.partitions).map(|of| of.id).collect();
-        Self { map: Arc::new(map), partitions: partitions.into_iter().collect(), zones, shares, aside }
+        Self { map: Arc::new(map), partitions: partitions.into_iter().collect(), zones, replica_sets, auxiliary }
     }
 
     /// The map.
@@ -95,18 +95,18 @@ impl Routes {
     }
 
     /// Whether a partition owns no keys. If it once had some, a split or merge has replaced it.
-    pub(crate) fn has_left(&self, partition: PartitionId) -> bool {
-        find_partition(&self.partitions, partition).is_none() || self.aside.contains(&partition)
+    pub(crate) fn is_retired(&self, partition: PartitionId) -> bool {
+        find_partition(&self.partitions, partition).is_none() || self.auxiliary.contains(&partition)
     }
 
     /// Whether a position comes from a newer map, with partitions that this map lacks.
     pub(crate) fn is_behind(&self, position: &Position) -> bool {
-        position.parts().iter().any(|part| self.shares(part.set).is_some_and(|set| part.partition > set.newest))
+        position.parts().iter().any(|part| self.replica_sets(part.set).is_some_and(|set| part.partition > set.newest))
     }
 
     /// The replica sets of a partition set.
-    pub(crate) fn shares(&self, set: PartitionSetId) -> Option<&Shares> {
-        self.shares.get(self.map.sets.iter().position(|of| of.id == set)?)
+    pub(crate) fn replica_sets(&self, set: PartitionSetId) -> Option<&ReplicaSets> {
+        self.replica_sets.get(self.map.sets.iter().position(|of| of.id == set)?)
     }
 
     /// All nodes, nearest first.
@@ -117,9 +117,13 @@ impl Routes {
     }
 
     /// The nodes that share a partition with one of `these`, including those nodes themselves.
-    pub(crate) fn stand_ins(&self, these: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
-        let shares = self.shares.iter().flat_map(|set| &set.firsts).map(|first| self.of(*first));
-        shares.filter(|routes| routes.iter().any(|route| these(route.node))).flatten().map(|route| route.node).collect()
+    pub(crate) fn failover_nodes(&self, these: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+        let replica_sets = self.replica_sets.iter().flat_map(|set| &set.firsts).map(|first| self.of(*first));
+        replica_sets
+            .filter(|routes| routes.iter().any(|route| these(route.node)))
+            .flatten()
+            .map(|route| route.node)
+            .collect()
     }
 
     /// The address of a node.

@@ -8,7 +8,7 @@ use stoa_protocol::repartition::NewestSessionsRequest;
 use stoa_protocol::{ErrorCode, PartitionId};
 
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::{Again, asked_in_vain};
+use crate::cluster::leader_call::{Resend, as_query_error};
 use crate::error::WriteError;
 
 impl<T: Transport> Client<T> {
@@ -23,7 +23,7 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<SessionAnswer, WriteError> {
         let request = SessionRequest { partition, session };
-        self.ask_leader(partition, Kind::Session, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
+        self.ask_leader(partition, Kind::Session, &request, deadline, Resend::Always).await.map_err(as_query_error)
     }
 
     /// The most recently used writer session in a partition whose ID has this upper half, and the partition's current
@@ -38,7 +38,7 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<Option<NewestSessionAnswer>, WriteError> {
         let request = NewestSessionRequest { partition, upper_half };
-        match self.ask_leader(partition, Kind::NewestSession, &request, deadline, Again::Freely).await {
+        match self.ask_leader(partition, Kind::NewestSession, &request, deadline, Resend::Always).await {
             Ok(answer) => Ok(Some(answer)),
             // This request has no other reason to be a bad request.
             Err(WriteError::Rejected(error))
@@ -46,7 +46,7 @@ impl<T: Transport> Client<T> {
             {
                 Ok(None)
             }
-            Err(error) => Err(asked_in_vain(error)),
+            Err(error) => Err(as_query_error(error)),
         }
     }
 
@@ -62,6 +62,8 @@ impl<T: Transport> Client<T> {
         deadline: Duration,
     ) -> Result<NewestSessionAnswer, WriteError> {
         let request = NewestSessionsRequest { partition, upper_halves: upper_halves.to_vec() };
-        self.ask_leader(partition, Kind::NewestSessions, &request, deadline, Again::Freely).await.map_err(asked_in_vain)
+        self.ask_leader(partition, Kind::NewestSessions, &request, deadline, Resend::Always)
+            .await
+            .map_err(as_query_error)
     }
 }

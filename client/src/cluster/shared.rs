@@ -18,14 +18,14 @@ use tokio::sync::{Notify, watch};
 
 use crate::cluster::budget::{HEDGE_BURST, HedgeBudget};
 use crate::cluster::clock::ClusterClock;
-use crate::cluster::exchange::{Ask, exchange};
+use crate::cluster::exchange::{RequestParams, exchange};
 use crate::cluster::locate::Clusters;
 use crate::cluster::peers::{PeerFailure, Peers};
 use crate::cluster::retry::CALL_ATTEMPTS_MAX;
 use crate::cluster::routes::Routes;
-use crate::cluster::timeline::{Basis, KnownTimelines, is_leap};
-use crate::cluster::write_queues::{Permits, Queues};
-use crate::cluster::write_timeout::Patience;
+use crate::cluster::timeline::{Basis, KnownTimelines, is_version_jump};
+use crate::cluster::write_queues::{CoalescingQueues, Permits};
+use crate::cluster::write_timeout::WriteTimeout;
 use crate::cluster::zone::CallerZone;
 use crate::error::CallError;
 
@@ -39,15 +39,15 @@ pub const READS_MAX: u64 = 16_384;
 pub const WRITES_MAX: u64 = 2 * SET_PARTITIONS_MAX as u64;
 
 /// How long to wait for a needed map before requesting it again.
-const MAP_PATIENCE: Duration = Duration::from_millis(20);
+const MAP_WAIT: Duration = Duration::from_millis(20);
 
 /// The most requests that may carry one sub-request. With the pauses between rounds, three replicas are asked about
 /// this often in 60 s, the longest deadline. A read should keep trying until its deadline, because a partition that
 /// lacks a leader or a schema usually recovers before then.
-pub const SECTION_ATTEMPTS_MAX: u8 = 200;
+pub const SUB_REQUEST_ATTEMPTS_MAX: u8 = 200;
 
 /// The client-wide state that a [`MultiGet`](crate::multi_get::MultiGet) reads and updates.
-pub struct World<'a> {
+pub struct ReadContext<'a> {
     /// The replicas of each partition.
     pub routes: &'a Routes,
     /// The health and latency of the nodes.
@@ -60,7 +60,7 @@ pub struct World<'a> {
 
 pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
-    pub(crate) queues: Arc<Queues>,
+    pub(crate) queues: Arc<CoalescingQueues>,
     pub(crate) basis: Basis,
     pub(crate) mark: Option<WriteMark>,
     common: Arc<Common<T>>,
@@ -88,17 +88,17 @@ pub(crate) struct Common<T> {
     routes: watch::Sender<Arc<Routes>>,
     nodes: Mutex<NodesState>,
     leaders: Mutex<BTreeMap<PartitionId, NodeId>>,
-    pub(crate) patience: Patience,
+    pub(crate) write_timeout: WriteTimeout,
     pub(crate) cluster_clock: ClusterClock,
     #[cfg(any(feature = "admin", feature = "stream"))]
-    pub(crate) erasures: crate::cluster::erasure_lists::Downloaded,
+    pub(crate) erasures: crate::cluster::erasure_lists::ErasureListCache,
     pub(crate) bounds: Bounds,
     pub(crate) gauges: Gauges,
     next_request: AtomicU64,
     map_wanted: AtomicU64,
-    map_heard: AtomicU64,
+    map_seen: AtomicU64,
     /// The boot time until which the metadata group is not asked for its latest version.
-    root_silent: AtomicU64,
+    version_sync_paused_until: AtomicU64,
     pub(crate) map_wanted_signal: Notify,
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct Gauges {
     /// Attempts of a call that looks for a leader.
     pub(crate) attempts: Gauge,
     /// Attempts of one sub-request of a read.
-    pub(crate) section_attempts: Gauge,
+    pub(crate) sub_request_attempts: Gauge,
     hedges: Gauge,
     nodes: Gauge,
     unready: Gauge,
@@ -126,7 +126,8 @@ impl Gauges {
             reads: bounds.node_gauge("client: reads under way", READS_MAX),
             writes: bounds.node_gauge("client: writes under way", WRITES_MAX),
             attempts: bounds.gauge("client: attempts of a call", CALL_ATTEMPTS_MAX.into()),
-            section_attempts: bounds.gauge("client: attempts at a section of a read", SECTION_ATTEMPTS_MAX.into()),
+            sub_request_attempts: bounds
+                .gauge("client: attempts at a section of a read", SUB_REQUEST_ATTEMPTS_MAX.into()),
             hedges: bounds.node_gauge("client: hedges ahead of their share", HEDGE_BURST),
             nodes: bounds.node_gauge("client: nodes that are known", NODES_MAX as u64),
             unready: bounds.node_gauge("client: replicas that are asked last", 4 * partitions),
@@ -167,7 +168,7 @@ impl<T: Transport> Shared<T> {
             zone,
             nodes: Mutex::default(),
             leaders: Mutex::default(),
-            patience: Patience::default(),
+            write_timeout: WriteTimeout::default(),
             cluster_clock: ClusterClock::default(),
             permits: Permits::default(),
             #[cfg(any(feature = "admin", feature = "stream"))]
@@ -175,8 +176,8 @@ impl<T: Transport> Shared<T> {
             gauges: Gauges::new(&bounds),
             bounds,
             map_wanted: AtomicU64::new(0),
-            map_heard: AtomicU64::new(0),
-            root_silent: AtomicU64::new(0),
+            map_seen: AtomicU64::new(0),
+            version_sync_paused_until: AtomicU64::new(0),
             map_wanted_signal: Notify::new(),
             transport,
             clock,
@@ -228,19 +229,19 @@ impl<T: Transport> Shared<T> {
                 return routes;
             }
             self.want_map(MapVersion(routes.map().version.0 + 1));
-            let _none_yet = stoa_env::timeout(left.min(MAP_PATIENCE), self.routes_after(routes.map().version)).await;
+            let _none_yet = stoa_env::timeout(left.min(MAP_WAIT), self.routes_after(routes.map().version)).await;
         }
     }
 
     /// The newest map version that this client has, or has seen in a response.
-    pub(crate) fn newest_heard(&self) -> MapVersion {
-        self.routes.borrow().map().version.max(MapVersion(self.map_heard.load(Ordering::Relaxed)))
+    pub(crate) fn newest_seen(&self) -> MapVersion {
+        self.routes.borrow().map().version.max(MapVersion(self.map_seen.load(Ordering::Relaxed)))
     }
 
     /// Waits until the client has the map of the newest version that it has seen.
-    pub(crate) async fn wait_for_heard_map(&self, limit: Duration) {
-        let heard = self.map_heard.load(Ordering::Relaxed);
-        self.wait_for_map(limit, |routes| routes.map().version.0 >= heard).await;
+    pub(crate) async fn wait_for_seen_map(&self, limit: Duration) {
+        let known = self.map_seen.load(Ordering::Relaxed);
+        self.wait_for_map(limit, |routes| routes.map().version.0 >= known).await;
     }
 
     pub(crate) fn nodes(&self) -> MutexGuard<'_, NodesState> {
@@ -248,19 +249,19 @@ impl<T: Transport> Shared<T> {
     }
 
     /// Whether every node is ejected.
-    pub(crate) fn is_lost(&self) -> bool {
+    pub(crate) fn all_are_ejected(&self) -> bool {
         let (nodes, state) = (self.routes().nodes(), self.nodes());
         nodes.iter().all(|node| state.peers.is_ejected(*node))
     }
 
     /// Runs one step of a read's state machine, with the node state locked.
-    pub(crate) fn step<R>(&self, routes: &Routes, step: impl FnOnce(&mut World<'_>) -> R) -> R {
+    pub(crate) fn step<R>(&self, routes: &Routes, step: impl FnOnce(&mut ReadContext<'_>) -> R) -> R {
         let mut nodes = self.nodes();
         let NodesState { peers, budget, steps } = &mut *nodes;
         *steps += 1;
         // This is random enough for jitter, and needs no system call.
         let random = stoa_protocol::key::partition_hash(&(self.salt ^ *steps).to_le_bytes());
-        let stepped = step(&mut World { routes, peers, budget, random });
+        let stepped = step(&mut ReadContext { routes, peers, budget, random });
         self.gauges.hedges.note(nodes.budget.spent());
         self.gauges.note_peers(&nodes.peers);
         stepped
@@ -295,28 +296,28 @@ impl<T: Transport> Shared<T> {
         let map_version = self.routes.borrow().map().version;
         let request_id = self.next_request.fetch_add(1, Ordering::Relaxed);
         // A node that is behind the newest version seen waits for it, instead of reporting a new definition as missing.
-        let heard = MapVersion(map_version.0.max(self.map_heard.load(Ordering::Relaxed)));
-        let ask = Ask { kind, request_id, cluster: self.cluster, map_version: heard, remaining };
+        let known = MapVersion(map_version.0.max(self.map_seen.load(Ordering::Relaxed)));
+        let params = RequestParams { kind, request_id, cluster: self.cluster, map_version: known, remaining };
         // An outdated read is sent all the same, because its response shows when to look the name up again.
         if kind != Kind::Read {
             self.check_basis(to, kind)?;
         }
         let mut timeline = self.timelines.current();
-        let result = exchange(&self.transport, to, ask, body, limit, &mut timeline).await;
+        let result = exchange(&self.transport, to, params, body, limit, &mut timeline).await;
         let seen = match &result {
             Ok((header, _)) => header.map_version,
             Err(CallError::Refused { error, .. }) => error.map_version,
             Err(_) => MapVersion(0),
         };
-        if (timeline != self.timelines.current() || is_leap(heard, seen))
-            && let Err(error) = Box::pin(self.meet_timeline(to, timeline, seen, limit)).await
+        if (timeline != self.timelines.current() || is_version_jump(known, seen))
+            && let Err(error) = Box::pin(self.on_other_timeline(to, timeline, seen, limit)).await
         {
             // Nodes check writes themselves. Other responses may not fit what the client has cached.
             if result.is_ok() && kind != Kind::Write && kind != Kind::Ping {
                 return Err(CallError::Unfit { from: to.addr, what: format!("its timeline is unknown: {error}") });
             }
         } else if seen > map_version {
-            self.hear_of_map(seen);
+            self.observe_version(seen);
         }
         if kind == Kind::Read {
             self.check_basis(to, kind)?;
@@ -354,19 +355,19 @@ impl<T: Transport> Shared<T> {
 
     /// Records a committed map version. Nodes that are behind it must wait from now on, and the housekeeper fetches the
     /// map.
-    pub(crate) fn hear_of_map(&self, version: MapVersion) {
-        self.map_heard.fetch_max(version.0, Ordering::Relaxed);
+    pub(crate) fn observe_version(&self, version: MapVersion) {
+        self.map_seen.fetch_max(version.0, Ordering::Relaxed);
         self.want_map(version);
     }
 
     /// Whether the metadata group should be asked for its latest version, or has recently failed to respond.
-    pub(crate) fn root_answers(&self, now: BootTime) -> bool {
-        now.0 >= self.root_silent.load(Ordering::Relaxed)
+    pub(crate) fn may_sync_version(&self, now: BootTime) -> bool {
+        now.0 >= self.version_sync_paused_until.load(Ordering::Relaxed)
     }
 
     /// Stops asking the metadata group for its latest version until this time.
-    pub(crate) fn root_is_silent_until(&self, until: BootTime) {
-        self.root_silent.store(until.0, Ordering::Relaxed);
+    pub(crate) fn pause_version_sync(&self, until: BootTime) {
+        self.version_sync_paused_until.store(until.0, Ordering::Relaxed);
     }
 
     /// Asks for a map of at least this version, which may not exist yet.
@@ -390,10 +391,10 @@ impl<T: Transport> Shared<T> {
         }
         let new = Arc::new(Routes::new(map, &self.zone.resolved, self.salt));
         // Compare under the lock, because two fetches can finish in either order.
-        let taken = self.routes.send_if_modified(|present| {
-            let newer = new.map().version > present.map().version;
+        let taken = self.routes.send_if_modified(|current| {
+            let newer = new.map().version > current.map().version;
             if newer {
-                *present = new.clone();
+                *current = new.clone();
             }
             newer
         });
@@ -408,9 +409,9 @@ impl<T: Transport> Shared<T> {
 
     /// Adopts the map of a cluster that was rebuilt or rolled back, whatever its version.
     pub(crate) fn replace_map(&self, map: ClusterMap) {
-        self.map_heard.store(0, Ordering::Relaxed);
+        self.map_seen.store(0, Ordering::Relaxed);
         self.map_wanted.store(0, Ordering::Relaxed);
-        self.root_silent.store(0, Ordering::Relaxed);
+        self.version_sync_paused_until.store(0, Ordering::Relaxed);
         self.nodes().peers.retain(|node| map.node(node).is_some());
         self.leaders().clear();
         self.routes.send_replace(Arc::new(Routes::new(map, &self.zone.resolved, self.salt)));

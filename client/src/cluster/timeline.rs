@@ -17,13 +17,13 @@ use stoa_protocol::timeline::{SKIPPED_VERSIONS_MIN, TIMELINES, TimelineId, Timel
 use stoa_protocol::{ClusterMap, DecodeError, ErrorBody, ErrorCode, MapVersion, Position, Wire};
 
 use crate::cluster::bootstrap::check_map;
-use crate::cluster::client::{Client, Inner, NODE_LIMIT, SEED_LIMIT, nodes_in_use_first};
-use crate::cluster::exchange::{Ask, exchange_untraced};
+use crate::cluster::client::{Client, Inner, NODE_LIMIT, SEED_LIMIT, nodes_by_preference};
+use crate::cluster::exchange::{RequestParams, exchange_untraced};
 use crate::cluster::shared::Shared;
 use crate::error::{CallError, ReadError};
 
 /// Added to a [`Stamp`] for each response from another timeline.
-const STRAY: u64 = 1 << 32;
+const OTHER_TIMELINE: u64 = 1 << 32;
 
 /// What a client knows of its cluster's timelines.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl<T: Transport> Client<T> {
 
     /// The client for a handle whose definition has just been fetched.
     pub(crate) fn for_handle(&self) -> Self {
-        self.based_on(Basis { version: self.inner.shared.newest_heard(), ..self.inner.shared.basis })
+        self.based_on(Basis { version: self.inner.shared.newest_seen(), ..self.inner.shared.basis })
     }
 
     fn based_on(&self, basis: Basis) -> Self {
@@ -105,19 +105,19 @@ impl<T: Transport> Client<T> {
 impl<T: Transport> Shared<T> {
     /// Whether a version that this client has seen is no longer part of the cluster's history.
     #[inline]
-    pub(crate) fn has_lost(&self, version: MapVersion) -> bool {
+    pub(crate) fn is_rolled_back(&self, version: MapVersion) -> bool {
         self.timelines.has_diverged.load(Ordering::Acquire)
-            && (version > self.newest_heard() || self.timelines.all().skipped(version))
+            && (version > self.newest_seen() || self.timelines.all().skipped(version))
     }
 
     /// Whether something that was cached at version `cached` reflects version `wanted`.
     pub(crate) fn reflects(&self, cached: MapVersion, wanted: MapVersion) -> bool {
-        cached >= wanted && !self.has_lost(cached)
+        cached >= wanted && !self.is_rolled_back(cached)
     }
 
     #[inline]
     pub(crate) fn is_outdated(&self) -> bool {
-        self.has_left_timeline() || self.has_lost(self.basis.version)
+        self.has_left_timeline() || self.is_rolled_back(self.basis.version)
     }
 
     #[inline]
@@ -136,18 +136,18 @@ impl<T: Transport> Shared<T> {
     }
 
     /// Handles a response that is not from the current timeline, or whose map version is far ahead.
-    pub(crate) async fn meet_timeline(
+    pub(crate) async fn on_other_timeline(
         &self,
         from: Peer,
         timeline: TimelineId,
         version: MapVersion,
         limit: Duration,
     ) -> Result<(), CallError> {
-        self.timelines.stamp.fetch_add(STRAY, Ordering::AcqRel);
+        self.timelines.stamp.fetch_add(OTHER_TIMELINE, Ordering::AcqRel);
         let is_new = || {
             let known = self.timelines.all();
             (timeline != TimelineId::NONE && !known.contains(timeline))
-                || (known.current() != TimelineId::NONE && is_leap(self.newest_heard(), version))
+                || (known.current() != TimelineId::NONE && is_version_jump(self.newest_seen(), version))
         };
         if !is_new() {
             return Ok(());
@@ -158,8 +158,11 @@ impl<T: Transport> Shared<T> {
             && let Err(error) = self.fetch_timelines(from, limit).await
         {
             // A new client's first request may have revoked its key. Without a leap, the response still fits its map.
-            let heard = self.newest_heard();
-            if self.timelines.current() != TimelineId::NONE || is_leap(heard, version) || is_leap(version, heard) {
+            let seen = self.newest_seen();
+            if self.timelines.current() != TimelineId::NONE
+                || is_version_jump(seen, version)
+                || is_version_jump(version, seen)
+            {
                 return Err(error);
             }
         }
@@ -167,8 +170,8 @@ impl<T: Transport> Shared<T> {
     }
 
     /// Adopts a map that was fetched from a seed. Its nodes may have other addresses than the client knows.
-    pub(crate) async fn take_first_map(&self, from: Peer, map: ClusterMap) {
-        if self.timelines.current() == TimelineId::NONE && !is_leap(self.newest_heard(), map.version) {
+    pub(crate) async fn take_seed_map(&self, from: Peer, map: ClusterMap) {
+        if self.timelines.current() == TimelineId::NONE && !is_version_jump(self.newest_seen(), map.version) {
             self.take_map(map);
         }
         if let Err(error) = self.fetch_timelines(from, SEED_LIMIT).await {
@@ -176,18 +179,18 @@ impl<T: Transport> Shared<T> {
         }
     }
 
-    /// Evaluates `judge` on the known timelines. Unless the verdict is `Kept`, it fetches them again and repeats that.
-    pub(crate) async fn judge(&self, judge: impl Fn(&Timelines) -> Verdict) -> Verdict {
-        if judge(&self.timelines.all()) == Verdict::Kept {
+    /// Evaluates `status_in` on the known timelines. Unless the verdict is `Kept`, it fetches them again and repeats that.
+    pub(crate) async fn position_status(&self, status_in: impl Fn(&Timelines) -> Verdict) -> Verdict {
+        if status_in(&self.timelines.all()) == Verdict::Kept {
             return Verdict::Kept;
         }
         let routes = self.routes();
-        for node in nodes_in_use_first(self, &routes) {
+        for node in nodes_by_preference(self, &routes) {
             let Some(to) = routes.peer(node) else { continue };
             let Ok(confirmed) = self.fetch_timelines(to, SEED_LIMIT).await else { continue };
             let known = self.timelines.all();
             if confirmed == known.current() {
-                return judge(&known);
+                return status_in(&known);
             }
         }
         Verdict::Pending
@@ -197,8 +200,8 @@ impl<T: Transport> Shared<T> {
     pub(crate) async fn check_kept(&self, position: &Position, limit: Duration) -> Result<(), ReadError> {
         let parts = position.parts();
         let of_all =
-            |known: &Timelines| parts.iter().map(|part| judge_part(known, part)).max().unwrap_or(Verdict::Kept);
-        match stoa_env::timeout(limit, self.judge(of_all)).await {
+            |known: &Timelines| parts.iter().map(|part| status_of_part(known, part)).max().unwrap_or(Verdict::Kept);
+        match stoa_env::timeout(limit, self.position_status(of_all)).await {
             Ok(Verdict::Lost) => self.check_known(position),
             _ => Ok(()),
         }
@@ -207,7 +210,7 @@ impl<T: Transport> Shared<T> {
     /// Like [`Self::check_kept`], by the known timelines and without a request.
     pub(crate) fn check_known(&self, position: &Position) -> Result<(), ReadError> {
         let known = self.timelines.all();
-        position.parts().iter().find(|part| judge_part(&known, part) == Verdict::Lost).map_or(Ok(()), |part| {
+        position.parts().iter().find(|part| status_of_part(&known, part) == Verdict::Lost).map_or(Ok(()), |part| {
             let current = known.current().label(part.incarnation);
             Err(ReadError::PositionLost { partition: part.partition, given: part.incarnation, current })
         })
@@ -219,9 +222,9 @@ impl<T: Transport> Shared<T> {
         request.fields.set(WANTS_TIMELINES, Some(&Empty));
         // Send version 0, because the node might wait for the client's version, which a rolled-back cluster lacks.
         let (kind, request_id, map_version) = (Kind::Map.into(), self.entropy.next_u64(), MapVersion(0));
-        let ask = Ask { kind, request_id, cluster: self.cluster, map_version, remaining: None };
+        let params = RequestParams { kind, request_id, cluster: self.cluster, map_version, remaining: None };
         let body = self.body(&request);
-        let (_, body) = exchange_untraced(&self.transport, from, ask, (kind, &body), limit, &mut confirmed).await?;
+        let (_, body) = exchange_untraced(&self.transport, from, params, (kind, &body), limit, &mut confirmed).await?;
         let unfit = |error: DecodeError| CallError::Unfit { from: from.addr, what: error.to_string() };
         let Tagged { message, fields } = Tagged::<ClusterMap>::from_bytes(&body).map_err(unfit)?;
         let map = check_map(from.addr, self.cluster, &message.to_bytes())?;
@@ -231,7 +234,7 @@ impl<T: Transport> Shared<T> {
 
     fn adopt(&self, theirs: Timelines, map: ClusterMap, confirmed: TimelineId) {
         let mut known = self.timelines.all.lock().unwrap_or_else(PoisonError::into_inner);
-        match relate((&known, self.newest_heard()), (&theirs, map.version), confirmed) {
+        match relate((&known, self.newest_seen()), (&theirs, map.version), confirmed) {
             Relation::Behind => return,
             Relation::Continues => self.enter(&mut known, theirs),
             Relation::Diverged => {
@@ -253,11 +256,11 @@ impl<T: Transport> Shared<T> {
 
 /// Whether a timeline or a recovery lies between two versions.
 #[inline]
-pub(crate) fn is_leap(from: MapVersion, to: MapVersion) -> bool {
+pub(crate) fn is_version_jump(from: MapVersion, to: MapVersion) -> bool {
     to.0.saturating_sub(from.0) >= SKIPPED_VERSIONS_MIN
 }
 
-fn judge_part(known: &Timelines, part: &PartitionPosition) -> Verdict {
+fn status_of_part(known: &Timelines, part: &PartitionPosition) -> Verdict {
     known.judge(part.timeline(), part.partition, part.index)
 }
 
@@ -276,19 +279,19 @@ enum Relation {
 }
 
 fn relate(
-    (ours, heard): (&Timelines, MapVersion),
+    (ours, seen): (&Timelines, MapVersion),
     (theirs, version): (&Timelines, MapVersion),
     confirmed: TimelineId,
 ) -> Relation {
-    if version >= heard {
-        return if theirs.skipped(heard) { Relation::Diverged } else { Relation::Continues };
+    if version >= seen {
+        return if theirs.skipped(seen) { Relation::Diverged } else { Relation::Continues };
     }
     let is_first = ours.current() == TimelineId::NONE;
-    if !is_leap(version, heard) && (is_first || theirs.contains(ours.current())) {
+    if !is_version_jump(version, seen) && (is_first || theirs.contains(ours.current())) {
         return Relation::Continues;
     }
     // Nodes that `stoa recover` has abandoned can restart together, and must not win clients back.
-    let is_fenced = version.epoch() < heard.epoch() && (is_first || ours.overlaps(theirs));
+    let is_fenced = version.epoch() < seen.epoch() && (is_first || ours.overlaps(theirs));
     match confirmed == TimelineId::NONE || ours.contains(theirs.current()) || is_fenced {
         true => Relation::Behind,
         false => Relation::Diverged,
@@ -327,8 +330,8 @@ mod tests {
             ("a rebuild after a recovery", EPOCH_LENGTH, &[7], Diverged),
         ];
         for (case, ahead, ids, expected) in cases {
-            let ((ours, heard), (theirs, version)) = (history(&[2, 5]), history(ids));
-            let relation = relate((&ours, MapVersion(heard.0 + ahead)), (&theirs, version), theirs.current());
+            let ((ours, seen), (theirs, version)) = (history(&[2, 5]), history(ids));
+            let relation = relate((&ours, MapVersion(seen.0 + ahead)), (&theirs, version), theirs.current());
             assert_eq!(relation, expected, "{case}");
         }
     }

@@ -17,11 +17,11 @@ pub(crate) const PARTITION_REQUESTS_MAX: usize = 8;
 
 /// The queues of one caller identity. A queue exists only while a call uses it.
 #[derive(Default)]
-pub(crate) struct Queues(Mutex<BTreeMap<Kind, Weak<Queue>>>);
+pub(crate) struct CoalescingQueues(Mutex<BTreeMap<BatchKey, Weak<Queue>>>);
 
 /// The properties that batches must have in common to be combined.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Kind {
+pub(crate) struct BatchKey {
     /// After a rollback, a schema version can mean other features.
     pub(crate) timeline: TimelineId,
     pub(crate) partition: PartitionId,
@@ -35,7 +35,7 @@ pub(crate) struct Kind {
 }
 
 pub(crate) struct Queue {
-    pub(crate) turn: Arc<Semaphore>,
+    pub(crate) permit: Arc<Semaphore>,
     pub(crate) waiting: Mutex<VecDeque<Waiting>>,
 }
 
@@ -46,18 +46,18 @@ pub(crate) struct Waiting {
     pub(crate) reply: oneshot::Sender<Option<Result<WriteAnswer, WriteError>>>,
 }
 
-impl Queues {
-    pub(crate) fn of(&self, kind: Kind) -> Arc<Queue> {
+impl CoalescingQueues {
+    pub(crate) fn of(&self, key: BatchKey) -> Arc<Queue> {
         let mut queues = locked(&self.0);
-        if let Some(queue) = queues.get(&kind).and_then(Weak::upgrade) {
+        if let Some(queue) = queues.get(&key).and_then(Weak::upgrade) {
             return queue;
         }
         // Sweeping only at powers of two keeps a call that writes to thousands of partitions linear.
         if queues.len().is_power_of_two() {
             queues.retain(|_, queue| queue.strong_count() > 0);
         }
-        let queue = Arc::new(Queue { turn: Arc::new(Semaphore::new(1)), waiting: Mutex::default() });
-        queues.insert(kind, Arc::downgrade(&queue));
+        let queue = Arc::new(Queue { permit: Arc::new(Semaphore::new(1)), waiting: Mutex::default() });
+        queues.insert(key, Arc::downgrade(&queue));
         queue
     }
 }

@@ -3,7 +3,7 @@
 //! Normally any number of reads may wait for their first response. When reads arrive faster than they are served, each
 //! waits longer than the last, until all miss their deadlines. Sending a read is too expensive to leave the rejection
 //! to nodes. Under overload, the client therefore admits as many reads as are served within the base latency plus
-//! [`QUEUED`] (Little's law), and rejects the others immediately.
+//! [`QUEUE_DELAY_TARGET`] (Little's law), and rejects the others immediately.
 //!
 //! A burst is not overload, and neither are many callers that each wait for their response: their queue does not keep
 //! growing.
@@ -15,34 +15,34 @@ use stoa_env::BootTime;
 
 /// The target queueing delay under overload. It is below the nodes' own limit, so that they need not reject the reads
 /// of a single client.
-const QUEUED: Duration = Duration::from_micros(2_500);
+const QUEUE_DELAY_TARGET: Duration = Duration::from_micros(2_500);
 /// This many reads may always wait.
 const LIMIT_MIN: u64 = 24;
 /// The number of concurrent requests that a connection carries. With fewer waiting reads, only a node's `Overloaded`
 /// response indicates overload.
-const CROWD: u64 = 256;
+const BACKLOG_MIN: u64 = 256;
 /// How often the limit is recomputed.
 const WINDOW: Duration = Duration::from_millis(10);
 /// How long a backlog must last to count as overload. It exceeds the time needed to eject a silent node.
 const BURST: Duration = Duration::from_millis(30);
 /// Overload ends when no read has been rejected for this long.
-const OVER_AFTER: Duration = Duration::from_millis(200);
+const RECOVERY_TIME: Duration = Duration::from_millis(200);
 
 /// How a read's wait for its first response ended.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum First {
+pub(crate) enum WaitOutcome {
     Answer(Duration),
     Overloaded,
     Deadline,
     /// The caller cancelled the read, or it failed for a reason unrelated to load.
-    Nothing,
+    Other,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Admission(Mutex<State>);
 
 /// An admitted read that is waiting for its first response.
-pub(crate) struct Ticket<'a>(&'a Admission, First);
+pub(crate) struct Ticket<'a>(&'a Admission, WaitOutcome);
 
 #[derive(Debug, Default)]
 struct State {
@@ -50,9 +50,9 @@ struct State {
     /// Under overload: how many reads may wait, and when one was last rejected.
     limit: Option<(u64, BootTime)>,
     /// The latency of a read without queueing.
-    way: Duration,
+    base_latency: Duration,
     /// When the current backlog began, and its size at that time.
-    crowd: Option<(BootTime, u64)>,
+    backlog: Option<(BootTime, u64)>,
     window: Window,
 }
 
@@ -61,7 +61,7 @@ struct Window {
     began: BootTime,
     answered: u64,
     fastest: Option<Duration>,
-    refused: u64,
+    rejected: u64,
     missed: u64,
 }
 
@@ -70,14 +70,14 @@ impl Admission {
     pub fn enter(&self, now: BootTime) -> Result<Ticket<'_>, u64> {
         let state = &mut *self.lock();
         if now >= state.window.began.plus(WINDOW) {
-            state.judge(now);
+            state.update_limit(now);
         }
-        if let Some((_, refused)) = state.limit.as_mut().filter(|(limit, _)| state.waiting >= *limit) {
-            *refused = now;
+        if let Some((_, rejected)) = state.limit.as_mut().filter(|(limit, _)| state.waiting >= *limit) {
+            *rejected = now;
             return Err(state.waiting);
         }
         state.waiting += 1;
-        Ok(Ticket(self, First::Nothing))
+        Ok(Ticket(self, WaitOutcome::Other))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -86,31 +86,32 @@ impl Admission {
 }
 
 impl State {
-    fn judge(&mut self, now: BootTime) {
+    fn update_limit(&mut self, now: BootTime) {
         let window = std::mem::replace(&mut self.window, Window { began: now, ..Window::default() });
         if let Some(fastest) = window.fastest {
-            self.way = if self.waiting <= LIMIT_MIN { fastest } else { self.way.min(fastest) };
+            self.base_latency = if self.waiting <= LIMIT_MIN { fastest } else { self.base_latency.min(fastest) };
         }
         // "Many" means more than the hedge budget can retry on other nodes.
         let are_many = |count: u64| count * 1_000 > window.answered * crate::cluster::budget::HEDGE_PER_MILLE;
-        let is_slow = window.fastest.is_none_or(|fastest| fastest > self.way + QUEUED);
-        self.crowd = (self.waiting > CROWD && is_slow).then(|| self.crowd.unwrap_or((now, self.waiting)));
+        let is_slow = window.fastest.is_none_or(|fastest| fastest > self.base_latency + QUEUE_DELAY_TARGET);
+        self.backlog = (self.waiting > BACKLOG_MIN && is_slow).then(|| self.backlog.unwrap_or((now, self.waiting)));
         let grows = |(since, then): (BootTime, u64)| {
             now.since(since) >= BURST && (self.waiting > then + then / 4 || are_many(window.missed))
         };
-        let begins = are_many(window.refused) || self.crowd.is_some_and(grows);
-        let refused = self.limit.map(|(_, refused)| refused).max(begins.then_some(window.began));
-        let fitting = window.answered as f64 * (self.way + QUEUED).div_duration_f64(now.since(window.began));
+        let begins = are_many(window.rejected) || self.backlog.is_some_and(grows);
+        let rejected = self.limit.map(|(_, rejected)| rejected).max(begins.then_some(window.began));
+        let capacity =
+            window.answered as f64 * (self.base_latency + QUEUE_DELAY_TARGET).div_duration_f64(now.since(window.began));
         // A limit that rejected nothing is no evidence of the nodes' capacity, so it doubles.
-        let is_slack = |(_, refused): &(u64, BootTime)| *refused < window.began && !begins;
-        let fitting = self.limit.filter(is_slack).map_or(fitting as u64, |(limit, _)| limit.saturating_mul(2));
-        self.limit = refused.filter(|at| now.since(*at) < OVER_AFTER).map(|at| (LIMIT_MIN.max(fitting), at));
+        let is_slack = |(_, rejected): &(u64, BootTime)| *rejected < window.began && !begins;
+        let capacity = self.limit.filter(is_slack).map_or(capacity as u64, |(limit, _)| limit.saturating_mul(2));
+        self.limit = rejected.filter(|at| now.since(*at) < RECOVERY_TIME).map(|at| (LIMIT_MIN.max(capacity), at));
     }
 }
 
 impl Ticket<'_> {
-    pub fn end(mut self, first: First) {
-        self.1 = first;
+    pub fn end(mut self, outcome: WaitOutcome) {
+        self.1 = outcome;
     }
 }
 
@@ -119,13 +120,13 @@ impl Drop for Ticket<'_> {
         let State { waiting, window, .. } = &mut *self.0.lock();
         *waiting -= 1;
         match self.1 {
-            First::Answer(took) => {
+            WaitOutcome::Answer(took) => {
                 window.answered += 1;
                 window.fastest = Some(window.fastest.map_or(took, |fastest| fastest.min(took)));
             }
-            First::Overloaded => window.refused += 1,
-            First::Deadline => window.missed += 1,
-            First::Nothing => {}
+            WaitOutcome::Overloaded => window.rejected += 1,
+            WaitOutcome::Deadline => window.missed += 1,
+            WaitOutcome::Other => {}
         }
     }
 }
@@ -138,50 +139,55 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A node that serves 40 reads per millisecond, each no earlier than `way` after it was sent.
+    /// A node that serves 40 reads per millisecond, each no earlier than `base_latency` after it was sent.
     struct Node<'a> {
         admission: &'a Admission,
-        way: Duration,
+        base_latency: Duration,
         queue: VecDeque<(Ticket<'a>, BootTime)>,
         now: BootTime,
     }
 
     impl<'a> Node<'a> {
-        fn new(admission: &'a Admission, way: Duration) -> Self {
-            Self { admission, way, queue: VecDeque::new(), now: BootTime(0) }
+        fn new(admission: &'a Admission, base_latency: Duration) -> Self {
+            Self { admission, base_latency, queue: VecDeque::new(), now: BootTime(0) }
         }
 
         /// Runs for half a second. Returns the number of served and rejected reads, and the highest latency.
-        fn run(&mut self, coming: impl Fn(usize) -> usize) -> (usize, usize, Duration) {
-            let (mut answered, mut refused, mut longest) = (0, 0, Duration::ZERO);
+        fn run(&mut self, arrivals: impl Fn(usize) -> usize) -> (usize, usize, Duration) {
+            let (mut answered, mut rejected, mut longest) = (0, 0, Duration::ZERO);
             for _ in 0..500 {
-                for _ in 0..coming(self.queue.len()) {
+                for _ in 0..arrivals(self.queue.len()) {
                     match self.admission.enter(self.now) {
                         Ok(ticket) => self.queue.push_back((ticket, self.now)),
-                        Err(_) => refused += 1,
+                        Err(_) => rejected += 1,
                     }
                 }
                 self.now = self.now.plus(MS);
-                let due = std::iter::from_fn(|| self.queue.pop_front_if(|(_, sent)| self.now.since(*sent) >= self.way));
+                let due = std::iter::from_fn(|| {
+                    self.queue.pop_front_if(|(_, sent)| self.now.since(*sent) >= self.base_latency)
+                });
                 for (ticket, sent) in due.take(40) {
-                    ticket.end(First::Answer(self.now.since(sent)));
+                    ticket.end(WaitOutcome::Answer(self.now.since(sent)));
                     (answered, longest) = (answered + 1, longest.max(self.now.since(sent)));
                 }
             }
-            (answered, refused, longest)
+            (answered, rejected, longest)
         }
     }
 
     #[test]
-    fn under_overload_all_that_can_be_is_answered_soon_and_afterwards_nothing_is_refused() {
-        for (way, times) in [(MS, 3), (MS, 10), (MS * 20, 3)] {
+    fn overload_keeps_throughput_and_latency_and_rejections_end_with_it() {
+        for (base_latency, times) in [(MS, 3), (MS, 10), (MS * 20, 3)] {
             let admission = Admission::default();
-            let mut node = Node::new(&admission, way);
+            let mut node = Node::new(&admission, base_latency);
             node.run(|_| 1);
             node.run(|_| 40 * times);
             node.run(|_| 40 * times);
             let (answered, _, longest) = node.run(|_| 40 * times);
-            assert!(answered >= 19_000 && longest <= way + MS * 5, "{way:?}, {times} x: {answered}, {longest:?}");
+            assert!(
+                answered >= 19_000 && longest <= base_latency + MS * 5,
+                "{base_latency:?}, {times} x: {answered}, {longest:?}"
+            );
             node.run(|_| 20);
             assert_eq!(node.run(|_| 39).1, 0);
         }

@@ -45,13 +45,13 @@ pub enum ValueStatus {
 pub struct ViewAnswer {
     pub(crate) plan: Arc<ViewPlan>,
     split: Split,
-    sections: Vec<Option<SectionRows>>,
+    responses: Vec<Option<SectionRows>>,
     /// The column types of each group, if any is wider than in the plan.
     widened: Option<Vec<Vec<FeatureType>>>,
     rows: usize,
     stats: ReadStats,
     /// The positions and ages in each multi-partition response, sorted by partition. Built on the first call of `age`.
-    reaches: OnceLock<Vec<Vec<Reach>>>,
+    progress: OnceLock<Vec<Vec<Reach>>>,
     pub(crate) timeline: TimelineId,
     pub(crate) failure: Option<ErrorBody>,
     pub(crate) computed: Option<Box<Computed>>,
@@ -68,21 +68,21 @@ impl ViewAnswer {
     pub(crate) fn new(
         plan: Arc<ViewPlan>,
         mut split: Split,
-        mut sections: Vec<Option<SectionRows>>,
+        mut responses: Vec<Option<SectionRows>>,
         rows: usize,
         stats: ReadStats,
     ) -> Self {
-        assert_eq!(sections.len(), split.sections.len());
-        split.settle(&sections);
-        let widened = widen_all(&plan, &split, &mut sections);
+        assert_eq!(responses.len(), split.sections.len());
+        split.choose_responses(&responses);
+        let widened = widen_all(&plan, &split, &mut responses);
         Self {
             plan,
             split,
-            sections,
+            responses,
             widened,
             rows,
             stats,
-            reaches: OnceLock::new(),
+            progress: OnceLock::new(),
             timeline: TimelineId::NONE,
             failure: None,
             computed: None,
@@ -125,10 +125,10 @@ impl ViewAnswer {
         let mut matrix = vec![missing; self.rows * columns.len()];
         for (group, wanted) in by_group.iter().enumerate().filter(|(_, wanted)| !wanted.is_empty()) {
             for (row, out) in matrix.chunks_exact_mut(columns.len()).enumerate() {
-                if let Some((section, at)) =
-                    self.section(row, group).filter(|(of, at)| of.status(*at) != RowStatus::NotFound)
+                if let Some((response, at)) =
+                    self.response(row, group).filter(|(of, at)| of.status(*at) != RowStatus::NotFound)
                 {
-                    section.numbers(at, wanted, |place, number| out[place] = number);
+                    response.numbers(at, wanted, |place, number| out[place] = number);
                 }
             }
         }
@@ -174,9 +174,9 @@ impl ViewAnswer {
 
     #[inline]
     fn own_status(&self, row: usize, group: usize) -> ValueStatus {
-        let Some((section, at)) = self.section(row, group) else { return ValueStatus::Unavailable };
-        match section.status(at) {
-            _ if section.head.stale => ValueStatus::Stale,
+        let Some((response, at)) = self.response(row, group) else { return ValueStatus::Unavailable };
+        match response.status(at) {
+            _ if response.head.stale => ValueStatus::Stale,
             RowStatus::Found => ValueStatus::Present,
             RowStatus::NotFound => ValueStatus::NotFound,
             RowStatus::Expired => ValueStatus::Expired,
@@ -189,8 +189,8 @@ impl ViewAnswer {
         if let Some(used) = self.dependencies(group) {
             return used.iter().filter_map(|group| self.event_time(row, *group)).max();
         }
-        let (section, at) = self.section(row, group)?;
-        (section.status(at) != RowStatus::NotFound).then(|| section.event_time(at))
+        let (response, at) = self.response(row, group)?;
+        (response.status(at) != RowStatus::NotFound).then(|| response.event_time(at))
     }
 
     /// The schema version of a row's values: the one that the view was opened with, or a later one. `None` if no
@@ -199,12 +199,12 @@ impl ViewAnswer {
         if self.dependencies(group).is_some() {
             return None;
         }
-        Some(self.section(row, group)?.0.head.schema_version)
+        Some(self.response(row, group)?.0.head.schema_version)
     }
 
     /// Whether every sub-request got a response, so that no value is `Unavailable`.
     pub fn is_complete(&self) -> bool {
-        self.counting().all(|(_, answer)| answer.is_some())
+        self.used_responses().all(|(_, answer)| answer.is_some())
     }
 
     /// Why values are `Unavailable`, if a cause other than the deadline is known.
@@ -232,30 +232,30 @@ impl ViewAnswer {
 
     #[inline]
     fn own_age(&self, row: usize, group: usize) -> Option<Duration> {
-        let head = self.section(row, group)?.0.head;
-        let (section, at) = self.split.place(&self.plan, group, row);
-        if !self.split.sections[section].is_mixed {
+        let head = self.response(row, group)?.0.head;
+        let (sub_request, at) = self.split.place(&self.plan, group, row);
+        if !self.split.sections[sub_request].is_mixed {
             return head.age;
         }
         let sorted = |rows: &Option<SectionRows>| {
-            let mut reaches: Vec<Reach> = rows.iter().flat_map(SectionRows::reaches).collect();
-            reaches.sort_unstable_by_key(|reach| reach.partition());
-            reaches
+            let mut progress: Vec<Reach> = rows.iter().flat_map(SectionRows::reaches).collect();
+            progress.sort_unstable_by_key(|reach| reach.partition());
+            progress
         };
-        let reaches = &self.reaches.get_or_init(|| self.sections.iter().map(sorted).collect())[section];
-        let partition = self.split.partition_of(&self.plan, section, at);
-        reaches.binary_search_by_key(&partition, |reach| reach.partition()).map_or(head.age, |at| reaches[at].age())
+        let progress = &self.progress.get_or_init(|| self.responses.iter().map(sorted).collect())[sub_request];
+        let partition = self.split.partition_of(&self.plan, sub_request, at);
+        progress.binary_search_by_key(&partition, |reach| reach.partition()).map_or(head.age, |at| progress[at].age())
     }
 
     /// The largest age of all rows. `None` if an age is unknown or a sub-request got no response.
     pub fn age_max(&self) -> Option<Duration> {
-        let ages = self.counting().map(|(_, answer)| answer?.head.age);
+        let ages = self.used_responses().map(|(_, answer)| answer?.head.age);
         ages.reduce(|a, b| a.zip(b).map(|(a, b)| a.max(b))).unwrap_or(Some(Duration::ZERO))
     }
 
     /// Whether any row may be staler than the read allows, so that its values are `Stale`.
     pub fn is_stale(&self) -> bool {
-        self.sections.iter().flatten().any(|section| section.head.stale)
+        self.responses.iter().flatten().any(|response| response.head.stale)
     }
 
     /// A lower bound on the freshness of the answer: all rows of a partition are at least as new as its index in this
@@ -302,17 +302,17 @@ impl ViewAnswer {
     }
 
     /// The sub-requests that supply the answer's rows, each with its response if it got one.
-    fn counting(&self) -> impl Iterator<Item = (usize, Option<&SectionRows>)> {
-        self.sections.iter().map(Option::as_ref).enumerate().filter(|(at, _)| !self.split.sections[*at].is_replaced)
+    fn used_responses(&self) -> impl Iterator<Item = (usize, Option<&SectionRows>)> {
+        self.responses.iter().map(Option::as_ref).enumerate().filter(|(at, _)| !self.split.sections[*at].is_replaced)
     }
 
-    fn fold_positions(&self, fold: impl Fn(LogIndex, LogIndex) -> LogIndex, whole: bool) -> Position {
+    fn fold_positions(&self, fold: impl Fn(LogIndex, LogIndex) -> LogIndex, complete_only: bool) -> Position {
         let (mut places, mut missing) = (BTreeMap::new(), BTreeSet::<PartitionId>::new());
-        for (at, answer) in self.counting() {
+        for (at, answer) in self.used_responses() {
             let asked = &self.split.sections[at];
             let Some(answer) = answer else {
                 let keys = 0..self.split.keys_of(&self.plan, at).len();
-                missing.extend(keys.filter(|_| whole).map(|key| self.split.partition_of(&self.plan, at, key)));
+                missing.extend(keys.filter(|_| complete_only).map(|key| self.split.partition_of(&self.plan, at, key)));
                 continue;
             };
             let set = self.plan.entities[self.plan.groups[asked.group].entity].set;
@@ -333,8 +333,8 @@ impl ViewAnswer {
     }
 
     /// Every sub-request by its index, with `None` for those that have no rows of this group.
-    pub(crate) fn sections_of(&self, group: usize) -> impl Iterator<Item = Option<&SectionRows>> {
-        let all = self.sections.iter().zip(&self.split.sections);
+    pub(crate) fn responses_of(&self, group: usize) -> impl Iterator<Item = Option<&SectionRows>> {
+        let all = self.responses.iter().zip(&self.split.sections);
         all.map(move |(rows, asked)| rows.as_ref().filter(|_| asked.group == group && !asked.is_replaced))
     }
 
@@ -345,10 +345,10 @@ impl ViewAnswer {
     }
 
     #[inline]
-    pub(crate) fn section(&self, row: usize, group: usize) -> Option<(&SectionRows, usize)> {
+    pub(crate) fn response(&self, row: usize, group: usize) -> Option<(&SectionRows, usize)> {
         assert!(row < self.rows, "row {row} of {}", self.rows);
-        let (section, at) = self.split.place(&self.plan, group, row);
-        self.sections[section].as_ref().map(|answer| (answer, at))
+        let (sub_request, at) = self.split.place(&self.plan, group, row);
+        self.responses[sub_request].as_ref().map(|answer| (answer, at))
     }
 }
 
@@ -364,33 +364,33 @@ fn fill_computed(columns: &[Column<'_>], matrix: &mut [f32]) {
 
 /// Converts each column to its widest type in any response. Returns the types, unless all responses have the plan's
 /// schema.
-fn widen_all(plan: &ViewPlan, split: &Split, sections: &mut [Option<SectionRows>]) -> Option<Vec<Vec<FeatureType>>> {
+fn widen_all(plan: &ViewPlan, split: &Split, responses: &mut [Option<SectionRows>]) -> Option<Vec<Vec<FeatureType>>> {
     let group_of = |at: usize| split.sections[at].group;
-    let is_newer = |(at, section): (usize, &Option<SectionRows>)| {
-        section.as_ref().is_some_and(|rows| rows.head.schema_version > plan.groups[group_of(at)].schema_version)
+    let is_newer = |(at, response): (usize, &Option<SectionRows>)| {
+        response.as_ref().is_some_and(|rows| rows.head.schema_version > plan.groups[group_of(at)].schema_version)
     };
-    if !sections.iter().enumerate().any(is_newer) {
+    if !responses.iter().enumerate().any(is_newer) {
         return None; // the usual case
     }
     let mut types: Vec<Vec<FeatureType>> = plan.groups.iter().map(|group| group.types.clone()).collect();
-    for (at, rows) in sections.iter().enumerate().filter_map(|(at, rows)| Some((at, rows.as_ref()?))) {
+    for (at, rows) in responses.iter().enumerate().filter_map(|(at, rows)| Some((at, rows.as_ref()?))) {
         for (widest, ty) in types[group_of(at)].iter_mut().zip(rows.types()) {
             if widens(*widest, ty) {
                 *widest = ty;
             }
         }
     }
-    for (at, section) in sections.iter_mut().enumerate() {
+    for (at, response) in responses.iter_mut().enumerate() {
         let wanted = &types[group_of(at)];
-        if let Some(rows) = section.as_mut().filter(|rows| !rows.types().eq(wanted.iter().copied())) {
-            *rows = widen_section(rows, wanted);
+        if let Some(rows) = response.as_mut().filter(|rows| !rows.types().eq(wanted.iter().copied())) {
+            *rows = widen_response(rows, wanted);
         }
     }
     Some(types)
 }
 
 /// Re-encodes the rows of a response with wider column types.
-fn widen_section(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
+fn widen_response(rows: &SectionRows, types: &[FeatureType]) -> SectionRows {
     let layout = BlockLayout::packed(types.iter().copied());
     let mut answer = AnswerWriter::new(1);
     let (number, mut block) = answer.block(&layout, rows.rows());
@@ -449,8 +449,8 @@ impl<'a> Column<'a> {
         if let Some(values) = self.computed() {
             return values.value(row);
         }
-        let (section, column, at) = self.find(row)?;
-        if section.status(at) == RowStatus::NotFound { None } else { section.value(column, at) }
+        let (response, column, at) = self.find(row)?;
+        if response.status(at) == RowStatus::NotFound { None } else { response.value(column, at) }
     }
 
     /// A Float32.
@@ -529,7 +529,7 @@ impl<'a> Column<'a> {
     #[inline]
     fn find(&self, row: usize) -> Option<(&'a SectionRows, usize, usize)> {
         let plan = &self.answer.plan.columns[self.at];
-        let (section, at) = self.answer.section(row, plan.group)?;
-        Some((section, plan.place, at))
+        let (response, at) = self.answer.response(row, plan.group)?;
+        Some((response, plan.place, at))
     }
 }

@@ -9,16 +9,16 @@ use crate::read::answer::{Column, ViewAnswer};
 /// Copies whole columns out of one answer. It must not be given columns of another answer.
 pub struct Columnar<'a> {
     rows: usize,
-    groups: Vec<Vec<Alike<'a>>>,
+    groups: Vec<Vec<SameLayout<'a>>>,
 }
 
 /// The rows of a group that have the same layout.
-struct Alike<'a> {
+struct SameLayout<'a> {
     columns: &'a [BlockColumn],
     /// Each row with its index in the answer.
     rows: Vec<(usize, &'a [u8])>,
     /// The validity bits that are set in all of these rows.
-    in_all: Vec<u8>,
+    valid_in_all: Vec<u8>,
 }
 
 fn is_set(bits: &[u8], bit: u16) -> bool {
@@ -29,26 +29,26 @@ impl<'a> Columnar<'a> {
     /// Locates the rows of an answer.
     pub fn new(answer: &'a ViewAnswer) -> Self {
         let of_group = |group| {
-            let mut all: Vec<Alike> = Vec::new();
+            let mut all: Vec<SameLayout> = Vec::new();
             for row in 0..answer.rows() {
-                let Some((section, at)) =
-                    answer.section(row, group).filter(|(of, at)| of.status(*at) != RowStatus::NotFound)
+                let Some((response, at)) =
+                    answer.response(row, group).filter(|(of, at)| of.status(*at) != RowStatus::NotFound)
                 else {
                     continue;
                 };
-                let (columns, bytes) = (section.columns(), section.row(at));
-                let known = all.iter().position(|alike| std::ptr::eq(alike.columns, columns)).unwrap_or_else(|| {
-                    let in_all =
+                let (columns, bytes) = (response.columns(), response.row(at));
+                let known = all.iter().position(|block| std::ptr::eq(block.columns, columns)).unwrap_or_else(|| {
+                    let valid_in_all =
                         vec![0xff; columns.iter().map(|column| usize::from(column.bit) / 8 + 1).max().unwrap_or(0)];
-                    all.push(Alike {
+                    all.push(SameLayout {
                         columns,
                         rows: Vec::with_capacity(if all.is_empty() { answer.rows() } else { 0 }),
-                        in_all,
+                        valid_in_all,
                     });
                     all.len() - 1
                 });
                 all[known].rows.push((row, bytes));
-                all[known].in_all.iter_mut().zip(&bytes[VALIDITY_AT..]).for_each(|(all, own)| *all &= own);
+                all[known].valid_in_all.iter_mut().zip(&bytes[VALIDITY_AT..]).for_each(|(all, own)| *all &= own);
             }
             all
         };
@@ -68,14 +68,14 @@ impl<'a> Columnar<'a> {
             return nulls;
         }
         let (all, place) = (&self.groups[column.group()], column.place());
-        let whole = all.iter().filter(|alike| is_set(&alike.in_all, alike.columns[place].bit));
-        if whole.map(|alike| alike.rows.len()).sum::<usize>() == self.rows {
+        let all_valid = all.iter().filter(|block| is_set(&block.valid_in_all, block.columns[place].bit));
+        if all_valid.map(|block| block.rows.len()).sum::<usize>() == self.rows {
             return 0;
         }
         let bits = grow(out, self.rows.div_ceil(8));
-        for alike in all {
-            let bit = alike.columns[place].bit;
-            alike
+        for block in all {
+            let bit = block.columns[place].bit;
+            block
                 .rows
                 .iter()
                 .for_each(|(row, bytes)| bits[row / 8] |= u8::from(is_set(&bytes[VALIDITY_AT..], bit)) << (row % 8));
@@ -96,13 +96,13 @@ impl<'a> Columnar<'a> {
             }
             return;
         }
-        for alike in &self.groups[column.group()] {
-            let offset = alike.columns[column.place()].offset as usize;
+        for block in &self.groups[column.group()] {
+            let offset = block.columns[column.place()].offset as usize;
             // With a constant width, each copy compiles to one instruction.
             match width {
-                4 => copy(&alike.rows, offset, 4, out),
-                8 => copy(&alike.rows, offset, 8, out),
-                _ => copy(&alike.rows, offset, width, out),
+                4 => copy(&block.rows, offset, 4, out),
+                8 => copy(&block.rows, offset, 8, out),
+                _ => copy(&block.rows, offset, width, out),
             }
         }
     }

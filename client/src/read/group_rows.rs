@@ -17,11 +17,12 @@ pub(crate) struct GroupRows<'a> {
 
 impl<'a> GroupRows<'a> {
     pub fn new(answer: &'a ViewAnswer, group: usize) -> Self {
-        let mut layouts = answer.sections_of(group).flatten().map(SectionRows::columns);
+        let mut layouts = answer.responses_of(group).flatten().map(SectionRows::columns);
         let layout = layouts.next().filter(|first| layouts.all(|other| std::ptr::eq(*first, other)));
-        let sections = Vec::from_iter(answer.sections_of(group).map(|rows| rows.map_or((&[][..], 0), |of| of.bytes())));
-        let rows = answer.map_places(group, |(section, at)| {
-            let (bytes, stride) = sections[section];
+        let responses =
+            Vec::from_iter(answer.responses_of(group).map(|rows| rows.map_or((&[][..], 0), |of| of.bytes())));
+        let rows = answer.map_places(group, |(sub_request, at)| {
+            let (bytes, stride) = responses[sub_request];
             let row = &bytes[at * stride..][..stride];
             if row.get(STATUS_AT) == Some(&(RowStatus::NotFound as u8)) { &[] } else { row }
         });

@@ -42,13 +42,13 @@ pub use self::rounds::{ROUND_PAUSE, ROUND_PAUSE_MAX};
 use crate::cluster::peers::{PeerFailure, Peers};
 use crate::cluster::retry::jittered;
 use crate::cluster::routes::Route;
-pub use crate::cluster::shared::{SECTION_ATTEMPTS_MAX, World};
-use crate::read::quota_slots::Turn;
-use crate::read::split::SectionWeight;
+pub use crate::cluster::shared::{ReadContext, SUB_REQUEST_ATTEMPTS_MAX};
+use crate::read::quota_slots::QuotaSlot;
+use crate::read::split::SubRequestWeight;
 
 const _: () = assert!(
     // Except for the first ten and a few before the deadline, each round lasts at least half of the longest pause.
-    (SECTION_ATTEMPTS_MAX as u64 / 3 - 10) * (ROUND_PAUSE_MAX.as_micros() as u64 / 2) > DEADLINE_US_MAX / 3,
+    (SUB_REQUEST_ATTEMPTS_MAX as u64 / 3 - 10) * (ROUND_PAUSE_MAX.as_micros() as u64 / 2) > DEADLINE_US_MAX / 3,
     "a read must not run out of attempts long before its deadline"
 );
 
@@ -59,7 +59,7 @@ pub const WAITING_HEDGE_DELAY: Duration = Duration::from_millis(20);
 /// An action that the driver must perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Send a request with these [sub-requests](MultiGet::sections_of) to a node.
+    /// Send a request with these [sub-requests](MultiGet::sub_requests_of) to a node.
     Send {
         /// The request's number in this read.
         request: usize,
@@ -124,12 +124,12 @@ pub struct ReadStats {
 
 /// One multi-get.
 pub struct MultiGet {
-    sections: Vec<Section>,
+    sub_requests: Vec<SubRequest>,
     requests: SmallVec<[Request; 1]>,
     /// Pending actions, with the next one last.
     actions: SmallVec<[Action; 2]>,
     /// The sub-requests that are not packed into requests yet, in descending order of node and reason.
-    assigned: SmallVec<[((NodeId, Reason), Numbers); 1]>,
+    assigned: SmallVec<[((NodeId, Reason), Indexes); 1]>,
     open: usize,
     deadline: BootTime,
     /// Whether nodes may have to wait before they respond. If so, their silence is at first no sign of failure.
@@ -142,16 +142,16 @@ pub struct MultiGet {
     rejection: Option<ErrorBody>,
     map_wanted: Option<MapVersion>,
     /// When its project will have quota for it, if it has had to wait for that.
-    turn: Option<Turn>,
+    slot: Option<QuotaSlot>,
     stats: ReadStats,
 }
 
 /// Indexes of sub-requests. Most reads have one request with a few of them, which need no allocation.
-type Numbers = SmallVec<[u32; 4]>;
+type Indexes = SmallVec<[u32; 4]>;
 
-struct Section {
+struct SubRequest {
     partition: PartitionId,
-    weight: SectionWeight,
+    weight: SubRequestWeight,
     /// The node to ask first unless it is ejected: the partition's leader, if only that can respond without asking
     /// others.
     first: Option<NodeId>,
@@ -169,8 +169,8 @@ struct Section {
     search: Option<Box<Search>>,
 }
 
-impl Section {
-    fn new((partition, weight): (PartitionId, SectionWeight)) -> Self {
+impl SubRequest {
+    fn new((partition, weight): (PartitionId, SubRequestWeight)) -> Self {
         Self {
             partition,
             weight,
@@ -199,7 +199,7 @@ enum State {
 struct Request {
     node: NodeId,
     sent: BootTime,
-    sections: Numbers,
+    sub_requests: Indexes,
     /// The number of its sub-requests that have no response from any node yet.
     open: usize,
     ended: bool,
@@ -208,18 +208,18 @@ struct Request {
     hedge_at: Option<BootTime>,
     /// Whether it counts among its node's unanswered requests. A request that may wait counts only from `hedge_at` on.
     /// So does a hedge, because the first request often completes before any node could have served the hedge.
-    is_owed: bool,
+    counts_as_unanswered: bool,
     /// Until this time, a missing response does not count against its node.
-    patient_until: BootTime,
+    grace_until: BootTime,
 }
 
 impl MultiGet {
     /// A read of these sub-requests, each given by its partition and size, that ends by `deadline`.
-    pub fn new(sections: impl Iterator<Item = (PartitionId, SectionWeight)>, deadline: BootTime) -> Self {
-        let sections: Vec<Section> = sections.map(Section::new).collect();
+    pub fn new(sub_requests: impl Iterator<Item = (PartitionId, SubRequestWeight)>, deadline: BootTime) -> Self {
+        let sub_requests: Vec<SubRequest> = sub_requests.map(SubRequest::new).collect();
         Self {
-            open: sections.len(),
-            sections,
+            open: sub_requests.len(),
+            sub_requests,
             requests: SmallVec::new(),
             actions: SmallVec::new(),
             assigned: SmallVec::new(),
@@ -230,7 +230,7 @@ impl MultiGet {
             hedging: Hedging::On,
             rejection: None,
             map_wanted: None,
-            turn: None,
+            slot: None,
             stats: ReadStats::default(),
         }
     }
@@ -249,59 +249,61 @@ impl MultiGet {
     /// Sends each sub-request to the given node first, even if another is nearer. It is for reads that need a
     /// partition's leader. Call it before [`MultiGet::start`].
     pub fn prefer(&mut self, first: impl Fn(PartitionId) -> Option<NodeId>) {
-        self.sections.iter_mut().for_each(|section| section.first = first(section.partition));
+        self.sub_requests.iter_mut().for_each(|sub_request| sub_request.first = first(sub_request.partition));
     }
 
     /// Sends all sub-requests. Call it once, before reporting any event.
-    pub fn start(&mut self, now: BootTime, world: &mut World<'_>) {
-        self.start_from(0, now, world);
+    pub fn start(&mut self, now: BootTime, context: &mut ReadContext<'_>) {
+        self.start_from(0, now, context);
     }
 
     /// Sends the sub-requests from index `first` on.
-    pub(crate) fn start_from(&mut self, first: usize, now: BootTime, world: &mut World<'_>) {
-        let (ejected, all_are_ready) = (world.peers.ejected(), world.peers.all_are_ready(now));
+    pub(crate) fn start_from(&mut self, first: usize, now: BootTime, context: &mut ReadContext<'_>) {
+        let (ejected, all_are_ready) = (context.peers.ejected(), context.peers.all_are_ready(now));
         // Assign runs of sub-requests whose nearest usable replica is on the same node. Usually one run has all of
         // them.
         let mut at = first;
-        while at < self.sections.len() {
-            let nearest = |section: &Section| {
-                let route = world.routes.of(section.partition).iter().find(|route| !ejected.contains(&route.node));
-                route.filter(|_| all_are_ready && section.first.is_none()).map(|route| route.node)
+        while at < self.sub_requests.len() {
+            let nearest = |sub_request: &SubRequest| {
+                let route =
+                    context.routes.of(sub_request.partition).iter().find(|route| !ejected.contains(&route.node));
+                route.filter(|_| all_are_ready && sub_request.first.is_none()).map(|route| route.node)
             };
-            let Some(node) = nearest(&self.sections[at]) else {
-                self.ask(at, Reason::First, now, world);
+            let Some(node) = nearest(&self.sub_requests[at]) else {
+                self.ask(at, Reason::First, now, context);
                 at += 1;
                 continue;
             };
-            let end = at + self.sections[at..].iter().take_while(|section| nearest(section) == Some(node)).count();
-            self.sections[at..end].iter_mut().for_each(|section| section.attempts += 1);
+            let end = at
+                + self.sub_requests[at..].iter().take_while(|sub_request| nearest(sub_request) == Some(node)).count();
+            self.sub_requests[at..end].iter_mut().for_each(|sub_request| sub_request.attempts += 1);
             self.assigned_to(node, Reason::First).extend(at as u32..end as u32);
             at = end;
         }
-        self.flush(now, world);
+        self.flush(now, context);
     }
 
     /// Like [`MultiGet::start_from`], but sub-requests with a replica on the slot's node wait until the slot is due.
-    pub(crate) fn start_in_turn(
+    pub(crate) fn start_at_slot(
         &mut self,
         first: usize,
-        turn @ (due, node): Turn,
+        slot @ (due, node): QuotaSlot,
         now: BootTime,
-        world: &mut World<'_>,
+        context: &mut ReadContext<'_>,
     ) {
-        self.turn = Some(turn);
-        for at in first..self.sections.len() {
-            match world.routes.of(self.sections[at].partition).iter().any(|route| route.node == node) {
-                true => self.sections[at].resume = Some(due),
-                false => self.ask(at, Reason::First, now, world),
+        self.slot = Some(slot);
+        for at in first..self.sub_requests.len() {
+            match context.routes.of(self.sub_requests[at].partition).iter().any(|route| route.node == node) {
+                true => self.sub_requests[at].resume = Some(due),
+                false => self.ask(at, Reason::First, now, context),
             }
         }
-        self.flush(now, world);
+        self.flush(now, context);
     }
 
     /// Its quota slot, if that is still in the future.
-    pub(crate) fn turn(&self, now: BootTime) -> Option<Turn> {
-        self.turn.filter(|(due, _)| *due > now)
+    pub(crate) fn slot(&self, now: BootTime) -> Option<QuotaSlot> {
+        self.slot.filter(|(due, _)| *due > now)
     }
 
     /// Handles the response to a request, which has one result for each of its sub-requests, in order.
@@ -310,94 +312,100 @@ impl MultiGet {
         request: usize,
         results: Vec<Result<SectionRows, ErrorBody>>,
         now: BootTime,
-        world: &mut World<'_>,
+        context: &mut ReadContext<'_>,
     ) {
-        let Some(sections) = self.end(request) else { return };
-        assert_eq!(results.len(), sections.len(), "the driver checks that an answer fits its request");
+        let Some(sub_requests) = self.end(request) else { return };
+        assert_eq!(results.len(), sub_requests.len(), "the driver checks that an answer fits its request");
         let (node, sent) = (self.requests[request].node, self.requests[request].sent);
         match self.may_wait {
-            true => world.peers.on_heard(node, now), // a wait on the node is not latency
-            false => world.peers.on_answer(node, now.since(sent), now),
+            true => context.peers.on_heard(node, now), // a wait on the node is not latency
+            false => context.peers.on_answer(node, now.since(sent), now),
         }
         if results.iter().all(Result::is_ok) {
-            world.peers.on_ping(node, true, now);
+            context.peers.on_ping(node, true, now);
         }
-        let mut paid = None;
-        for (at, result) in sections.into_iter().zip(results) {
+        let mut has_token = None;
+        for (at, result) in sub_requests.into_iter().zip(results) {
             match result {
                 Ok(answer)
-                    if self.reports_lag && (answer.head.stale || self.sections[at as usize].search.is_some()) =>
+                    if self.reports_lag && (answer.head.stale || self.sub_requests[at as usize].search.is_some()) =>
                 {
-                    self.compare_answer(at as usize, request, answer, now, world);
+                    self.compare_answer(at as usize, request, answer, now, context);
                 }
-                Ok(answer) => self.answered(at as usize, answer, now, world),
-                Err(error) => self.failed(at as usize, node, error, &mut paid, now, world),
+                Ok(answer) => self.answered(at as usize, answer, now, context),
+                Err(error) => self.failed(at as usize, node, error, &mut has_token, now, context),
             }
         }
-        self.flush(now, world);
+        self.flush(now, context);
     }
 
     /// Handles a node declining the multi-partition sub-requests of a request.
     ///
-    /// Unless those already have responses, every open sub-request is replaced by the parts that `take_apart` returns
+    /// Unless those already have responses, every open sub-request is replaced by the parts that `divide` returns
     /// for it, so that no request has both kinds. The parts get the next indexes, inherit its pause, and go to the same
     /// node first. A late response to the undivided sub-request is still accepted.
     pub(crate) fn on_declined(
         &mut self,
         request: usize,
-        mut take_apart: impl FnMut(usize) -> Vec<(PartitionId, SectionWeight)>,
+        mut divide: impl FnMut(usize) -> Vec<(PartitionId, SubRequestWeight)>,
         now: BootTime,
-        world: &mut World<'_>,
+        context: &mut ReadContext<'_>,
     ) {
-        let (node, count) = (self.requests[request].node, self.sections.len());
-        world.peers.on_heard(node, now);
+        let (node, count) = (self.requests[request].node, self.sub_requests.len());
+        context.peers.on_heard(node, now);
         if self.end(request).is_none() || self.requests[request].open == 0 {
             return;
         }
         for at in 0..count {
-            let parts = if matches!(self.sections[at].state, State::Open) { take_apart(at) } else { Vec::new() };
+            let parts = if matches!(self.sub_requests[at].state, State::Open) { divide(at) } else { Vec::new() };
             if parts.is_empty() {
                 continue;
             }
-            let numbers = self.sections.len()..self.sections.len() + parts.len();
-            let (resume, failed) = (self.sections[at].resume, self.sections[at].failed.clone());
+            let numbers = self.sub_requests.len()..self.sub_requests.len() + parts.len();
+            let (resume, failed) = (self.sub_requests[at].resume, self.sub_requests[at].failed.clone());
             self.replace(at, State::Replaced(numbers.clone()));
             self.open += parts.len();
-            self.sections.extend(parts.into_iter().map(|part| Section {
+            self.sub_requests.extend(parts.into_iter().map(|part| SubRequest {
                 first: Some(node),
                 resume,
                 failed: failed.clone(),
-                ..Section::new(part)
+                ..SubRequest::new(part)
             }));
             self.share_search(at, numbers.clone());
-            numbers.filter(|_| resume.is_none()).for_each(|part| self.ask(part, Reason::Retry, now, world));
+            numbers.filter(|_| resume.is_none()).for_each(|part| self.ask(part, Reason::Retry, now, context));
         }
-        self.flush(now, world);
+        self.flush(now, context);
     }
 
     /// Handles a request that returned no results.
-    pub fn on_failure(&mut self, request: usize, failure: RequestFailure, now: BootTime, world: &mut World<'_>) {
-        let Some(sections) = self.end(request) else { return };
+    pub fn on_failure(
+        &mut self,
+        request: usize,
+        failure: RequestFailure,
+        now: BootTime,
+        context: &mut ReadContext<'_>,
+    ) {
+        let Some(sub_requests) = self.end(request) else { return };
         let (node, sent) = (self.requests[request].node, self.requests[request].sent);
         let error = match failure {
             RequestFailure::Peer(failure) => {
-                world.peers.on_failure(node, sent, failure, now);
+                context.peers.on_failure(node, sent, failure, now);
                 ErrorBody::new(ErrorCode::NoQuorum, format!("node {node} did not respond"))
             }
             RequestFailure::Refused(error) => {
-                world.peers.on_answer(node, now.since(sent), now);
+                context.peers.on_answer(node, now.since(sent), now);
                 error
             }
         };
-        let mut paid = None;
-        for at in sections {
-            self.failed(at as usize, node, error.clone(), &mut paid, now, world);
+        let mut has_token = None;
+        for at in sub_requests {
+            self.failed(at as usize, node, error.clone(), &mut has_token, now, context);
         }
-        self.flush(now, world);
+        self.flush(now, context);
     }
 
     /// Handles the hedges, ejections and retries that are due.
-    pub fn on_timer(&mut self, now: BootTime, world: &mut World<'_>) {
+    pub fn on_timer(&mut self, now: BootTime, context: &mut ReadContext<'_>) {
         if now >= self.deadline {
             return;
         }
@@ -406,35 +414,35 @@ impl MultiGet {
             if request.ended || request.lost {
                 continue;
             }
-            if self.is_lost(request, now, world) {
-                self.lose(at, now, world);
+            if self.should_fail_over(request, now, context) {
+                self.fail_over(at, now, context);
             } else if request.hedge_at.is_some_and(|hedge_at| hedge_at <= now) {
                 self.requests[at].hedge_at = None;
-                if !std::mem::replace(&mut self.requests[at].is_owed, true) {
-                    world.peers.on_sent(self.requests[at].node, now);
+                if !std::mem::replace(&mut self.requests[at].counts_as_unanswered, true) {
+                    context.peers.on_sent(self.requests[at].node, now);
                 }
-                self.hedge(at, now, world);
+                self.hedge(at, now, context);
             }
         }
-        for at in 0..self.sections.len() {
-            if self.sections[at].wake_at().is_some_and(|wake| wake <= now) {
-                self.sections[at].resume = None;
-                self.ask(at, Reason::Retry, now, world);
+        for at in 0..self.sub_requests.len() {
+            if self.sub_requests[at].wake_at().is_some_and(|wake| wake <= now) {
+                self.sub_requests[at].resume = None;
+                self.ask(at, Reason::Retry, now, context);
             }
         }
-        self.flush(now, world);
+        self.flush(now, context);
     }
 
-    /// Handles a newer map in `world`. Paused sub-requests are retried immediately.
-    pub fn on_map(&mut self, now: BootTime, world: &mut World<'_>) {
+    /// Handles a newer map in `context`. Paused sub-requests are retried immediately.
+    pub fn on_map(&mut self, now: BootTime, context: &mut ReadContext<'_>) {
         self.map_wanted = None;
-        for at in 0..self.sections.len() {
-            if self.sections[at].resume.take().is_some() {
-                self.sections[at].failed.clear();
-                self.ask(at, Reason::Retry, now, world);
+        for at in 0..self.sub_requests.len() {
+            if self.sub_requests[at].resume.take().is_some() {
+                self.sub_requests[at].failed.clear();
+                self.ask(at, Reason::Retry, now, context);
             }
         }
-        self.flush(now, world);
+        self.flush(now, context);
     }
 
     /// The next action to perform.
@@ -446,11 +454,11 @@ impl MultiGet {
     pub fn poll_timeout(&self, now: BootTime, peers: &mut Peers) -> BootTime {
         let waiting = self.requests.iter().filter(|request| !request.ended && !request.lost);
         let requests = waiting.map(|request| {
-            let silent_at = peers.silent_at(request.node, request.sent, now).max(request.patient_until);
+            let silent_at = peers.silent_at(request.node, request.sent, now).max(request.grace_until);
             request.hedge_at.map_or(silent_at, |hedge_at| hedge_at.min(silent_at))
         });
         let next = requests.min().unwrap_or(self.deadline);
-        let pauses = self.sections.iter().filter_map(Section::wake_at);
+        let pauses = self.sub_requests.iter().filter_map(SubRequest::wake_at);
         pauses.min().unwrap_or(next).min(next).min(self.deadline)
     }
 
@@ -460,19 +468,19 @@ impl MultiGet {
     }
 
     /// The indexes of the sub-requests that a request carries, in order.
-    pub fn sections_of(&self, request: usize) -> &[u32] {
-        &self.requests[request].sections
+    pub fn sub_requests_of(&self, request: usize) -> &[u32] {
+        &self.requests[request].sub_requests
     }
 
     /// The partitions of the sub-requests that have no response yet.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = PartitionId> {
-        let open = self.sections.iter().filter(|section| matches!(section.state, State::Open));
-        open.filter(|section| section.search.is_none()).map(|section| section.partition)
+        let open = self.sub_requests.iter().filter(|sub_request| matches!(sub_request.state, State::Open));
+        open.filter(|sub_request| sub_request.search.is_none()).map(|sub_request| sub_request.partition)
     }
 
     /// The highest number of attempts of any sub-request.
     pub fn attempts_worst(&self) -> u8 {
-        self.sections.iter().map(|section| section.attempts).max().unwrap_or(0)
+        self.sub_requests.iter().map(|sub_request| sub_request.attempts).max().unwrap_or(0)
     }
 
     /// Ends the read. Returns each sub-request's response, if any, and the statistics, or the error that rejected the
@@ -480,31 +488,33 @@ impl MultiGet {
     pub fn finish(
         mut self,
         now: BootTime,
-        world: &mut World<'_>,
+        context: &mut ReadContext<'_>,
     ) -> Result<(Vec<Option<SectionRows>>, ReadStats), ErrorBody> {
         if self.open > 0 {
-            (0..self.sections.len()).for_each(|at| self.fall_back(at, now, world));
+            (0..self.sub_requests.len()).for_each(|at| self.fall_back(at, now, context));
         }
-        self.abandon(now, world.peers);
+        self.abandon(now, context.peers);
         if let Some(error) = self.rejection.take() {
             return Err(error);
         }
-        let answer = |section: Section| match section.state {
+        let answer = |sub_request: SubRequest| match sub_request.state {
             State::Answered(answer) => Some(answer),
             State::Open | State::GivenUp | State::Replaced(_) => None,
         };
-        Ok((self.sections.into_iter().map(answer).collect(), self.stats))
+        Ok((self.sub_requests.into_iter().map(answer).collect(), self.stats))
     }
 
     /// The last error of each sub-request that has no response.
     pub fn last_errors(&self) -> impl Iterator<Item = &ErrorBody> {
-        let open = self.sections.iter().filter(|section| matches!(section.state, State::Open | State::GivenUp));
-        open.filter(|section| section.search.is_none()).filter_map(|section| section.last_error.as_deref())
+        let open =
+            self.sub_requests.iter().filter(|sub_request| matches!(sub_request.state, State::Open | State::GivenUp));
+        open.filter(|sub_request| sub_request.search.is_none())
+            .filter_map(|sub_request| sub_request.last_error.as_deref())
     }
 
     /// Why a sub-request has no response.
     pub(crate) fn failure(&self, now: BootTime) -> Option<ErrorBody> {
-        let Some((due, node)) = self.turn(now).filter(|_| self.open > 0) else {
+        let Some((due, node)) = self.slot(now).filter(|_| self.open > 0) else {
             return self.last_errors().next().cloned();
         };
         let error = ErrorBody::new(ErrorCode::QuotaExceeded, format!("project quota exceeded on node {node}"));
@@ -513,40 +523,43 @@ impl MultiGet {
 
     /// Asserts the invariants.
     pub fn check(&self) {
-        let open = self.sections.iter().filter(|section| matches!(section.state, State::Open)).count();
+        let open = self.sub_requests.iter().filter(|sub_request| matches!(sub_request.state, State::Open)).count();
         assert_eq!(self.open, open, "sections without an answer are counted once");
-        for (at, section) in self.sections.iter().enumerate() {
-            assert!(section.attempts <= SECTION_ATTEMPTS_MAX, "section {at} was asked too often");
-            assert!(section.asked.iter().all(|&r| !self.requests[r as usize].ended), "section {at} waits for nothing");
-            let waits = !section.asked.is_empty() || section.resume.is_some() || self.rejection.is_some();
+        for (at, sub_request) in self.sub_requests.iter().enumerate() {
+            assert!(sub_request.attempts <= SUB_REQUEST_ATTEMPTS_MAX, "section {at} was asked too often");
             assert!(
-                waits || !matches!(section.state, State::Open) || self.requests.is_empty(),
+                sub_request.asked.iter().all(|&r| !self.requests[r as usize].ended),
+                "section {at} waits for nothing"
+            );
+            let waits = !sub_request.asked.is_empty() || sub_request.resume.is_some() || self.rejection.is_some();
+            assert!(
+                waits || !matches!(sub_request.state, State::Open) || self.requests.is_empty(),
                 "section {at} is stuck"
             );
         }
         for request in &self.requests {
-            let open = |at: &&u32| matches!(self.sections[**at as usize].state, State::Open);
-            assert!(request.ended || request.open == request.sections.iter().filter(open).count());
+            let open = |at: &&u32| matches!(self.sub_requests[**at as usize].state, State::Open);
+            assert!(request.ended || request.open == request.sub_requests.iter().filter(open).count());
         }
     }
 
-    fn end(&mut self, request: usize) -> Option<Numbers> {
+    fn end(&mut self, request: usize) -> Option<Indexes> {
         let ended = &mut self.requests[request];
         if std::mem::replace(&mut ended.ended, true) {
             return None;
         }
-        let sections = std::mem::take(&mut ended.sections);
-        for &at in &sections {
-            match &mut self.sections[at as usize].asked {
+        let sub_requests = std::mem::take(&mut ended.sub_requests);
+        for &at in &sub_requests {
+            match &mut self.sub_requests[at as usize].asked {
                 alone if alone.len() == 1 => alone.clear(),
                 asked => asked.retain(|r| *r as usize != request),
             }
         }
-        Some(sections)
+        Some(sub_requests)
     }
 
-    fn answered(&mut self, at: usize, answer: SectionRows, now: BootTime, world: &mut World<'_>) {
-        match &self.sections[at].state {
+    fn answered(&mut self, at: usize, answer: SectionRows, now: BootTime, context: &mut ReadContext<'_>) {
+        match &self.sub_requests[at].state {
             State::Answered(_) => return,
             State::Open => self.open -= 1,
             State::GivenUp => {}
@@ -559,19 +572,19 @@ impl MultiGet {
                         self.replace(part, State::Replaced(0..0));
                     }
                 }
-                self.sections[at].state = State::Answered(answer);
+                self.sub_requests[at].state = State::Answered(answer);
                 return;
             }
         }
-        let section = &mut self.sections[at];
-        section.state = State::Answered(answer);
-        section.resume = None;
-        for &other in &section.asked {
+        let sub_request = &mut self.sub_requests[at];
+        sub_request.state = State::Answered(answer);
+        sub_request.resume = None;
+        for &other in &sub_request.asked {
             let other = &mut self.requests[other as usize];
             other.open -= 1;
             if other.open == 0 {
-                if !self.may_wait && other.is_owed {
-                    world.peers.on_overtaken(other.node, now.since(other.sent), now);
+                if !self.may_wait && other.counts_as_unanswered {
+                    context.peers.on_overtaken(other.node, now.since(other.sent), now);
                 }
                 other.lost = true; // it has no open sub-request left
             }
@@ -580,11 +593,11 @@ impl MultiGet {
 
     /// Ends the attempts for a sub-request, and puts it in this state.
     fn replace(&mut self, at: usize, state: State) {
-        let section = &mut self.sections[at];
-        section.resume = None;
-        if let State::Open = std::mem::replace(&mut section.state, state) {
+        let sub_request = &mut self.sub_requests[at];
+        sub_request.resume = None;
+        if let State::Open = std::mem::replace(&mut sub_request.state, state) {
             self.open -= 1;
-            section.asked.iter().for_each(|request| self.requests[*request as usize].open -= 1);
+            sub_request.asked.iter().for_each(|request| self.requests[*request as usize].open -= 1);
         }
     }
 
@@ -593,120 +606,120 @@ impl MultiGet {
         at: usize,
         node: NodeId,
         error: ErrorBody,
-        paid: &mut Option<bool>,
+        has_token: &mut Option<bool>,
         now: BootTime,
-        world: &mut World<'_>,
+        context: &mut ReadContext<'_>,
     ) {
-        let section = &mut self.sections[at];
-        if !matches!(section.state, State::Open) {
+        let sub_request = &mut self.sub_requests[at];
+        if !matches!(sub_request.state, State::Open) {
             return;
         }
-        section.failed.push(node);
+        sub_request.failed.push(node);
         let (code, map_version) = (error.code, error.map_version);
         let retry_after = Duration::from_millis(u64::from(error.retry_after_ms));
-        let has_fallback = section.search.is_some();
+        let has_fallback = sub_request.search.is_some();
         // A lagging replica may not know of a drop, so its response is no fallback then.
         if code.class() == ErrorClass::Reject && (!has_fallback || code == ErrorCode::NotFound) {
             self.rejection = Some(error);
             return;
         }
-        section.last_error = Some(Box::new(error));
+        sub_request.last_error = Some(Box::new(error));
         match code {
             ErrorCode::NotReady
             | ErrorCode::SchemaNotReady
             | ErrorCode::Halted
             | ErrorCode::ReplicaOut
             | ErrorCode::LogFailed => {
-                world.peers.on_unready(node, section.partition, now);
+                context.peers.on_unready(node, sub_request.partition, now);
             }
             ErrorCode::NotHere => {
-                let seen = world.routes.map().version;
+                let seen = context.routes.map().version;
                 self.want_map(MapVersion(seen.0.max(map_version.0.saturating_sub(1))));
             }
             // Another node would soon run out of quota too.
             ErrorCode::QuotaExceeded if !has_fallback => {
-                self.turn = self.turn.max(Some((now.plus(retry_after), node)));
-                let pause = jittered(ROUND_PAUSE * 4, world.random).max(retry_after);
-                self.sections[at].resume = Some(now.plus(pause));
+                self.slot = self.slot.max(Some((now.plus(retry_after), node)));
+                let pause = jittered(ROUND_PAUSE * 4, context.random).max(retry_after);
+                self.sub_requests[at].resume = Some(now.plus(pause));
                 return;
             }
             // Retries add to the overload, so retrying one response's sub-requests elsewhere costs one hedge token.
-            ErrorCode::Overloaded if !*paid.get_or_insert_with(|| world.budget.spend()) => {
+            ErrorCode::Overloaded if !*has_token.get_or_insert_with(|| context.budget.spend()) => {
                 if has_fallback {
-                    return self.fall_back(at, now, world);
+                    return self.fall_back(at, now, context);
                 }
-                if section.asked.is_empty() && now.plus(retry_after) >= self.deadline {
+                if sub_request.asked.is_empty() && now.plus(retry_after) >= self.deadline {
                     // Waiting cannot help, so the caller is told now.
-                    (section.state, section.resume, self.open) = (State::GivenUp, None, self.open - 1);
+                    (sub_request.state, sub_request.resume, self.open) = (State::GivenUp, None, self.open - 1);
                     return;
                 }
-                let pause = jittered(ROUND_PAUSE * 4, world.random).max(retry_after);
-                self.sections[at].resume = Some(now.plus(pause));
+                let pause = jittered(ROUND_PAUSE * 4, context.random).max(retry_after);
+                self.sub_requests[at].resume = Some(now.plus(pause));
                 return;
             }
             _ => {}
         }
-        if self.sections[at].asked.iter().all(|&r| self.requests[r as usize].lost) {
-            self.ask(at, Reason::Retry, now, world);
+        if self.sub_requests[at].asked.iter().all(|&r| self.requests[r as usize].lost) {
+            self.ask(at, Reason::Retry, now, context);
         }
     }
 
     /// Assigns a sub-request to its best replica, schedules a retry after a pause, or gives up on it.
-    fn ask(&mut self, at: usize, reason: Reason, now: BootTime, world: &mut World<'_>) {
-        let section = &self.sections[at];
-        if !matches!(section.state, State::Open) {
+    fn ask(&mut self, at: usize, reason: Reason, now: BootTime, context: &mut ReadContext<'_>) {
+        let sub_request = &self.sub_requests[at];
+        if !matches!(sub_request.state, State::Open) {
             return;
         }
-        if section.search.is_some() {
-            return self.ask_fresher(at, reason, now, world);
+        if sub_request.search.is_some() {
+            return self.ask_fresher(at, reason, now, context);
         }
-        if section.attempts == SECTION_ATTEMPTS_MAX {
-            if section.asked.is_empty() {
-                self.sections[at].state = State::GivenUp;
+        if sub_request.attempts == SUB_REQUEST_ATTEMPTS_MAX {
+            if sub_request.asked.is_empty() {
+                self.sub_requests[at].state = State::GivenUp;
                 self.open -= 1;
             }
             return;
         }
-        match self.choose(at, now, world) {
-            Some((route, fresh)) if fresh => self.assign(at, route.node, reason),
-            _ if section.asked.iter().any(|&r| !self.requests[r as usize].lost) => {} // another request is pending
+        match self.choose(at, now, context) {
+            Some((route, untried)) if untried => self.assign(at, route.node, reason),
+            _ if sub_request.asked.iter().any(|&r| !self.requests[r as usize].lost) => {} // another request is pending
             choice => {
                 if choice.is_none() {
-                    self.want_map(world.routes.map().version);
+                    self.want_map(context.routes.map().version);
                 }
-                let section = &mut self.sections[at];
-                section.failed.clear();
-                let pause = round_pause(section.rounds, self.deadline.since(now), world.random);
-                section.rounds = section.rounds.saturating_add(1);
-                section.resume = Some(now.plus(pause));
+                let sub_request = &mut self.sub_requests[at];
+                sub_request.failed.clear();
+                let pause = round_pause(sub_request.rounds, self.deadline.since(now), context.random);
+                sub_request.rounds = sub_request.rounds.saturating_add(1);
+                sub_request.resume = Some(now.plus(pause));
             }
         }
     }
 
     /// The best replica without a pending request for it, and whether that has not failed in this round.
-    fn choose(&self, at: usize, now: BootTime, world: &World<'_>) -> Option<(Route, bool)> {
-        let section = &self.sections[at];
-        let busy = |node| section.asked.iter().any(|&r| self.requests[r as usize].node == node);
-        let worth = |route: &Route| {
-            let failed = section.failed.contains(&route.node);
-            let ejected = world.peers.place_if_ejected(route.node);
-            let unready = world.peers.is_unready(route.node, section.partition, now);
-            (failed, ejected, unready, section.first.is_some_and(|first| first != route.node))
+    fn choose(&self, at: usize, now: BootTime, context: &ReadContext<'_>) -> Option<(Route, bool)> {
+        let sub_request = &self.sub_requests[at];
+        let busy = |node| sub_request.asked.iter().any(|&r| self.requests[r as usize].node == node);
+        let rank = |route: &Route| {
+            let failed = sub_request.failed.contains(&route.node);
+            let ejected = context.peers.rank_if_ejected(route.node);
+            let unready = context.peers.is_unready(route.node, sub_request.partition, now);
+            (failed, ejected, unready, sub_request.first.is_some_and(|first| first != route.node))
         };
         // `min_by_key` keeps the first of equals: the nearest.
-        let routes = world.routes.of(section.partition);
-        let best = routes.iter().filter(|route| !busy(route.node)).min_by_key(|r| worth(r));
-        best.map(|route| (*route, !section.failed.contains(&route.node)))
+        let routes = context.routes.of(sub_request.partition);
+        let best = routes.iter().filter(|route| !busy(route.node)).min_by_key(|r| rank(r));
+        best.map(|route| (*route, !sub_request.failed.contains(&route.node)))
     }
 
     fn assign(&mut self, at: usize, node: NodeId, reason: Reason) {
-        self.sections[at].attempts += 1;
+        self.sub_requests[at].attempts += 1;
         self.assigned_to(node, reason).push(at as u32);
     }
 
-    fn assigned_to(&mut self, node: NodeId, reason: Reason) -> &mut Numbers {
+    fn assigned_to(&mut self, node: NodeId, reason: Reason) -> &mut Indexes {
         let at = self.assigned.binary_search_by(|(other, _)| (node, reason).cmp(other)).unwrap_or_else(|at| {
-            self.assigned.insert(at, ((node, reason), Numbers::new()));
+            self.assigned.insert(at, ((node, reason), Indexes::new()));
             at
         });
         &mut self.assigned[at].1
@@ -715,54 +728,55 @@ impl MultiGet {
     /// Whether to fail over from a request. If all replicas are ejected, as after a pause of the network or of this
     /// process, each gets its full silence timeout. Sending every read to all three would overload them when they
     /// return.
-    fn is_lost(&self, request: &Request, now: BootTime, world: &mut World<'_>) -> bool {
-        if now < request.patient_until || !world.peers.judge(request.node, Some(request.sent), now) {
+    fn should_fail_over(&self, request: &Request, now: BootTime, context: &mut ReadContext<'_>) -> bool {
+        if now < request.grace_until || !context.peers.eject_if_silent(request.node, Some(request.sent), now) {
             return false;
         }
-        let mut routes = request.sections.iter().flat_map(|&at| world.routes.of(self.sections[at as usize].partition));
-        routes.any(|route| !world.peers.is_ejected(route.node))
-            || now >= world.peers.silent_at(request.node, request.sent, now)
+        let mut routes =
+            request.sub_requests.iter().flat_map(|&at| context.routes.of(self.sub_requests[at as usize].partition));
+        routes.any(|route| !context.peers.is_ejected(route.node))
+            || now >= context.peers.silent_at(request.node, request.sent, now)
     }
 
     /// Handles the ejection of a request's peer: its open sub-requests go elsewhere, outside the hedge budget.
-    fn lose(&mut self, request: usize, now: BootTime, world: &mut World<'_>) {
+    fn fail_over(&mut self, request: usize, now: BootTime, context: &mut ReadContext<'_>) {
         self.requests[request].lost = true;
         let node = self.requests[request].node;
-        for at in self.sections_without_other(request) {
-            self.sections[at].failed.push(node);
-            self.ask(at, Reason::Ejected, now, world);
+        for at in self.carried_only_by(request) {
+            self.sub_requests[at].failed.push(node);
+            self.ask(at, Reason::Ejected, now, context);
         }
     }
 
     /// Hedges a slow request: its open sub-requests also go elsewhere, for one token per node.
-    fn hedge(&mut self, request: usize, now: BootTime, world: &mut World<'_>) {
+    fn hedge(&mut self, request: usize, now: BootTime, context: &mut ReadContext<'_>) {
         if self.hedging == Hedging::Off {
             return;
         }
         let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        for at in self.sections_without_other(request) {
-            let usable = |(route, fresh): &(Route, bool)| *fresh && !world.peers.is_ejected(route.node);
-            let attempts_left = self.sections[at].attempts < SECTION_ATTEMPTS_MAX;
-            if let Some((route, _)) = self.choose(at, now, world).filter(usable).filter(|_| attempts_left) {
+        for at in self.carried_only_by(request) {
+            let usable = |(route, untried): &(Route, bool)| *untried && !context.peers.is_ejected(route.node);
+            let attempts_left = self.sub_requests[at].attempts < SUB_REQUEST_ATTEMPTS_MAX;
+            if let Some((route, _)) = self.choose(at, now, context).filter(usable).filter(|_| attempts_left) {
                 by_node.entry(route.node).or_default().push(at);
             }
         }
-        for (node, sections) in by_node {
-            if !world.budget.spend() {
+        for (node, sub_requests) in by_node {
+            if !context.budget.spend() {
                 return; // wait for the slow response or an ejection
             }
-            sections.into_iter().for_each(|at| self.assign(at, node, Reason::Hedge));
+            sub_requests.into_iter().for_each(|at| self.assign(at, node, Reason::Hedge));
         }
     }
 
     /// The open sub-requests of a request that no other awaited request carries.
-    fn sections_without_other(&self, request: usize) -> Vec<usize> {
+    fn carried_only_by(&self, request: usize) -> Vec<usize> {
         let alone = |at: &usize| {
-            let section = &self.sections[*at];
-            let hopeful = |&&r: &&u32| r as usize != request && !self.requests[r as usize].lost;
-            matches!(section.state, State::Open) && section.asked.iter().find(hopeful).is_none()
+            let sub_request = &self.sub_requests[*at];
+            let is_awaited = |&&r: &&u32| r as usize != request && !self.requests[r as usize].lost;
+            matches!(sub_request.state, State::Open) && sub_request.asked.iter().find(is_awaited).is_none()
         };
-        self.requests[request].sections.iter().map(|&at| at as usize).filter(alone).collect()
+        self.requests[request].sub_requests.iter().map(|&at| at as usize).filter(alone).collect()
     }
 
     fn want_map(&mut self, newer_than: MapVersion) {
@@ -775,7 +789,7 @@ impl MultiGet {
     fn abandon(&mut self, now: BootTime, peers: &mut Peers) {
         for request in self.requests.iter_mut().filter(|request| !request.ended && !request.lost) {
             request.ended = true;
-            if !self.may_wait && request.is_owed {
+            if !self.may_wait && request.counts_as_unanswered {
                 peers.on_overtaken(request.node, now.since(request.sent), now);
             }
         }

@@ -11,13 +11,13 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// The boot time at which the next read may probe, or [`ALL`] while every read may use them.
 #[derive(Debug, Default)]
-pub(crate) struct Mixing(AtomicU64);
+pub(crate) struct MultiPartitionGate(AtomicU64);
 
 const ALL: u64 = 0;
 
-impl Mixing {
+impl MultiPartitionGate {
     /// Whether a read that starts now may use multi-partition sub-requests.
-    pub fn may_mix(&self, now: BootTime) -> bool {
+    pub fn is_allowed(&self, now: BootTime) -> bool {
         let next = self.0.load(Ordering::Relaxed);
         next == ALL || (now.0 >= next && self.exchange(next, now.plus(PAUSE).0))
     }
@@ -44,13 +44,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_decline_one_read_in_a_second_tries_until_one_of_these_is_answered() {
-        let (mixing, at) = (Mixing::default(), |ms| BootTime(1).plus(Duration::from_millis(ms)));
-        assert!(mixing.may_mix(at(0)) && mixing.may_mix(at(1)));
-        mixing.on_declined(at(2));
-        mixing.on_answered(at(1));
-        assert_eq!([3, 1_002, 1_003, 2_001, 2_002].map(|ms| mixing.may_mix(at(ms))), [false, true, false, false, true]);
-        mixing.on_answered(at(2_002));
-        assert!(mixing.may_mix(at(2_003)) && mixing.may_mix(at(2_003)));
+    fn after_a_decline_one_read_per_second_probes_until_a_probe_succeeds() {
+        let (gate, at) = (MultiPartitionGate::default(), |ms| BootTime(1).plus(Duration::from_millis(ms)));
+        assert!(gate.is_allowed(at(0)) && gate.is_allowed(at(1)));
+        gate.on_declined(at(2));
+        gate.on_answered(at(1));
+        assert_eq!(
+            [3, 1_002, 1_003, 2_001, 2_002].map(|ms| gate.is_allowed(at(ms))),
+            [false, true, false, false, true]
+        );
+        gate.on_answered(at(2_002));
+        assert!(gate.is_allowed(at(2_003)) && gate.is_allowed(at(2_003)));
     }
 }

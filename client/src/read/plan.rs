@@ -56,11 +56,11 @@ pub struct GroupPlan {
     /// Their types.
     pub types: Vec<FeatureType>,
     /// The types as a response encodes them.
-    pub(crate) types_said: Vec<u8>,
+    pub(crate) encoded_types: Vec<u8>,
     /// The estimated size of one row in a response.
-    pub(crate) answer_bytes_a_row: usize,
+    pub(crate) response_bytes_per_row: usize,
     /// The columns whose values must be validated, because bytes of the right length can still be invalid for the type.
-    pub(crate) doubtful: Vec<usize>,
+    pub(crate) needs_validation: Vec<usize>,
     key: Vec<KeyPart>,
     /// The round in which it is read, from 0.
     pub(crate) round: usize,
@@ -123,11 +123,12 @@ impl GroupPlan {
     }
 
     fn push(&mut self, feature: u16, ty: FeatureType) {
-        self.doubtful.extend((ty.width() == Width::Variable || ty == FeatureType::Bool).then_some(self.types.len()));
-        self.answer_bytes_a_row += if let Width::Fixed(bytes) = ty.width() { bytes } else { VARIABLE_BYTES_GUESS };
+        self.needs_validation
+            .extend((ty.width() == Width::Variable || ty == FeatureType::Bool).then_some(self.types.len()));
+        self.response_bytes_per_row += if let Width::Fixed(bytes) = ty.width() { bytes } else { VARIABLE_BYTES_GUESS };
         self.features.push(feature);
         self.types.push(ty);
-        ty.put(&mut self.types_said);
+        ty.put(&mut self.encoded_types);
     }
 }
 
@@ -222,9 +223,9 @@ impl ViewPlan {
             entity,
             features: Vec::new(),
             types: Vec::new(),
-            types_said: Vec::new(),
-            answer_bytes_a_row: ROW_HEAD_BYTES,
-            doubtful: Vec::new(),
+            encoded_types: Vec::new(),
+            response_bytes_per_row: ROW_HEAD_BYTES,
+            needs_validation: Vec::new(),
             key: Vec::new(),
             round,
             has_links: false,

@@ -82,7 +82,7 @@ impl<T: Transport> Redefinition<T> {
             let (shared, client) = (current.inner.shared.clone(), Client { inner: current.inner.clone() });
             let version = shared.routes().map().version;
             pause = CHECK_PAUSE_MAX.min(pause * 2);
-            let Ok(found) = client.find_project(&opened.plan().name, AsOf::Heard).await else { continue };
+            let Ok(found) = client.find_project(&opened.plan().name, AsOf::Seen).await else { continue };
             if found.inner.shared.cluster == shared.cluster {
                 drop(this);
                 // A read may switch clusters meanwhile, so this cluster's changes are not awaited for ever.
@@ -119,7 +119,7 @@ impl<T: Transport> Redefinition<T> {
         let may_be_redefined = match &result {
             Ok(_) => {
                 view.binding == Binding::Detached
-                    && known.as_ref().is_some_and(|known| known.version != view.inner.shared.newest_heard())
+                    && known.as_ref().is_some_and(|known| known.version != view.inner.shared.newest_seen())
             }
             Err(error) => {
                 matches!(error.code(), Some(ErrorCode::NotFound | ErrorCode::WrongCluster))
@@ -172,7 +172,7 @@ impl<T: Transport> Redefinition<T> {
 
     /// A lookup that reflects all metadata that the client has seen. `None` if the runtime is shutting down.
     async fn refresh(self: &Arc<Self>, used: &View<T>) -> Option<Result<Arc<Lookup<T>>, ReadError>> {
-        let version = used.inner.shared.newest_heard();
+        let version = used.inner.shared.newest_seen();
         let guard = self.looking_up.clone().lock_owned().await;
         let known = self.latest();
         if let Some(known) = known
@@ -200,15 +200,15 @@ async fn look_up<T: Transport>(current: View<T>, opened: &ViewPlan) -> Result<Lo
     let (client, name) = (Client { inner: current.inner.clone() }, &current.plan().name);
     let (project, short, version) = parse_full_name("the name of a view", name)?;
     let request = ViewRequest { project, name: short, version };
-    let version = client.inner.shared.newest_heard();
-    let client = match Box::pin(client.find_project(name, AsOf::Heard)).await {
+    let version = client.inner.shared.newest_seen();
+    let client = match Box::pin(client.find_project(name, AsOf::Seen)).await {
         Ok(found) => found,
         // This cluster may still serve the view as a mirror.
         Err(_) => client,
     };
-    let found_version = client.inner.shared.newest_heard();
+    let found_version = client.inner.shared.newest_seen();
     // Any node can answer, so this works without the metadata group.
-    let found: Result<Tagged<ViewDefinition>, CallError> = client.fetch_heard(Kind::View, &request).await;
+    let found: Result<Tagged<ViewDefinition>, CallError> = client.fetch_as_seen(Kind::View, &request).await;
     let definition = match found {
         Ok(definition) => definition,
         Err(error) if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::NotFound) => {

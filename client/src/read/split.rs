@@ -23,7 +23,7 @@ use stoa_protocol::{ClusterMap, FeatureType, KeyType, KeyValue, LogIndex, Partit
 
 pub(crate) use self::deferred::Deferred;
 pub(crate) use self::merged::Merged;
-use crate::cluster::routes::{Routes, Shares};
+use crate::cluster::routes::{ReplicaSets, Routes};
 use crate::error::{ReadError, RowsError, check_key_bytes, key_error};
 use crate::read::distinct::Distinct;
 use crate::read::plan::{EntityPlan, GroupPlan, ViewPlan, match_columns};
@@ -31,13 +31,13 @@ use crate::read::rows::Rows;
 
 /// The most key bytes in one sub-request, which must fit into a request with room to spare. A quarter of a MiB holds a
 /// thousand keys of two long strings.
-pub(crate) const SECTION_KEY_BYTES_MAX: usize = 256 << 10;
+pub(crate) const SUB_REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
 
-const _: () = assert!(stoa_protocol::limits::KEY_BYTES_MAX <= SECTION_KEY_BYTES_MAX, "a section takes any key");
+const _: () = assert!(stoa_protocol::limits::KEY_BYTES_MAX <= SUB_REQUEST_KEY_BYTES_MAX, "a section takes any key");
 
 /// The largest estimated response to one sub-request. Requests are packed from whole sub-requests, so those must be
 /// small compared to a frame of 8 MiB.
-const SECTION_ANSWER_BYTES_MAX: usize = 1 << 20;
+const SUB_RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A short list that needs no allocation, such as a view's entities or groups, or the rows of a small read.
 pub type Few<T> = SmallVec<[T; 4]>;
@@ -46,7 +46,7 @@ pub type Few<T> = SmallVec<[T; 4]>;
 #[derive(Debug)]
 pub struct Split {
     /// The sub-requests: one for each group and chunk of keys.
-    pub sections: Vec<SectionPlan>,
+    pub sections: Vec<SubRequestPlan>,
     /// The keys of each entity of the plan, followed by those of each sub-request that was divided by partition.
     pub entities: Vec<EntitySlots>,
     /// For each group of the plan, the index of its first sub-request. Those of its other chunks follow directly.
@@ -54,14 +54,14 @@ pub struct Split {
     /// The bytes of all keys.
     bytes: Vec<u8>,
     /// The map that the multi-partition sub-requests were built from, if there are any.
-    mixed: Option<Arc<ClusterMap>>,
+    multi_partition: Option<Arc<ClusterMap>>,
     /// For each sub-request, the indexes of its parts if it was divided by partition. It ends with the last such one.
-    apart: Vec<Range<usize>>,
+    divided: Vec<Range<usize>>,
 }
 
 /// One sub-request: the features of one group for one chunk of an entity's keys.
 #[derive(Debug, Clone, Copy)]
-pub struct SectionPlan {
+pub struct SubRequestPlan {
     /// The partition whose replicas are asked. In a multi-partition sub-request, it is the first of its replica set.
     pub partition: PartitionId,
     /// The response must reflect at least this index of the partition's log.
@@ -77,12 +77,12 @@ pub struct SectionPlan {
     /// Whether other sub-requests supply its rows, or it is only a placeholder for rows without a key.
     pub(crate) is_replaced: bool,
     /// Its size.
-    pub weight: SectionWeight,
+    pub weight: SubRequestWeight,
 }
 
 /// The approximate bytes that a sub-request adds to a request and to its response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct SectionWeight {
+pub struct SubRequestWeight {
     /// In the request.
     pub request_bytes: usize,
     /// In the response, estimated.
@@ -136,7 +136,7 @@ struct Chunk {
     key_bytes: usize,
     /// If they were divided by partition: the index of the parts in [`Split::entities`], which all groups of the entity
     /// share.
-    apart: Option<usize>,
+    divided: Option<usize>,
 }
 
 impl Split {
@@ -147,7 +147,7 @@ impl Split {
     }
 
     /// Splits `rows` into multi-partition sub-requests.
-    pub fn mixed(plan: &ViewPlan, rows: &Rows, routes: &Routes) -> Result<Self, ReadError> {
+    pub fn multi_partition(plan: &ViewPlan, rows: &Rows, routes: &Routes) -> Result<Self, ReadError> {
         Self::by(unchained(plan)?, rows, (routes.map(), Some(routes)), None, &[])
     }
 
@@ -155,7 +155,7 @@ impl Split {
     pub(crate) fn by(
         plan: &ViewPlan,
         rows: &Rows,
-        (map, mixed): (&ClusterMap, Option<&Routes>),
+        (map, multi_partition): (&ClusterMap, Option<&Routes>),
         at_least: Option<&Position>,
         deferred: &[usize],
     ) -> Result<Self, ReadError> {
@@ -165,8 +165,8 @@ impl Split {
             entities: Vec::with_capacity(plan.entities.len()),
             first_section: smallvec![0; plan.groups.len()],
             bytes: Vec::with_capacity(rows.len() * plan.keys.len() * 9),
-            mixed: mixed.map(|routes| routes.map().clone()),
-            apart: Vec::new(),
+            multi_partition: multi_partition.map(|routes| routes.map().clone()),
+            divided: Vec::new(),
         };
         for (at, entity) in plan.entities.iter().enumerate() {
             if !deferred.is_empty() && deferred.contains(&at) {
@@ -175,7 +175,8 @@ impl Split {
             }
             let keys_max = keys_max(plan, at);
             let (key_of_row, keys) = number_keys((plan, entity), (rows, &columns), &mut split.bytes)?;
-            let slots = EntitySlots { key_of_row, ..in_parts(keys, Parts::of(plan, entity, map, mixed)?, keys_max) };
+            let slots =
+                EntitySlots { key_of_row, ..in_parts(keys, Parts::of(plan, entity, map, multi_partition)?, keys_max) };
             split.entities.push(slots);
             for (group, _) in plan.groups_of(at) {
                 split.first_section[group] = split.sections.len() as u32;
@@ -187,43 +188,43 @@ impl Split {
 
     /// Adds and returns one sub-request for each partition that a multi-partition one has keys in. They replace it,
     /// unless it still gets a response.
-    pub(crate) fn take_apart(&mut self, plan: &ViewPlan, section: usize) -> &[SectionPlan] {
-        let SectionPlan { group, slots, chunk, .. } = self.sections[section];
-        let slots = self.entities[slots].chunks[chunk].apart.unwrap_or_else(|| {
-            let set = self.set_of(plan, section).expect("it is mixed, and was made by that set");
-            let keys = self.keys(section).iter().zip(0..).map(|(key, number)| Key { number, ..*key });
-            let parts = in_parts(keys.collect(), Parts { set, shares: None }, usize::MAX);
-            self.entities[slots].chunks[chunk].apart = Some(self.entities.len());
+    pub(crate) fn divide(&mut self, plan: &ViewPlan, sub_request: usize) -> &[SubRequestPlan] {
+        let SubRequestPlan { group, slots, chunk, .. } = self.sections[sub_request];
+        let slots = self.entities[slots].chunks[chunk].divided.unwrap_or_else(|| {
+            let set = self.set_of(plan, sub_request).expect("it is mixed, and was made by that set");
+            let keys = self.keys(sub_request).iter().zip(0..).map(|(key, number)| Key { number, ..*key });
+            let parts = in_parts(keys.collect(), Parts { set, replica_sets: None }, usize::MAX);
+            self.entities[slots].chunks[chunk].divided = Some(self.entities.len());
             self.entities.push(parts);
             self.entities.len() - 1
         });
         let first = self.sections.len();
         self.push_group(plan, group, slots, None);
-        self.apart.resize(self.apart.len().max(section + 1), 0..0);
-        self.apart[section] = first..self.sections.len();
+        self.divided.resize(self.divided.len().max(sub_request + 1), 0..0);
+        self.divided[sub_request] = first..self.sections.len();
         &self.sections[first..]
     }
 
     /// Decides for each divided sub-request whether its own response is used, or those of its parts.
     /// In a chained read both can: the parts that were answered first keep their rows.
-    pub(crate) fn settle(&mut self, answers: &[Option<SectionRows>]) {
-        for (whole, parts) in self.apart.iter().enumerate().filter(|(_, parts)| !parts.is_empty()) {
-            let replaced = if answers[whole].is_some() { parts.clone() } else { whole..whole + 1 };
+    pub(crate) fn choose_responses(&mut self, answers: &[Option<SectionRows>]) {
+        for (parent, parts) in self.divided.iter().enumerate().filter(|(_, parts)| !parts.is_empty()) {
+            let replaced = if answers[parent].is_some() { parts.clone() } else { parent..parent + 1 };
             replaced.for_each(|at| self.sections[at].is_replaced = answers[at].is_none());
         }
     }
 
     /// The partition of a key of a section.
-    pub(crate) fn partition_of(&self, plan: &ViewPlan, section: usize, key: usize) -> PartitionId {
-        let found = self.set_of(plan, section).and_then(|set| set.partition_of(self.keys(section)[key].hash));
-        found.map_or(self.sections[section].partition, |found| found.id)
+    pub(crate) fn partition_of(&self, plan: &ViewPlan, sub_request: usize, key: usize) -> PartitionId {
+        let found = self.set_of(plan, sub_request).and_then(|set| set.partition_of(self.keys(sub_request)[key].hash));
+        found.map_or(self.sections[sub_request].partition, |found| found.id)
     }
 
     /// Locates the result for a row of a group: the index of its sub-request, and its index there.
     #[inline]
     pub fn place(&self, plan: &ViewPlan, group: usize, row: usize) -> (usize, usize) {
-        let whole = self.first_place(plan, group, row);
-        self.place_in_part(whole).filter(|(part, _)| !self.sections[*part].is_replaced).unwrap_or(whole)
+        let parent = self.first_place(plan, group, row);
+        self.place_in_part(parent).filter(|(part, _)| !self.sections[*part].is_replaced).unwrap_or(parent)
     }
 
     /// The location of a row in the sub-request that first asked for it.
@@ -236,8 +237,8 @@ impl Split {
 
     /// The same key's location among the parts of its sub-request, if that was divided by partition.
     #[inline]
-    fn place_in_part(&self, (section, at): (usize, usize)) -> Option<(usize, usize)> {
-        let parts = self.apart.get(section).filter(|parts| !parts.is_empty())?;
+    fn place_in_part(&self, (sub_request, at): (usize, usize)) -> Option<(usize, usize)> {
+        let parts = self.divided.get(sub_request).filter(|parts| !parts.is_empty())?;
         let (chunk, at) = self.entities[self.sections[parts.start].slots].place(at as u32);
         Some((parts.start + chunk, at as usize))
     }
@@ -246,7 +247,7 @@ impl Split {
     #[inline]
     pub(crate) fn map_places<V>(&self, plan: &ViewPlan, group: usize, map: impl Fn((usize, usize)) -> V) -> Vec<V> {
         let (slots, first) = (&self.entities[plan.groups[group].entity], self.first_section[group] as usize);
-        if !self.apart.is_empty() {
+        if !self.divided.is_empty() {
             return (0..slots.key_of_row.len()).map(|row| map(self.place(plan, group, row))).collect();
         }
         let places = &slots.place_of_key[..];
@@ -255,22 +256,22 @@ impl Split {
     }
 
     /// The keys that a section asks for.
-    pub fn keys_of(&self, _plan: &ViewPlan, section: usize) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.keys(section).iter().map(|key| &self.bytes[key.bytes()])
+    pub fn keys_of(&self, _plan: &ViewPlan, sub_request: usize) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.keys(sub_request).iter().map(|key| &self.bytes[key.bytes()])
     }
 
     /// Appends a [`ReadRequest`](stoa_protocol::read::ReadRequest) for these sub-requests. Keys that several groups
     /// share are sent once.
-    pub fn put_request(&self, plan: &ViewPlan, level: ReadLevel, sections: &[u32], out: &mut Vec<u8>) {
+    pub fn put_request(&self, plan: &ViewPlan, level: ReadLevel, sub_requests: &[u32], out: &mut Vec<u8>) {
         let (mut groups, mut count) = (Few::new(), 0);
         // Contiguous ranges of an entity's keys.
         let mut runs: Few<(usize, Range<usize>)> = Few::new();
         let mut projection_of: Few<_> = smallvec![None; plan.groups.len()];
         let mut first_key_of: Few<Few<_>> =
             self.entities.iter().map(|slots| smallvec![None; slots.chunks.len()]).collect();
-        let mut asked = Few::with_capacity(sections.len());
-        for &at in sections {
-            let SectionPlan { partition, at_least, group, slots: entity, chunk, is_mixed, .. } =
+        let mut asked = Few::with_capacity(sub_requests.len());
+        for &at in sub_requests {
+            let SubRequestPlan { partition, at_least, group, slots: entity, chunk, is_mixed, .. } =
                 self.sections[at as usize];
             let projection = *projection_of[group].get_or_insert_with(|| {
                 groups.push(&plan.groups[group]);
@@ -303,24 +304,24 @@ impl Split {
     /// Checks that a response matches a sub-request: the same number of rows, the same column types, and the requested
     /// schema version or a newer one. A newer schema has the requested features at the same positions, possibly with
     /// wider types, and applies to the whole response.
-    pub fn fits(&self, plan: &ViewPlan, section: usize, answer: &SectionRows) -> Result<(), String> {
-        let asked = &self.sections[section];
+    pub fn fits(&self, plan: &ViewPlan, sub_request: usize, answer: &SectionRows) -> Result<(), String> {
+        let asked = &self.sections[sub_request];
         let group = &plan.groups[asked.group];
         if answer.head.schema_version < group.schema_version {
             let (found, wanted) = (answer.head.schema_version, group.schema_version);
             return Err(format!("got schema version {found} of {}; expected {wanted} or newer", group.name));
         }
-        let rows = self.keys(section).len();
+        let rows = self.keys(sub_request).len();
         if answer.rows() != rows {
             return Err(format!("got {} rows of {}; expected {rows}", answer.rows(), group.name));
         }
         if asked.is_mixed == (answer.reaches().len() == 0) {
             return Err("got a multi-partition result for a single-partition request, or vice versa".to_owned());
         }
-        if !answer.has_types(&group.types_said) && !is_widened(group, answer) {
+        if !answer.has_types(&group.encoded_types) && !is_widened(group, answer) {
             return Err(format!("columns of {} do not have the requested types", group.name));
         }
-        for &column in &group.doubtful {
+        for &column in &group.needs_validation {
             for value in (0..rows).filter_map(|row| answer.value(column, row)) {
                 check_value(group.types[column], value)
                     .map_err(|error| format!("invalid value in {}: {error}", group.name))?;
@@ -332,21 +333,21 @@ impl Split {
         Ok(())
     }
 
-    fn keys(&self, section: usize) -> &[Key] {
-        let SectionPlan { slots, chunk, .. } = self.sections[section];
+    fn keys(&self, sub_request: usize) -> &[Key] {
+        let SubRequestPlan { slots, chunk, .. } = self.sections[sub_request];
         &self.entities[slots].keys[self.entities[slots].chunks[chunk].keys.clone()]
     }
 
     /// The partition set of a sub-request's keys, if the read has multi-partition sub-requests.
-    fn set_of(&self, plan: &ViewPlan, section: usize) -> Option<&PartitionSet> {
-        self.mixed.as_ref()?.set(plan.entities[plan.groups[self.sections[section].group].entity].set)
+    fn set_of(&self, plan: &ViewPlan, sub_request: usize) -> Option<&PartitionSet> {
+        self.multi_partition.as_ref()?.set(plan.entities[plan.groups[self.sections[sub_request].group].entity].set)
     }
 
     /// Adds a sub-request of a group for each chunk of these keys.
     fn push_group(&mut self, plan: &ViewPlan, group: usize, slots: usize, at_least: Option<&Position>) {
-        let GroupPlan { features, answer_bytes_a_row, .. } = &plan.groups[group];
-        let is_mixed = self.mixed.is_some() && slots < plan.entities.len();
-        self.sections.extend(self.entities[slots].chunks.iter().enumerate().map(|(at, chunk)| SectionPlan {
+        let GroupPlan { features, response_bytes_per_row, .. } = &plan.groups[group];
+        let is_mixed = self.multi_partition.is_some() && slots < plan.entities.len();
+        self.sections.extend(self.entities[slots].chunks.iter().enumerate().map(|(at, chunk)| SubRequestPlan {
             partition: chunk.partition,
             at_least: at_least.map_or(LogIndex(0), |position| position.index_of(chunk.partition)),
             group,
@@ -354,9 +355,9 @@ impl Split {
             chunk: at,
             is_mixed,
             is_replaced: false,
-            weight: SectionWeight {
+            weight: SubRequestWeight {
                 request_bytes: 64 + features.len() * 2 + chunk.keys.len() * 2 + chunk.key_bytes,
-                answer_bytes: 64 + features.len() * 4 + chunk.keys.len() * answer_bytes_a_row,
+                answer_bytes: 64 + features.len() * 4 + chunk.keys.len() * response_bytes_per_row,
             },
         }));
     }
@@ -373,8 +374,8 @@ fn unchained(plan: &ViewPlan) -> Result<&ViewPlan, ReadError> {
 /// The most keys of an entity that one section may have.
 #[inline]
 fn keys_max(plan: &ViewPlan, entity: usize) -> usize {
-    let row_bytes = plan.groups_of(entity).map(|(_, group)| group.answer_bytes_a_row).max().unwrap_or(1);
-    (SECTION_ANSWER_BYTES_MAX / row_bytes).max(1)
+    let row_bytes = plan.groups_of(entity).map(|(_, group)| group.response_bytes_per_row).max().unwrap_or(1);
+    (SUB_RESPONSE_BYTES_MAX / row_bytes).max(1)
 }
 
 /// Whether the rows have a newer schema, in which each requested column has the same type or a wider one.
@@ -389,7 +390,7 @@ fn is_widened(group: &GroupPlan, rows: &SectionRows) -> bool {
 #[derive(Clone, Copy)]
 struct Parts<'a> {
     set: &'a PartitionSet,
-    shares: Option<&'a Shares>,
+    replica_sets: Option<&'a ReplicaSets>,
 }
 
 impl<'a> Parts<'a> {
@@ -397,7 +398,7 @@ impl<'a> Parts<'a> {
         plan: &ViewPlan,
         entity: &EntityPlan,
         map: &'a ClusterMap,
-        mixed: Option<&'a Routes>,
+        multi_partition: Option<&'a Routes>,
     ) -> Result<Self, ReadError> {
         let bad = |what: String| ReadError::View { view: plan.name.clone(), what };
         let set = map.set(entity.set).ok_or_else(|| {
@@ -406,21 +407,22 @@ impl<'a> Parts<'a> {
         if set.place_of(0).is_none() {
             return Err(bad(format!("partition set {} has no partitions", set.name)));
         }
-        Ok(Self { set, shares: mixed.and_then(|routes| routes.shares(set.id)) })
+        Ok(Self { set, replica_sets: multi_partition.and_then(|routes| routes.replica_sets(set.id)) })
     }
 
     fn count(self) -> usize {
-        self.shares.map_or(self.set.partitions.len(), |shares| shares.firsts.len())
+        self.replica_sets.map_or(self.set.partitions.len(), |replica_sets| replica_sets.firsts.len())
     }
 
     #[inline]
     fn of_hash(self, hash: u64) -> u32 {
         let place = self.set.place_of(hash).expect("the first partition begins at 0");
-        self.shares.map_or(place as u32, |shares| shares.of_place[place])
+        self.replica_sets.map_or(place as u32, |replica_sets| replica_sets.of_partition[place])
     }
 
     fn partition(self, part: u32) -> PartitionId {
-        self.shares.map_or_else(|| self.set.partitions[part as usize].id, |shares| shares.firsts[part as usize])
+        self.replica_sets
+            .map_or_else(|| self.set.partitions[part as usize].id, |replica_sets| replica_sets.firsts[part as usize])
     }
 }
 
@@ -470,9 +472,9 @@ fn number_by(
     let (mut key_of_row, mut keys) = (Few::from_elem(0, rows), Vec::<Key>::with_capacity(rows));
     for (row, number) in key_of_row.iter_mut().enumerate() {
         let start = bytes.len();
-        let (hash, whole) = append(row, bytes)?;
+        let (hash, key_hash) = append(row, bytes)?;
         let is_new;
-        (*number, is_new) = distinct.insert(whole, |other| {
+        (*number, is_new) = distinct.insert(key_hash, |other| {
             let other = keys[other as usize];
             other.hash == hash && bytes[other.bytes()] == bytes[start..]
         });
@@ -487,8 +489,8 @@ fn number_by(
 /// Assigns keys to their partitions or replica sets, and divides them into chunks.
 fn in_parts(mut keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
     let key_bytes = keys.iter().map(|key| (key.end - key.start) as usize).sum();
-    if parts.count() == 1 && (1..=keys_max).contains(&keys.len()) && key_bytes <= SECTION_KEY_BYTES_MAX {
-        let chunks = smallvec![Chunk { partition: parts.partition(0), keys: 0..keys.len(), key_bytes, apart: None }];
+    if parts.count() == 1 && (1..=keys_max).contains(&keys.len()) && key_bytes <= SUB_REQUEST_KEY_BYTES_MAX {
+        let chunks = smallvec![Chunk { partition: parts.partition(0), keys: 0..keys.len(), key_bytes, divided: None }];
         return EntitySlots { keys, chunks, ..EntitySlots::default() };
     }
     keys.iter_mut().for_each(|key| key.part = parts.of_hash(key.hash));
@@ -519,7 +521,7 @@ fn in_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
     while let Some(first) = keys.get(start) {
         let (mut count, mut key_bytes) = (0, 0);
         for key in keys[start..].iter().take(keys_max) {
-            if key.part != first.part || key_bytes + key.bytes().len() > SECTION_KEY_BYTES_MAX {
+            if key.part != first.part || key_bytes + key.bytes().len() > SUB_REQUEST_KEY_BYTES_MAX {
                 break;
             }
             place_of_key[key.number as usize] = (chunks.len() as u32, count as u32);
@@ -529,7 +531,7 @@ fn in_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
             partition: parts.partition(first.part),
             keys: start..start + count,
             key_bytes,
-            apart: None,
+            divided: None,
         });
         start += count;
     }
@@ -565,15 +567,15 @@ mod tests {
         assert_eq!((asked(0), asked(1), asked(2), asked(3)), (1, 40, 40, 40));
         for (group, of) in plan.groups.iter().enumerate() {
             for row in 0..rows.len() {
-                let (section, at) = split.place(&plan, group, row);
+                let (sub_request, at) = split.place(&plan, group, row);
                 let entity = &plan.entities[of.entity];
                 let columns = plan.match_columns(rows.columns()).unwrap();
                 let values: Vec<_> = entity.columns.iter().map(|&c| rows.value(row, columns[c]).clone()).collect();
                 let types: Vec<_> = entity.columns.iter().map(|&c| plan.keys[c].ty).collect();
                 let mut key = Vec::new();
                 encode_key(&types, &values, &mut key).unwrap();
-                assert_eq!(split.keys_of(&plan, section).nth(at).unwrap(), key);
-                assert_eq!(split.sections[section].group, group);
+                assert_eq!(split.keys_of(&plan, sub_request).nth(at).unwrap(), key);
+                assert_eq!(split.sections[sub_request].group, group);
             }
         }
     }
@@ -583,22 +585,22 @@ mod tests {
         let plan = ViewPlan::new(&shop()).unwrap();
         let split = Split::new(&plan, &rows(0..50), &map_of(4), None).unwrap();
         let all: Vec<u32> = (0..split.sections.len() as u32).collect();
-        for sections in [&all[..], &all[1..3], &all[..0]] {
+        for sub_requests in [&all[..], &all[1..3], &all[..0]] {
             let mut bytes = Vec::new();
-            split.put_request(&plan, ReadLevel::default(), sections, &mut bytes);
+            split.put_request(&plan, ReadLevel::default(), sub_requests, &mut bytes);
             let request = stoa_protocol::read::ReadRequest::from_bytes(&bytes).unwrap();
             assert_eq!(request.to_bytes(), bytes);
-            assert_eq!(request.sections.len(), sections.len());
-            for (section, &at) in request.sections.iter().zip(sections) {
-                let keys = request.keys.range(section.first_key as usize, section.keys as usize);
+            assert_eq!(request.sections.len(), sub_requests.len());
+            for (sub_request, &at) in request.sections.iter().zip(sub_requests) {
+                let keys = request.keys.range(sub_request.first_key as usize, sub_request.keys as usize);
                 assert!(keys.iter().eq(split.keys_of(&plan, at as usize)));
-                assert_eq!(section.partition, split.sections[at as usize].partition);
+                assert_eq!(sub_request.partition, split.sections[at as usize].partition);
                 let group = &plan.groups[split.sections[at as usize].group];
-                let projection = &request.projections[usize::from(section.projection)];
+                let projection = &request.projections[usize::from(sub_request.projection)];
                 assert_eq!((projection.group, projection.schema_version), (group.id, group.schema_version));
                 assert_eq!(projection.features, group.features);
             }
-            if sections.len() == all.len() {
+            if sub_requests.len() == all.len() {
                 let distinct = split.entities.iter().map(|slots| slots.keys.len()).sum::<usize>();
                 assert_eq!((request.keys.len(), request.projections.len()), (distinct, plan.groups.len()));
             }
@@ -616,8 +618,8 @@ mod tests {
                 let mut key = Vec::new();
                 let value = KeyValue::Int(first + row as i64);
                 encode_key(&[KeyType::Int64], &[value], &mut key).unwrap();
-                let (section, at) = split.place(&plan, group, row);
-                assert_eq!(split.keys_of(&plan, section).nth(at).unwrap(), key, "group {group}, row {row}");
+                let (sub_request, at) = split.place(&plan, group, row);
+                assert_eq!(split.keys_of(&plan, sub_request).nth(at).unwrap(), key, "group {group}, row {row}");
             }
         }
         let all: Vec<u32> = (0..split.sections.len() as u32).collect();
@@ -628,45 +630,47 @@ mod tests {
     }
 
     #[test]
-    fn mixed_sections_have_the_keys_of_partitions_that_lie_on_the_same_nodes() {
+    fn multi_partition_sub_requests_have_the_keys_of_one_replica_set() {
         let (plan, rows, mut map) = (ViewPlan::new(&shop()).unwrap(), rows(0..200), map_of(16));
         map.nodes.push(NodeInfo { id: NodeId(4), ..map.nodes[2].clone() });
         map.sets[0].partitions.iter_mut().step_by(3).for_each(|partition| partition.replicas[2].node = NodeId(4));
-        let (apart, routes) = (Split::new(&plan, &rows, &map, None).unwrap(), Routes::new(map, "a", 0));
-        let mixed = Split::mixed(&plan, &rows, &routes).unwrap();
-        assert_eq!(mixed.sections.len(), 1 + 3 * 2, "a household, and three groups in two shares");
+        let (single, routes) = (Split::new(&plan, &rows, &map, None).unwrap(), Routes::new(map, "a", 0));
+        let multi_partition = Split::multi_partition(&plan, &rows, &routes).unwrap();
+        assert_eq!(multi_partition.sections.len(), 1 + 3 * 2, "a household, and three groups in two shares");
         for (group, row) in (0..plan.groups.len()).flat_map(|group| (0..rows.len()).map(move |row| (group, row))) {
-            let ((section, at), (own, own_at)) = (mixed.place(&plan, group, row), apart.place(&plan, group, row));
-            let partition = apart.sections[own].partition;
-            assert_eq!(mixed.keys_of(&plan, section).nth(at), apart.keys_of(&plan, own).nth(own_at));
-            assert_eq!(mixed.partition_of(&plan, section, at), partition);
-            assert_eq!(routes.of(mixed.sections[section].partition), routes.of(partition));
+            let ((sub_request, at), (own, own_at)) =
+                (multi_partition.place(&plan, group, row), single.place(&plan, group, row));
+            let partition = single.sections[own].partition;
+            assert_eq!(multi_partition.keys_of(&plan, sub_request).nth(at), single.keys_of(&plan, own).nth(own_at));
+            assert_eq!(multi_partition.partition_of(&plan, sub_request, at), partition);
+            assert_eq!(routes.of(multi_partition.sections[sub_request].partition), routes.of(partition));
         }
-        let mut taken = Split::mixed(&plan, &rows, &routes).unwrap();
-        assert_eq!([4, 1].map(|section| taken.take_apart(&plan, section).len()), [10, 6]);
+        let mut divided = Split::multi_partition(&plan, &rows, &routes).unwrap();
+        assert_eq!([4, 1].map(|sub_request| divided.divide(&plan, sub_request).len()), [10, 6]);
         for (group, row) in (0..plan.groups.len()).flat_map(|group| (0..rows.len()).map(move |row| (group, row))) {
-            let ((section, at), (own, own_at)) = (taken.place(&plan, group, row), apart.place(&plan, group, row));
-            for split in [&mixed, &apart, &taken] {
+            let ((sub_request, at), (own, own_at)) =
+                (divided.place(&plan, group, row), single.place(&plan, group, row));
+            for split in [&multi_partition, &single, &divided] {
                 assert_eq!(split.map_places(&plan, group, |place| place)[row], split.place(&plan, group, row));
             }
-            assert_eq!(taken.keys_of(&plan, section).nth(at), apart.keys_of(&plan, own).nth(own_at));
-            let SectionPlan { is_mixed, partition, .. } = taken.sections[section];
-            assert!(![1, 4].contains(&section) && (is_mixed || partition == apart.sections[own].partition));
+            assert_eq!(divided.keys_of(&plan, sub_request).nth(at), single.keys_of(&plan, own).nth(own_at));
+            let SubRequestPlan { is_mixed, partition, .. } = divided.sections[sub_request];
+            assert!(![1, 4].contains(&sub_request) && (is_mixed || partition == single.sections[own].partition));
         }
     }
 
     #[test]
-    fn groups_that_are_taken_apart_still_name_their_keys_once() {
+    fn groups_that_are_divided_by_partition_still_send_their_keys_once() {
         let (plan, routes) = (ViewPlan::new(&shop()).unwrap(), Routes::new(map_of(16), "a", 0));
-        let mut split = Split::mixed(&plan, &rows(0..200), &routes).unwrap();
-        let keys = |split: &Split, sections: Range<usize>| {
-            let (sections, mut bytes) = (sections.map(|at| at as u32).collect::<Vec<_>>(), Vec::new());
-            split.put_request(&plan, ReadLevel::default(), &sections, &mut bytes);
+        let mut split = Split::multi_partition(&plan, &rows(0..200), &routes).unwrap();
+        let keys = |split: &Split, sub_requests: Range<usize>| {
+            let (sub_requests, mut bytes) = (sub_requests.map(|at| at as u32).collect::<Vec<_>>(), Vec::new());
+            split.put_request(&plan, ReadLevel::default(), &sub_requests, &mut bytes);
             stoa_protocol::read::ReadRequest::from_bytes(&bytes).unwrap().keys.len()
         };
-        let wholes = split.sections.len();
-        let parts: usize = (0..wholes).map(|section| split.take_apart(&plan, section).len()).sum();
-        assert_eq!(keys(&split, wholes..wholes + parts), keys(&split, 0..wholes));
+        let parents = split.sections.len();
+        let parts: usize = (0..parents).map(|sub_request| split.divide(&plan, sub_request).len()).sum();
+        assert_eq!(keys(&split, parents..parents + parts), keys(&split, 0..parents));
     }
 
     #[test]
@@ -674,7 +678,7 @@ mod tests {
         use FeatureType::{Float32, Float64, Int32, String as Text};
         let plan = ViewPlan::new(&shop()).unwrap();
         let split = Split::new(&plan, &rows(0..1), &map_of(1), None).unwrap();
-        let section = split.first_section[1] as usize;
+        let sub_request = split.first_section[1] as usize;
         let fits = |types: &[FeatureType], newer_by: u32| {
             let (layout, mut answer) = (BlockLayout::packed(types.iter().copied()), AnswerWriter::new(1));
             let (block, writer) = answer.block(&layout, 1);
@@ -691,7 +695,7 @@ mod tests {
                 stale: false,
             };
             let answer = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap();
-            split.fits(&plan, section, answer[0].as_ref().unwrap()).is_ok()
+            split.fits(&plan, sub_request, answer[0].as_ref().unwrap()).is_ok()
         };
         assert!(fits(&[Float32, Text], 0) && fits(&[Float32, Text], 1) && fits(&[Float64, Text], 1));
         assert!(!fits(&[Float64, Text], 0), "only a new schema widens");
@@ -701,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_sits_with_its_product() {
+    fn a_store_is_in_the_partition_of_its_product() {
         let plan = ViewPlan::new(&shop()).unwrap();
         let split = Split::new(&plan, &rows(0..50), &map_of(16), None).unwrap();
         for row in 0..50 {
@@ -720,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_reaches_the_sections_of_its_partitions() {
+    fn a_position_applies_to_the_sub_requests_of_its_partitions() {
         let plan = ViewPlan::new(&shop()).unwrap();
         let mut position = Position::new();
         position.raise(stoa_protocol::position::PartitionPosition {
@@ -730,13 +734,13 @@ mod tests {
             index: LogIndex(99),
         });
         let split = Split::new(&plan, &rows(0..100), &map_of(4), Some(&position)).unwrap();
-        for section in &split.sections {
-            assert_eq!(section.at_least.0, if section.partition == PartitionId(3) { 99 } else { 0 });
+        for sub_request in &split.sections {
+            assert_eq!(sub_request.at_least.0, if sub_request.partition == PartitionId(3) { 99 } else { 0 });
         }
     }
 
     #[test]
-    fn a_partition_with_very_many_key_bytes_is_asked_in_several_sections() {
+    fn a_partition_with_very_many_key_bytes_gets_several_sub_requests() {
         let mut definition = shop();
         for key in definition.view.keys.iter_mut().chain(definition.groups.iter_mut().flat_map(|g| &mut g.entity.keys))
         {
@@ -749,8 +753,13 @@ mod tests {
             rows.push(&[long.clone(), "h".into(), long]).unwrap();
         }
         let split = Split::new(&plan, &rows, &map_of(1), None).unwrap();
-        assert!(split.sections.iter().all(|section| section.weight.request_bytes < SECTION_KEY_BYTES_MAX + 8_192));
-        let (section, at) = split.place(&plan, 3, 999);
-        assert!(split.keys_of(&plan, section).nth(at).unwrap().starts_with(b"\x50999x"));
+        assert!(
+            split
+                .sections
+                .iter()
+                .all(|sub_request| sub_request.weight.request_bytes < SUB_REQUEST_KEY_BYTES_MAX + 8_192)
+        );
+        let (sub_request, at) = split.place(&plan, 3, 999);
+        assert!(split.keys_of(&plan, sub_request).nth(at).unwrap().starts_with(b"\x50999x"));
     }
 }

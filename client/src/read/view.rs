@@ -19,14 +19,14 @@ use crate::cluster::client::{Client, Inner};
 use crate::cluster::routes::Routes;
 use crate::cluster::shared::{READS_MAX, peer_failure};
 use crate::error::{CallError, ReadError};
-use crate::read::admission::{Admission, First, Ticket};
+use crate::read::admission::{Admission, Ticket, WaitOutcome};
 use crate::read::answer::ViewAnswer;
 use crate::read::in_flight::InFlight;
 use crate::read::multi_get::{Action, Hedging, MultiGet, RequestFailure};
-use crate::read::multi_partition::Mixing;
+use crate::read::multi_partition::MultiPartitionGate;
 use crate::read::on_demand::OnDemandPlan;
 use crate::read::plan::ViewPlan;
-use crate::read::quota_slots::{Turn, Turns};
+use crate::read::quota_slots::{QuotaSlot, QuotaSlots};
 use crate::read::redefinition::Redefinition;
 use crate::read::rows::Rows;
 use crate::read::split::{Deferred, Merged, Split};
@@ -91,7 +91,7 @@ pub struct View<T: Transport> {
     /// The plan without the hidden columns, if there are any.
     pub(crate) visible: Option<Arc<ViewPlan>>,
     pub(crate) on_demand: Option<Arc<OnDemandPlan>>,
-    habits: Arc<Habits>,
+    state: Arc<ViewState>,
     /// `None` if this handle stays with one definition.
     redefinition: Option<Arc<Redefinition<T>>>,
 }
@@ -107,11 +107,11 @@ pub(crate) enum Binding {
 
 /// State that the reads of a view pass on to later reads.
 #[derive(Default)]
-struct Habits {
-    turns: Turns,
+struct ViewState {
+    quota_slots: QuotaSlots,
     admission: Admission,
     /// One for reads without a staleness bound, and one for reads with a bound, which are declined more often.
-    mixing: [Mixing; 2],
+    gate: [MultiPartitionGate; 2],
 }
 
 /// One read.
@@ -121,7 +121,7 @@ struct Read<'a> {
     routes: Arc<Routes>,
     ticket: Option<Ticket<'a>>,
     /// `None` unless it uses multi-partition sub-requests.
-    mixing: Option<&'a Mixing>,
+    gate: Option<&'a MultiPartitionGate>,
     /// The last TLS authentication failure, which the state machine sees only as a node that did not respond.
     tls_failure: Option<Box<ErrorBody>>,
     /// `None` unless it has null keys or chained lookups.
@@ -158,7 +158,7 @@ struct Message {
     /// Whether the node may have to wait before it can answer.
     may_wait: bool,
     /// The number of sub-requests on the wire.
-    sections: usize,
+    sub_requests: usize,
     merged: Option<Box<Merged>>,
 }
 
@@ -168,7 +168,7 @@ impl<T: Transport> View<T> {
     pub(crate) fn new(inner: Arc<Inner<T>>, id: ViewId, plan: ViewPlan) -> Self {
         // Nodes of earlier releases parse `+71` as 71, and ignore the binding.
         let catalog_id = format!("#+{}", id.0).into();
-        let (plan, habits) = (Arc::new(plan), Arc::default());
+        let (plan, state) = (Arc::new(plan), Arc::default());
         Self {
             inner,
             id,
@@ -177,7 +177,7 @@ impl<T: Transport> View<T> {
             plan,
             visible: None,
             on_demand: None,
-            habits,
+            state,
             redefinition: None,
         }
     }
@@ -193,9 +193,9 @@ impl<T: Transport> View<T> {
 
     /// A handle that stays with this definition.
     pub(crate) fn bound(&self, binding: Binding) -> Self {
-        let (inner, plan, habits) = (self.inner.clone(), self.plan.clone(), self.habits.clone());
+        let (inner, plan, state) = (self.inner.clone(), self.plan.clone(), self.state.clone());
         let (catalog_id, visible, on_demand) = (self.catalog_id.clone(), self.visible.clone(), self.on_demand.clone());
-        Self { inner, id: self.id, binding, catalog_id, plan, visible, on_demand, habits, redefinition: None }
+        Self { inner, id: self.id, binding, catalog_id, plan, visible, on_demand, state, redefinition: None }
     }
 
     /// The keys that a caller passes and the stored features that are returned, as of when the view was opened.
@@ -266,10 +266,10 @@ impl<T: Transport> View<T> {
     ) -> Result<ViewAnswer, ReadError> {
         // Reads that may wait for a leader, a position or quota bypass admission, because their latency is not
         // queueing.
-        let turn = self.habits.turns.take(started);
-        let may_wait = options.at_least.is_some() || options.level != ReadLevel::default() || turn.is_some();
+        let slot = self.state.quota_slots.take(started);
+        let may_wait = options.at_least.is_some() || options.level != ReadLevel::default() || slot.is_some();
         let is_urgent = options.deadline <= DEADLINE_URGENT_MAX && !may_wait;
-        let ticket = match is_urgent.then(|| self.habits.admission.enter(started)).transpose() {
+        let ticket = match is_urgent.then(|| self.state.admission.enter(started)).transpose() {
             Ok(ticket) => ticket,
             Err(under_way) => {
                 // A caller that retries immediately must yield the runtime to the reads in flight.
@@ -278,7 +278,7 @@ impl<T: Transport> View<T> {
             }
         };
         // The future is boxed, so that a rejection stays cheap. Allocating first avoids copying its kilobytes.
-        Box::into_pin(Box::write(Box::new_uninit(), self.read(rows, options, started, turn, ticket))).await
+        Box::into_pin(Box::write(Box::new_uninit(), self.read(rows, options, started, slot, ticket))).await
     }
 
     async fn read(
@@ -286,7 +286,7 @@ impl<T: Transport> View<T> {
         rows: &Rows,
         options: &ReadOptions,
         started: BootTime,
-        turn: Option<Turn>,
+        slot: Option<QuotaSlot>,
         ticket: Option<Ticket<'_>>,
     ) -> Result<ViewAnswer, ReadError> {
         let shared = &*self.inner.shared;
@@ -301,49 +301,49 @@ impl<T: Transport> View<T> {
                 routes = Box::pin(shared.wait_for_map(options.deadline, |routes| !routes.is_behind(position))).await;
             }
         }
-        let mixing = match (&options.at_least, options.level) {
+        let gate = match (&options.at_least, options.level) {
             (None, ReadLevel::Local { max_staleness, .. }) => {
-                Some(&self.habits.mixing[usize::from(max_staleness.is_some())])
+                Some(&self.state.gate[usize::from(max_staleness.is_some())])
             }
             _ => None,
         };
-        let mixing = mixing.filter(|mixing| mixing.may_mix(started));
-        let mut read = Read { options, started, routes, ticket, mixing, tls_failure: None, deferred: None };
+        let gate = gate.filter(|gate| gate.is_allowed(started));
+        let mut read = Read { options, started, routes, ticket, gate, tls_failure: None, deferred: None };
         let (mut split, mut machine);
         let now = loop {
             split = if rows.has_nulls() || self.plan.is_chained() {
                 self.first_round(rows, &mut read)?
             } else {
-                let by = (&**read.routes.map(), mixing.map(|_| &*read.routes));
+                let by = (&**read.routes.map(), gate.map(|_| &*read.routes));
                 Split::by(&self.plan, rows, by, options.at_least.as_ref(), &[])?
             };
             let now = shared.now();
-            machine = self.machine(&split, &read, turn, now);
+            machine = self.machine(&split, &read, slot, now);
             if let Some(now) = self.drive(&mut machine, &mut split, &mut read, now).await {
                 break now;
             }
         };
-        shared.gauges.section_attempts.note(machine.attempts_worst().into());
+        shared.gauges.sub_request_attempts.note(machine.attempts_worst().into());
         read.ticket
             .take_if(|_| now >= started.plus(options.deadline))
             .into_iter()
-            .for_each(|ticket| ticket.end(First::Deadline));
-        machine.turn(now).into_iter().for_each(|turn| self.habits.turns.leave(turn, now));
+            .for_each(|ticket| ticket.end(WaitOutcome::Deadline));
+        machine.slot(now).into_iter().for_each(|slot| self.state.quota_slots.put_back(slot, now));
         let failure = machine.failure(now).map(|failure| match read.tls_failure.take() {
             Some(tls) if failure.code == ErrorCode::NoQuorum => *tls,
             _ => failure,
         });
-        let finished = shared.step(&read.routes, |world| machine.finish(now, world));
-        let (mut sections, mut stats) =
+        let finished = shared.step(&read.routes, |context| machine.finish(now, context));
+        let (mut responses, mut stats) =
             finished.map_err(|error| ReadError::Rejected { view: self.plan.name.clone(), error })?;
         stats.elapsed = now.since(started);
         if let Some(position) = options.at_least.as_ref().filter(|_| stamp != shared.timelines.stamp()) {
             shared.check_known(position)?;
         }
         if let Some(deferred) = &read.deferred {
-            deferred.finish(&mut split, &mut sections);
+            deferred.finish(&mut split, &mut responses);
         }
-        let mut answer = ViewAnswer::new(self.plan.clone(), split, sections, rows.len(), stats);
+        let mut answer = ViewAnswer::new(self.plan.clone(), split, responses, rows.len(), stats);
         answer.failure = failure;
         answer.timeline = shared.timelines.since(stamp);
         if self.on_demand.is_some() || rows.inputs.is_some() {
@@ -360,7 +360,7 @@ impl<T: Transport> View<T> {
     fn first_round<'a>(&'a self, rows: &'a Rows, read: &mut Read<'a>) -> Result<Split, ReadError> {
         let (at_least, batch_until) = (read.options.at_least.as_ref(), read.started.plus(read.options.deadline / 4));
         let deferred = Deferred::new(&self.plan, rows, read.routes.clone(), at_least, batch_until)?;
-        read.deferred.insert(Box::new(deferred)).start(read.mixing.map(|_| &*read.routes))
+        read.deferred.insert(Box::new(deferred)).start(read.gate.map(|_| &*read.routes))
     }
 
     /// Requests the keys that the responses so far lead to. Returns whether there were any.
@@ -374,16 +374,16 @@ impl<T: Transport> View<T> {
         if split.sections.len() == first {
             return false;
         }
-        machine.extend(split.sections[first..].iter().map(|section| (section.partition, section.weight)));
-        let turn = machine.turn(now);
-        self.start(machine, first, read, turn, now);
+        machine.extend(split.sections[first..].iter().map(|sub_request| (sub_request.partition, sub_request.weight)));
+        let slot = machine.slot(now);
+        self.start(machine, first, read, slot, now);
         true
     }
 
     /// Creates and starts the state machine of a read.
-    fn machine(&self, split: &Split, read: &Read<'_>, turn: Option<Turn>, now: BootTime) -> MultiGet {
-        let sections = split.sections.iter().map(|section| (section.partition, section.weight));
-        let mut machine = MultiGet::new(sections, read.deadline());
+    fn machine(&self, split: &Split, read: &Read<'_>, slot: Option<QuotaSlot>, now: BootTime) -> MultiGet {
+        let sub_requests = split.sections.iter().map(|sub_request| (sub_request.partition, sub_request.weight));
+        let mut machine = MultiGet::new(sub_requests, read.deadline());
         machine.set_hedging(read.options.hedging);
         if read.wire_level() == ReadLevel::REPORT_LAG {
             machine.expect_lag_reports();
@@ -394,21 +394,21 @@ impl<T: Transport> View<T> {
         if read.deferred.is_some() && self.plan.is_chained() {
             machine.expect_rounds();
         }
-        self.start(&mut machine, 0, read, turn, now);
+        self.start(&mut machine, 0, read, slot, now);
         machine
     }
 
     /// Requests the sections from number `first` on.
     #[inline]
-    fn start(&self, machine: &mut MultiGet, first: usize, read: &Read<'_>, turn: Option<Turn>, now: BootTime) {
+    fn start(&self, machine: &mut MultiGet, first: usize, read: &Read<'_>, slot: Option<QuotaSlot>, now: BootTime) {
         let shared = &*self.inner.shared;
         if let ReadLevel::Linearizable { .. } = read.options.level {
             let leaders = shared.leaders();
             machine.prefer(|partition| leaders.get(&partition).copied());
         }
-        match turn {
-            Some(turn) => shared.step(&read.routes, |world| machine.start_in_turn(first, turn, now, world)),
-            None => shared.step(&read.routes, |world| machine.start_from(first, now, world)),
+        match slot {
+            Some(slot) => shared.step(&read.routes, |context| machine.start_at_slot(first, slot, now, context)),
+            None => shared.step(&read.routes, |context| machine.start_from(first, now, context)),
         }
     }
 
@@ -435,22 +435,22 @@ impl<T: Transport> View<T> {
             }
             // Checked on every pass, because multi-partition sub-requests are later divided by the map that they were
             // built from.
-            if has_new_map && machine.awaited().any(|partition| read.routes.has_left(partition)) {
+            if has_new_map && machine.awaited().any(|partition| read.routes.is_retired(partition)) {
                 return None;
             }
             while let Some(action) = machine.poll_action() {
                 match action {
                     Action::Send { request, node, .. } => {
-                        let sections = machine.sections_of(request);
+                        let sub_requests = machine.sub_requests_of(request);
                         let at_least = |at: &u32| split.sections[*at as usize].at_least.0 > 0;
-                        let merged = split.merge(sections);
+                        let merged = split.merge(sub_requests);
                         let message = Message {
                             request,
                             to: read.routes.peer(node).expect("routes name nodes of their own map alone"),
-                            body: self.body(read.wire_level(), split, sections, merged.as_deref()),
+                            body: self.body(read.wire_level(), split, sub_requests, merged.as_deref()),
                             limit: read.deadline().since(now),
-                            may_wait: read.options.level != ReadLevel::default() || sections.iter().any(at_least),
-                            sections: merged.as_deref().map_or(sections.len(), Merged::sub_requests),
+                            may_wait: read.options.level != ReadLevel::default() || sub_requests.iter().any(at_least),
+                            sub_requests: merged.as_deref().map_or(sub_requests.len(), Merged::sub_requests),
                             merged,
                         };
                         in_flight.push(|| self.send(message));
@@ -464,34 +464,34 @@ impl<T: Transport> View<T> {
             let wake = machine.poll_timeout(now, &mut shared.nodes().peers);
             let wake = read.deferred.as_ref().and_then(|of| of.wake_at(now)).map_or(wake, |round| round.min(wake));
             // A first request completes or is hedged before a new map could help it.
-            let heeds_maps = !std::mem::take(&mut is_first) || in_flight.is_empty();
+            let watches_map = !std::mem::take(&mut is_first) || in_flight.is_empty();
             tokio::select! {
                 biased;
                 outcome = in_flight.next() => {
                     now = shared.now();
-                    self.take(machine, split, read, outcome, now);
+                    self.on_outcome(machine, split, read, outcome, now);
                 }
-                routes = shared.routes_after(read.routes.map().version), if heeds_maps => {
+                routes = shared.routes_after(read.routes.map().version), if watches_map => {
                     (now, read.routes) = (shared.now(), routes);
                     has_new_map = true;
-                    shared.step(&read.routes, |world| machine.on_map(now, world));
+                    shared.step(&read.routes, |context| machine.on_map(now, context));
                 }
                 () = stoa_env::sleep(wake.since(now)) => {
                     now = shared.now();
-                    shared.step(&read.routes, |world| machine.on_timer(now, world));
+                    shared.step(&read.routes, |context| machine.on_timer(now, context));
                 }
             }
         }
     }
 
     /// Encodes the caller and a [`ReadRequest`](stoa_protocol::read::ReadRequest).
-    fn body(&self, level: ReadLevel, split: &Split, sections: &[u32], merged: Option<&Merged>) -> FramedBody {
-        let bytes = sections.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
+    fn body(&self, level: ReadLevel, split: &Split, sub_requests: &[u32], merged: Option<&Merged>) -> FramedBody {
+        let bytes = sub_requests.iter().map(|&at| split.sections[at as usize].weight.request_bytes).sum::<usize>();
         let mut body = FramedBody::with_capacity(bytes + 256);
         self.put_caller(body.out());
         match merged {
-            None => split.put_request(&self.plan, level, sections, body.out()),
-            Some(merged) => merged.put_request(split, &self.plan, level, sections, body.out()),
+            None => split.put_request(&self.plan, level, sub_requests, body.out()),
+            Some(merged) => merged.put_request(split, &self.plan, level, sub_requests, body.out()),
         }
         body
     }
@@ -510,7 +510,7 @@ impl<T: Transport> View<T> {
 
     async fn send(&self, message: Message) -> Outcome {
         let shared = &*self.inner.shared;
-        let Message { request, to, body, limit, may_wait, sections, merged } = message;
+        let Message { request, to, body, limit, may_wait, sub_requests, merged } = message;
         // A node that waits for a position or a leader delays all sub-requests of the request. Half of the time is kept
         // for asking another node.
         let remaining = may_wait.then_some(limit / 2);
@@ -518,8 +518,8 @@ impl<T: Transport> View<T> {
         let results = result.and_then(|(_, body)| {
             let unfit = |what| CallError::Unfit { from: to.addr, what };
             let answer = parse_answer(body).map_err(|error| unfit(error.to_string()))?;
-            if answer.len() != sections {
-                return Err(unfit(format!("got {} sub-request results; expected {sections}", answer.len())));
+            if answer.len() != sub_requests {
+                return Err(unfit(format!("got {} sub-request results; expected {sub_requests}", answer.len())));
             }
             Ok(if let Some(merged) = merged { merged.divide(&answer) } else { answer })
         });
@@ -527,7 +527,7 @@ impl<T: Transport> View<T> {
     }
 
     /// Reports the outcome of a request to the state machine.
-    fn take(
+    fn on_outcome(
         &self,
         machine: &mut MultiGet,
         split: &mut Split,
@@ -535,42 +535,40 @@ impl<T: Transport> View<T> {
         (request, mut outcome): Outcome,
         now: BootTime,
     ) {
-        let (shared, asked) = (&*self.inner.shared, machine.sections_of(request));
+        let (shared, asked) = (&*self.inner.shared, machine.sub_requests_of(request));
         if let Ok(results) = &mut outcome {
-            self.judge(split, asked, results);
-            if let Some(mixing) = read.mixing.filter(|_| split.sections[asked[0] as usize].is_mixed) {
+            self.validate_results(split, asked, results);
+            if let Some(gate) = read.gate.filter(|_| split.sections[asked[0] as usize].is_mixed) {
                 if results.iter().any(Result::is_err) {
-                    mixing.on_declined(now);
-                    let take_apart = |at: usize| match split.sections[at].is_mixed {
-                        true => {
-                            split.take_apart(&self.plan, at).iter().map(|part| (part.partition, part.weight)).collect()
-                        }
+                    gate.on_declined(now);
+                    let divide = |at: usize| match split.sections[at].is_mixed {
+                        true => split.divide(&self.plan, at).iter().map(|part| (part.partition, part.weight)).collect(),
                         false => Vec::new(),
                     };
-                    return shared.step(&read.routes, |world| machine.on_declined(request, take_apart, now, world));
+                    return shared.step(&read.routes, |context| machine.on_declined(request, divide, now, context));
                 }
-                mixing.on_answered(read.started);
+                gate.on_answered(read.started);
             }
         }
         if let Err(error @ CallError::Transport(TransportError::Untrusted { .. })) = &outcome {
             read.tls_failure = Some(Box::new(error.to_body()));
         }
-        if let Some(first) = first(&outcome, now.since(read.started)) {
-            read.ticket.take().into_iter().for_each(|ticket| ticket.end(first));
+        if let Some(waited) = wait_outcome(&outcome, now.since(read.started)) {
+            read.ticket.take().into_iter().for_each(|ticket| ticket.end(waited));
         }
-        shared.step(&read.routes, |world| match outcome {
-            Ok(results) => machine.on_answer(request, results, now, world),
+        shared.step(&read.routes, |context| match outcome {
+            Ok(results) => machine.on_answer(request, results, now, context),
             Err(error) => {
                 let failure = match peer_failure(&error) {
                     Some(failure) => RequestFailure::Peer(failure),
                     None => RequestFailure::Refused(error.to_body()),
                 };
-                machine.on_failure(request, failure, now, world);
+                machine.on_failure(request, failure, now, context);
             }
         });
     }
 
-    fn judge(&self, split: &Split, asked: &[u32], results: &mut [Result<SectionRows, ErrorBody>]) {
+    fn validate_results(&self, split: &Split, asked: &[u32], results: &mut [Result<SectionRows, ErrorBody>]) {
         for (&at, result) in asked.iter().zip(results) {
             match result {
                 Ok(rows) => {
@@ -588,11 +586,11 @@ impl<T: Transport> View<T> {
     }
 }
 
-fn first<V>(outcome: &Result<V, CallError>, took: Duration) -> Option<First> {
+fn wait_outcome<V>(outcome: &Result<V, CallError>, took: Duration) -> Option<WaitOutcome> {
     match outcome {
-        Ok(_) => Some(First::Answer(took)),
-        Err(CallError::Refused { error, .. }) if error.code == ErrorCode::Overloaded => Some(First::Overloaded),
-        Err(CallError::Refused { .. }) => Some(First::Nothing),
+        Ok(_) => Some(WaitOutcome::Answer(took)),
+        Err(CallError::Refused { error, .. }) if error.code == ErrorCode::Overloaded => Some(WaitOutcome::Overloaded),
+        Err(CallError::Refused { .. }) => Some(WaitOutcome::Other),
         // The read keeps waiting, now for another node.
         Err(_) => None,
     }

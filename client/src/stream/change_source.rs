@@ -10,9 +10,9 @@ use stoa_protocol::{LogIndex, NodeId};
 /// The pause after every replica has failed.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a fallback replica is used before a nearer one is tried again.
-const DETOUR: Duration = Duration::from_secs(10);
+const FALLBACK_PERIOD: Duration = Duration::from_secs(10);
 /// How long to wait for a silent replica when the others have compacted the needed entries. It lets a node restart.
-const GAP_PATIENCE: Duration = Duration::from_secs(10);
+const GAP_WAIT: Duration = Duration::from_secs(10);
 
 /// The next action for a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl ChangeSource {
         let begins = replicas.iter().filter_map(|node| self.missed[node]).filter(|begin| Some(*begin) > self.after);
         let all_lack = begins.clone().count() == replicas.len();
         if let Some((after, last)) = self.after.zip(begins.min())
-            && (all_lack || now.since(*self.lacking_since.get_or_insert(now)) >= GAP_PATIENCE)
+            && (all_lack || now.since(*self.lacking_since.get_or_insert(now)) >= GAP_WAIT)
         {
             // Do not wait for the silent replicas again, because the others would compact more of their logs meanwhile.
             self.missed.retain(|_, begin| begin.is_none());
@@ -72,7 +72,7 @@ impl ChangeSource {
     pub(crate) fn on_found(&mut self, through: LogIndex, now: BootTime) {
         (self.after, self.is_stalled, self.lacking_since) = (Some(through), false, None);
         self.found_at = Some(now);
-        if now.since(self.missed_at) >= DETOUR {
+        if now.since(self.missed_at) >= FALLBACK_PERIOD {
             self.missed.clear();
         }
     }
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_silent_replica_is_waited_for_and_silence_alone_is_no_gap() {
-        let (mut source, at) = (ChangeSource::new(Some(LogIndex(4))), |n| BootTime(0).plus(GAP_PATIENCE * n));
+        let (mut source, at) = (ChangeSource::new(Some(LogIndex(4))), |n| BootTime(0).plus(GAP_WAIT * n));
         assert!(matches!(round(&mut source, [Some(30), None, Some(20)], at(0)), Step::Pause(_)));
         assert!(matches!(round(&mut source, [None; 3], at(1)), Step::Pause(_)));
         assert_eq!(round(&mut source, [Some(30), None, Some(20)], at(2)), Step::Gap(LogIndex(5), LogIndex(20)));
@@ -115,7 +115,7 @@ mod tests {
     fn the_nearest_replica_is_tried_again_after_a_while() {
         let mut source = ChangeSource::new(None);
         source.on_missed(NODES[0], None, BootTime(0));
-        for (now, node) in [(BootTime(1), NODES[1]), (BootTime(0).plus(DETOUR), NODES[0])] {
+        for (now, node) in [(BootTime(1), NODES[1]), (BootTime(0).plus(FALLBACK_PERIOD), NODES[0])] {
             source.on_found(LogIndex(1), now);
             assert_eq!(source.step(&NODES, now), Step::Ask(node));
         }

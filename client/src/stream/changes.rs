@@ -32,7 +32,7 @@ const NOW_LIMIT: Duration = OPEN_DEADLINE.saturating_add(CALL_LIMIT.saturating_m
 const MAP_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a node waits for entries that are known to be committed, and may all belong to other feature groups.
-const HURRIED_WAIT_MS: u32 = 10;
+const CATCH_UP_WAIT_MS: u32 = 10;
 
 /// Where a stream begins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,17 +114,17 @@ pub struct Changes<T: Transport> {
     sources: Vec<ChangeSource>,
     /// Received changes, each with the range that it advances and that range's new index.
     arrived: VecDeque<(usize, LogIndex, Option<Change>)>,
-    calls: JoinSet<Called>,
+    calls: JoinSet<Response>,
     asked: BTreeSet<NodeId>,
     /// Known splits and merges that the position has not passed yet, oldest first.
     ahead: Vec<Repartition>,
     /// The scan of [`After::Snapshot`] until it ends, and what is left of its last page.
     snapshot: Option<Box<(Scan<T>, Vec<Change>)>>,
     /// Up to here, nodes are asked to respond promptly even without batches.
-    hurry_to: Option<ChangePosition>,
+    catch_up_to: Option<ChangePosition>,
 }
 
-struct Called {
+struct Response {
     node: NodeId,
     ranges: Vec<usize>,
     answer: Result<ChangesAnswer, CallError>,
@@ -139,7 +139,7 @@ impl<T: Transport> Client<T> {
         let definition = self.definition_of(group).await?;
         let (defined_at, timeline) = (self.catalog_version(), self.inner.shared.timelines.current());
         self.wait_for_sets(std::slice::from_ref(&definition)).await;
-        self.inner.shared.wait_for_heard_map(CALL_LIMIT).await;
+        self.inner.shared.wait_for_seen_map(CALL_LIMIT).await;
         let map = self.map();
         let set = map.set(definition.set).ok_or(ChangesError::Unavailable(Vec::new()))?;
         let mut start = ChangePosition::start(map.cluster, definition.id, set);
@@ -187,9 +187,9 @@ impl<T: Transport> Client<T> {
             asked,
             ahead: Vec::new(),
             snapshot,
-            hurry_to: None,
+            catch_up_to: None,
         };
-        changes.find_present().await?;
+        changes.find_log_ends().await?;
         Ok(changes)
     }
 }
@@ -283,9 +283,9 @@ impl<T: Transport> Changes<T> {
     }
 
     /// Advances to a committed position without waiting for long polls to end.
-    pub fn hurry_to(&mut self, position: ChangePosition) {
-        self.hurry_to = Some(position);
-        self.hang_up();
+    pub fn catch_up_to(&mut self, position: ChangePosition) {
+        self.catch_up_to = Some(position);
+        self.cancel_requests();
     }
 
     fn partitions(&self, is_meant: impl Fn(&ChangeSource) -> bool) -> Vec<PartitionId> {
@@ -293,7 +293,7 @@ impl<T: Transport> Changes<T> {
         all.filter(|(source, _)| is_meant(source)).map(|(_, range)| range.partition).collect()
     }
 
-    async fn find_present(&mut self) -> Result<(), ChangesError> {
+    async fn find_log_ends(&mut self) -> Result<(), ChangesError> {
         let end = self.now().plus(NOW_LIMIT);
         loop {
             let unknown = self.partitions(|source| source.after.is_none());
@@ -305,11 +305,11 @@ impl<T: Transport> Changes<T> {
             }
             if !self.is_in_current_timeline() {
                 let shared = &self.client.inner.shared;
-                if shared.has_lost(self.defined_at) {
+                if shared.is_rolled_back(self.defined_at) {
                     return Err(ChangesError::Unavailable(unknown));
                 }
                 self.position.incarnation = shared.timelines.current().label(self.position.incarnation);
-                self.hang_up();
+                self.cancel_requests();
                 self.sources.fill_with(ChangeSource::default);
             }
             self.fetch(end.since(self.now())).await?;
@@ -345,9 +345,9 @@ impl<T: Transport> Changes<T> {
     async fn pass_repartitions(&mut self) -> Result<bool, ChangesError> {
         let routes = self.client.inner.shared.routes();
         // A partition whose ID is higher than any in the map has not been retired: the map does not have it yet.
-        let newest = routes.shares(self.definition.set).map(|set| set.newest);
+        let newest = routes.replica_sets(self.definition.set).map(|set| set.newest);
         let left: Vec<_> =
-            self.partitions(|_| true).into_iter().filter(|id| routes.has_left(*id) && Some(*id) < newest).collect();
+            self.partitions(|_| true).into_iter().filter(|id| routes.is_retired(*id) && Some(*id) < newest).collect();
         if left.iter().any(|partition| self.seal_of(*partition).is_none()) {
             self.ahead = self.client.repartitions().await?.into_iter().filter(Repartition::has_switched).collect();
         }
@@ -364,7 +364,7 @@ impl<T: Transport> Changes<T> {
                     Some(Change::Gap { partition, first: LogIndex(range.index.0 + 1), last }),
                 ));
                 self.sources[at].after = Some(last);
-                self.hang_up();
+                self.cancel_requests();
                 return Ok(true);
             }
         }
@@ -377,7 +377,7 @@ impl<T: Transport> Changes<T> {
         };
         let Some(at) = self.ahead.iter().position(|of| of.source_parts().all(is_read)) else { return Ok(false) };
         self.position.pass(&self.ahead.remove(at));
-        self.hang_up();
+        self.cancel_requests();
         self.sources = self.position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();
         Ok(true)
     }
@@ -388,7 +388,7 @@ impl<T: Transport> Changes<T> {
     }
 
     /// Cancels the requests in flight.
-    fn hang_up(&mut self) {
+    fn cancel_requests(&mut self) {
         (self.calls, self.asked) = (JoinSet::new(), BTreeSet::new());
         self.sources.iter_mut().for_each(|source| source.is_asked = false);
     }
@@ -401,8 +401,8 @@ impl<T: Transport> Changes<T> {
         }
         if self.calls.is_empty() {
             stoa_env::sleep(limit).await;
-        } else if let Ok(Some(called)) = stoa_env::timeout(limit, self.calls.join_next()).await {
-            self.settle(called.expect("a call neither panics nor is ended while its stream lives"))?;
+        } else if let Ok(Some(response)) = stoa_env::timeout(limit, self.calls.join_next()).await {
+            self.on_response(response.expect("a call neither panics nor is ended while its stream lives"))?;
         }
         Ok(())
     }
@@ -451,7 +451,8 @@ impl<T: Transport> Changes<T> {
         ranges.rotate_left(first as usize);
         ranges.iter().for_each(|at| self.sources[*at].is_asked = true);
         let is_behind = |target| ranges.iter().any(|at| !self.position.range_has_reached(*at, target));
-        let wait_ms = if self.hurry_to.as_ref().is_some_and(is_behind) { HURRIED_WAIT_MS } else { CHANGES_WAIT_MS_MAX };
+        let wait_ms =
+            if self.catch_up_to.as_ref().is_some_and(is_behind) { CATCH_UP_WAIT_MS } else { CHANGES_WAIT_MS_MAX };
         let request = ChangesRequest {
             group: self.position.group,
             incarnation: self.position.set_incarnation(),
@@ -462,18 +463,21 @@ impl<T: Transport> Changes<T> {
         self.calls.spawn(async move {
             let body = shared.call_node(node, to, Kind::Changes, &shared.body(&request), CALL_LIMIT).await;
             let unfit = |error: DecodeError| CallError::Unfit { from: to.addr, what: error.to_string() };
-            Called { node, ranges, answer: body.and_then(|body| decode(&request, &body).map_err(unfit)) }
+            Response { node, ranges, answer: body.and_then(|body| decode(&request, &body).map_err(unfit)) }
         });
     }
 
-    fn settle(&mut self, Called { node, ranges, answer }: Called) -> Result<(), ChangesError> {
+    fn on_response(&mut self, Response { node, ranges, answer }: Response) -> Result<(), ChangesError> {
         let now = self.now();
         self.asked.remove(&node);
         ranges.iter().for_each(|at| self.sources[*at].is_asked = false);
         match answer {
             // In another timeline, the response's indexes may refer to other entries.
             _ if !self.is_in_current_timeline() => {}
-            Ok(answer) => ranges.into_iter().zip(answer.partitions).for_each(|(at, told)| self.note(node, at, told)),
+            Ok(answer) => ranges
+                .into_iter()
+                .zip(answer.partitions)
+                .for_each(|(at, result)| self.on_partition_result(node, at, result)),
             // Wait for quota on this node, instead of using up the next node's quota too.
             Err(CallError::Refused { error, .. }) if error.code == ErrorCode::QuotaExceeded => {
                 let until = now.plus(Duration::from_millis(error.retry_after_ms.into()));
@@ -490,14 +494,14 @@ impl<T: Transport> Changes<T> {
         Ok(())
     }
 
-    fn note(&mut self, node: NodeId, at: usize, told: PartitionChanges) {
+    fn on_partition_result(&mut self, node: NodeId, at: usize, result: PartitionChanges) {
         let (now, partition) = (self.now(), self.position.ranges[at].partition);
-        match told {
-            PartitionChanges::Found(stretch) => {
-                self.sources[at].on_found(stretch.through, now);
+        match result {
+            PartitionChanges::Found(found) => {
+                self.sources[at].on_found(found.through, now);
                 let arrival = |batch: LoggedBatch| (at, batch.index, Some(Change::Batch { partition, batch }));
-                self.arrived.extend(stretch.batches.into_iter().map(arrival));
-                self.arrived.push_back((at, stretch.through, None));
+                self.arrived.extend(found.batches.into_iter().map(arrival));
+                self.arrived.push_back((at, found.through, None));
             }
             PartitionChanges::Gone(begin) => self.sources[at].on_missed(node, Some(begin), now),
             PartitionChanges::Unavailable => self.sources[at].on_missed(node, None, now),
@@ -512,10 +516,10 @@ impl<T: Transport> Changes<T> {
 /// Decodes a response, and checks that it continues from the request's indexes.
 fn decode(request: &ChangesRequest, body: &[u8]) -> Result<ChangesAnswer, DecodeError> {
     let answer = ChangesAnswer::from_bytes(body)?;
-    let follows = request.after.iter().zip(&answer.partitions).all(|((_, after), told)| {
-        let PartitionChanges::Found(stretch) = told else { return true };
-        let mut indices = after.iter().copied().chain(stretch.batches.iter().map(|batch| batch.index));
-        indices.clone().is_sorted_by(|a, b| a < b) && indices.next_back() <= Some(stretch.through)
+    let follows = request.after.iter().zip(&answer.partitions).all(|((_, after), result)| {
+        let PartitionChanges::Found(found) = result else { return true };
+        let mut indices = after.iter().copied().chain(found.batches.iter().map(|batch| batch.index));
+        indices.clone().is_sorted_by(|a, b| a < b) && indices.next_back() <= Some(found.through)
     });
     match follows && answer.partitions.len() == request.after.len() {
         true => Ok(answer),

@@ -114,8 +114,8 @@ impl Columns {
         for (at, (feature, column)) in self.features.iter_mut().enumerate() {
             let given = batch.column(at);
             let values = rows.clone().map(|row| given.value(row).filter(|_| !is_delete(row)));
-            let whole = given.all_fixed(batch.rows()).filter(|_| !has_deletes && column.ty != FeatureType::Bool);
-            match (group.features[usize::from(*feature)].storage, whole) {
+            let contiguous = given.all_fixed(batch.rows()).filter(|_| !has_deletes && column.ty != FeatureType::Bool);
+            match (group.features[usize::from(*feature)].storage, contiguous) {
                 (Some(storage), _) => push_quantized(column, storage, values),
                 (None, Some(bytes)) => column.extend_fixed(bytes, batch.rows()),
                 (None, None) => values.for_each(|value| column.push(value)),

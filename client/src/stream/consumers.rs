@@ -11,18 +11,18 @@ use stoa_protocol::change_stream::{Follower, FollowersAnswer, RegisterRequest, R
 use stoa_protocol::message::Kind;
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::ask_root;
-use crate::error::{AdminError, check_deadline, failed};
+use crate::cluster::leader_call::ask_metadata_leader;
+use crate::error::{AdminError, admin_error, check_deadline};
 
 impl<T: Transport> Client<T> {
     /// Makes each node retain up to `hold_bytes` (at most 1 GiB) of the logs of a feature group's partitions, until the
-    /// consumer [acknowledges](Self::release_changes) them. For a consumer that is already registered, it changes the
+    /// consumer [acknowledges](Self::acknowledge_changes) them. For a consumer that is already registered, it changes the
     /// limit.
     ///
     /// # Errors
     /// [`AdminError`]: rejected without permission to consume the change stream, if the name belongs to another caller,
     /// or if a limit is exceeded.
-    pub async fn register_follower(
+    pub async fn register_consumer(
         &self,
         group: &str,
         name: &str,
@@ -36,7 +36,7 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`]: rejected if it belongs to another caller.
-    pub async fn remove_follower(&self, group: &str, name: &str, deadline: Duration) -> Result<(), AdminError> {
+    pub async fn remove_consumer(&self, group: &str, name: &str, deadline: Duration) -> Result<(), AdminError> {
         self.register(group, name, None, deadline).await
     }
 
@@ -44,10 +44,10 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`]: rejected without permission to consume or change the feature group.
-    pub async fn followers(&self, group: &str) -> Result<Vec<Follower>, AdminError> {
+    pub async fn consumers(&self, group: &str) -> Result<Vec<Follower>, AdminError> {
         let group = self.definition_of(group).await?.id;
-        let answer = self.fetch_heard::<_, FollowersAnswer>(Kind::Followers, &group).await;
-        Ok(answer.map_err(|error| failed("consumer listing", error, OPEN_DEADLINE, 1))?.followers)
+        let answer = self.fetch_as_seen::<_, FollowersAnswer>(Kind::Followers, &group).await;
+        Ok(answer.map_err(|error| admin_error("consumer listing", error, OPEN_DEADLINE, 1))?.followers)
     }
 
     /// Tells the nodes that a consumer no longer needs anything up to a position. A node that is not reached retains
@@ -55,7 +55,7 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`] if no node accepted it.
-    pub async fn release_changes(
+    pub async fn acknowledge_changes(
         &self,
         name: &str,
         position: &ChangePosition,
@@ -76,9 +76,10 @@ impl<T: Transport> Client<T> {
         let call = |node| Some(shared.call_node(node, routes.peer(node)?, Kind::Release, &body, deadline));
         let calls: Vec<_> = nodes.into_iter().filter_map(call).collect();
         // Prefer a success, then an error that a node returned.
-        let told = join_all(calls).await.into_iter().map(Result::err);
-        let error = told.min_by_key(|error| error.as_ref().map(|error| error.refusal().is_none())).flatten();
-        error.map_or(Ok(()), |error| Err(failed("consumer acknowledgement", error, shared.now().since(started), 1)))
+        let errors = join_all(calls).await.into_iter().map(Result::err);
+        let error = errors.min_by_key(|error| error.as_ref().map(|error| error.refusal().is_none())).flatten();
+        error
+            .map_or(Ok(()), |error| Err(admin_error("consumer acknowledgement", error, shared.now().since(started), 1)))
     }
 
     async fn register(
@@ -92,11 +93,11 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let started = shared.now();
         let request = RegisterRequest { group: self.definition_of(group).await?.id, name: name.to_owned(), hold_bytes };
-        let result = ask_root(shared, Kind::Register, &request, started.plus(deadline)).await;
+        let result = ask_metadata_leader(shared, Kind::Register, &request, started.plus(deadline)).await;
         let answer: FollowersAnswer = result.map_err(|failure| {
-            failed("consumer update", failure.last, shared.now().since(started), failure.attempts)
+            admin_error("consumer update", failure.last, shared.now().since(started), failure.attempts)
         })?;
-        shared.hear_of_map(answer.version);
+        shared.observe_version(answer.version);
         Ok(())
     }
 }

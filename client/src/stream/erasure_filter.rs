@@ -27,8 +27,8 @@ impl ErasureFilter {
     /// [`AdminError`]. The filter is then unchanged.
     pub async fn refresh<T: Transport>(&mut self, client: &Client<T>) -> Result<(), AdminError> {
         if !client.inner.shared.reflects(self.version, client.catalog_version()) {
-            let heard = client.catalog_version();
-            let lists = or_none(client.fetch_heard(Kind::ErasureLists, &Empty).await, heard)?;
+            let seen = client.catalog_version();
+            let lists = or_none(client.fetch_as_seen(Kind::ErasureLists, &Empty).await, seen)?;
             *self = client.filter_of(&self.group, lists).await?;
         }
         Ok(())

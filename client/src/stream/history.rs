@@ -13,7 +13,7 @@ use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroup, LogIndex, M
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::older_nodes::upgrade_needed;
-use crate::error::{AdminError, failed};
+use crate::error::{AdminError, admin_error};
 use crate::stream::changes::{After, Change, Changes, ChangesError};
 use crate::stream::chunks::{Chunk, ChunkBuilder};
 use crate::stream::erasure_filter::ErasureFilter;
@@ -25,7 +25,7 @@ const BARRIER_POLL: Duration = Duration::from_millis(5);
 const BARRIER_LIMIT: Duration = Duration::from_secs(5);
 /// How long a partition may stall before that is an error. It exceeds the stream's wait before it reports a gap, which
 /// would start over if the caller opened another reader.
-const STALL_PATIENCE: Duration = Duration::from_secs(15);
+const STALL_LIMIT: Duration = Duration::from_secs(15);
 
 /// Why history cannot be read. Open a new reader at the last saved position afterwards.
 #[derive(Debug, thiserror::Error)]
@@ -97,7 +97,7 @@ impl<T: Transport> Client<T> {
         position: Option<ChangePosition>,
         first_order: i64,
     ) -> Result<HistoryReader<T>, HistoryError> {
-        self.hear_of_newest().await;
+        self.sync_version().await;
         let checked_at = self.catalog_version();
         let definition = self.definition_of(group).await.map_err(ChangesError::from)?;
         if let Some(position) = &position {
@@ -108,14 +108,14 @@ impl<T: Transport> Client<T> {
                 return Err(recreated(group));
             }
         }
-        let (is_owed, position) = match position {
+        let (needs_all_history, position) = match position {
             Some(position) => (true, Some(position)),
             None => self.history_start(&definition).await?,
         };
         let after = position.clone().map_or(After::Now, After::Position);
         let (changes, lost) = match (self.changes(group, after).await, position) {
             (Err(ChangesError::Position(_)), Some(lost)) => (self.changes(group, After::Now).await?, Some(lost)),
-            (Ok(changes), None) if is_owed => {
+            (Ok(changes), None) if needs_all_history => {
                 let mut start = changes.position().clone();
                 start.ranges.iter_mut().for_each(|range| range.index = LogIndex(0));
                 (changes, Some(start))
@@ -171,8 +171,8 @@ impl<T: Transport> Client<T> {
 
     /// Whether a feature group has had history since its creation, and where history began if that is still known.
     async fn history_start(&self, group: &FeatureGroup) -> Result<(bool, Option<ChangePosition>), ChangesError> {
-        let answer = self.fetch_heard(Kind::HistoryStart, &group.id).await;
-        Ok(answer.map_err(|error| upgrade_needed(failed("history start lookup", error, OPEN_DEADLINE, 1)))?)
+        let answer = self.fetch_as_seen(Kind::HistoryStart, &group.id).await;
+        Ok(answer.map_err(|error| upgrade_needed(admin_error("history start lookup", error, OPEN_DEADLINE, 1)))?)
     }
 }
 
@@ -261,7 +261,7 @@ impl<T: Transport> HistoryReader<T> {
         self.refresh_definition().await?;
         let committed = stoa_env::timeout(BARRIER_LIMIT, self.client.committed_position(&self.definition)).await;
         let barrier = committed.map_err(|_| HistoryError::NoBarrier)??;
-        self.changes.hurry_to(barrier.clone());
+        self.changes.catch_up_to(barrier.clone());
         self.barrier = Some(barrier);
         Ok(())
     }
@@ -279,7 +279,7 @@ impl<T: Transport> HistoryReader<T> {
 
     /// After a rollback of the catalog, the same schema version can have other features.
     fn check_definition(&self) -> Result<(), DecodeError> {
-        match self.client.inner.shared.has_lost(self.checked_at) || self.changes.was_redefined() {
+        match self.client.inner.shared.is_rolled_back(self.checked_at) || self.changes.was_redefined() {
             true => Err(DecodeError::invalid("the reader's definition", "rolled back", "a new reader")),
             false => Ok(()),
         }
@@ -316,7 +316,7 @@ impl<T: Transport> HistoryReader<T> {
                 Ok(None) => self.stalled_since = None,
                 Err(error @ ChangesError::Unavailable(_)) => {
                     let now = self.now();
-                    if now.since(*self.stalled_since.get_or_insert(now)) >= STALL_PATIENCE {
+                    if now.since(*self.stalled_since.get_or_insert(now)) >= STALL_LIMIT {
                         return Err(error.into());
                     }
                 }

@@ -19,16 +19,16 @@ use stoa_protocol::{
 };
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::{Again, call_watched};
-use crate::error::{AdminError, CallError, WriteError, nobody_asked};
+use crate::cluster::leader_call::{Resend, call_watched};
+use crate::error::{AdminError, CallError, WriteError, local_error};
 
 /// How long a partition may be unavailable before the caller is told. It covers the restart of a node.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_LIMIT: Duration = Duration::from_secs(30);
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 /// The pause after every replica has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How many leaders are asked for their commit index concurrently.
-const LEADERS_AT_ONCE: usize = 32;
+const CONCURRENT_LEADERS_MAX: usize = 32;
 
 /// Why a scan cannot start or continue. The cursor does not move on an error.
 #[derive(Debug, thiserror::Error)]
@@ -171,10 +171,10 @@ impl<T: Transport> Client<T> {
         hashes: Option<&[u64]>,
     ) -> Result<ChangePosition, ScanError> {
         let shared = &self.inner.shared;
-        let end = shared.now().plus(PATIENCE);
+        let end = shared.now().plus(RETRY_LIMIT);
         self.wait_for_sets(std::slice::from_ref(group)).await;
         loop {
-            shared.wait_for_heard_map(OPEN_DEADLINE).await;
+            shared.wait_for_seen_map(OPEN_DEADLINE).await;
             let (timeline, map) = (shared.timelines.current(), self.map());
             let set = map.set(group.set).ok_or_else(|| ScanError::Unavailable(PartitionId(0), outdated_map()))?;
             let start = ChangePosition::start(map.cluster, group.id, set);
@@ -183,7 +183,7 @@ impl<T: Transport> Client<T> {
             let ranges = stream::iter(start.ranges.into_iter().zip(wanted)).map(|(range, is_wanted)| async move {
                 if is_wanted { self.commit_index(range).await } else { Ok(range) }
             });
-            match ranges.buffered(LEADERS_AT_ONCE).try_collect().await {
+            match ranges.buffered(CONCURRENT_LEADERS_MAX).try_collect().await {
                 Ok(_) if timeline != shared.timelines.current() => {}
                 Ok(ranges) => {
                     return Ok(ChangePosition { ranges, incarnation: timeline.label(start.incarnation), ..start });
@@ -196,19 +196,19 @@ impl<T: Transport> Client<T> {
 
     async fn commit_index(&self, range: RangePosition) -> Result<RangePosition, ScanError> {
         let partition = range.partition;
-        match self.ask_leader(partition, Kind::CommitIndex, &partition, CALL_LIMIT, Again::Freely).await {
+        match self.ask_leader(partition, Kind::CommitIndex, &partition, CALL_LIMIT, Resend::Always).await {
             Ok(index) => Ok(RangePosition { index, ..range }),
             Err(WriteError::Rejected(error)) => Err(ScanError::Rejected(error)),
             Err(WriteError::NotTaken { last, .. } | WriteError::OutcomeUnknown { last, .. }) => {
                 Err(ScanError::Unavailable(partition, last))
             }
-            Err(other) => Err(ScanError::Unavailable(partition, nobody_asked(other.to_string()).into())),
+            Err(other) => Err(ScanError::Unavailable(partition, local_error(other.to_string()).into())),
         }
     }
 }
 
 fn outdated_map() -> Box<CallError> {
-    nobody_asked("the client's partition map is out of date".into()).into()
+    local_error("the client's partition map is out of date".into()).into()
 }
 
 impl<T: Transport> Scan<T> {
@@ -231,11 +231,11 @@ impl<T: Transport> Scan<T> {
     /// [`ScanError`].
     pub async fn next(&mut self) -> Result<Option<ScanPage>, ScanError> {
         let shared = self.client.inner.shared.clone();
-        let mut end = shared.now().plus(PATIENCE);
+        let mut end = shared.now().plus(RETRY_LIMIT);
         while let Some(remaining) = self.cursor.remaining {
             match self.fetch(remaining).await {
                 Ok(page) if page.rows.count() > 0 => return Ok(Some(page)),
-                Ok(_) => end = shared.now().plus(PATIENCE),
+                Ok(_) => end = shared.now().plus(RETRY_LIMIT),
                 Err(ScanError::Unavailable(..)) if shared.now() < end => {
                     shared.want_map(MapVersion(shared.routes().map().version.0 + 1));
                     stoa_env::sleep(RETRY_PAUSE).await;
@@ -281,10 +281,10 @@ impl<T: Transport> Scan<T> {
 
     async fn check_timeline(&self) -> Result<(), ScanError> {
         let shared = &self.client.inner.shared;
-        match shared.judge(|known| known.judge_position(self.position())).await {
-            Verdict::Kept if !shared.has_lost(self.defined_at) => Ok(()),
+        match shared.position_status(|known| known.judge_position(self.position())).await {
+            Verdict::Kept if !shared.is_rolled_back(self.defined_at) => Ok(()),
             Verdict::Pending => {
-                Err(ScanError::Unavailable(PartitionId(0), nobody_asked("the cluster is starting".into()).into()))
+                Err(ScanError::Unavailable(PartitionId(0), local_error("the cluster is starting".into()).into()))
             }
             _ => {
                 let message = "the cluster was rebuilt or rolled back after the scan began; start it again";
@@ -340,7 +340,7 @@ impl<T: Transport> Scan<T> {
         let to = shared.routes().peer(node).ok_or_else(|| *outdated_map())?;
         loop {
             let body = shared.body(&Tagged { message: request.clone(), fields: self.fields.clone() });
-            match call_watched(shared, (node, to), Kind::Scan.into(), &body, CALL_LIMIT, Again::Freely).await.0 {
+            match call_watched(shared, (node, to), Kind::Scan.into(), &body, CALL_LIMIT, Resend::Always).await.0 {
                 // Waiting here keeps the scan from using up the quota on the other replicas too.
                 Err(CallError::Refused { error, .. }) if error.code == ErrorCode::QuotaExceeded => {
                     stoa_env::sleep(Duration::from_millis(error.retry_after_ms.max(1).into())).await;

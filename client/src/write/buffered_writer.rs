@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use self::queues::{Queues, Request};
-use crate::cluster::leader_call::Again;
+use crate::cluster::leader_call::Resend;
 use crate::error::WriteError;
 use crate::write::writer::{Group, OnLostAnswer, WriteOptions};
 
@@ -152,7 +152,7 @@ impl<T: Transport> Shared<T> {
             }
             let permits = client.inner.shared.permits.of(request.partition());
             let _permit = permits.acquire().await;
-            let result = client.write_as(request.partition(), &request.batch, &options, Again::Patiently).await;
+            let result = client.write_as(request.partition(), &request.batch, &options, Resend::AfterLongTimeout).await;
             (request, result.map(|answer| answer.older.len()))
         };
         let mut in_flight = FuturesUnordered::new();

@@ -49,7 +49,7 @@ impl<T: Transport> Group<T> {
 
     async fn cluster_knows_marks(&self) -> bool {
         self.client
-            .fetch_heard(Kind::Status, &Empty)
+            .fetch_as_seen(Kind::Status, &Empty)
             .await
             .is_ok_and(|status: NodeStatus| status.cluster_version >= QUALITY_VERSION)
     }

@@ -13,8 +13,8 @@ use stoa_protocol::{PartitionId, RowBatch, RowOp};
 use tokio::sync::oneshot;
 
 use crate::cluster::client::Client;
-use crate::cluster::write_queues::{Kind, Queue, Waiting, locked};
-use crate::error::{WriteError, nobody_asked};
+use crate::cluster::write_queues::{BatchKey, Queue, Waiting, locked};
+use crate::error::{WriteError, local_error};
 use crate::write::writer::{OnLostAnswer, WriteOptions};
 
 /// Larger batches gain little from sharing a request.
@@ -42,8 +42,8 @@ impl<T: Transport> Client<T> {
         if batch.rows() > SMALL_ROWS_MAX || batch.bytes().len() > SMALL_BYTES_MAX || shared.is_outdated() {
             return self.write(partition, batch, &options).await;
         }
-        let queue = shared.queues.of(Kind::of(timeline, partition, batch, &options));
-        if let Ok(_turn) = queue.turn.try_acquire() {
+        let queue = shared.queues.of(BatchKey::of(timeline, partition, batch, &options));
+        if let Ok(_permit) = queue.permit.try_acquire() {
             return self.write(partition, batch, &options).await;
         }
         let (since, (reply, mut replied)) = (shared.now(), oneshot::channel());
@@ -52,17 +52,17 @@ impl<T: Transport> Client<T> {
         let outcome = tokio::select! {
             biased;
             outcome = &mut replied => outcome,
-            turn = stoa_env::timeout(wait, queue.turn.clone().acquire_owned()) => {
-                let mut turn = turn.ok();
+            permit = stoa_env::timeout(wait, queue.permit.clone().acquire_owned()) => {
+                let mut permit = permit.ok();
                 while let Some(batches) = queue.take() {
                     // A task, because cancelling this call must not cancel the others.
-                    let (client, held) = (self.clone(), (queue.clone(), turn.take()));
+                    let (client, held) = (self.clone(), (queue.clone(), permit.take()));
                     stoa_env::spawn("combined write", async move {
                         client.write_combined(partition, batches, options).await;
                         drop(held);
                     });
                 }
-                drop(turn);
+                drop(permit);
                 replied.await
             }
         };
@@ -70,7 +70,7 @@ impl<T: Transport> Client<T> {
             Ok(Some(outcome)) => outcome,
             Ok(None) => self.write(partition, batch, &self.remaining(options, since)).await,
             Err(_ended) => {
-                let last = Box::new(nobody_asked("the task that sent the batch ended early".to_owned()));
+                let last = Box::new(local_error("the task that sent the batch ended early".to_owned()));
                 Err(WriteError::OutcomeUnknown { waited: shared.now().since(since), last })
             }
         }
@@ -106,7 +106,7 @@ fn part_of(answer: &WriteAnswer, first: u32, rows: u32) -> WriteAnswer {
     WriteAnswer { applied: rows.saturating_sub(older.len() as u32), older, ..*answer }
 }
 
-impl Kind {
+impl BatchKey {
     fn of(timeline: TimelineId, partition: PartitionId, batch: &RowBatch, options: &WriteOptions) -> Self {
         Self {
             timeline,

@@ -23,7 +23,7 @@ use stoa_protocol::{
 use crate::error::{RowsError, WriteError};
 use crate::write::checks::invalid_row;
 use crate::write::pipeline::BATCHES_IN_FLIGHT_MAX;
-use crate::write::session_state::{SessionPlace, SessionPlaces};
+use crate::write::session_state::{SessionState, SessionStates};
 use crate::write::writer::{Group, OnLostAnswer, WriteOptions, is_sealed};
 
 /// Partitions that one call writes to at the same time.
@@ -82,7 +82,7 @@ pub struct GroupWriter<T: Transport> {
     types: Vec<KeyType>,
     has_event_id: bool,
     options: WriterOptions,
-    places: Arc<SessionPlaces>,
+    sessions: Arc<SessionStates>,
     /// The writer of the feature group that has taken over the name.
     successor: Mutex<Option<Arc<Self>>>,
     /// The timeline in which it was created.
@@ -94,7 +94,7 @@ struct Job {
     rows: Vec<u32>,
     batch: RowBatch,
     /// The outcome of an earlier call's batch that had to be resolved before this one.
-    settled: Option<Result<WriteAnswer, WriteError>>,
+    resolved: Option<Result<WriteAnswer, WriteError>>,
     /// Whether a partition that has since been split or merged may have applied these rows.
     maybe_applied: bool,
 }
@@ -127,7 +127,7 @@ impl<T: Transport> Group<T> {
             group: self.clone(),
             features: places,
             options,
-            places: Arc::new(SessionPlaces::new(self.client.bounds_registry())),
+            sessions: Arc::new(SessionStates::new(self.client.bounds_registry())),
             successor: Mutex::default(),
             timeline: self.client.inner.shared.timelines.current(),
         })
@@ -144,7 +144,7 @@ impl<T: Transport> GroupWriter<T> {
     /// # Errors
     /// [`WriteError::Rows`] if a row does not fit; nothing was sent then.
     pub async fn write_rows(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
-        if self.group.follows_name { self.write_by_name(rows).await } else { self.write_here(rows).await }
+        if self.group.follows_name { self.write_by_name(rows).await } else { self.write_to_own_group(rows).await }
     }
 
     /// Evaluates the [checks](Group::checker) without writing. Otherwise each leader rejects only its own batch, and
@@ -158,7 +158,7 @@ impl<T: Transport> GroupWriter<T> {
         if checker.is_empty() {
             return Ok(results);
         }
-        for job in self.lay_out(rows, &self.group.client.map())? {
+        for job in self.build_batches(rows, &self.group.client.map())? {
             let mut verdict = checker.check_batch(&job.batch);
             rejected.extend(verdict.rejected.pop_first().map(|(row, why)| (job.rows[row] as usize, why)));
             results.extend(verdict.results.all);
@@ -169,14 +169,14 @@ impl<T: Transport> GroupWriter<T> {
         Err(invalid_row(row, why).into())
     }
 
-    async fn write_here(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
+    async fn write_to_own_group(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
         let map = self.group.client.map();
-        let jobs = self.lay_out(rows, &map)?;
+        let jobs = self.build_batches(rows, &map)?;
         let results = self.write_jobs(jobs).await;
         Ok(results.into_iter().skip(usize::from(planted!(DropFirstOutcome))).collect())
     }
 
-    fn lay_out(&self, rows: &[WriteRow], map: &ClusterMap) -> Result<Vec<Job>, WriteError> {
+    fn build_batches(&self, rows: &[WriteRow], map: &ClusterMap) -> Result<Vec<Job>, WriteError> {
         let group = self.group.definition();
         let mut jobs = Vec::new();
         let mut open: BTreeMap<PartitionId, (Vec<u32>, RowBatchBuilder)> = BTreeMap::new();
@@ -242,24 +242,24 @@ impl<T: Transport> GroupWriter<T> {
     }
 
     async fn write(&self, job: Job) -> (Job, Result<WriteAnswer, WriteError>) {
-        let (settled, result) = match self.options.session {
+        let (resolved, result) = match self.options.session {
             None => (None, self.write_plain(job.partition, &job.batch).await),
-            Some(session) => match self.write_step(job.partition, session, &job.batch).await {
+            Some(session) => match self.write_in_session(job.partition, session, &job.batch).await {
                 // The batch was not applied. The next attempt asks the partition for the session's last sequence
                 // number.
-                (settled, Err(error)) if self.was_rolled_back(settled.as_ref(), &error) => {
-                    let (earlier, result) = Box::pin(self.write_step(job.partition, session, &job.batch)).await;
-                    (settled.or(earlier), result)
+                (resolved, Err(error)) if self.was_rolled_back(resolved.as_ref(), &error) => {
+                    let (earlier, result) = Box::pin(self.write_in_session(job.partition, session, &job.batch)).await;
+                    (resolved.or(earlier), result)
                 }
                 outcome => outcome,
             },
         };
-        (Job { settled, ..job }, result)
+        (Job { resolved, ..job }, result)
     }
 
     /// Whether a batch was not applied because the partition lacks earlier ones, which a rollback can explain.
-    fn was_rolled_back(&self, settled: Option<&Result<WriteAnswer, WriteError>>, error: &WriteError) -> bool {
-        let cause = settled.and_then(|settled| settled.as_ref().err()).unwrap_or(error);
+    fn was_rolled_back(&self, resolved: Option<&Result<WriteAnswer, WriteError>>, error: &WriteError) -> bool {
+        let cause = resolved.and_then(|resolved| resolved.as_ref().err()).unwrap_or(error);
         has_code(cause, ErrorCode::SessionGap)
             && !error.may_have_happened()
             && self.timeline != self.group.client.inner.shared.timelines.current()
@@ -280,49 +280,51 @@ impl<T: Transport> GroupWriter<T> {
 
     /// Writes a batch with the session's next sequence number. If an earlier batch still has an unknown outcome, that
     /// batch is resolved first, and its outcome is the first result. If that fails, this batch is not sent.
-    async fn write_step(
+    async fn write_in_session(
         &self,
         partition: PartitionId,
         session: u128,
         batch: &RowBatch,
     ) -> (Option<Result<WriteAnswer, WriteError>>, Result<WriteAnswer, WriteError>) {
         let deadline = self.options.deadline;
-        let held = self.places.of(partition);
-        let Ok(mut held) = stoa_env::timeout(deadline, held.lock()).await else {
+        let locked = self.sessions.of(partition);
+        let Ok(mut locked) = stoa_env::timeout(deadline, locked.lock()).await else {
             return (None, Err(WriteError::Busy { partition, waited: deadline }));
         };
-        let place = match &mut *held {
-            Some(place) => place,
+        let state = match &mut *locked {
+            Some(state) => state,
             unknown => match self.group.client.session(partition, session, deadline).await {
-                Ok(answer) => unknown.insert(SessionPlace::new(answer.last)),
+                Ok(answer) => unknown.insert(SessionState::new(answer.last)),
                 Err(error) => return (None, Err(error)),
             },
         };
-        let settled = match place.open() {
-            Some(open) => Some(self.send_step(partition, session, place, &open, SentBefore::Yes).await),
+        let resolved = match state.unresolved() {
+            Some(unresolved) => {
+                Some(self.send_in_session(partition, session, state, &unresolved, SentBefore::Yes).await)
+            }
             None => None,
         };
-        let result = match &settled {
+        let result = match &resolved {
             // The earlier batch stays unresolved, and is sent before this one to the partitions that now own its keys.
             Some(Err(error)) if is_sealed(error) => return (None, Err(error.clone())),
             Some(Err(_)) => Err(WriteError::Skipped { partition }),
-            _ => self.send_step(partition, session, place, batch, SentBefore::No).await,
+            _ => self.send_in_session(partition, session, state, batch, SentBefore::No).await,
         };
-        let errors = [settled.as_ref().and_then(|settled| settled.as_ref().err()), result.as_ref().err()];
+        let errors = [resolved.as_ref().and_then(|resolved| resolved.as_ref().err()), result.as_ref().err()];
         let lost = |error| has_code(error, ErrorCode::SessionGap) || has_code(error, ErrorCode::SessionConflict);
         if errors.into_iter().flatten().any(lost) {
             // The partition has evicted the session, or another writer uses it too, so the cached session state is
             // invalid.
-            *held = None;
+            *locked = None;
         }
-        (settled, result)
+        (resolved, result)
     }
 
-    async fn send_step(
+    async fn send_in_session(
         &self,
         partition: PartitionId,
         session: u128,
-        place: &mut SessionPlace,
+        state: &mut SessionState,
         batch: &RowBatch,
         sent_before: SentBefore,
     ) -> Result<WriteAnswer, WriteError> {
@@ -330,33 +332,33 @@ impl<T: Transport> GroupWriter<T> {
         // This runs at most twice: a number is contested only until it is used, and a conflict on an uncontested one is
         // not retried.
         loop {
-            let step = Some(SessionStep { session, sequence: place.next() });
-            place.on_send(batch);
+            let step = Some(SessionStep { session, sequence: state.next() });
+            state.on_send(batch);
             let result =
                 self.group.client.write(partition, batch, &WriteOptions { deadline, step, on_lost_answer }).await;
             match result {
                 Ok(answer) => {
-                    place.on_applied();
+                    state.on_applied();
                     return Ok(answer);
                 }
                 Err(error) if error.may_have_happened() => return Err(error),
                 // Another batch has used this number. This batch was not applied, and the next number is free.
-                Err(error) if has_code(&error, ErrorCode::SessionConflict) && place.on_taken() => {}
+                Err(error) if has_code(&error, ErrorCode::SessionConflict) && state.on_conflict() => {}
                 Err(error) if sent_before == SentBefore::No => {
-                    place.on_never_taken();
+                    state.on_not_applied();
                     return Err(error);
                 }
-                Err(error) => return self.settle_refused(partition, session, place, error).await,
+                Err(error) => return self.resolve_rejected(partition, session, state, error).await,
             }
         }
     }
 
     /// Handles an error for a batch that an earlier attempt may have applied. Only a quorum read can tell its outcome.
-    async fn settle_refused(
+    async fn resolve_rejected(
         &self,
         partition: PartitionId,
         session: u128,
-        place: &mut SessionPlace,
+        state: &mut SessionState,
         refused: WriteError,
     ) -> Result<WriteAnswer, WriteError> {
         let WriteError::Rejected(last) = &refused else {
@@ -369,11 +371,11 @@ impl<T: Transport> GroupWriter<T> {
         let Ok(answer) = self.group.client.session(partition, session, self.options.deadline).await else {
             return Err(WriteError::OutcomeUnknown { waited: self.options.deadline, last: last.clone() });
         };
-        if answer.last < place.next() {
-            place.on_given_up();
+        if answer.last < state.next() {
+            state.on_given_up();
             return Err(refused);
         }
-        if !place.on_used() {
+        if !state.on_used() {
             // The number was contested, so the applied batch may be another one. This batch counts as rejected, and the
             // next number is uncontested.
             return Err(refused);
@@ -403,7 +405,7 @@ pub(crate) fn invalid_value(group: &FeatureGroup, row: usize, (feature, error): 
 }
 
 fn finish(partition: PartitionId, rows: Vec<u32>, builder: RowBatchBuilder) -> Option<Job> {
-    builder.finish().map(|batch| Job { partition, rows, batch, settled: None, maybe_applied: false })
+    builder.finish().map(|batch| Job { partition, rows, batch, resolved: None, maybe_applied: false })
 }
 
 /// An upper bound on the bytes of a row's variable-width values.

@@ -12,7 +12,7 @@ use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorClass, KeyValue, PartitionId};
 
-use crate::cluster::leader_call::{Again, asked_in_vain};
+use crate::cluster::leader_call::{Resend, as_query_error};
 use crate::error::{RowsError, WriteError, check_key_bytes, key_error};
 use crate::write::group_writer::PARTITIONS_IN_FLIGHT_MAX;
 use crate::write::writer::Group;
@@ -22,14 +22,14 @@ const REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
 
 /// The keys of one request, with their indexes among the caller's keys.
 struct Part {
-    places: Vec<usize>,
+    indexes: Vec<usize>,
     keys: KeyBlock,
     bytes: usize,
 }
 
 impl Part {
     fn new() -> Self {
-        Self { places: Vec::new(), keys: KeyBlock::new(), bytes: 0 }
+        Self { indexes: Vec::new(), keys: KeyBlock::new(), bytes: 0 }
     }
 }
 
@@ -64,35 +64,35 @@ impl<T: Transport> Group<T> {
     ///
     /// # Errors
     /// [`WriteError`] as for a write, but never with an unknown outcome. Nodes of earlier releases reject the request.
-    pub async fn fates(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
+    pub async fn key_statuses(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
         let map = self.client.map();
-        match self.ask_fates(keys, deadline).await {
+        match self.ask_key_statuses(keys, deadline).await {
             // Partitions may have split or merged.
             Err(error) if error.class() != ErrorClass::Reject && self.client.map().sets != map.sets => {
-                self.ask_fates(keys, deadline).await
+                self.ask_key_statuses(keys, deadline).await
             }
-            fates => fates,
+            statuses => statuses,
         }
     }
 
-    async fn ask_fates(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
+    async fn ask_key_statuses(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
         let parts = self.parts(keys)?;
         let group = self.definition().id;
-        let asked = parts.into_iter().map(|(partition, Part { places, keys, .. })| async move {
+        let asked = parts.into_iter().map(|(partition, Part { indexes, keys, .. })| async move {
             let request = FatesRequest { partition, group, keys };
             let answer: FatesAnswer = self
                 .client
-                .ask_leader(partition, Kind::Fates, &request, deadline, Again::Freely)
+                .ask_leader(partition, Kind::Fates, &request, deadline, Resend::Always)
                 .await
-                .map_err(asked_in_vain)?;
-            Ok::<_, WriteError>((places, answer.fates))
+                .map_err(as_query_error)?;
+            Ok::<_, WriteError>((indexes, answer.fates))
         });
         let answers: Vec<_> = stream::iter(asked).buffer_unordered(PARTITIONS_IN_FLIGHT_MAX).try_collect().await?;
-        let mut fates = vec![KeyFate::None; keys.len()];
-        for (place, fate) in answers.into_iter().flat_map(|(places, fates)| places.into_iter().zip(fates)) {
-            fates[place] = fate;
+        let mut statuses = vec![KeyFate::None; keys.len()];
+        for (index, status) in answers.into_iter().flat_map(|(indexes, statuses)| indexes.into_iter().zip(statuses)) {
+            statuses[index] = status;
         }
-        Ok(fates)
+        Ok(statuses)
     }
 
     /// Divides the keys by partition, into parts that fit one request.
@@ -103,16 +103,16 @@ impl<T: Transport> Group<T> {
         let types = group.entity.key_types();
         let mut parts = Vec::new();
         let mut open: BTreeMap<PartitionId, Part> = BTreeMap::new();
-        for (place, key) in keys.iter().enumerate() {
+        for (index, key) in keys.iter().enumerate() {
             let prefix = key_prefix(&types, key, usize::from(group.entity.partition_by));
-            let prefix = prefix.map_err(|error| key_error(place, &group.entity.keys[0], error))?;
+            let prefix = prefix.map_err(|error| key_error(index, &group.entity.keys[0], error))?;
             let partition = set.partition_of(partition_hash(prefix));
             let partition = partition.ok_or_else(|| missing(format!("partition set {} is empty", set.name)))?.id;
             let part = open.entry(partition).or_insert_with(Part::new);
-            if part.places.len() == READ_ROWS_MAX || part.bytes + key.len() > REQUEST_KEY_BYTES_MAX {
+            if part.indexes.len() == READ_ROWS_MAX || part.bytes + key.len() > REQUEST_KEY_BYTES_MAX {
                 parts.push((partition, std::mem::replace(part, Part::new())));
             }
-            part.places.push(place);
+            part.indexes.push(index);
             part.keys.push(key);
             part.bytes += key.len();
         }

@@ -13,7 +13,7 @@ use stoa_protocol::message::WriteAnswer;
 
 use crate::error::WriteError;
 pub use crate::write::send_queues::{BATCHES_IN_FLIGHT_MAX, BYTES_IN_FLIGHT_MAX};
-use crate::write::send_queues::{Lanes, Ticket};
+use crate::write::send_queues::{SendQueues, Ticket};
 
 /// The most numbered batches in flight per partition: one each on the wire, in the leader's log, in the followers' logs
 /// and in apply.
@@ -41,9 +41,9 @@ pub enum Order {
 /// It makes progress only while [`next`](Self::next) is awaited. Batches that are in flight when it is dropped may or
 /// may not be applied.
 pub struct Pipeline<J, S, F: Future> {
-    lanes: Lanes<J>,
+    queues: SendQueues<J>,
     send: S,
-    under_way: FuturesUnordered<Join<Ready<Ticket>, F>>,
+    sending: FuturesUnordered<Join<Ready<Ticket>, F>>,
     gauges: [Gauge; 2],
 }
 
@@ -58,41 +58,41 @@ where
             bounds.gauge("client: batches of a pipeline under way", BATCHES_IN_FLIGHT_MAX as u64),
             bounds.gauge("client: bytes of a pipeline under way", (BYTES_IN_FLIGHT_MAX + BATCH_BYTES_MAX) as u64),
         ];
-        let lanes = Lanes::new(if order == Order::ByNumbers { DEPTH_MAX } else { 1 });
-        Self { lanes, send, under_way: FuturesUnordered::new(), gauges }
+        let queues = SendQueues::new(if order == Order::ByNumbers { DEPTH_MAX } else { 1 });
+        Self { queues, send, sending: FuturesUnordered::new(), gauges }
     }
 
     /// Queues a batch of this size behind the others of its partition.
     pub fn push(&mut self, partition: PartitionId, bytes: usize, job: J) {
-        self.lanes.push(partition, bytes, job);
+        self.queues.push(partition, bytes, job);
     }
 
     /// Whether more batches would only wait, and take memory.
     pub fn is_full(&self) -> bool {
-        let held = self.lanes.held();
+        let held = self.queues.held();
         held.batches >= BATCHES_FULL || held.bytes >= BYTES_FULL
     }
 
     /// Stops sending. Batches that are still waiting complete with [`WriteError::Skipped`].
     pub fn stop(&mut self) {
-        self.lanes.stop();
+        self.queues.stop();
     }
 
     /// The next batch that has completed, along with all earlier ones of its partition, or `None` if the pipeline is
     /// empty. After a failure, no more batches of that partition are sent. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<(J, Result<WriteAnswer, WriteError>)> {
         loop {
-            while let Some((ticket, job)) = self.lanes.poll_send() {
-                self.under_way.push(join(ready(ticket), (self.send)(ticket.0, job)));
+            while let Some((ticket, job)) = self.queues.poll_send() {
+                self.sending.push(join(ready(ticket), (self.send)(ticket.0, job)));
             }
-            let in_flight = self.lanes.in_flight();
+            let in_flight = self.queues.in_flight();
             self.gauges[0].note_len(in_flight.batches);
             self.gauges[1].note_len(in_flight.bytes);
-            if let Some(ended) = self.lanes.poll_ended() {
+            if let Some(ended) = self.queues.poll_ended() {
                 return Some(ended);
             }
-            let (ticket, (job, outcome)) = self.under_way.next().await?;
-            self.lanes.on_end(ticket, job, outcome);
+            let (ticket, (job, outcome)) = self.sending.next().await?;
+            self.queues.on_end(ticket, job, outcome);
         }
     }
 }

@@ -34,9 +34,9 @@ pub(crate) type Outcome = Result<WriteAnswer, WriteError>;
 /// Identifies a sent batch by its partition and the number of batches that entered the queue before it.
 pub(crate) type Ticket = (PartitionId, u64);
 
-pub(crate) struct Lanes<J> {
+pub(crate) struct SendQueues<J> {
     depth_max: usize,
-    lanes: BTreeMap<PartitionId, Lane<J>>,
+    queues: BTreeMap<PartitionId, SendQueue<J>>,
     /// The partitions whose first batch is waiting to be sent, in order of arrival.
     due: VecDeque<PartitionId>,
     /// The partitions whose first batch is in flight.
@@ -55,10 +55,10 @@ pub(crate) struct Load {
     pub bytes: usize,
 }
 
-struct Lane<J> {
+struct SendQueue<J> {
     slots: VecDeque<Slot<J>>,
     /// The number of batches that have left the queue.
-    gone: u64,
+    completed: u64,
     /// How many batches may be in flight.
     depth: usize,
     /// `depth` does not grow until this many batches have left. `pause` is the length of the next such pause, in
@@ -75,10 +75,10 @@ struct Slot<J> {
 
 enum State<J> {
     /// Not in flight. It has the error of an earlier attempt, if that attempt may have been applied.
-    Waits(J, Option<WriteError>),
+    Waiting(J, Option<WriteError>),
     Sent {
         ahead: bool,
-        open: Option<WriteError>,
+        earlier_error: Option<WriteError>,
     },
     Ended(J, Outcome),
 }
@@ -93,11 +93,11 @@ impl Load {
     }
 }
 
-impl<J> Lanes<J> {
+impl<J> SendQueues<J> {
     /// Queues that each have at most `depth_max` batches in flight.
     pub fn new(depth_max: usize) -> Self {
-        let (lanes, due, busy, ended, in_flight, held) = Default::default();
-        Self { depth_max, lanes, due, busy, ended, in_flight, held, is_stopped: false }
+        let (queues, due, busy, ended, in_flight, held) = Default::default();
+        Self { depth_max, queues, due, busy, ended, in_flight, held, is_stopped: false }
     }
 
     pub fn in_flight(&self) -> Load {
@@ -110,12 +110,18 @@ impl<J> Lanes<J> {
 
     pub fn push(&mut self, partition: PartitionId, bytes: usize, job: J) {
         let has_failed = self.is_stopped;
-        let new =
-            || Lane { slots: VecDeque::new(), gone: 0, depth: 1, paused_until: 0, pause: PAUSE_FIRST, has_failed };
-        let lane = self.lanes.entry(partition).or_insert_with(new);
-        lane.slots.push_back(Slot { bytes, state: State::Waits(job, None) });
+        let new = || SendQueue {
+            slots: VecDeque::new(),
+            completed: 0,
+            depth: 1,
+            paused_until: 0,
+            pause: PAUSE_FIRST,
+            has_failed,
+        };
+        let queue = self.queues.entry(partition).or_insert_with(new);
+        queue.slots.push_back(Slot { bytes, state: State::Waiting(job, None) });
         self.held.add(bytes);
-        if lane.slots.len() == 1 {
+        if queue.slots.len() == 1 {
             self.advance(partition);
         }
     }
@@ -123,7 +129,7 @@ impl<J> Lanes<J> {
     /// Stops sending. Batches in flight still complete.
     pub fn stop(&mut self) {
         self.is_stopped = true;
-        self.lanes.values_mut().for_each(|lane| lane.has_failed = true);
+        self.queues.values_mut().for_each(|queue| queue.has_failed = true);
         std::mem::take(&mut self.due).into_iter().for_each(|partition| self.advance(partition));
     }
 
@@ -133,34 +139,34 @@ impl<J> Lanes<J> {
             return None;
         }
         let (partition, at) = self.due.pop_front().map(|partition| (partition, 0)).or_else(|| self.next_ahead())?;
-        let lane = self.lanes.get_mut(&partition).expect("it has a batch");
-        let slot = &mut lane.slots[at];
-        let State::Waits(job, open) = slot.take() else { unreachable!("it was chosen because it waits") };
-        slot.state = State::Sent { ahead: at > 0, open };
+        let queue = self.queues.get_mut(&partition).expect("it has a batch");
+        let slot = &mut queue.slots[at];
+        let State::Waiting(job, earlier_error) = slot.take() else { unreachable!("it was chosen because it waits") };
+        slot.state = State::Sent { ahead: at > 0, earlier_error };
         self.in_flight.add(slot.bytes);
         self.busy.insert(partition);
-        Some(((partition, lane.gone + at as u64), job))
+        Some(((partition, queue.completed + at as u64), job))
     }
 
     pub fn on_end(&mut self, (partition, number): Ticket, job: J, outcome: Outcome) {
-        let lane = self.lanes.get_mut(&partition).expect("it has a batch");
-        let at = (number - lane.gone) as usize;
-        let slot = &mut lane.slots[at];
-        let State::Sent { ahead, open } = slot.take() else { unreachable!("a batch ends once") };
+        let queue = self.queues.get_mut(&partition).expect("it has a batch");
+        let at = (number - queue.completed) as usize;
+        let slot = &mut queue.slots[at];
+        let State::Sent { ahead, earlier_error } = slot.take() else { unreachable!("a batch ends once") };
         self.in_flight.remove(slot.bytes);
         slot.state = match outcome {
             Ok(answer) => {
-                lane.depth = self.depth_max.min(lane.depth + usize::from(number >= lane.paused_until));
+                queue.depth = self.depth_max.min(queue.depth + usize::from(number >= queue.paused_until));
                 State::Ended(job, Ok(answer))
             }
             Err(error) if ahead => {
                 // The batches behind it fail for the same reason, so only the first failure starts a pause.
-                if std::mem::replace(&mut lane.depth, 1) > 1 {
-                    (lane.paused_until, lane.pause) = (number + lane.pause, lane.pause * 2);
+                if std::mem::replace(&mut queue.depth, 1) > 1 {
+                    (queue.paused_until, queue.pause) = (number + queue.pause, queue.pause * 2);
                 }
-                State::Waits(job, Some(still_open(open, error)).filter(WriteError::may_have_happened))
+                State::Waiting(job, Some(keep_unknown(earlier_error, error)).filter(WriteError::may_have_happened))
             }
-            Err(error) => State::Ended(job, Err(still_open(open, error))),
+            Err(error) => State::Ended(job, Err(keep_unknown(earlier_error, error))),
         };
         if at == 0 {
             self.advance(partition);
@@ -173,43 +179,43 @@ impl<J> Lanes<J> {
     }
 
     fn next_ahead(&self) -> Option<(PartitionId, usize)> {
-        let waits = |slot: &Slot<J>| matches!(slot.state, State::Waits(..));
+        let is_waiting = |slot: &Slot<J>| matches!(slot.state, State::Waiting(..));
         let next = |partition: &PartitionId| {
-            let lane = Some(&self.lanes[partition]).filter(|lane| !lane.has_failed)?;
-            Some((*partition, lane.slots.iter().take(lane.depth).position(waits)?))
+            let queue = Some(&self.queues[partition]).filter(|queue| !queue.has_failed)?;
+            Some((*partition, queue.slots.iter().take(queue.depth).position(is_waiting)?))
         };
         (self.in_flight.batches < AHEAD_BELOW).then(|| self.busy.iter().filter_map(next).min_by_key(|(_, at)| *at))?
     }
 
     /// Updates a queue after its first batch has changed or completed.
     fn advance(&mut self, partition: PartitionId) {
-        let lane = self.lanes.get_mut(&partition).expect("it has a batch");
+        let queue = self.queues.get_mut(&partition).expect("it has a batch");
         self.busy.remove(&partition);
-        while let Some(first) = lane.slots.front_mut() {
+        while let Some(first) = queue.slots.front_mut() {
             let (job, outcome) = match first.take() {
                 State::Ended(job, outcome) => (job, outcome),
-                State::Waits(job, open) if lane.has_failed => {
-                    (job, Err(open.unwrap_or(WriteError::Skipped { partition })))
+                State::Waiting(job, earlier_error) if queue.has_failed => {
+                    (job, Err(earlier_error.unwrap_or(WriteError::Skipped { partition })))
                 }
-                goes_on => {
-                    match goes_on {
+                pending => {
+                    match pending {
                         State::Sent { .. } => self.busy.extend([partition]),
                         _ => self.due.push_back(partition),
                     }
-                    first.state = goes_on;
+                    first.state = pending;
                     return;
                 }
             };
             self.held.remove(first.bytes);
-            lane.slots.pop_front();
-            (lane.gone, lane.has_failed) = (lane.gone + 1, lane.has_failed || outcome.is_err());
+            queue.slots.pop_front();
+            (queue.completed, queue.has_failed) = (queue.completed + 1, queue.has_failed || outcome.is_err());
             self.ended.push_back((job, outcome));
         }
     }
 }
 
 /// Keeps an unknown outcome: that this attempt was not accepted says nothing about an earlier one.
-fn still_open(before: Option<WriteError>, now: WriteError) -> WriteError {
+fn keep_unknown(before: Option<WriteError>, now: WriteError) -> WriteError {
     match (before, now) {
         (
             Some(WriteError::OutcomeUnknown { waited, .. }),
@@ -222,7 +228,7 @@ fn still_open(before: Option<WriteError>, now: WriteError) -> WriteError {
 impl<J> Slot<J> {
     /// Takes the state and leaves a placeholder, which the caller must overwrite.
     fn take(&mut self) -> State<J> {
-        std::mem::replace(&mut self.state, State::Sent { ahead: false, open: None })
+        std::mem::replace(&mut self.state, State::Sent { ahead: false, earlier_error: None })
     }
 }
 
@@ -254,81 +260,81 @@ mod tests {
         })
     }
 
-    fn sent<J>(lanes: &mut Lanes<J>) -> Vec<(Ticket, J)> {
-        std::iter::from_fn(|| lanes.poll_send()).collect()
+    fn sent<J>(queues: &mut SendQueues<J>) -> Vec<(Ticket, J)> {
+        std::iter::from_fn(|| queues.poll_send()).collect()
     }
 
     /// A queue of ten batches, of which the first has been applied.
-    fn begun() -> Lanes<u64> {
-        let mut lanes = Lanes::new(4);
-        (0..10).for_each(|number| lanes.push(ONE, 100, number));
-        assert_eq!(sent(&mut lanes), [((ONE, 0), 0)], "the first goes alone");
-        lanes.on_end((ONE, 0), 0, applied());
-        assert_eq!(lanes.poll_ended(), Some((0, applied())));
-        lanes
+    fn begun() -> SendQueues<u64> {
+        let mut queues = SendQueues::new(4);
+        (0..10).for_each(|number| queues.push(ONE, 100, number));
+        assert_eq!(sent(&mut queues), [((ONE, 0), 0)], "the first goes alone");
+        queues.on_end((ONE, 0), 0, applied());
+        assert_eq!(queues.poll_ended(), Some((0, applied())));
+        queues
     }
 
     #[test]
-    fn a_lane_sends_further_ahead_with_each_batch_that_is_applied() {
-        let mut lanes = begun();
+    fn a_queue_sends_further_ahead_with_each_batch_that_is_applied() {
+        let mut queues = begun();
         for count in [2, 4, 3] {
-            let all = sent(&mut lanes);
+            let all = sent(&mut queues);
             assert_eq!(all.len(), count);
-            all.into_iter().rev().for_each(|(ticket, job)| lanes.on_end(ticket, job, applied()));
+            all.into_iter().rev().for_each(|(ticket, job)| queues.on_end(ticket, job, applied()));
         }
-        assert!(std::iter::from_fn(|| lanes.poll_ended()).map(|(job, _)| job).eq(1..10));
+        assert!(std::iter::from_fn(|| queues.poll_ended()).map(|(job, _)| job).eq(1..10));
     }
 
     #[test]
     fn twelve_partitions_reach_their_full_depth() {
-        let mut lanes = Lanes::new(4);
-        (0..120).for_each(|number| lanes.push(PartitionId(number % 12), 100, ()));
+        let mut queues = SendQueues::new(4);
+        (0..120).for_each(|number| queues.push(PartitionId(number % 12), 100, ()));
         for count in [12, 24, 48] {
-            let all = sent(&mut lanes);
+            let all = sent(&mut queues);
             assert_eq!(all.len(), count);
-            all.into_iter().for_each(|(ticket, ())| lanes.on_end(ticket, (), applied()));
+            all.into_iter().for_each(|(ticket, ())| queues.on_end(ticket, (), applied()));
         }
     }
 
     #[test]
-    fn a_lane_whose_batches_always_overtake_tries_less_and_less_often() {
-        let (mut lanes, mut refusals) = (Lanes::new(4), 0);
-        (0..1_000).for_each(|_| lanes.push(ONE, 100, ()));
-        while lanes.held().batches > 0 {
-            let mut all = sent(&mut lanes);
+    fn a_queue_whose_batches_always_overtake_sends_ahead_less_and_less_often() {
+        let (mut queues, mut refusals) = (SendQueues::new(4), 0);
+        (0..1_000).for_each(|_| queues.push(ONE, 100, ()));
+        while queues.held().batches > 0 {
+            let mut all = sent(&mut queues);
             let (first, ()) = all.remove(0);
             refusals += all.len();
-            all.into_iter().for_each(|(ticket, ())| lanes.on_end(ticket, (), refused()));
-            lanes.on_end(first, (), applied());
+            all.into_iter().for_each(|(ticket, ())| queues.on_end(ticket, (), refused()));
+            queues.on_end(first, (), applied());
         }
         assert_eq!(refusals, 6, "after pauses of 16, 32, 64, 128, 256 and 512");
     }
 
     #[test]
-    fn what_may_have_happened_is_told_so_though_the_batch_before_it_fails_or_its_next_attempt_does() {
+    fn an_unknown_outcome_survives_the_failure_of_the_previous_batch_or_of_a_retry() {
         for before in [applied(), refused()] {
-            let mut lanes = begun();
-            assert_eq!(sent(&mut lanes).len(), 2);
-            lanes.on_end((ONE, 2), 2, unknown());
-            assert_eq!(sent(&mut lanes), []);
-            lanes.on_end((ONE, 1), 1, before.clone());
-            sent(&mut lanes).into_iter().for_each(|(ticket, job)| lanes.on_end(ticket, job, refused()));
-            let ended: Vec<_> = std::iter::from_fn(|| lanes.poll_ended()).collect();
+            let mut queues = begun();
+            assert_eq!(sent(&mut queues).len(), 2);
+            queues.on_end((ONE, 2), 2, unknown());
+            assert_eq!(sent(&mut queues), []);
+            queues.on_end((ONE, 1), 1, before.clone());
+            sent(&mut queues).into_iter().for_each(|(ticket, job)| queues.on_end(ticket, job, refused()));
+            let ended: Vec<_> = std::iter::from_fn(|| queues.poll_ended()).collect();
             assert_eq!(ended[..3], [(1, before), (2, unknown()), (3, Err(WriteError::Skipped { partition: ONE }))]);
-            assert_eq!((ended.len(), lanes.held()), (9, Load::default()));
+            assert_eq!((ended.len(), queues.held()), (9, Load::default()));
         }
     }
 
     #[test]
-    fn batches_and_bytes_under_way_are_bounded_and_a_stop_ends_the_others() {
+    fn batches_and_bytes_in_flight_are_bounded_and_a_stop_fails_the_rest() {
         for (bytes, most) in [(100, BATCHES_IN_FLIGHT_MAX), (2 << 20, 16)] {
-            let mut lanes = Lanes::new(4);
-            (0..200).for_each(|partition| lanes.push(PartitionId(partition), bytes, ()));
-            assert_eq!(sent(&mut lanes).len(), most);
-            lanes.stop();
-            lanes.push(PartitionId(200), bytes, ());
-            assert_eq!(std::iter::from_fn(|| lanes.poll_ended()).filter(|(_, end)| end.is_err()).count(), 201 - most);
-            assert_eq!(lanes.held(), lanes.in_flight());
+            let mut queues = SendQueues::new(4);
+            (0..200).for_each(|partition| queues.push(PartitionId(partition), bytes, ()));
+            assert_eq!(sent(&mut queues).len(), most);
+            queues.stop();
+            queues.push(PartitionId(200), bytes, ());
+            assert_eq!(std::iter::from_fn(|| queues.poll_ended()).filter(|(_, end)| end.is_err()).count(), 201 - most);
+            assert_eq!(queues.held(), queues.in_flight());
         }
     }
 
@@ -344,33 +350,33 @@ mod tests {
             bad in 0..40_u64,
             depth in 1..5_usize,
         ) {
-            let (mut lanes, mut pushed, mut taken, mut told) = (Lanes::new(depth), [0; 3], [0; 3], [0; 3]);
+            let (mut queues, mut pushed, mut taken, mut reported) = (SendQueues::new(depth), [0; 3], [0; 3], [0; 3]);
             let (mut partitions, mut under_way) = (partitions.into_iter(), Vec::new());
             for pick in picks.iter().cycle() {
                 for of in partitions.by_ref().take(1 + pick % 4) {
-                    lanes.push(PartitionId(of), 1, (of as usize, pushed[of as usize]));
+                    queues.push(PartitionId(of), 1, (of as usize, pushed[of as usize]));
                     pushed[of as usize] += 1;
                 }
-                under_way.extend(sent(&mut lanes));
+                under_way.extend(sent(&mut queues));
                 prop_assert!((0..3).all(|of| under_way.iter().filter(|(_, job)| job.0 == of).count() <= depth));
                 if !under_way.is_empty() {
                     let (ticket, job @ (of, number)) = under_way.swap_remove(pick % under_way.len());
                     prop_assert!(number >= taken[of], "what was applied is not sent again");
                     let is_next = number == taken[of] && (of, number) != (0, bad);
                     taken[of] += u64::from(is_next);
-                    lanes.on_end(ticket, job, if is_next { applied() } else { refused() });
-                } else if partitions.len() == 0 && lanes.held().batches > 0 {
+                    queues.on_end(ticket, job, if is_next { applied() } else { refused() });
+                } else if partitions.len() == 0 && queues.held().batches > 0 {
                     prop_assert!(false, "batches wait, and none is under way");
                 }
-                while let Some(((of, number), outcome)) = lanes.poll_ended() {
-                    prop_assert_eq!((number, outcome.is_ok()), (told[of], of != 0 || number < bad));
-                    told[of] += 1;
+                while let Some(((of, number), outcome)) = queues.poll_ended() {
+                    prop_assert_eq!((number, outcome.is_ok()), (reported[of], of != 0 || number < bad));
+                    reported[of] += 1;
                 }
-                if partitions.len() == 0 && lanes.held().batches == 0 {
+                if partitions.len() == 0 && queues.held().batches == 0 {
                     break;
                 }
             }
-            prop_assert_eq!((told, lanes.in_flight()), (pushed, Load::default()));
+            prop_assert_eq!((reported, queues.in_flight()), (pushed, Load::default()));
         }
     }
 }

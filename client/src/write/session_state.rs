@@ -25,20 +25,20 @@ use crate::cluster::routes::Routes;
 
 /// The state of a session in one partition.
 #[derive(Debug)]
-pub(crate) struct SessionPlace {
+pub(crate) struct SessionState {
     /// The last number known to be applied.
     last: u64,
     /// The batch that has the next number, while its outcome is unknown.
-    open: Option<RowBatch>,
+    unresolved: Option<RowBatch>,
     /// Whether a batch that this writer does not wait for may have the next number.
     contested: bool,
 }
 
-impl SessionPlace {
+impl SessionState {
     /// Starts from the last number that a quorum reports. A previous writer's batch may still be in transit, so the
     /// next number is contested.
     pub fn new(last: u64) -> Self {
-        Self { last, open: None, contested: true }
+        Self { last, unresolved: None, contested: true }
     }
 
     /// The number of the next batch.
@@ -47,19 +47,19 @@ impl SessionPlace {
     }
 
     /// The batch whose outcome must be resolved before any other is sent.
-    pub fn open(&self) -> Option<RowBatch> {
-        self.open.clone()
+    pub fn unresolved(&self) -> Option<RowBatch> {
+        self.unresolved.clone()
     }
 
     /// Records that a batch gets the next number. Call it before sending, because the call can be cancelled at any
     /// time.
     pub fn on_send(&mut self, batch: &RowBatch) {
-        self.open = Some(batch.clone());
+        self.unresolved = Some(batch.clone());
     }
 
     /// Records that the batch was applied with the next number, by this attempt or an earlier one.
     pub fn on_applied(&mut self) {
-        *self = Self { last: self.last + 1, open: None, contested: false };
+        *self = Self { last: self.last + 1, unresolved: None, contested: false };
     }
 
     /// Records that the next number has been used. Returns false if another batch may have used it.
@@ -73,58 +73,58 @@ impl SessionPlace {
     /// Records that another batch has the next number. Returns false if the number was not contested, which means that
     /// two writers use the session.
     #[must_use]
-    pub fn on_taken(&mut self) -> bool {
+    pub fn on_conflict(&mut self) -> bool {
         if self.contested {
-            *self = Self { last: self.last + 1, open: None, contested: false };
+            *self = Self { last: self.last + 1, unresolved: None, contested: false };
             return true;
         }
         false
     }
 
     /// Records that the batch was not applied, and that no attempt has an unknown outcome.
-    pub fn on_never_taken(&mut self) {
-        self.open = None;
+    pub fn on_not_applied(&mut self) {
+        self.unresolved = None;
     }
 
     /// Records that the batch was rejected permanently, and that a quorum then reported it as not applied. A copy may
     /// still be in transit.
     pub fn on_given_up(&mut self) {
-        self.open = None;
+        self.unresolved = None;
         self.contested = true;
     }
 }
 
 /// The state is fetched when it is first needed. A write holds the lock until it ends.
-pub(crate) type HeldPlace = Arc<tokio::sync::Mutex<Option<SessionPlace>>>;
+pub(crate) type LockedState = Arc<tokio::sync::Mutex<Option<SessionState>>>;
 
 /// The session's state in each partition that it has written to. Its size is bounded by the group's partition set.
 #[derive(Debug)]
-pub(crate) struct SessionPlaces {
-    places: Mutex<BTreeMap<PartitionId, HeldPlace>>,
-    counted: Gauge,
+pub(crate) struct SessionStates {
+    states: Mutex<BTreeMap<PartitionId, LockedState>>,
+    gauge: Gauge,
 }
 
-impl SessionPlaces {
+impl SessionStates {
     pub fn new(bounds: &Bounds) -> Self {
-        let counted = bounds.gauge("client: places of a writer's session", SET_PARTITIONS_MAX as u64);
-        Self { places: Mutex::default(), counted }
+        let gauge = bounds.gauge("client: places of a writer's session", SET_PARTITIONS_MAX as u64);
+        Self { states: Mutex::default(), gauge }
     }
 
-    pub fn of(&self, partition: PartitionId) -> HeldPlace {
-        let mut places = self.places.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        let place = places.entry(partition).or_default().clone();
-        self.counted.note_len(places.len());
-        place
+    pub fn of(&self, partition: PartitionId) -> LockedState {
+        let mut states = self.states.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let state = states.entry(partition).or_default().clone();
+        self.gauge.note_len(states.len());
+        state
     }
 
     /// The states in partitions that were split or merged.
-    pub fn of_left(&self, routes: &Routes) -> Vec<(PartitionId, HeldPlace)> {
-        let places = self.places.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        places.iter().filter(|(id, _)| routes.has_left(**id)).map(|(id, place)| (*id, place.clone())).collect()
+    pub fn in_retired(&self, routes: &Routes) -> Vec<(PartitionId, LockedState)> {
+        let states = self.states.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        states.iter().filter(|(id, _)| routes.is_retired(**id)).map(|(id, state)| (*id, state.clone())).collect()
     }
 
     pub fn forget(&self, partition: PartitionId) {
-        self.places.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&partition);
+        self.states.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&partition);
     }
 }
 
@@ -133,17 +133,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_contested_number_is_doubted() {
-        let mut place = SessionPlace::new(4);
-        assert_eq!(place.next(), 5);
-        assert!(!place.on_used(), "a predecessor's batch may have it");
-        assert_eq!(place.next(), 6);
-        assert!(place.on_used(), "nobody else had this one");
-        assert!(!place.on_taken(), "an uncontested number that is taken means a second writer");
-        place.on_given_up();
-        assert!(place.on_taken() && !place.on_taken());
-        place.on_applied();
-        place.on_applied();
-        assert_eq!(place.next(), 10);
+    fn only_a_contested_number_can_belong_to_another_batch() {
+        let mut state = SessionState::new(4);
+        assert_eq!(state.next(), 5);
+        assert!(!state.on_used(), "a predecessor's batch may have it");
+        assert_eq!(state.next(), 6);
+        assert!(state.on_used(), "nobody else had this one");
+        assert!(!state.on_conflict(), "an uncontested number that is taken means a second writer");
+        state.on_given_up();
+        assert!(state.on_conflict() && !state.on_conflict());
+        state.on_applied();
+        state.on_applied();
+        assert_eq!(state.next(), 10);
     }
 }

@@ -11,7 +11,7 @@ use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, PartitionId, RowBatch};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::Again;
+use crate::cluster::leader_call::Resend;
 use crate::error::WriteError;
 
 /// What to do when the response to a write is lost, so that it may have been applied.
@@ -138,7 +138,7 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`WriteError`]. [`WriteError::may_have_happened`] says whether the batch may have been applied. If the partition
-    /// [is retired](Self::has_left), [`GroupWriter::write_batch`](crate::GroupWriter::write_batch) finds the partitions
+    /// [is retired](Self::is_retired), [`GroupWriter::write_batch`](crate::GroupWriter::write_batch) finds the partitions
     /// that now own its keys.
     pub async fn write(
         &self,
@@ -146,12 +146,12 @@ impl<T: Transport> Client<T> {
         batch: &RowBatch,
         options: &WriteOptions,
     ) -> Result<WriteAnswer, WriteError> {
-        let again = match options.on_lost_answer {
-            _ if options.step.is_some() => Again::AsStep,
-            OnLostAnswer::Resend => Again::Freely,
-            OnLostAnswer::Report => Again::Never,
+        let resend = match options.on_lost_answer {
+            _ if options.step.is_some() => Resend::InSession,
+            OnLostAnswer::Resend => Resend::Always,
+            OnLostAnswer::Report => Resend::Never,
         };
-        self.write_as(partition, batch, options, again).await
+        self.write_as(partition, batch, options, resend).await
     }
 
     pub(crate) async fn write_as(
@@ -159,12 +159,12 @@ impl<T: Transport> Client<T> {
         partition: PartitionId,
         batch: &RowBatch,
         options: &WriteOptions,
-        again: Again,
+        resend: Resend,
     ) -> Result<WriteAnswer, WriteError> {
         let request = WriteRequest { partition, step: options.step, batch: batch.bytes().to_vec() };
         let timelines = &self.inner.shared.timelines;
         let stamp = timelines.stamp();
-        let answer: WriteAnswer = self.ask_leader(partition, Kind::Write, &request, options.deadline, again).await?;
+        let answer: WriteAnswer = self.ask_leader(partition, Kind::Write, &request, options.deadline, resend).await?;
         Ok(WriteAnswer { incarnation: timelines.since(stamp).label(answer.incarnation), ..answer })
     }
 }

@@ -124,7 +124,7 @@ async fn each_round_is_one_request_with_each_key_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn later_rounds_do_not_repeat_a_declined_mixed_request() {
+async fn later_rounds_do_not_repeat_a_declined_multi_partition_request() {
     let (cluster, view) = open(&[1]).await;
     cluster.state().declining.insert(1);
     let answer = view.get(&rows(0..100), &ReadOptions::default()).await.unwrap();

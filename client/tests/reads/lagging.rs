@@ -80,7 +80,7 @@ async fn failures_of_other_replicas_never_fail_a_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_fallback_survives_when_a_mixed_section_is_split() {
+async fn the_fallback_survives_when_a_multi_partition_sub_request_is_divided() {
     let (cluster, view) = open(&[2, 3]).await;
     let all_fail = async {
         tokio::time::sleep(MS * 5).await;

@@ -3,8 +3,8 @@
 use stoa_protocol::PartitionId;
 use stoa_protocol::row_block::SectionRows;
 
-use super::{MultiGet, Section, State};
-use crate::read::split::SectionWeight;
+use super::{MultiGet, State, SubRequest};
+use crate::read::split::SubRequestWeight;
 
 impl MultiGet {
     /// Declares that later rounds depend on the responses. A response is then never replaced by another.
@@ -13,20 +13,20 @@ impl MultiGet {
     }
 
     /// Adds sub-requests, which [`MultiGet::start_from`] then sends.
-    pub(crate) fn extend(&mut self, sections: impl ExactSizeIterator<Item = (PartitionId, SectionWeight)>) {
-        self.open += sections.len();
-        self.sections.extend(sections.map(Section::new));
+    pub(crate) fn extend(&mut self, sub_requests: impl ExactSizeIterator<Item = (PartitionId, SubRequestWeight)>) {
+        self.open += sub_requests.len();
+        self.sub_requests.extend(sub_requests.map(SubRequest::new));
     }
 
     /// The response to a section, if it has arrived.
     #[inline]
-    pub(crate) fn answer(&self, section: usize) -> Option<&SectionRows> {
-        if let State::Answered(rows) = &self.sections.get(section)?.state { Some(rows) } else { None }
+    pub(crate) fn answer(&self, sub_request: usize) -> Option<&SectionRows> {
+        if let State::Answered(rows) = &self.sub_requests.get(sub_request)?.state { Some(rows) } else { None }
     }
 
     /// The sections that still wait for a response.
-    pub(crate) fn open_sections(&self) -> impl Iterator<Item = usize> {
-        (0..self.sections.len()).filter(|at| matches!(self.sections[*at].state, State::Open))
+    pub(crate) fn open_sub_requests(&self) -> impl Iterator<Item = usize> {
+        (0..self.sub_requests.len()).filter(|at| matches!(self.sub_requests[*at].state, State::Open))
     }
 
     pub(crate) fn is_rejected(&self) -> bool {

@@ -13,7 +13,7 @@ use stoa_protocol::NodeId;
 use stoa_protocol::read::Reach;
 use stoa_protocol::row_block::SectionRows;
 
-use super::{MultiGet, Reason, SECTION_ATTEMPTS_MAX, Section, State, World};
+use super::{MultiGet, ReadContext, Reason, SUB_REQUEST_ATTEMPTS_MAX, State, SubRequest};
 
 /// The longest search, however long the deadline: enough for a handshake with each of the other replicas. Large reads get
 /// more, in proportion to the time that the stale answer took.
@@ -34,7 +34,7 @@ enum Fallback {
     Parent(usize),
 }
 
-impl Section {
+impl SubRequest {
     /// When its pause or its search ends.
     pub(super) fn wake_at(&self) -> Option<BootTime> {
         match (&self.search, &self.state) {
@@ -58,7 +58,7 @@ impl MultiGet {
         request: usize,
         mut rows: SectionRows,
         now: BootTime,
-        world: &mut World<'_>,
+        context: &mut ReadContext<'_>,
     ) {
         let (node, took) = (self.requests[request].node, now.since(self.requests[request].sent));
         // To the application the flag means that its bound was exceeded, and it has set none.
@@ -66,14 +66,14 @@ impl MultiGet {
         // A chained read keeps half of the time for its later rounds.
         let left = self.deadline.since(now) / if self.is_chained { 2 } else { 1 };
         let limit = left.saturating_sub(DEADLINE_MARGIN.max(left / 4)).min(SEARCH_MAX + took * 4);
-        let section = &mut self.sections[at];
-        let until = section.search.as_ref().map_or(now.plus(limit), |search| search.until);
+        let sub_request = &mut self.sub_requests[at];
+        let until = sub_request.search.as_ref().map_or(now.plus(limit), |search| search.until);
         let mut best = (node, rows);
-        if let Some(Fallback::Rows(mut loser, kept)) = section.search.take().map(|search| search.fallback) {
+        if let Some(Fallback::Rows(mut loser, kept)) = sub_request.search.take().map(|search| search.fallback) {
             // A merged sub-request also reports the partitions of other replica sets.
-            let own = world.routes.of(section.partition);
+            let own = context.routes.of(sub_request.partition);
             let is_own = |reach: &Reach| {
-                let routes = world.routes.of(reach.partition());
+                let routes = context.routes.of(reach.partition());
                 routes == own || routes.is_empty() || own.is_empty()
             };
             let order = compare_positions(&best.1, &kept, is_own);
@@ -82,33 +82,33 @@ impl MultiGet {
                 (best, loser) = ((loser, kept), node);
             }
             // Otherwise every read of a partition without a quorum would go to all of its replicas.
-            if world.routes.of(section.partition).first().is_some_and(|nearest| nearest.node != loser) {
-                world.peers.on_unready(loser, section.partition, now);
+            if context.routes.of(sub_request.partition).first().is_some_and(|nearest| nearest.node != loser) {
+                context.peers.on_unready(loser, sub_request.partition, now);
             }
         }
         if !lags {
-            return self.answered(at, best.1, now, world);
+            return self.answered(at, best.1, now, context);
         }
-        section.search = Some(Box::new(Search { until, fallback: Fallback::Rows(best.0, best.1) }));
-        section.failed.push(node);
-        section.resume = None;
-        match &section.state {
-            State::Open => self.ask_fresher(at, Reason::Retry, now, world),
+        sub_request.search = Some(Box::new(Search { until, fallback: Fallback::Rows(best.0, best.1) }));
+        sub_request.failed.push(node);
+        sub_request.resume = None;
+        match &sub_request.state {
+            State::Open => self.ask_fresher(at, Reason::Retry, now, context),
             State::Replaced(parts) => {
                 let parts = parts.clone();
-                match self.sections[parts.clone()].iter().any(|part| matches!(part.state, State::GivenUp)) {
-                    true => self.use_fallback(at, now, world),
+                match self.sub_requests[parts.clone()].iter().any(|part| matches!(part.state, State::GivenUp)) {
+                    true => self.use_fallback(at, now, context),
                     false => self.share_search(at, parts),
                 }
             }
-            State::GivenUp | State::Answered(_) => self.use_fallback(at, now, world),
+            State::GivenUp | State::Answered(_) => self.use_fallback(at, now, context),
         }
     }
 
     /// Lets the parts of a mixed section continue its search, if it has one.
     pub(super) fn share_search(&mut self, parent: usize, parts: Range<usize>) {
-        let Some(until) = self.sections[parent].search.as_ref().map(|search| search.until) else { return };
-        for part in self.sections[parts].iter_mut().filter(|part| part.search.is_none()) {
+        let Some(until) = self.sub_requests[parent].search.as_ref().map(|search| search.until) else { return };
+        for part in self.sub_requests[parts].iter_mut().filter(|part| part.search.is_none()) {
             part.search = Some(Box::new(Search { until, fallback: Fallback::Parent(parent) }));
             // The lagging replica may answer again for a single part, so that the others stay fresh.
             part.failed.clear();
@@ -116,41 +116,42 @@ impl MultiGet {
     }
 
     /// Asks the next replica that may be fresher. Falls back when there is none, or no time.
-    pub(super) fn ask_fresher(&mut self, at: usize, reason: Reason, now: BootTime, world: &mut World<'_>) {
-        let section = &self.sections[at];
-        if section.search.as_ref().is_some_and(|search| search.until <= now) || section.attempts == SECTION_ATTEMPTS_MAX
+    pub(super) fn ask_fresher(&mut self, at: usize, reason: Reason, now: BootTime, context: &mut ReadContext<'_>) {
+        let sub_request = &self.sub_requests[at];
+        if sub_request.search.as_ref().is_some_and(|search| search.until <= now)
+            || sub_request.attempts == SUB_REQUEST_ATTEMPTS_MAX
         {
-            return self.fall_back(at, now, world);
+            return self.fall_back(at, now, context);
         }
-        let pending = || section.asked.iter().map(|&request| &self.requests[request as usize]);
+        let pending = || sub_request.asked.iter().map(|&request| &self.requests[request as usize]);
         if pending().any(|request| !request.lost) {
             return;
         }
-        let candidates = world.routes.of(section.partition).iter().map(|route| route.node).filter(|node| {
-            !section.failed.contains(node)
+        let candidates = context.routes.of(sub_request.partition).iter().map(|route| route.node).filter(|node| {
+            !sub_request.failed.contains(node)
                 && pending().all(|request| request.node != *node)
-                && world.peers.is_responding(*node)
-                && !world.peers.is_unready(*node, section.partition, now)
+                && context.peers.is_responding(*node)
+                && !context.peers.is_unready(*node, sub_request.partition, now)
         });
-        match candidates.min_by_key(|node| (world.peers.is_ejected(*node), section.first != Some(*node))) {
+        match candidates.min_by_key(|node| (context.peers.is_ejected(*node), sub_request.first != Some(*node))) {
             Some(node) => self.assign(at, node, reason),
-            None if section.asked.is_empty() => self.fall_back(at, now, world),
+            None if sub_request.asked.is_empty() => self.fall_back(at, now, context),
             // Ejected since it was asked, perhaps only for a slow handshake. Later reads skip it.
             None => {}
         }
     }
 
     /// Ends the search of a section that is still open.
-    pub(super) fn fall_back(&mut self, at: usize, now: BootTime, world: &mut World<'_>) {
-        if matches!(self.sections[at].state, State::Open) {
-            self.use_fallback(at, now, world);
+    pub(super) fn fall_back(&mut self, at: usize, now: BootTime, context: &mut ReadContext<'_>) {
+        if matches!(self.sub_requests[at].state, State::Open) {
+            self.use_fallback(at, now, context);
         }
     }
 
-    fn use_fallback(&mut self, at: usize, now: BootTime, world: &mut World<'_>) {
-        match self.sections[at].search.take().map(|search| search.fallback) {
-            Some(Fallback::Rows(_, rows)) => self.answered(at, rows, now, world),
-            Some(Fallback::Parent(parent)) => self.use_fallback(parent, now, world),
+    fn use_fallback(&mut self, at: usize, now: BootTime, context: &mut ReadContext<'_>) {
+        match self.sub_requests[at].search.take().map(|search| search.fallback) {
+            Some(Fallback::Rows(_, rows)) => self.answered(at, rows, now, context),
+            Some(Fallback::Parent(parent)) => self.use_fallback(parent, now, context),
             None => {}
         }
     }

@@ -35,7 +35,7 @@ fn answer_of(index: u64) -> SectionRows {
 }
 
 impl Script {
-    fn new(sections: u64) -> Self {
+    fn new(sub_requests: u64) -> Self {
         let mut script = Self {
             routes: Routes::new(map_of(8), "a", 0),
             peers: Peers::default(),
@@ -45,25 +45,25 @@ impl Script {
             sent: Vec::new(),
             maps_wanted: Vec::new(),
         };
-        script.begin(sections);
+        script.begin(sub_requests);
         script
     }
 
     /// Starts a new read of the same client, with a deadline of 50 ms.
-    fn begin(&mut self, sections: u64) {
-        self.begin_for(sections, Duration::from_millis(50));
+    fn begin(&mut self, sub_requests: u64) {
+        self.begin_for(sub_requests, Duration::from_millis(50));
     }
 
-    fn begin_for(&mut self, sections: u64, deadline: Duration) {
-        let sections = (0..sections).map(|at| (PartitionId(2 + at), SectionWeight::default()));
-        self.read = MultiGet::new(sections, self.now.plus(deadline));
+    fn begin_for(&mut self, sub_requests: u64, deadline: Duration) {
+        let sub_requests = (0..sub_requests).map(|at| (PartitionId(2 + at), SubRequestWeight::default()));
+        self.read = MultiGet::new(sub_requests, self.now.plus(deadline));
         self.sent.clear();
-        self.step(|read, now, world| read.start(now, world));
+        self.step(|read, now, context| read.start(now, context));
     }
 
-    fn step<R>(&mut self, step: impl FnOnce(&mut MultiGet, BootTime, &mut World<'_>) -> R) -> R {
+    fn step<R>(&mut self, step: impl FnOnce(&mut MultiGet, BootTime, &mut ReadContext<'_>) -> R) -> R {
         let Self { routes, peers, budget, read, now, .. } = self;
-        let result = step(read, *now, &mut World { routes, peers, budget, random: 7 });
+        let result = step(read, *now, &mut ReadContext { routes, peers, budget, random: 7 });
         while let Some(action) = self.read.poll_action() {
             match action {
                 Action::Send { request, node, reason } => self.sent.push((request, node, reason)),
@@ -86,31 +86,31 @@ impl Script {
             }
             assert!(wake > self.now, "a timer that is due at once would spin");
             self.now = wake;
-            self.step(|read, now, world| read.on_timer(now, world));
+            self.step(|read, now, context| read.on_timer(now, context));
         }
         self.now = end;
     }
 
     fn answer(&mut self, request: usize, index: u64) {
-        let results = self.read.sections_of(request).iter().map(|_| Ok(answer_of(index))).collect();
-        self.step(|read, now, world| read.on_answer(request, results, now, world));
+        let results = self.read.sub_requests_of(request).iter().map(|_| Ok(answer_of(index))).collect();
+        self.step(|read, now, context| read.on_answer(request, results, now, context));
     }
 
     fn refuse(&mut self, request: usize, code: ErrorCode) {
         let error = ErrorBody::new(code, "as the script says");
-        let results = self.read.sections_of(request).iter().map(|_| Err(error.clone())).collect();
-        self.step(|read, now, world| read.on_answer(request, results, now, world));
+        let results = self.read.sub_requests_of(request).iter().map(|_| Err(error.clone())).collect();
+        self.step(|read, now, context| read.on_answer(request, results, now, context));
     }
 
     fn fail(&mut self, request: usize, failure: PeerFailure) {
         let failure = RequestFailure::Peer(failure);
-        self.step(|read, now, world| read.on_failure(request, failure, now, world));
+        self.step(|read, now, context| read.on_failure(request, failure, now, context));
     }
 
     fn finish(&mut self) -> (Vec<Option<u64>>, ReadStats) {
         let read = std::mem::replace(&mut self.read, MultiGet::new(std::iter::empty(), BootTime(0)));
         let Self { routes, peers, budget, now, .. } = self;
-        let (answers, stats) = read.finish(*now, &mut World { routes, peers, budget, random: 7 }).unwrap();
+        let (answers, stats) = read.finish(*now, &mut ReadContext { routes, peers, budget, random: 7 }).unwrap();
         self.peers.check();
         (answers.into_iter().map(|answer| answer.map(|answer| answer.head.applied.0)).collect(), stats)
     }
@@ -130,10 +130,10 @@ impl Script {
 }
 
 #[test]
-fn one_request_to_the_own_zone_carries_all_sections() {
+fn one_request_to_the_local_zone_carries_all_sub_requests() {
     let mut script = Script::new(6);
     assert_eq!(script.sent, [(0, A, Reason::First)]);
-    assert_eq!(script.read.sections_of(0), [0, 1, 2, 3, 4, 5]);
+    assert_eq!(script.read.sub_requests_of(0), [0, 1, 2, 3, 4, 5]);
     script.pass(0.5);
     script.answer(0, 9);
     assert!(script.done());
@@ -143,19 +143,19 @@ fn one_request_to_the_own_zone_carries_all_sections() {
 }
 
 #[test]
-fn nothing_asked_is_done_at_once() {
+fn an_empty_read_is_done_immediately() {
     let script = Script::new(0);
     assert!(script.done());
     assert!(script.sent.is_empty());
 }
 
 #[test]
-fn requests_that_would_be_too_large_are_several() {
+fn an_oversized_request_is_divided() {
     let mut script = Script::new(0);
-    let weight = SectionWeight { request_bytes: 64, answer_bytes: 1 << 20 };
+    let weight = SubRequestWeight { request_bytes: 64, answer_bytes: 1 << 20 };
     script.read =
         MultiGet::new((0..8).map(|at| (PartitionId(2 + at), weight)), script.now.plus(Duration::from_secs(1)));
-    script.step(|read, now, world| read.start(now, world));
+    script.step(|read, now, context| read.start(now, context));
     assert_eq!(script.sent.len(), 2);
     assert!(script.sent.iter().all(|(_, node, _)| *node == A));
 }
@@ -191,12 +191,12 @@ fn only_what_is_still_missing_is_hedged() {
     // Node A serves one sub-request and fails two. They go to B, which is slow.
     let error = || Err(ErrorBody::new(ErrorCode::NotReady, "replaying"));
     let results = vec![error(), Ok(answer_of(1)), error()];
-    script.step(|read, now, world| read.on_answer(0, results, now, world));
+    script.step(|read, now, context| read.on_answer(0, results, now, context));
     assert_eq!(script.sent[1..], [(1, B, Reason::Retry)]);
-    assert_eq!(script.read.sections_of(1), [0, 2]);
+    assert_eq!(script.read.sub_requests_of(1), [0, 2]);
     script.pass(6.0);
     assert_eq!(script.sent[2..], [(2, C, Reason::Hedge)]);
-    assert_eq!(script.read.sections_of(2), [0, 2]);
+    assert_eq!(script.read.sub_requests_of(2), [0, 2]);
     script.answer(1, 2);
     assert_eq!(script.finish().0, [Some(2), Some(1), Some(2)]);
 }
@@ -313,14 +313,14 @@ fn a_long_stall_does_not_make_a_node_that_is_ejected_after_it_the_first_choice()
 }
 
 #[test]
-fn reads_that_may_wait_take_turns_at_ejected_nodes_too() {
+fn reads_that_may_wait_also_rotate_among_ejected_nodes() {
     let mut script = Script::new(0);
     [A, B, C].into_iter().for_each(|node| script.peers.eject(node, script.now));
     for _ in 0..7 {
-        let sections = [(PartitionId(2), SectionWeight::default())].into_iter();
-        script.read = MultiGet::new(sections, script.now.plus(Duration::from_millis(10)));
+        let sub_requests = [(PartitionId(2), SubRequestWeight::default())].into_iter();
+        script.read = MultiGet::new(sub_requests, script.now.plus(Duration::from_millis(10)));
         script.read.expect_waits();
-        script.step(|read, now, world| read.start(now, world));
+        script.step(|read, now, context| read.start(now, context));
     }
     assert_eq!(script.sent.iter().map(|(_, node, _)| *node).collect::<Vec<_>>(), [A, A, A, B, B, B, C]);
 }
@@ -418,11 +418,11 @@ fn an_overloaded_cluster_is_not_asked_more_than_the_budget_allows() {
 }
 
 #[test]
-fn a_read_that_is_to_come_back_after_its_deadline_ends_at_once() {
+fn a_read_that_is_told_to_retry_after_its_deadline_ends_immediately() {
     let mut script = Script::new(4);
     while script.budget.spend() {}
     let error = ErrorBody { retry_after_ms: 60_000, ..ErrorBody::new(ErrorCode::Overloaded, "") };
-    script.step(|read, now, world| read.on_failure(0, RequestFailure::Refused(error), now, world));
+    script.step(|read, now, context| read.on_failure(0, RequestFailure::Refused(error), now, context));
     assert!(script.read.is_done(script.now) && script.sent.len() == 1);
 }
 
@@ -444,7 +444,7 @@ fn a_stale_map_is_asked_for_anew_and_the_new_one_is_followed() {
     });
     map.sets[0].partitions[0].replicas[0].node = NodeId(4);
     script.routes = Routes::new(map, "a", 0);
-    script.step(|read, now, world| read.on_map(now, world));
+    script.step(|read, now, context| read.on_map(now, context));
     assert_eq!(script.sent[3..], [(3, NodeId(4), Reason::Retry)]);
     script.answer(3, 8);
     assert_eq!(script.finish().0, [Some(8)]);
@@ -466,7 +466,7 @@ fn a_partition_that_the_map_lacks_waits_for_a_newer_map() {
 fn the_deadline_brings_a_partial_answer() {
     let mut script = Script::new(2);
     let results = vec![Ok(answer_of(3)), Err(ErrorBody::new(ErrorCode::NotCaughtUp, "behind"))];
-    script.step(|read, now, world| read.on_answer(0, results, now, world));
+    script.step(|read, now, context| read.on_answer(0, results, now, context));
     script.pass(49.9);
     assert!(!script.done());
     script.pass(0.2);
@@ -475,13 +475,13 @@ fn the_deadline_brings_a_partial_answer() {
 }
 
 #[test]
-fn a_rejection_ends_the_read_with_the_nodes_words() {
+fn a_rejection_ends_the_read_with_the_nodes_error() {
     let mut script = Script::new(2);
     script.refuse(0, ErrorCode::Forbidden);
     assert!(script.done());
     let Script { routes, mut peers, mut budget, now, read, .. } = script;
-    let mut world = World { routes: &routes, peers: &mut peers, budget: &mut budget, random: 7 };
-    let error = read.finish(now, &mut world).unwrap_err();
+    let mut context = ReadContext { routes: &routes, peers: &mut peers, budget: &mut budget, random: 7 };
+    let error = read.finish(now, &mut context).unwrap_err();
     assert_eq!(error.code, ErrorCode::Forbidden);
 }
 
@@ -491,12 +491,12 @@ fn the_rows_of_a_lagging_replica_are_no_fallback_for_a_dropped_group() {
     script.read.expect_lag_reports();
     let mut lagging = answer_of(1);
     lagging.head.stale = true;
-    script.step(|read, now, world| read.on_answer(0, vec![Ok(lagging)], now, world));
+    script.step(|read, now, context| read.on_answer(0, vec![Ok(lagging)], now, context));
     script.refuse(1, ErrorCode::NotFound);
     assert!(script.done());
     let Script { routes, mut peers, mut budget, now, read, .. } = script;
-    let mut world = World { routes: &routes, peers: &mut peers, budget: &mut budget, random: 7 };
-    assert_eq!(read.finish(now, &mut world).unwrap_err().code, ErrorCode::NotFound);
+    let mut context = ReadContext { routes: &routes, peers: &mut peers, budget: &mut budget, random: 7 };
+    assert_eq!(read.finish(now, &mut context).unwrap_err().code, ErrorCode::NotFound);
 }
 
 #[test]
@@ -514,12 +514,12 @@ fn two_dead_zones_leave_the_third() {
 #[test]
 fn a_read_that_needs_leaders_asks_them_first_and_takes_their_waiting_for_no_silence() {
     let mut script = Script::new(0);
-    let sections = (0..2).map(|at| (PartitionId(2 + at), SectionWeight::default()));
-    script.read = MultiGet::new(sections, script.now.plus(Duration::from_millis(200)));
+    let sub_requests = (0..2).map(|at| (PartitionId(2 + at), SubRequestWeight::default()));
+    script.read = MultiGet::new(sub_requests, script.now.plus(Duration::from_millis(200)));
     script.read.expect_waits();
     script.read.prefer(|partition| (partition == PartitionId(2)).then_some(C));
     while script.budget.spend() {}
-    script.step(|read, now, world| read.start(now, world));
+    script.step(|read, now, context| read.start(now, context));
     assert_eq!(
         script.sent,
         [(0, A, Reason::First), (1, C, Reason::First)],

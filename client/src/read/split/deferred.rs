@@ -38,7 +38,7 @@ const NO_LINK: u32 = 2;
 /// The number of the first real key.
 const FIRST_KEY: u32 = 3;
 /// The sub-request index of the three special key numbers, until the read ends.
-const NO_SECTION: u32 = 1 << 31;
+const NO_SUB_REQUEST: u32 = 1 << 31;
 
 /// The entities of one read that [`Split::by`] leaves out.
 pub(crate) struct Deferred<'a> {
@@ -91,11 +91,11 @@ impl<'a> Deferred<'a> {
         Ok(Self { source, routes, entities, batch_until })
     }
 
-    /// Returns the first round, in mixed sections if `mixed` has the routes.
-    pub fn start(&mut self, mixed: Option<&Routes>) -> Result<Split, ReadError> {
+    /// Returns the first round, in mixed sections if `multi_partition` has the routes.
+    pub fn start(&mut self, multi_partition: Option<&Routes>) -> Result<Split, ReadError> {
         let Source { plan, rows, at_least, .. } = self.source;
         let deferred = Few::from_iter(self.entities.iter().map(|entity| entity.group.entity));
-        let mut split = Split::by(plan, rows, (self.routes.map(), mixed), at_least, &deferred)?;
+        let mut split = Split::by(plan, rows, (self.routes.map(), multi_partition), at_least, &deferred)?;
         for entity in &mut self.entities {
             let at = entity.group.entity;
             Parts::of(plan, &plan.entities[at], self.routes.map(), None)?;
@@ -103,15 +103,15 @@ impl<'a> Deferred<'a> {
             entity.pending = key_of_row.iter().filter(|key| **key == PENDING).count();
             split.entities[at] = EntitySlots {
                 key_of_row,
-                place_of_key: (0..FIRST_KEY).map(|key| (NO_SECTION, key)).collect(),
+                place_of_key: (0..FIRST_KEY).map(|key| (NO_SUB_REQUEST, key)).collect(),
                 keys: Vec::new(),
                 // For the placeholders.
-                chunks: smallvec![Chunk { partition: PartitionId(0), keys: 0..0, key_bytes: 0, apart: None }],
+                chunks: smallvec![Chunk { partition: PartitionId(0), keys: 0..0, key_bytes: 0, divided: None }],
             };
             plan.groups_of(at).zip(0..).for_each(|((group, _), offset)| split.first_section[group] = offset);
             if !entity.group.is_chained() {
                 entity.resolve(&self.source, &mut split, None);
-                entity.add_sections(&self.source, &mut split, &self.routes);
+                entity.add_sub_requests(&self.source, &mut split, &self.routes);
             }
         }
         Ok(split)
@@ -119,13 +119,13 @@ impl<'a> Deferred<'a> {
 
     /// Appends the sections that can be requested now, if any.
     pub fn advance(&mut self, split: &mut Split, machine: &MultiGet, now: BootTime) {
-        let has_links = |section: usize| self.source.plan.groups[split.sections[section].group].has_links;
-        if now < self.batch_until && machine.open_sections().any(has_links) {
+        let has_links = |sub_request: usize| self.source.plan.groups[split.sections[sub_request].group].has_links;
+        if now < self.batch_until && machine.open_sub_requests().any(has_links) {
             return;
         }
         for entity in self.entities.iter_mut().filter(|entity| entity.pending > 0) {
             entity.resolve(&self.source, split, Some(machine));
-            entity.add_sections(&self.source, split, &self.routes);
+            entity.add_sub_requests(&self.source, split, &self.routes);
         }
     }
 
@@ -148,8 +148,8 @@ impl<'a> Deferred<'a> {
                 split.entities[entity].place_of_key[key as usize] = (answers.len() as u32, 0);
                 for (at, group) in plan.groups_of(entity) {
                     split.push_group(plan, at, entity, None);
-                    let section = &mut split.sections[answers.len()];
-                    (section.is_mixed, section.is_replaced) = (false, key != PENDING);
+                    let sub_request = &mut split.sections[answers.len()];
+                    (sub_request.is_mixed, sub_request.is_replaced) = (false, key != PENDING);
                     answers.push((key != PENDING).then(|| missing_row(group)));
                 }
             }
@@ -241,8 +241,8 @@ impl Entity<'_> {
     fn insert(&mut self, bytes: &[u8], start: usize, prefix: usize) -> (u32, bool) {
         let key = &bytes[start..];
         let hash = partition_hash(&key[..prefix]);
-        let whole = if prefix == key.len() { hash } else { partition_hash(key) };
-        let (number, is_new) = self.distinct.insert(whole, |other| {
+        let key_hash = if prefix == key.len() { hash } else { partition_hash(key) };
+        let (number, is_new) = self.distinct.insert(key_hash, |other| {
             let other = self.keys[other as usize];
             other.hash == hash && bytes[other.bytes()] == *key
         });
@@ -253,15 +253,16 @@ impl Entity<'_> {
     }
 
     /// Appends sections for the keys that have none yet.
-    fn add_sections(&self, source: &Source<'_>, split: &mut Split, routes: &Routes) {
+    fn add_sub_requests(&self, source: &Source<'_>, split: &mut Split, routes: &Routes) {
         let (plan, entity) = (source.plan, self.group.entity);
         let keys = &self.keys[split.entities[entity].place_of_key.len() - FIRST_KEY as usize..];
         if keys.is_empty() {
             return;
         }
         // Once a node has declined mixed sections, none may follow: a request has sections of only one kind.
-        let mixed = (split.mixed.is_some() && split.apart.is_empty()).then_some(routes);
-        let parts = Parts::of(plan, &plan.entities[entity], routes.map(), mixed).expect("`start` has checked the map");
+        let multi_partition = (split.multi_partition.is_some() && split.divided.is_empty()).then_some(routes);
+        let parts = Parts::of(plan, &plan.entities[entity], routes.map(), multi_partition)
+            .expect("`start` has checked the map");
         let renumbered = keys.iter().zip(0..).map(|(key, number)| Key { number, ..*key });
         let slots = in_parts(renumbered.collect(), parts, keys_max(plan, entity));
 
@@ -272,8 +273,8 @@ impl Entity<'_> {
         for (group, _) in plan.groups_of(entity) {
             split.push_group(plan, group, split.entities.len() - 1, source.at_least);
         }
-        split.sections[first..].sort_by_key(|section| section.chunk);
-        split.sections[first..].iter_mut().for_each(|section| section.is_mixed = mixed.is_some());
+        split.sections[first..].sort_by_key(|sub_request| sub_request.chunk);
+        split.sections[first..].iter_mut().for_each(|sub_request| sub_request.is_mixed = multi_partition.is_some());
     }
 }
 
@@ -292,12 +293,12 @@ impl Split {
         row: usize,
         machine: &'m MultiGet,
     ) -> Poll<Option<&'m [u8]>> {
-        let whole @ (section, at) = self.first_place(plan, link.group, row);
-        if section >= NO_SECTION as usize {
+        let parent @ (sub_request, at) = self.first_place(plan, link.group, row);
+        if sub_request >= NO_SUB_REQUEST as usize {
             return if at == PENDING as usize { Poll::Pending } else { Poll::Ready(None) };
         }
-        let answer = |(section, at): (usize, usize)| Some((machine.answer(section)?, at));
-        match self.place_in_part(whole).and_then(answer).or_else(|| answer(whole)) {
+        let answer = |(sub_request, at): (usize, usize)| Some((machine.answer(sub_request)?, at));
+        match self.place_in_part(parent).and_then(answer).or_else(|| answer(parent)) {
             Some((rows, at)) => {
                 Poll::Ready(rows.value(link.place, at).filter(|_| rows.status(at) != RowStatus::NotFound))
             }

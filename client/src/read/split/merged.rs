@@ -10,7 +10,7 @@ use stoa_protocol::read::{MIXED, Projection, ReadLevel, ReadSection};
 use stoa_protocol::row_block::SectionRows;
 use stoa_protocol::{ErrorCode, LogIndex};
 
-use super::{Few, SECTION_ANSWER_BYTES_MAX, SECTION_KEY_BYTES_MAX, SectionWeight, Split};
+use super::{Few, SUB_REQUEST_KEY_BYTES_MAX, SUB_RESPONSE_BYTES_MAX, Split, SubRequestWeight};
 use crate::read::plan::ViewPlan;
 
 type Results = Vec<Result<SectionRows, ErrorBody>>;
@@ -19,46 +19,46 @@ type Results = Vec<Result<SectionRows, ErrorBody>>;
 pub(crate) struct Merged {
     /// For each original sub-request: the merged one that contains it, its first row there, and its number of rows.
     places: Vec<(usize, u32, u32)>,
-    sub_requests: Few<SubRequest>,
+    sub_requests: Few<MergedSubRequest>,
 }
 
 #[derive(Default)]
-struct SubRequest {
+struct MergedSubRequest {
     group: usize,
     rows: u32,
-    weight: SectionWeight,
+    weight: SubRequestWeight,
 }
 
 impl Split {
     /// `None` if no two of these sections can be merged.
     #[inline]
-    pub(crate) fn merge(&self, sections: &[u32]) -> Option<Box<Merged>> {
+    pub(crate) fn merge(&self, originals: &[u32]) -> Option<Box<Merged>> {
         let has_several_per_group = self.sections.len() > self.first_section.len();
-        (has_several_per_group && self.sections[sections[0] as usize].is_mixed).then(|| Merged::of(self, sections))?
+        (has_several_per_group && self.sections[originals[0] as usize].is_mixed).then(|| Merged::of(self, originals))?
     }
 }
 
 impl Merged {
-    fn of(split: &Split, sections: &[u32]) -> Option<Box<Self>> {
-        let (mut places, mut all) = (Vec::with_capacity(sections.len()), Few::<SubRequest>::new());
-        for &at in sections {
-            let (section, rows) = (&split.sections[at as usize], split.keys(at as usize).len() as u32);
-            let fits = |to: &SubRequest| {
-                to.group == section.group
-                    && to.weight.request_bytes + section.weight.request_bytes <= SECTION_KEY_BYTES_MAX
-                    && to.weight.answer_bytes + section.weight.answer_bytes <= SECTION_ANSWER_BYTES_MAX
+    fn of(split: &Split, originals: &[u32]) -> Option<Box<Self>> {
+        let (mut places, mut all) = (Vec::with_capacity(originals.len()), Few::<MergedSubRequest>::new());
+        for &at in originals {
+            let (part, rows) = (&split.sections[at as usize], split.keys(at as usize).len() as u32);
+            let fits = |to: &MergedSubRequest| {
+                to.group == part.group
+                    && to.weight.request_bytes + part.weight.request_bytes <= SUB_REQUEST_KEY_BYTES_MAX
+                    && to.weight.answer_bytes + part.weight.answer_bytes <= SUB_RESPONSE_BYTES_MAX
             };
             let number = all.iter().rposition(fits).unwrap_or_else(|| {
-                all.push(SubRequest { group: section.group, ..SubRequest::default() });
+                all.push(MergedSubRequest { group: part.group, ..MergedSubRequest::default() });
                 all.len() - 1
             });
             let to = &mut all[number];
             places.push((number, to.rows, rows));
             to.rows += rows;
-            to.weight.request_bytes += section.weight.request_bytes;
-            to.weight.answer_bytes += section.weight.answer_bytes;
+            to.weight.request_bytes += part.weight.request_bytes;
+            to.weight.answer_bytes += part.weight.answer_bytes;
         }
-        (all.len() < sections.len()).then(|| Box::new(Self { places, sub_requests: all }))
+        (all.len() < originals.len()).then(|| Box::new(Self { places, sub_requests: all }))
     }
 
     pub fn sub_requests(&self) -> usize {
@@ -66,15 +66,15 @@ impl Merged {
     }
 
     /// Like [`Split::put_request`], for the sections that were merged.
-    pub fn put_request(&self, split: &Split, plan: &ViewPlan, level: ReadLevel, sections: &[u32], out: &mut Vec<u8>) {
+    pub fn put_request(&self, split: &Split, plan: &ViewPlan, level: ReadLevel, originals: &[u32], out: &mut Vec<u8>) {
         let members = |number: usize| {
-            sections.iter().zip(&self.places).filter(move |(_, place)| place.0 == number).map(|(at, _)| *at as usize)
+            originals.iter().zip(&self.places).filter(move |(_, place)| place.0 == number).map(|(at, _)| *at as usize)
         };
         let chunks = |number| members(number).map(|at| (split.sections[at].slots, split.sections[at].chunk));
         // The sub-requests whose keys are sent. Other feature groups of the entity refer to the same keys.
         let (mut with_keys, mut count) = (Few::<usize>::new(), 0);
         let (mut groups, mut asked) = (Few::new(), Few::<ReadSection>::new());
-        for (number, &SubRequest { group, rows, .. }) in self.sub_requests.iter().enumerate() {
+        for (number, &MergedSubRequest { group, rows, .. }) in self.sub_requests.iter().enumerate() {
             let projection = groups.iter().position(|known| *known == group).unwrap_or_else(|| {
                 groups.push(group);
                 groups.len() - 1

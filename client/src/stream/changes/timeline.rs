@@ -28,7 +28,7 @@ impl<T: Transport> Client<T> {
         }
         let end = shared.now().plus(NOW_LIMIT);
         loop {
-            match shared.judge(|known| known.judge_position(given)).await {
+            match shared.position_status(|known| known.judge_position(given)).await {
                 Verdict::Pending if shared.now() < end => stoa_env::sleep(MAP_PAUSE).await,
                 Verdict::Pending => return Err(ChangesError::Unavailable(partitions(given))),
                 verdict => return Ok(verdict == Verdict::Lost),
@@ -55,7 +55,7 @@ pub(super) fn partitions(position: &ChangePosition) -> Vec<PartitionId> {
 impl<T: Transport> Changes<T> {
     /// Whether a rebuild or rollback has erased a definition that this stream has used.
     pub(crate) fn was_redefined(&self) -> bool {
-        self.was_redefined || self.client.inner.shared.has_lost(self.defined_at)
+        self.was_redefined || self.client.inner.shared.is_rolled_back(self.defined_at)
     }
 
     pub(super) fn is_in_current_timeline(&self) -> bool {
@@ -66,9 +66,9 @@ impl<T: Transport> Changes<T> {
     pub(super) async fn enter_timeline(&mut self) -> Result<bool, ChangesError> {
         let shared = self.client.inner.shared.clone();
         let (timeline, position) = (shared.timelines.current(), &self.position);
-        let verdict = shared.judge(|known| known.judge_position(position)).await;
+        let verdict = shared.position_status(|known| known.judge_position(position)).await;
         let mut definition = self.definition.clone();
-        if verdict == Verdict::Lost || shared.has_lost(self.defined_at) {
+        if verdict == Verdict::Lost || shared.is_rolled_back(self.defined_at) {
             definition = self.client.definition_of(&definition.full_name()).await?;
         }
         if verdict == Verdict::Pending || timeline != shared.timelines.current() {
@@ -82,7 +82,7 @@ impl<T: Transport> Changes<T> {
             self.continue_at(ChangePosition { incarnation, ..self.position.clone() });
         }
         self.was_redefined = self.was_redefined();
-        (self.definition, self.defined_at) = (definition, shared.newest_heard());
+        (self.definition, self.defined_at) = (definition, shared.newest_seen());
         Ok(true)
     }
 
@@ -92,7 +92,7 @@ impl<T: Transport> Changes<T> {
         let range = restart.position.ranges.get(restart.delivered).copied();
         restart.delivered += 1;
         if let Some(done) = self.restart.take_if(|restart| restart.delivered >= restart.position.ranges.len()) {
-            self.hurry_to = None;
+            self.catch_up_to = None;
             self.continue_at(done.position);
         }
         let first = LogIndex(1);
@@ -100,7 +100,7 @@ impl<T: Transport> Changes<T> {
     }
 
     pub(super) fn continue_at(&mut self, position: ChangePosition) {
-        self.hang_up();
+        self.cancel_requests();
         self.arrived.clear();
         self.ahead.clear();
         self.sources = position.ranges.iter().map(|range| ChangeSource::new(Some(range.index))).collect();

@@ -20,7 +20,7 @@ impl<T: Transport> GroupWriter<T> {
             latest = Box::pin(self.find_successor(known)).await.or(latest);
         }
         let used = latest.as_deref().unwrap_or(self);
-        let results = used.write_here(rows).await?;
+        let results = used.write_to_own_group(rows).await?;
         if !results.iter().any(|batch| used.is_refused(batch)) {
             return Ok(results);
         }
@@ -39,7 +39,7 @@ impl<T: Transport> GroupWriter<T> {
         let maybe_applied =
             results.iter().any(|of| is_resent(of) && of.result.as_ref().is_err_and(WriteError::may_have_happened));
         let again: Vec<_> = places.iter().map(|at| rows[*at as usize].clone()).collect();
-        let Ok(written) = successor.write_here(&again).await else { return results };
+        let Ok(written) = successor.write_to_own_group(&again).await else { return results };
         results.retain(|batch| !is_resent(batch));
         results.extend(written.into_iter().map(|BatchResult { partition, rows, result }| BatchResult {
             partition,
@@ -76,7 +76,7 @@ impl<T: Transport> GroupWriter<T> {
         }
         // A session has one sequence per partition, whatever the feature group, unless the partitions were rolled back.
         if !used.group.client.is_outdated() {
-            successor.places = used.places.clone();
+            successor.sessions = used.sessions.clone();
         }
         let mut latest = self.successor.lock().unwrap_or_else(PoisonError::into_inner);
         latest.take_if(|known| !is_same(known));

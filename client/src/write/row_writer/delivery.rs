@@ -11,7 +11,7 @@ use stoa_protocol::batch::Retarget;
 use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 
 use super::FailedRows;
-use crate::cluster::leader_call::asked_in_vain;
+use crate::cluster::leader_call::as_query_error;
 use crate::error::WriteError;
 use crate::write::group_writer::rounds::unknown;
 use crate::write::group_writer::{BatchResult, GroupWriter, WriterOptions};
@@ -105,13 +105,13 @@ impl<'a, T: Transport> Delivery<'a, T> {
             }
             let group = self.target.current();
             for FailedRows { rows, error } in self.write(&group, &rows).await {
-                let is_open = error.may_have_happened();
-                if is_open {
+                let is_unknown = error.may_have_happened();
+                if is_unknown {
                     // Its session would send the batch again, after the application has been told that it failed.
                     self.writer = None;
                 }
-                let again = |rows, restarts| Attempt { rows, restarts, maybe_applied: maybe_applied || is_open };
-                let may_repeat = !is_open || rows.is_idempotent(self.target.opened.definition());
+                let again = |rows, restarts| Attempt { rows, restarts, maybe_applied: maybe_applied || is_unknown };
+                let may_repeat = !is_unknown || rows.is_idempotent(self.target.opened.definition());
                 if may_repeat && is_about_rows(&error) && rows.rows() > 1 {
                     // Halving finds the rows that the leader rejects, and writes the others in order.
                     let all = Vec::from_iter(0..rows.rows() as u32);
@@ -124,7 +124,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
                     stack.push(again(rows, restarts + 1));
                 } else {
                     // The rows on the stack are not sent, so their outcome is known.
-                    stopped_by = stopped_by.or_else(|| (!is_about_rows(&error)).then(|| asked_in_vain(error.clone())));
+                    stopped_by = stopped_by.or_else(|| (!is_about_rows(&error)).then(|| as_query_error(error.clone())));
                     fail(rows, error);
                 }
             }
