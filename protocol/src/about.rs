@@ -1,5 +1,5 @@
-//! What people are told of what the catalog holds, beside what it is: whose it is, what it is made of, who reads it. Nothing of it
-//! reaches a partition.
+//! Annotations of catalog objects (owners, tags, lineage, access rules and quotas), and the IDs of definitions.
+//! Annotations stay in the catalog and never reach a partition.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,16 +11,16 @@ use crate::map::SHARED_POOL;
 use crate::quota::Quota;
 use crate::{FeatureGroup, text};
 
-/// Bytes of an owner, a source or a model.
+/// Maximum size of an owner, source or model name.
 pub const ABOUT_TEXT_BYTES_MAX: usize = 256;
-/// Bytes of a tag.
+/// Maximum size of a tag.
 pub const TAG_BYTES_MAX: usize = 64;
-/// Tags of one thing; its sources.
+/// Maximum number of tags of one object. The same limit applies to its sources.
 pub const TAGS_MAX: usize = 32;
-/// Models that read one view.
+/// Maximum number of models listed for one view.
 pub const MODELS_MAX: usize = 256;
 
-/// A version of a group or view: `project/name@version`.
+/// Names one version of a feature group or view: `project/name@version`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FullName {
     /// The project that owns it.
@@ -33,7 +33,7 @@ pub struct FullName {
 crate::wire_struct!(FullName { project, name, version });
 
 impl FullName {
-    /// Reads `project/name@version`; `what` names it in the error.
+    /// Parses `project/name@version`. `what` describes the input in the error message.
     pub fn parse(what: &'static str, text: &str) -> Result<Self, DecodeError> {
         let (project, name, version) = parse_full_name(what, text)?;
         Ok(Self { project, name, version })
@@ -46,7 +46,7 @@ impl fmt::Display for FullName {
     }
 }
 
-/// Something that has a name in the catalog.
+/// A named object in the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Subject {
     /// A project.
@@ -63,7 +63,7 @@ pub enum Subject {
 crate::wire_enum!(Subject { 1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Source(x) });
 
 impl Subject {
-    /// The project whose it is; entities are everybody's.
+    /// The project that owns the object. Entities are shared by all projects, so they have none.
     pub fn project(&self) -> Option<&str> {
         match self {
             Self::Project(name) => Some(name),
@@ -86,12 +86,12 @@ impl fmt::Display for Subject {
     }
 }
 
-/// It goes out of use.
+/// A deprecation notice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deprecated {
-    /// From this day on, in days since 1970-01-01.
+    /// The day on which the object is retired, in days since 1970-01-01.
     pub on: i32,
-    /// What to use in its place, for people; may be empty.
+    /// A free-text hint on what to use instead. It may be empty.
     pub instead: String,
 }
 crate::wire_struct!(Deprecated { on, instead });
@@ -103,51 +103,52 @@ impl fmt::Display for Deprecated {
     }
 }
 
-/// What people are told of one feature of a group.
+/// The annotations of one feature in a feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AboutFeature {
-    /// Its first name.
+    /// The feature's canonical name.
     pub name: String,
-    /// Whose it is, if not the group's owner's.
+    /// The feature's owner, or empty if the feature group's owner applies.
     pub owner: String,
-    /// Words to find it by.
+    /// Search tags.
     pub tags: Vec<String>,
-    /// Whether it says something of a person. What was said so once stays so until the contrary is said.
+    /// Whether the feature holds personal data. `None` keeps the current setting, so the mark can only be removed
+    /// explicitly.
     pub personal: Option<bool>,
 }
 crate::wire_struct!(AboutFeature { name, owner, tags: list, personal });
 
 impl AboutFeature {
-    /// One of which it is known that it is personal, and nothing else.
+    /// Annotations that only mark a feature as personal.
     pub fn personal(name: &str) -> Self {
         Self { name: name.to_owned(), owner: String::new(), tags: Vec::new(), personal: Some(true) }
     }
 }
 
-/// What people are told of something in the catalog.
+/// The annotations of a catalog object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct About {
-    /// Of what.
+    /// The annotated object.
     pub subject: Subject,
-    /// Whose it is: a team or a person; may be empty.
+    /// The owning team or person. It may be empty.
     pub owner: String,
-    /// Words to find it by.
+    /// Search tags.
     pub tags: Vec<String>,
-    /// Where the rows of a group come from.
+    /// The upstream systems that a feature group's rows come from.
     pub sources: Vec<String>,
     /// The models that read a view, each with its version.
     pub models: Vec<String>,
-    /// How old the newest row of a group may be, in microseconds, as its owner promises.
+    /// A feature group's freshness target: the maximum age of its newest row, in microseconds.
     pub fresh_us: Option<i64>,
-    /// Whether it goes out of use.
+    /// The deprecation notice, if the object is being retired.
     pub deprecated: Option<Deprecated>,
-    /// Of its features, those of which there is something to say.
+    /// The features that have annotations of their own.
     pub features: Vec<AboutFeature>,
-    /// Who may do what with a project; absent: everybody may do everything.
+    /// A project's access rules. Without them, every principal has every permission.
     pub access: Option<Access>,
-    /// What a project may use of each node; absent: as much as there is.
+    /// A project's quota on each node. `None` means unlimited.
     pub quota: Option<Quota>,
-    /// The pool of nodes on which the rows of a project lie; absent: the shared one.
+    /// The node pool that stores a project's rows. `None` means the shared pool.
     pub pool: Option<String>,
 }
 crate::wire_struct!(About {
@@ -165,7 +166,7 @@ crate::wire_struct!(About {
 });
 
 impl About {
-    /// Nothing.
+    /// Empty annotations for an object.
     pub fn nothing(subject: Subject) -> Self {
         Self {
             subject,
@@ -182,13 +183,15 @@ impl About {
         }
     }
 
-    /// Whether nothing is said.
+    /// Whether no annotation is set.
     pub fn is_empty(&self) -> bool {
         *self == Self::nothing(self.subject.clone())
     }
 
-    /// This, where so much was said before. What keeps people out is not taken back by silence: access, quota and pool stay as they are,
-    /// and what is personal too, unless another one is said.
+    /// Returns the annotations that result when `self` replaces `current`.
+    ///
+    /// Omitting a restriction does not remove it: access rules, the quota, the pool and personal marks are kept unless
+    /// `self` sets them.
     #[must_use]
     pub fn over(&self, known: Option<&Self>) -> Self {
         let mut said = self.clone();
@@ -212,7 +215,7 @@ impl About {
         said
     }
 
-    /// Checks lengths and counts, and that each thing is said of what has it.
+    /// Checks lengths and counts, and that each annotation applies to this kind of object.
     pub fn check(&self) -> Result<(), DecodeError> {
         if matches!(self.subject, Subject::Source(_)) {
             return Err(DecodeError::invalid("the metadata", format!("for {}", self.subject), "none on a source"));
@@ -302,14 +305,14 @@ fn check_texts<'a>(
     Ok(())
 }
 
-/// What names a definition.
+/// Identifies a definition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DefinitionId {
-    /// That of something with a name.
+    /// The definition of a named object.
     Of(Subject),
-    /// A grant, which is its own name.
+    /// A grant. It has no name, so its contents identify it.
     Grant(GrantDefinition),
-    /// What is said of something.
+    /// The annotations of an object.
     About(Subject),
     /// The history setting of a feature group.
     History(FullName),
@@ -362,7 +365,7 @@ impl fmt::Display for DefinitionId {
 }
 
 impl Definition {
-    /// What names it.
+    /// The ID of this definition.
     pub fn id(&self) -> DefinitionId {
         let name = |project: &String, name: &String, version| FullName {
             project: project.clone(),
@@ -383,7 +386,7 @@ impl Definition {
         })
     }
 
-    /// A number that another definition has with next to no chance; never 0.
+    /// A hash of the definition, for detecting concurrent changes. It is never 0.
     pub fn fingerprint(&self) -> u64 {
         xxhash_rust::xxh3::xxh3_64(&self.to_bytes()).max(1)
     }

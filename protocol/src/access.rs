@@ -1,18 +1,18 @@
-//! Who may do what with a project, and keys that stand for a role in one.
+//! Access control: roles in a project, API keys and the audit log.
 
 use std::fmt;
 
 use crate::codec::{DecodeError, check_name};
 use crate::quota::QuotaUse;
 
-/// What a principal may do with a project; each may do what those before it may.
+/// A principal's role in a project. Each role includes the permissions of the earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Find and read.
+    /// May browse the catalog and read rows.
     Reader,
-    /// Write rows.
+    /// May also write rows.
     Writer,
-    /// Define, grant, and say who may do what.
+    /// May also change definitions, grants and access rules.
     Owner,
 }
 crate::wire_enum!(Role { 1 => Reader, 2 => Writer, 3 => Owner });
@@ -21,7 +21,7 @@ impl Role {
     /// Every role with its name.
     pub const ALL: [(Self, &str); 3] = [(Self::Reader, "reader"), (Self::Writer, "writer"), (Self::Owner, "owner")];
 
-    /// Reads a name.
+    /// Parses the name of a role.
     pub fn parse(text: &str) -> Result<Self, DecodeError> {
         let found = Self::ALL.iter().find(|(_, name)| *name == text).map(|(role, _)| *role);
         found.ok_or_else(|| DecodeError::invalid("a role", format!("{text:?}"), "reader, writer or owner"))
@@ -34,74 +34,74 @@ impl fmt::Display for Role {
     }
 }
 
-/// Stands for everybody in a list of principals.
+/// The wildcard that matches every principal.
 pub const EVERYBODY: &str = "*";
 
-/// Principals that a list holds at the most.
+/// Maximum number of principals in one list.
 pub const PRINCIPALS_MAX: usize = 1_024;
 
-/// Who may do what with a project, by principals. Who is in no list may do nothing with it.
+/// The access rules of a project. A principal that is in no list has no access.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Access {
-    /// Its owners.
+    /// The principals with the owner role.
     pub owners: Vec<String>,
-    /// Who writes rows.
+    /// The principals with the writer role.
     pub writers: Vec<String>,
-    /// Who reads.
+    /// The principals with the reader role.
     pub readers: Vec<String>,
-    /// Who reads what is personal, beside its owners.
+    /// The principals that may read personal features, in addition to the owners.
     pub personal: Vec<String>,
-    /// How many reads of a million are written down.
+    /// The share of reads that is recorded in the audit log, in parts per million.
     pub audit_reads: u32,
 }
 crate::wire_struct!(Access { owners: list, writers: list, readers: list, personal: list, audit_reads });
 
 impl Access {
-    /// The role of a principal.
+    /// The highest role of a principal.
     pub fn role(&self, principal: &str) -> Option<Role> {
         let has = |list: &[String]| list.iter().any(|known| known == principal || known == EVERYBODY);
         let lists = [(Role::Owner, &self.owners), (Role::Writer, &self.writers), (Role::Reader, &self.readers)];
         lists.into_iter().find(|(_, list)| has(list)).map(|(role, _)| role)
     }
 
-    /// Whether a principal is in one of the lists by its own name.
+    /// Whether a principal has a role under its own name, and not only through the wildcard.
     pub fn names(&self, principal: &str) -> bool {
         [&self.owners, &self.writers, &self.readers].into_iter().flatten().any(|known| known == principal)
     }
 
-    /// Whether a principal may read what is personal.
+    /// Whether a principal may read personal features.
     pub fn reads_personal(&self, principal: &str) -> bool {
         let mut may = self.personal.iter().chain(&self.owners);
         may.any(|known| known == principal || known == EVERYBODY)
     }
 }
 
-/// What stands before a token where a caller says who it is.
+/// The prefix that marks a caller's principal as a bearer token.
 pub const TOKEN_MARK: &str = "Bearer ";
-/// Bytes of a token: one that names some hundred groups.
+/// Maximum size of a token. It is enough for a token that lists several hundred groups.
 pub const TOKEN_BYTES_MAX: usize = 32 << 10;
 
-/// What every key begins with.
+/// The prefix of every API key.
 pub const KEY_MARK: &str = "stoa_";
-/// Letters of a key by which it is known; they are no secret.
+/// Length of the part of an API key that identifies it. That part is not secret.
 pub const KEY_PREFIX_BYTES: usize = 12;
-/// Keys that a cluster holds at the most.
+/// Maximum number of API keys in a cluster.
 pub const KEYS_MAX: usize = 10_000;
 
-/// A key as the cluster knows it: the secret itself is with its holder alone.
+/// The cluster's record of an API key. Only the key's holder has the secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiKey {
-    /// The letters behind [`KEY_MARK`] by which it is known.
+    /// The characters after [`KEY_MARK`] that identify the key.
     pub prefix: String,
-    /// What its owners call it. Several keys may have one name, while one takes the place of another.
+    /// The name that its owners gave it. Several keys can share a name during a rotation.
     pub name: String,
-    /// The project that it is for.
+    /// The project that the key gives access to.
     pub project: String,
-    /// What it may do there.
+    /// The key's role in that project.
     pub role: Role,
-    /// SHA-256 of the whole key, which has 192 bits of chance.
+    /// The SHA-256 hash of the whole key, which has 192 random bits.
     pub hash: Vec<u8>,
-    /// When it ends, in microseconds since 1970-01-01T00:00:00Z.
+    /// The expiry time, in microseconds since 1970-01-01T00:00:00Z.
     pub expires_us: Option<i64>,
 }
 crate::wire_struct!(ApiKey { prefix, name, project, role, hash, expires_us });
@@ -122,19 +122,19 @@ impl ApiKey {
     }
 }
 
-/// Changes or lists the keys of projects.
+/// Lists or changes the API keys of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeysRequest {
     /// Lists the keys of a project.
     List(String),
-    /// Adds one.
+    /// Adds a key.
     Add(ApiKey),
-    /// Ends those of a name or prefix, from the moment that this is taken.
+    /// Revokes the keys with a name or prefix, effective as soon as the request is applied.
     Remove(KeyName),
 }
 crate::wire_enum!(KeysRequest { 1 => List(x), 2 => Add(x), 3 => Remove(x) });
 
-/// Keys of a project by their name, or one by its prefix.
+/// Selects a project's API keys by name, or one key by its prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyName {
     /// The project.
@@ -144,7 +144,7 @@ pub struct KeyName {
 }
 crate::wire_struct!(KeyName { project, name });
 
-/// The keys that were listed, added or ended; without their hashes.
+/// The API keys that were listed, added or revoked, without their hashes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeysAnswer {
     /// The keys.
@@ -152,52 +152,54 @@ pub struct KeysAnswer {
 }
 crate::wire_struct!(KeysAnswer { keys: list });
 
-/// The records of a node are two chains, so that none pushes the other out.
+/// Selects one of a node's two audit logs. They are separate, so that the records of one cannot evict those of the
+/// other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuditChain {
-    /// Of what was changed.
+    /// Changes.
     Changes,
-    /// Of who read and who was refused.
+    /// Reads and denied requests.
     Reads,
 }
 crate::wire_enum!(AuditChain { 1 => Changes, 2 => Reads });
 
-/// Asks a node for its records of who did what.
+/// Asks a node for a page of its audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditRequest {
-    /// Of which chain.
+    /// The log to read.
     pub chain: AuditChain,
-    /// The number of the first one.
+    /// The sequence number of the first record to return.
     pub from: u64,
 }
 crate::wire_struct!(AuditRequest { chain, from });
 
-/// Some records.
+/// A page of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditAnswer {
-    /// JSON objects, one a line.
+    /// The records, as one JSON object per line.
     pub lines: Vec<u8>,
-    /// The number to ask for next.
+    /// The sequence number at which the next page starts.
     pub next: u64,
-    /// Whether there are more.
+    /// Whether more records follow.
     pub more: bool,
 }
 crate::wire_struct!(AuditAnswer { lines, next, more });
 
-/// Which projects state no access, so that every certificate of the cluster may do anything with them.
+/// A node's access control status. It lists the open projects, which have no access rules and so give full access to
+/// every certificate of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenAnswer {
-    /// Some of their names.
+    /// The names of some of the open projects.
     pub open: Vec<String>,
-    /// How many there are.
+    /// The number of open projects.
     pub total: u32,
-    /// How many projects there are.
+    /// The number of all projects.
     pub projects: u32,
-    /// How long ago the answering node has heard from the root group, in microseconds: rights are as old at the most.
+    /// Microseconds since the node last heard from the metadata group. Its permissions are at most this stale.
     pub heard_us: u64,
-    /// What projects with a quota use of the answering node.
+    /// The usage of this node by each project that has a quota.
     pub quotas: Vec<QuotaUse>,
-    /// The pool of the answering node.
+    /// The node's pool.
     pub pool: String,
 }
 crate::wire_struct!(OpenAnswer { open: list, total, projects, heard_us, quotas: list, pool });

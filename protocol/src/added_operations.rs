@@ -31,7 +31,7 @@ use crate::{FeatureGroupId, PartitionId, Wire};
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
 pub trait AddedOperation {
-    /// Its kind.
+    /// The operation's kind.
     const KIND: AddedKind;
     /// The request, which follows the [`Caller`](crate::message::Caller).
     type Request: Wire;
@@ -50,7 +50,7 @@ macro_rules! added_operations {
         }
 
         impl AddedKind {
-            /// All of them.
+            /// Every kind in this table.
             pub const ALL: &[Self] = &[$(Self::$name),*];
 
             /// The cluster version that introduces it.
@@ -66,7 +66,7 @@ macro_rules! added_operations {
                 match self { Self::Base(kind) => kind.right(), $(Self::Added(AddedKind::$name) => Right::$right,)* }
             }
 
-            /// Whether it may be sent again.
+            /// Whether the request may be retried after a lost response.
             pub fn repeat(self) -> Repeat {
                 match self { Self::Base(kind) => kind.repeat(), $(Self::Added(AddedKind::$name) => Repeat::$repeat,)* }
             }

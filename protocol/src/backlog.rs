@@ -21,7 +21,7 @@ pub struct Backlog {
     pub bytes: u64,
     /// How many bytes the node is currently willing to retain. Never 0.
     pub bytes_max: u64,
-    /// How long the node has reported no [room](Self::room) without receiving an acknowledgement.
+    /// How long the node has reported no [bytes left](Self::bulk_bytes_left) without receiving an acknowledgement.
     pub stalled_ms: u64,
 }
 crate::wire_struct!(Backlog { group, set, bytes, bytes_max, stalled_ms });

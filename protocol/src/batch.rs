@@ -1,5 +1,5 @@
-//! Rows on their way in. The same bytes travel in the client's frame, in the log entry and into apply: they are laid out
-//! once, by the client, and checked once, by the leader, before they are proposed.
+//! Row batches, the unit of writing. The client encodes a batch once, and the leader validates it once before proposing
+//! it. The request, the log entry and apply all use the same bytes.
 //!
 //! ```text
 //!  0  u32  magic "SRB1"
@@ -10,18 +10,18 @@
 //! 20  u32  number of rows n
 //! 24  u32  number of columns
 //! 28  u32  0
-//! 32       each part begins at a multiple of 8, zeros between:
-//!          keys        u32[n + 1] ends, then the canonical bytes
+//! 32       each part starts at a multiple of 8, after zero padding:
+//!          keys        u32[n + 1] offsets, then the canonical bytes
 //!          event time  i64[n], microseconds since 1970-01-01T00:00:00Z
 //!          sequence    u64[n]           (flag 1; else all 0)
 //!          operation   u8[n]            (flag 2; else all upserts) 0 upsert, 1 delete
 //!          per column, features ascending:
 //!            u16 feature, 3 bytes type, zeros to 8
-//!            validity  one bit a row, lowest bit first, 1 present
-//!            values    fixed width x n, or u32[n + 1] ends and the bytes
+//!            validity  one bit per row, lowest bit first, 1 if not null
+//!            values    fixed width x n, or u32[n + 1] offsets and the bytes
 //! ```
 //!
-//! A column that is missing leaves the feature of existing rows as it was; a value that is absent makes it null.
+//! A feature without a column keeps its stored value. A null in a column sets the feature to null.
 
 mod builder;
 mod repack;
@@ -52,16 +52,16 @@ const BATCH_FORMAT: u16 = 1;
 const FLAG_SEQUENCES: u16 = 1;
 const FLAG_OPS: u16 = 2;
 
-/// What a row of a batch does.
+/// The operation of one row in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowOp {
-    /// Writes the values given, keeps the others.
+    /// Writes the given values and keeps the row's other values.
     Upsert,
-    /// Removes the row, and keeps older events out for the group's late horizon.
+    /// Removes the row. Its tombstone blocks older events for the feature group's late horizon.
     Delete,
 }
 
-/// A batch of rows of one group, whose layout has been checked: no accessor can fail.
+/// An encoded batch of rows for one feature group. Its layout has been validated, so accessors cannot fail on bad data.
 #[derive(Debug, Clone)]
 pub struct RowBatch {
     bytes: Bytes,
@@ -76,12 +76,12 @@ pub struct RowBatch {
     columns: Vec<BatchColumn>,
 }
 
-/// Where one column of a batch lies.
+/// The location of one column in a batch.
 #[derive(Debug, Clone)]
 pub struct BatchColumn {
-    /// The feature's place in its group.
+    /// The feature's position in its feature group.
     pub feature: u16,
-    /// The type that the writer meant.
+    /// The type in which the writer encoded the values.
     pub ty: FeatureType,
     validity: Range<usize>,
     ends: Option<Range<usize>>,
@@ -89,8 +89,8 @@ pub struct BatchColumn {
 }
 
 impl RowBatch {
-    /// Takes a batch apart and checks its layout: every range, every end, every flag. That it fits a group is
-    /// [`RowBatch::check`]'s to say.
+    /// Parses a batch and validates its layout: every range, offset and flag. Use [`RowBatch::check`] to validate it
+    /// against a feature group.
     pub fn parse(bytes: Bytes) -> Result<Self, DecodeError> {
         if bytes.len() > BATCH_BYTES_MAX {
             return Err(DecodeError::invalid(
@@ -159,12 +159,12 @@ impl RowBatch {
         Ok(Self { bytes, group, schema_version, rows, key_ends, keys, event_times, sequences, ops, columns })
     }
 
-    /// Checks that the batch can be applied to a group of this definition: schema version, features, types, canonical
-    /// keys, values, that these can be kept in their storage, event times not after `event_time_max` (microseconds). Apply does
-    /// not check values again, but for their storage.
+    /// Validates the batch against a feature group: its schema version, features, types, keys and values, whether the
+    /// values can be quantized, and that no event time is after `event_time_max` (microseconds). Of these value checks,
+    /// apply repeats only the one for quantization.
     ///
-    /// A batch of an earlier schema version fits: features keep their places, and the definition knows which types they had
-    /// then. Of a feature that was dropped since it may have anything.
+    /// A batch of an earlier schema version is accepted, because features never change position and the definition
+    /// records their earlier types. The batch may contain features that have since been dropped.
     pub fn check(&self, group: &FeatureGroup, event_time_max: i64) -> Result<(), ErrorBody> {
         let fail = |code, message: String| Err(ErrorBody::new(code, message));
         if self.schema_version > group.schema_version || self.group != group.id {
@@ -221,15 +221,15 @@ impl RowBatch {
         self.check_storage(group)
     }
 
-    /// The bytes, as they travel.
+    /// The encoded batch.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
-    /// The group that the rows are of.
+    /// The feature group of the rows.
     pub fn group(&self) -> FeatureGroupId {
         self.group
     }
-    /// The schema version that the writer meant.
+    /// The schema version that the writer used.
     pub fn schema_version(&self) -> u32 {
         self.schema_version
     }
@@ -237,7 +237,7 @@ impl RowBatch {
     pub fn rows(&self) -> usize {
         self.rows
     }
-    /// The columns, features ascending.
+    /// The columns, in ascending order of feature position.
     pub fn columns(&self) -> &[BatchColumn] {
         &self.columns
     }
@@ -261,7 +261,7 @@ impl RowBatch {
         self.sequences.as_ref().map_or(0, |range| u64::from_le_bytes(self.eight(range, row)))
     }
 
-    /// What the row does.
+    /// The operation of a row.
     pub fn op(&self, row: usize) -> RowOp {
         match &self.ops {
             Some(range) if self.bytes[range.start + row] == 1 => RowOp::Delete,
@@ -269,12 +269,12 @@ impl RowBatch {
         }
     }
 
-    /// The value of a row in the column at place `column` of [`RowBatch::columns`]; `None` if it is null.
+    /// The value of a row in the column at index `column` of [`RowBatch::columns`], or `None` if it is null.
     pub fn value(&self, column: usize, row: usize) -> Option<&[u8]> {
         self.column(column).value(row)
     }
 
-    /// All values of the column at place `column`: for whoever wants those of one row after the other.
+    /// The values of the column at index `column`. This is faster than [`Self::value`] for iterating over rows.
     #[inline]
     pub fn column(&self, column: usize) -> ColumnValues<'_> {
         let BatchColumn { ty, validity, ends, values, .. } = &self.columns[column];
@@ -286,7 +286,7 @@ impl RowBatch {
         ColumnValues { validity: of(validity), ends: ends.as_ref().map(of), width, values: of(values) }
     }
 
-    /// Some rows of a column. The first is a multiple of 8.
+    /// A range of rows of one column, for evaluating checks. The range must start at a multiple of 8.
     pub(crate) fn block(&self, column: usize, rows: Range<usize>) -> Block<'_> {
         let ColumnValues { validity, ends, width, values } = self.column(column);
         let valid = validity[rows.start / 8..rows.end.div_ceil(8)]
@@ -311,11 +311,11 @@ impl RowBatch {
     }
 }
 
-/// The values of one column of a batch. Rows beyond the last panic.
+/// The values of one column of a batch. Accessing a row beyond the last one panics.
 #[derive(Debug, Clone, Copy)]
 pub struct ColumnValues<'a> {
     validity: &'a [u8],
-    /// Of values of variable width, where each ends.
+    /// The end offset of each value, if the type has variable width.
     ends: Option<&'a [u8]>,
     width: usize,
     values: &'a [u8],
@@ -336,7 +336,7 @@ impl<'a> ColumnValues<'a> {
         Some(&self.values[end(row)..end(row + 1)])
     }
 
-    /// The values of so many rows, one after the other, if they are of fixed width and none is null.
+    /// The first `rows` values as one contiguous slice, if they have a fixed width and none is null.
     pub fn all_fixed(self, rows: usize) -> Option<&'a [u8]> {
         let (whole, rest) = (rows / 8, rows % 8);
         let has_all = self.validity[..whole].iter().all(|bits| *bits == u8::MAX)

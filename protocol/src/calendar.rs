@@ -1,15 +1,17 @@
-//! Days of the proleptic Gregorian calendar, counted from 1970-01-01. Years go from 1 to 9999, as people and files write them.
+//! Converts between dates of the proleptic Gregorian calendar and days since 1970-01-01. Input years range from 1 to
+//! 9999.
 
-/// Microseconds of a day.
+/// Microseconds per day.
 pub const DAY_US: i64 = 24 * 3_600 * 1_000_000;
 
-/// The day of a date; `None` if the calendar has no such date.
+/// The days since 1970-01-01 of a date, or `None` if the date is invalid.
 pub fn day_of(year: i32, month: u32, day: u32) -> Option<i32> {
     if !(1..=9_999).contains(&year) || day == 0 || day > days_of_month(year, month)? {
         return None;
     }
-    // Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms", days_from_civil: years begin in March, so that the leap day is
-    // the last one, and 400 of them have 146,097 days. No year here is negative.
+    // This is days_from_civil from Howard Hinnant's "chrono-Compatible Low-Level Date Algorithms". Years start in
+    // March, which makes the leap day the last day, and a 400-year era has 146,097 days. The year is never negative
+    // here.
     let (year, month, day) = (year - i32::from(month <= 2), month as i32, day as i32);
     let (era, year_of_era) = (year / 400, year % 400);
     let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
@@ -17,9 +19,9 @@ pub fn day_of(year: i32, month: u32, day: u32) -> Option<i32> {
     Some(era * 146_097 + day_of_era - 719_468)
 }
 
-/// Year, month and day of a day; years beyond 9999 and before 1 are counted on.
+/// The year, month and day for a number of days since 1970-01-01. The year can be outside the range 1 to 9999.
 pub fn date_of(day: i32) -> (i32, u32, u32) {
-    // The same source, civil_from_days.
+    // This is civil_from_days from the same paper.
     let day = i64::from(day) + 719_468;
     let (era, day_of_era) = (day.div_euclid(146_097), day.rem_euclid(146_097));
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;

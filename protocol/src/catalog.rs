@@ -1,6 +1,7 @@
-//! What users define: projects, entities, feature groups, grants, feature views. The root group keeps them; a group's
-//! definition also reaches each of its partitions through that partition's own log. How a group's definition may change is
-//! [`crate::evolution`]'s to say.
+//! The definitions that users write: projects, entities, feature groups, grants and feature views.
+//!
+//! The metadata group stores them. A feature group's definition also reaches each of its partitions through that
+//! partition's own log. [`crate::evolution`] has the rules for changing it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,23 +23,23 @@ pub use crate::view::{
 /// A column of an entity's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyColumn {
-    /// Its name, as files and callers give it.
+    /// The name that files and callers use.
     pub name: String,
     /// Its type.
     pub ty: KeyType,
 }
 crate::wire_struct!(KeyColumn { name, ty });
 
-/// A kind of thing that has features, named once for all teams.
+/// A kind of object that has features, such as a user or a product. Entities are shared by all projects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entity {
     /// Its name.
     pub name: String,
     /// Its key columns, in the order of the canonical key.
     pub keys: Vec<KeyColumn>,
-    /// How many of the first key columns decide the partition: 1 to all.
+    /// The number of leading key columns that determine the partition, from 1 to all of them.
     pub partition_by: u16,
-    /// What it is, for people.
+    /// A free-text description.
     pub description: String,
 }
 crate::wire_struct!(Entity { name, keys: list, partition_by, description });
@@ -71,23 +72,24 @@ impl Entity {
     }
 }
 
-/// What a read is given of a row that has outlived its group's time to live. It is marked as expired either way.
+/// What a read returns for a row that is older than its feature group's TTL. The row is marked as expired in both
+/// cases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum OnExpired {
-    /// No value.
+    /// No values.
     #[default]
     Expire,
-    /// The last values.
+    /// The last written values.
     ServeLast,
 }
 crate::wire_enum!(OnExpired { 0 => Expire, 1 => ServeLast });
 
-/// How long the rows of a group live.
+/// The time to live of a feature group's rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Ttl {
-    /// From a row's event time on, in microseconds: [`TTL_US_MIN`] to [`TTL_US_MAX`].
+    /// Microseconds from a row's event time until it expires, from [`TTL_US_MIN`] to [`TTL_US_MAX`].
     pub after_us: i64,
-    /// What reads are given after that.
+    /// What reads return after that.
     pub on_expired: OnExpired,
 }
 crate::wire_struct!(Ttl { after_us, on_expired });
@@ -107,8 +109,8 @@ const HAS_EVENT_TIME: u8 = 1;
 const HAS_TTL: u8 = 2;
 const HAS_UNIT: u8 = 4;
 
-/// The column of the event time, the time to live and the column's unit: a byte that says which of them there are, then those.
-/// Without the latter two these are the bytes of an optional string, as definitions had them before there were any.
+/// Encodes the event time column, the TTL and the column's unit as a flags byte followed by the fields that are
+/// present. Without a TTL and a unit, this is the encoding of an optional string, which older releases expect.
 fn put_times(event_time: &Option<String>, ttl: Option<Ttl>, unit: Option<Unit>, out: &mut Vec<u8>) {
     let has = |there, bit| if there { bit } else { 0 };
     out.push(has(event_time.is_some(), HAS_EVENT_TIME) | has(ttl.is_some(), HAS_TTL) | has(unit.is_some(), HAS_UNIT));
@@ -130,35 +132,36 @@ fn get_times(input: &mut Reader<'_>) -> Result<Times, DecodeError> {
     Ok((event_time, ttl, unit))
 }
 
-/// One version of a feature group: the definition that a partition's log carries.
+/// One version of a feature group, with its names resolved to IDs. Partition logs carry this form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FeatureGroup {
-    /// Its number; issued by the root group.
+    /// Its ID, issued by the metadata group.
     pub id: FeatureGroupId,
     /// The project that owns it.
     pub project: String,
     /// Its name.
     pub name: String,
-    /// Its version, 1 and up; versions live side by side.
+    /// Its version, from 1. Several versions can exist at the same time.
     pub version: u32,
-    /// Counts the changes of this version's schema, 1 and up. A row batch and a read name the one they mean.
+    /// Starts at 1 and increases with each schema change of this version. Batches and reads state which schema version
+    /// they use.
     pub schema_version: u32,
-    /// The entity whose rows these are.
+    /// The entity that keys its rows.
     pub entity: Entity,
-    /// Where its partitions lie.
+    /// The partition set that stores its rows.
     pub set: PartitionSetId,
-    /// The file column that holds the event time; `None` if rows have none, then they carry the time of their load.
+    /// The input column that holds the event time. If `None`, rows get the time of their load.
     pub event_time: Option<String>,
-    /// What the whole numbers count that files have there; `None`: what fits the numbers of the file.
+    /// The unit of integers in that column. If `None`, it is inferred from the file's values.
     pub event_time_unit: Option<Unit>,
-    /// How long its rows live after their event time; `None`: for ever.
+    /// How long rows live after their event time. If `None`, they never expire.
     pub ttl: Option<Ttl>,
-    /// How long a delete keeps older events out, and how long an expired row stays, in microseconds.
+    /// Tombstone retention in microseconds: how long a delete blocks older events, and how long an expired row is kept.
     pub late_horizon_us: i64,
-    /// Its features, those that were dropped among them. A feature's place is its number in batches and reads and never
+    /// Its features, including dropped ones. Batches and reads identify a feature by its position here, which never
     /// changes.
     pub features: Vec<Feature>,
-    /// What it is, for people.
+    /// A free-text description.
     pub description: String,
 }
 
@@ -206,39 +209,42 @@ impl FeatureGroup {
         format!("{}/{}@{}", self.project, self.name, self.version)
     }
 
-    /// Whether it says what times count in files, of rows or of features: earlier programs know nothing of that.
+    /// Whether the event time or any feature declares a time unit. Older releases cannot decode units.
     pub fn has_units(&self) -> bool {
         has_units(self.event_time_unit, &self.features)
     }
 
-    /// The place of a feature by any of its names; `None` if it was dropped.
+    /// The position of a feature, by its name or an alias. `None` if it is unknown or was dropped.
     pub fn feature(&self, name: &str) -> Option<u16> {
         self.live_features().find(|(_, feature)| feature.is_called(name)).map(|(at, _)| at)
     }
 
-    /// The places of the features that were not dropped, by all of their names: for those who look up many.
+    /// Maps the names and aliases of all live features to their positions. Use it instead of [`Self::feature`] for many
+    /// lookups.
     pub fn places(&self) -> BTreeMap<&str, u16> {
         self.live_features().flat_map(|(at, feature)| feature.names().map(move |name| (name, at))).collect()
     }
 
-    /// The features that are neither dropped nor hidden, with their places.
+    /// The features that are neither dropped nor hidden, with their positions.
     pub fn live_features(&self) -> impl Iterator<Item = (u16, &Feature)> {
         (0..).zip(&self.features).filter(|(_, feature)| !feature.dropped && !feature.is_aggregate_state())
     }
 
-    /// Rows whose event time is before this have expired at a partition time: event time + time to live <= time.
+    /// The event time before which rows have expired at partition time `time_us`. A row expires when event time + TTL
+    /// <= `time_us`.
     pub fn expired_before(&self, time_us: i64) -> i64 {
         let limit = self.ttl.and_then(|ttl| time_us.checked_sub(ttl.after_us));
         limit.map_or(i64::MIN, |limit| limit.saturating_add(1))
     }
 
-    /// Rows whose event time is before this may be removed at a partition time: those that have been expired for the late
-    /// horizon, so that for as long no older event comes in the place of one, and the last values can be handed over.
+    /// The event time before which rows may be removed at partition time `time_us`. An expired row is kept for the late
+    /// horizon, so that an older event cannot replace it and its last values can still be served.
     pub fn removable_before(&self, time_us: i64) -> i64 {
         self.expired_before(time_us.saturating_sub(self.late_horizon_us))
     }
 
-    /// Whether a tombstone of a deletion at `deleted_us` counts as no row at a partition time: it is past the late horizon.
+    /// Whether a tombstone from `deleted_us` is past the late horizon at partition time `time_us`, and so counts as
+    /// absent.
     pub fn forgets_delete(&self, deleted_us: i64, time_us: i64) -> bool {
         time_us.saturating_sub(deleted_us) > self.late_horizon_us
     }
@@ -288,7 +294,7 @@ impl FeatureGroup {
         Ok(())
     }
 
-    /// A definition for tests and tools: entity `name`, integer or other keys, default horizon.
+    /// A minimal definition for tests and tools. Its entity is also called `name`, and it has the default late horizon.
     pub fn simple(id: u64, name: &str, keys: &[(&str, KeyType)], features: &[(&str, FeatureType)]) -> Self {
         Self {
             id: FeatureGroupId(id),
@@ -313,7 +319,7 @@ impl FeatureGroup {
     }
 }
 
-/// `project/name@version` as its three parts.
+/// Splits `project/name@version` into its three parts. `what` describes the input in the error message.
 pub fn parse_full_name(what: &'static str, text: &str) -> Result<(String, String, u32), DecodeError> {
     let bad = || DecodeError::invalid(what, format!("{text:?}"), "project/name@version, such as shop/rank_products@1");
     let (project, rest) = text.split_once('/').ok_or_else(bad)?;
@@ -328,8 +334,8 @@ fn has_units(event_time: Option<Unit>, features: &[Feature]) -> bool {
     event_time.is_some() || features.iter().any(|feature| feature.unit.is_some())
 }
 
-/// The names that columns of files may have, each without regard to case and with the feature that it is of; `None`: a key
-/// column's.
+/// Detects conflicting column names. It maps each lowercased name to its feature's position, or to `None` for a key
+/// column.
 struct FeatureNames(BTreeMap<String, Option<usize>>);
 
 impl FeatureNames {
@@ -337,7 +343,7 @@ impl FeatureNames {
         Self(entity.keys.iter().map(|key| (key.name.to_lowercase(), None)).collect())
     }
 
-    /// Adds those of a feature, which may differ among themselves by case alone.
+    /// Adds the name and aliases of a feature. Names of the same feature may differ only in case.
     fn add(&mut self, at: usize, feature: &Feature) -> Result<(), DecodeError> {
         check_name("the name of a feature", &feature.name)?;
         let mut given = BTreeSet::new();
@@ -362,24 +368,25 @@ pub(crate) fn check_description(text: &str) -> Result<(), DecodeError> {
     Err(DecodeError::invalid("a description", format!("{} bytes long", text.len()), format!("{DESCRIPTION_BYTES_MAX}")))
 }
 
-// What `stoa apply` sends: definitions by name, as people write them. The root group resolves names to numbers.
+// The types below are what `stoa apply` sends. They refer to each other by name, and the metadata group resolves the
+// names to IDs.
 
-/// A definition by names.
+/// A definition as users write it, with references by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Definition {
-    /// A team's space.
+    /// A project.
     Project(ProjectDefinition),
-    /// A kind of thing with features.
+    /// An entity.
     Entity(Entity),
     /// A version of a feature group.
     Group(GroupDefinition),
-    /// A right of another project's views to read features.
+    /// Permission for another project's views to read features.
     Grant(GrantDefinition),
     /// A version of a feature view.
     View(ViewDefinition),
     /// A version of a feature view with on-demand features.
     OnDemandView(crate::on_demand::OnDemandView),
-    /// What people are told of something that stands in the catalog.
+    /// The annotations of a catalog object.
     About(crate::about::About),
     /// A Kafka topic that is written to a feature group.
     Source(crate::source::SourceDefinition),
@@ -394,12 +401,12 @@ crate::wire_enum!(Definition {
 });
 
 impl Definition {
-    /// Whether it has features with more than name, type, description and storage ([`Feature::has_more`]).
+    /// Whether any of its features uses the fields for schema evolution ([`Feature::has_evolution_fields`]).
     pub fn has_more(&self) -> bool {
         matches!(self, Self::Group(group) if group.features.iter().any(Feature::has_more))
     }
 
-    /// Whether it says what times count in files, of rows or of features: earlier programs know nothing of that.
+    /// Whether the event time or any feature declares a time unit. Older releases cannot decode units.
     pub fn has_units(&self) -> bool {
         matches!(self, Self::Group(group) if has_units(group.event_time_unit, &group.features))
     }
@@ -409,23 +416,23 @@ impl Definition {
         self.view().is_some_and(ViewDefinition::has_roles)
     }
 
-    /// Whether it has features with a storage ([`Feature::storage`]).
+    /// Whether any of its features is quantized ([`Feature::storage`]).
     pub fn has_storage(&self) -> bool {
         matches!(self, Self::Group(group) if group.features.iter().any(|feature| feature.storage.is_some()))
     }
 }
 
-/// A team's space.
+/// A project: the namespace of one team's definitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProjectDefinition {
     /// Its name.
     pub name: String,
-    /// What it is for, for people.
+    /// A free-text description.
     pub description: String,
 }
 crate::wire_struct!(ProjectDefinition { name, description });
 
-/// A version of a feature group, by names.
+/// A version of a feature group as users write it, with references by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDefinition {
     /// The project that owns it.
@@ -446,7 +453,7 @@ pub struct GroupDefinition {
     pub late_horizon_us: i64,
     /// Its features.
     pub features: Vec<Feature>,
-    /// What it is, for people.
+    /// A free-text description.
     pub description: String,
 }
 
@@ -481,14 +488,15 @@ impl Wire for GroupDefinition {
     }
 }
 
-/// A right of project `to` to use some features of another project's group in its views. Sorted, those of a group lie together.
+/// Permits project `to` to use some features of another project's feature group in its views. The sort order keeps the
+/// grants of one feature group adjacent.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GrantDefinition {
-    /// The project that owns the group.
+    /// The project that owns the feature group.
     pub project: String,
-    /// The group's name.
+    /// The feature group's name.
     pub group: String,
-    /// The group's version.
+    /// The feature group's version.
     pub version: u32,
     /// The features that may be read.
     pub features: Vec<String>,
@@ -512,7 +520,8 @@ mod tests {
             let group = FeatureGroup { event_time: event_time.clone(), ..group(None) };
             let bytes = group.to_bytes();
             let before = |tail: usize| bytes[..bytes.len() - tail].to_vec();
-            // Behind the event time: the horizon, one feature ("x", its type, no description) and no description.
+            // After the event time come the late horizon, one feature ("x", its type, an empty description) and an
+            // empty description.
             let tail = 8 + 4 + (5 + 3 + 4) + 4;
             let optional = event_time.to_bytes();
             assert!(before(tail).ends_with(&optional), "{bytes:?}");

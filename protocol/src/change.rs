@@ -1,66 +1,66 @@
-//! Definitions as teams keep them in files: what the catalog has of them, and changes of several at once.
+//! Reads definitions in the form that users wrote them, and changes several of them in one transaction.
 
 use crate::about::DefinitionId;
 use crate::catalog::Definition;
 use crate::ids::MapVersion;
 
-/// Bytes of definitions in one answer; the next request goes on behind them.
+/// Maximum size of the definitions in one response. Larger results are paged.
 pub const DEFINITIONS_ANSWER_BYTES_MAX: usize = 2 << 20;
 
-/// Asks for definitions as they were given.
+/// Asks for definitions in the form that users wrote them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefinitionsRequest {
-    /// Which; empty: all.
+    /// The definitions to return. If empty, all are returned.
     pub only: Vec<DefinitionId>,
-    /// For what is longer than one answer: the version that the first one was of, and where the last one said to go on.
+    /// To continue a paged result: the version of the first page, and [`DefinitionsAnswer::next`] of the previous one.
     pub after: Option<(MapVersion, u32)>,
 }
 crate::wire_struct!(DefinitionsRequest { only: list, after });
 
-/// Some definitions, each behind those that it refers to. Those that there are not are left out.
+/// A page of definitions, each after those that it refers to. Requested definitions that do not exist are omitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DefinitionsAnswer {
-    /// The version of the catalog that they are of.
+    /// The catalog version that the page was read from.
     pub version: MapVersion,
     /// The definitions.
     pub definitions: Vec<Definition>,
-    /// Where to go on, if there are more.
+    /// Where the next page starts, if there is one.
     pub next: Option<u32>,
 }
 crate::wire_struct!(DefinitionsAnswer { version, definitions: list, next });
 
-/// What somebody has seen of a definition.
+/// The state of a definition when the caller last read it. A change is rejected if that state has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// Which.
+    /// The definition.
     pub id: DefinitionId,
-    /// Its [`Definition::fingerprint`]; 0 if there was none.
+    /// Its [`Definition::fingerprint`], or 0 if it did not exist.
     pub fingerprint: u64,
 }
 crate::wire_struct!(Seen { id, fingerprint });
 
-/// Changes the catalog, all or nothing.
+/// Changes the catalog atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeRequest {
-    /// What is to stand there, in the order in which definitions may refer to each other.
+    /// The definitions to create or update, each after those that it refers to.
     pub definitions: Vec<Definition>,
-    /// What is to go. Refused while somebody reads it.
+    /// The definitions to remove. The change is rejected if one of them is still in use.
     pub gone: Vec<DefinitionId>,
-    /// What the change rests on: it is refused if any of it is not as it was seen.
+    /// The preconditions. The change is rejected unless all of them hold.
     pub seen: Vec<Seen>,
 }
 crate::wire_struct!(ChangeRequest { definitions: list, gone: list, seen: list });
 
-/// The catalog is as was asked.
+/// The result of a successful catalog change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeAnswer {
-    /// The version of map and catalog after the change.
+    /// The metadata version after the change.
     pub version: MapVersion,
-    /// Definitions that are new or changed.
+    /// The number of definitions that were created or updated.
     pub changed: u32,
-    /// Definitions that stood there already.
+    /// The number of definitions that were already up to date.
     pub unchanged: u32,
-    /// Definitions that are gone.
+    /// The number of definitions that were removed.
     pub gone: u32,
 }
 crate::wire_struct!(ChangeAnswer { version, changed, unchanged, gone });

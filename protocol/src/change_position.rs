@@ -1,38 +1,39 @@
-//! How far a follower has come in the changes of a group: an opaque token to callers.
+//! A consumer's position in the change stream of a feature group. Callers treat it as an opaque token.
 //!
-//! It goes by ranges of the key hash, each a partition whose log is read. Where partitions have split or merged, it comes to their
-//! targets when it has read all sources up to their seals.
+//! A position has one log index for each range of key hashes, and each range belongs to one partition. After a split or
+//! merge, the position moves to the target partitions once all source partitions have been read up to their seals.
 
 use crate::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use crate::ids::{ClusterId, FeatureGroupId, LogIndex, PartitionId};
 use crate::map::PartitionSet;
 use crate::repartition::{Part, Repartition};
 
-/// Version of the token's bytes.
+/// The version of the token's encoding.
 const VERSION: u8 = 1;
 
-/// A place in the changes of one group. [`Wire::to_bytes`] and [`Wire::from_bytes`] keep it and bring it back.
+/// A position in the change stream of one feature group. Save it with [`Wire::to_bytes`] and restore it with
+/// [`Wire::from_bytes`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangePosition {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The group.
+    /// The feature group.
     pub group: FeatureGroupId,
-    /// That of the group's partition set: indices of another one mean other entries. The upper bits hold the
-    /// [timeline](Self::timeline).
+    /// The incarnation of the feature group's partition set. Log indexes of different incarnations are not comparable.
+    /// The upper bits hold the [timeline](Self::timeline).
     pub incarnation: u32,
-    /// Ascending, the first from hash 0.
+    /// The hash ranges in ascending order. The first starts at hash 0.
     pub ranges: Vec<RangePosition>,
 }
 
-/// The place of the keys whose hashes lie in one range.
+/// The position within one range of key hashes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RangePosition {
-    /// The smallest hash; the range ends before the next one.
+    /// The smallest hash in the range. The range ends where the next one starts.
     pub first_hash: u64,
-    /// Whose log is read.
+    /// The partition whose log is read.
     pub partition: PartitionId,
-    /// Everything up to this index was handed over.
+    /// All changes up to and including this index have been delivered.
     pub index: LogIndex,
 }
 crate::wire_struct!(RangePosition { first_hash, partition, index });
@@ -44,7 +45,7 @@ impl RangePosition {
 }
 
 impl ChangePosition {
-    /// Before the first change of a group in this set.
+    /// The position before the first change of a feature group in this partition set.
     pub fn start(cluster: ClusterId, group: FeatureGroupId, set: &PartitionSet) -> Self {
         let index = LogIndex(0);
         let ranges =
@@ -58,13 +59,14 @@ impl ChangePosition {
         Self { incarnation: self.set_incarnation(), ..self.clone() }
     }
 
-    /// Goes on to the targets of a repartition that has switched, if it is in the logs of all its sources; says whether it was.
+    /// Moves to the targets of a repartition, if that has switched and the position is in all of its sources. Returns
+    /// whether it moved.
     pub fn pass(&mut self, repartition: &Repartition) -> bool {
         let begin = |target: &Part| RangePosition::at(target, target.index);
         repartition.has_switched() && self.replace(repartition.source_parts(), repartition.targets.iter().map(begin))
     }
 
-    /// Goes back to the beginning of the logs that were there before all these repartitions, which are given oldest first.
+    /// Moves back to the start of the logs that existed before these repartitions, which are ordered oldest first.
     pub fn rewind(&mut self, repartitions: &[Repartition]) {
         for repartition in repartitions.iter().rev() {
             let sources = repartition.source_parts().map(|source| RangePosition::at(source, LogIndex(0)));
@@ -72,7 +74,7 @@ impl ChangePosition {
         }
     }
 
-    /// Checks that these repartitions, given oldest first, lead from its logs to those of another position.
+    /// Checks that these repartitions, ordered oldest first, lead from this position's logs to those of `other`.
     pub fn check_leads_to(&self, other: &Self, repartitions: &[Repartition]) -> Result<(), DecodeError> {
         let mut later = self.clone();
         repartitions.iter().for_each(|repartition| _ = later.pass(repartition));
@@ -102,7 +104,7 @@ impl ChangePosition {
         true
     }
 
-    /// Checks that it is a place in the same logs as another one.
+    /// Checks that both positions refer to the same logs.
     pub fn check_fits(&self, other: &Self) -> Result<(), DecodeError> {
         let whose = |of: &Self| {
             format!("feature group {} of cluster {}, incarnation {}", of.group, of.cluster, of.set_incarnation())
@@ -127,7 +129,7 @@ impl Wire for ChangePosition {
         let start = out.len();
         (VERSION, (self.cluster, (self.group, self.incarnation))).put(out);
         put_list(&self.ranges, out);
-        // It lies in other people's files, and a damaged index would skip changes without a word.
+        // Users store the token in their own files, and a corrupt index would silently skip changes.
         crc32fast::hash(&out[start..]).put(out);
     }
 

@@ -1,61 +1,66 @@
-//! The messages of the change stream: batches out of the logs of a node's replicas, and the followers for whom logs are held.
+//! Change stream messages: reading batches from a node's Raft logs, and registering consumers for which nodes retain
+//! their logs.
 
 use crate::batch::RowBatch;
 use crate::change_position::ChangePosition;
 use crate::codec::{DecodeError, Reader, Wire, put_bytes};
 use crate::ids::{FeatureGroupId, LogIndex, MapVersion, PartitionId};
 
-/// An answer takes no further batch once it has so many bytes: reads wait for no more than the copying of that.
+/// A response takes no further batch once it has reached this size. That bounds how long copying the batches can delay
+/// reads.
 pub const CHANGES_BYTES_MAX: usize = 1 << 20;
-/// How long a node keeps a request that it has nothing for. A node that has gone silent is noticed no sooner.
+/// Maximum time for which a node holds a request when there are no changes. A silent node cannot be detected any
+/// sooner.
 pub const CHANGES_WAIT_MS_MAX: u32 = 1_000;
-/// Registered followers of a cluster: all travel with each change of the root state.
+/// Maximum number of registered consumers in a cluster. All of them are sent with every metadata change.
 pub const FOLLOWERS_MAX: usize = 1_024;
-/// Those of one group, so that it does not take the places of all.
+/// Maximum number of consumers of one feature group, so that it cannot use up [`CONSUMERS_MAX`].
 pub const GROUP_FOLLOWERS_MAX: usize = 16;
-/// What a follower may have a node hold: as much as a node holds for all. Logs are in memory, and a start reads them.
+/// Maximum retention of one consumer on a node, which equals a node's total for all consumers. Logs are kept in memory
+/// and are read at startup.
 pub const HOLD_BYTES_MAX: u64 = 1 << 30;
 
-/// Asks a node for the batches of a group in some of its replicas.
+/// Asks a node for a feature group's batches in some of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangesRequest {
-    /// The group.
+    /// The feature group.
     pub group: FeatureGroupId,
-    /// The incarnation of its set that the indices are of.
+    /// The incarnation of the partition set that the indexes belong to.
     pub incarnation: u32,
-    /// How long the node waits if there is nothing; more counts as [`CHANGES_WAIT_MS_MAX`].
+    /// How long the node waits if there are no changes. It is capped at [`CHANGES_WAIT_MS_MAX`].
     pub wait_ms: u32,
-    /// Partitions, each once, with the last index that the asker has; without one it asks where the log is now.
+    /// Distinct partitions, each with the last index that the consumer has. `None` asks for the current end of the log.
     pub after: Vec<(PartitionId, Option<LogIndex>)>,
 }
 crate::wire_struct!(ChangesRequest { group, incarnation, wait_ms, after: list });
 
-/// What a node has.
+/// The response to a [`ChangesRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangesAnswer {
-    /// For each partition of the request, in its order.
+    /// One result for each requested partition, in request order.
     pub partitions: Vec<PartitionChanges>,
 }
 crate::wire_struct!(ChangesAnswer { partitions: list });
 
-/// What one replica has.
+/// The result for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionChanges {
-    /// What follows the asker's index.
+    /// The changes after the consumer's index.
     Found(Stretch),
-    /// It can tell what follows this index, which is beyond the asker's. Another replica may have more.
+    /// The replica only has the changes after this index, which is beyond the consumer's. Another replica may retain
+    /// more.
     Gone(LogIndex),
-    /// It is not there, has halted, or may be far behind.
+    /// The replica is absent, has halted, or may be far behind.
     Unavailable,
 }
 crate::wire_enum!(PartitionChanges { 1 => Found(x), 2 => Gone(x), 3 => Unavailable });
 
-/// All batches of a group that were applied in a stretch of a log.
+/// All batches of a feature group that were applied in a contiguous range of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stretch {
-    /// The last index of the stretch.
+    /// The last index of the range.
     pub through: LogIndex,
-    /// Ascending.
+    /// The batches, in log order.
     pub batches: Vec<LoggedBatch>,
 }
 crate::wire_struct!(Stretch { through, batches: list });
@@ -63,9 +68,9 @@ crate::wire_struct!(Stretch { through, batches: list });
 /// A batch that was committed and applied.
 #[derive(Debug, Clone)]
 pub struct LoggedBatch {
-    /// Its place in its partition's log, as its writer was told.
+    /// Its index in the partition's log, which its writer also received.
     pub index: LogIndex,
-    /// The leader's time when it took the batch, microseconds since 1970-01-01T00:00:00Z.
+    /// The leader's time when it accepted the batch, in microseconds since 1970-01-01T00:00:00Z.
     pub stamp_us: i64,
     /// The rows, as they were written.
     pub rows: RowBatch,
@@ -90,50 +95,50 @@ impl Wire for LoggedBatch {
     }
 }
 
-/// Somebody for whom the logs of a group's partitions are held.
+/// A registered change stream consumer. Nodes retain the logs of the feature group's partitions for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Follower {
-    /// Its number; one that is registered again after its removal has another.
+    /// Its ID. A consumer that is removed and registered again gets a new one.
     pub id: u64,
-    /// The group.
+    /// The feature group.
     pub group: FeatureGroupId,
-    /// Its name among the followers of the group.
+    /// Its name, which is unique among the feature group's consumers.
     pub name: String,
-    /// Who registered it.
+    /// The principal that registered it.
     pub owner: String,
-    /// Bytes of log that each node holds for it at the most.
+    /// The retention limit: the maximum bytes of log that each node keeps for it.
     pub hold_bytes: u64,
 }
 crate::wire_struct!(Follower { id, group, name, owner, hold_bytes });
 
-/// Registers a follower, gives it another size, or removes it.
+/// Registers a consumer, changes its retention limit, or removes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterRequest {
-    /// The group.
+    /// The feature group.
     pub group: FeatureGroupId,
-    /// The follower.
+    /// The consumer's name.
     pub name: String,
-    /// 1 to [`HOLD_BYTES_MAX`]; `None` removes it.
+    /// The retention limit, from 1 to [`RETAINED_BYTES_MAX`]. `None` removes the consumer.
     pub hold_bytes: Option<u64>,
 }
 crate::wire_struct!(RegisterRequest { group, name, hold_bytes });
 
-/// The followers of a group.
+/// The registered consumers of a feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowersAnswer {
-    /// The version of the map that has them.
+    /// The metadata version that the list reflects.
     pub version: MapVersion,
-    /// The oldest first.
+    /// The consumers, oldest first.
     pub followers: Vec<Follower>,
 }
 crate::wire_struct!(FollowersAnswer { version, followers: list });
 
-/// Tells a node what a follower will not ask for again.
+/// Acknowledges changes, so that a node no longer needs to retain them for this consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReleaseRequest {
-    /// The follower.
+    /// The consumer's name.
     pub name: String,
-    /// All up to here.
+    /// All changes up to this position are acknowledged.
     pub position: ChangePosition,
 }
 crate::wire_struct!(ReleaseRequest { name, position });

@@ -1,10 +1,11 @@
-//! Little-endian bytes of small structures: integers as they are, strings and lists behind a u32 count, options behind
-//! one byte, enums behind a tag. A [`Reader`] never reads past its input and never allocates more than the input could
-//! fill.
+//! The binary encoding of small structures.
+//!
+//! Integers are little-endian. Strings and lists have a u32 length prefix, options a presence byte, and enums a tag
+//! byte. A [`Reader`] never reads past its input, and never allocates more than the input could fill.
 
 use crate::limits::{COLUMN_NAME_BYTES_MAX, NAME_BYTES_MAX};
 
-/// Why bytes could not be understood.
+/// Why input could not be decoded or is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input ended inside a field.
@@ -21,26 +22,26 @@ pub enum DecodeError {
         /// How many bytes.
         left: usize,
     },
-    /// A field has a value that it may not have.
+    /// A field has an invalid value.
     #[error("{field} is {value}; expected {allowed}")]
     Invalid {
         /// What was being read.
         field: &'static str,
-        /// The value found, in words.
+        /// A description of the value found.
         value: String,
-        /// The values it may have, in words.
+        /// A description of the allowed values.
         allowed: String,
     },
 }
 
 impl DecodeError {
-    /// A field with a value that it may not have.
+    /// The error for a field with an invalid value.
     pub fn invalid(field: &'static str, value: impl ToString, allowed: impl ToString) -> Self {
         Self::Invalid { field, value: value.to_string(), allowed: allowed.to_string() }
     }
 }
 
-/// A cursor over foreign bytes.
+/// A cursor over untrusted bytes.
 #[derive(Debug, Clone)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -48,7 +49,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Begins at the start of `bytes`.
+    /// A cursor at the start of `bytes`.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, total: bytes.len() }
@@ -85,7 +86,8 @@ impl<'a> Reader<'a> {
         self.rest.len()
     }
 
-    /// A count of things of at least `min_bytes` each: refused if the rest of the input could not hold them.
+    /// Reads a u32 count of items that take at least `min_bytes` each. Fails if the remaining input cannot hold that
+    /// many.
     pub fn count(&mut self, min_bytes: usize, field: &'static str) -> Result<usize, DecodeError> {
         let n = u32::get(self)? as usize;
         let need = n.saturating_mul(min_bytes.max(1));
@@ -101,21 +103,21 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// A structure with bytes of its own.
+/// A type with a binary encoding.
 pub trait Wire: Sized {
-    /// Appends the bytes.
+    /// Appends the encoding to `out`.
     fn put(&self, out: &mut Vec<u8>);
-    /// Reads the bytes back.
+    /// Decodes a value and advances `input`.
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError>;
 
-    /// The bytes by themselves.
+    /// Returns the encoding in a new buffer.
     fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.put(&mut out);
         out
     }
 
-    /// Reads bytes that hold this structure and nothing else.
+    /// Decodes a value that spans all of `bytes`.
     fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
         let value = Self::get(&mut input)?;
@@ -215,7 +217,8 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
     }
 }
 
-/// Appends fields of `N` bytes together, with one look at the room: for what a read has one of for each partition.
+/// Appends fields that total `N` bytes with a single capacity check. Reads use it for structures that occur once per
+/// partition.
 #[inline(always)]
 pub(crate) fn put_fields<const N: usize>(fields: &[&[u8]], out: &mut Vec<u8>) {
     let (mut all, mut at) = ([0; N], 0);
@@ -233,11 +236,11 @@ pub fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Set in the length of a string behind which stands what earlier programs know nothing of. To them the input is too short for
-/// such a string, so that they refuse it and misread nothing.
+/// Set in the length of a string that is followed by fields unknown to older releases. They see a length beyond the end
+/// of the input, so they reject the message instead of misreading it.
 const HAS_MORE: u32 = 1 << 31;
 
-/// Appends a string as [`Wire`] does, and marks it if there is more behind it.
+/// Appends a string as [`Wire`] does, with a flag that says whether additional fields follow.
 pub fn put_string_with_more(text: &str, has_more: bool, out: &mut Vec<u8>) {
     let at = out.len();
     put_bytes(text.as_bytes(), out);
@@ -247,7 +250,7 @@ pub fn put_string_with_more(text: &str, has_more: bool, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads a string, and whether it is marked: then there is more behind it.
+/// Reads a string written by [`put_string_with_more`], and whether additional fields follow.
 pub fn get_string_with_more(input: &mut Reader<'_>) -> Result<(String, bool), DecodeError> {
     let length = u32::get(input)?;
     let bytes = input.take((length & !HAS_MORE) as usize, "a string")?;
@@ -260,7 +263,7 @@ pub fn put_list<T: Wire>(items: &[T], out: &mut Vec<u8>) {
     items.iter().for_each(|item| item.put(out));
 }
 
-/// Reads a count and the items, none of which may be empty on the wire.
+/// Reads a count and the items. Each item must take at least one byte.
 pub fn get_list<T: Wire>(input: &mut Reader<'_>, field: &'static str) -> Result<Vec<T>, DecodeError> {
     let n = input.count(1, field)?;
     // Not `with_capacity(n)`: a T may be much larger in memory than its one byte on the wire.
@@ -271,7 +274,8 @@ pub fn get_list<T: Wire>(input: &mut Reader<'_>, field: &'static str) -> Result<
     Ok(items)
 }
 
-/// A name of a project, group, view or feature: 1 to [`NAME_BYTES_MAX`] bytes of a-z, 0-9 and `_`, a letter first.
+/// Checks the name of a project, feature group, view or feature: 1 to [`NAME_BYTES_MAX`] bytes of a-z, 0-9 and `_`,
+/// starting with a letter.
 pub fn check_name(what: &'static str, name: &str) -> Result<(), DecodeError> {
     let fits = !name.is_empty()
         && name.len() <= NAME_BYTES_MAX
@@ -284,7 +288,7 @@ pub fn check_name(what: &'static str, name: &str) -> Result<(), DecodeError> {
     Err(DecodeError::invalid(what, format!("{name:?}"), allowed))
 }
 
-/// A name of a column as files have it: any text of 1 to [`COLUMN_NAME_BYTES_MAX`] bytes that is not blank.
+/// Checks the name of a column in a file: any non-blank string of up to [`COLUMN_NAME_BYTES_MAX`] bytes.
 pub fn check_column_name(what: &'static str, name: &str) -> Result<(), DecodeError> {
     if !name.trim().is_empty() && name.len() <= COLUMN_NAME_BYTES_MAX {
         return Ok(());
@@ -312,7 +316,9 @@ macro_rules! wire_struct {
     (@get $input:ident, $field:expr, list) => { $crate::codec::get_list($input, $field)? };
 }
 
-/// Implements [`Wire`] for an enum: a u8 tag, then the variant's one payload, if it has one.
+/// Implements [`Wire`] for an enum: a u8 tag, followed by the variant's single payload if it has one.
+///
+/// The error for an unknown tag names the type. Write `Type as "Name" { ... }` to use another name there.
 #[macro_export]
 macro_rules! wire_enum {
     ($name:ident { $($tag:literal => $variant:ident $(($payload:ident))?),* $(,)? }) => {

@@ -1,7 +1,8 @@
-//! Many rows in columns, on their way into batches of several partitions.
+//! Rows in columnar form, before they are divided into per-partition batches.
 //!
-//! Values are laid out as a batch lays them out ([`crate::batch`]), so that a batch takes them as they are
-//! ([`crate::RowBatchBuilder::extend`]). What these rows are of, and that their values are sound, is for whoever makes them to know.
+//! Values have the same encoding as in a [batch](crate::batch), so [`crate::RowBatchBuilder::extend`] copies them
+//! without conversion. These types validate no values and do not know their feature group. Both are the caller's
+//! responsibility.
 
 use std::ops::Range;
 
@@ -12,46 +13,47 @@ use crate::grown::Grown;
 use crate::types::{FeatureType, Width};
 use crate::value::Value;
 
-/// Texts, keys, or other values of any length, one after the other.
+/// A sequence of variable-length values, such as strings or keys, in one buffer.
 #[derive(Debug, Clone)]
 pub struct Slices {
-    /// Where each begins; one more than there are values.
+    /// The offsets of the values. There is one more offset than there are values.
     ends: Vec<usize>,
     bytes: Bytes,
 }
 
-/// Bytes that are copied in one go, as most texts have no more: a copy of a constant length is a few instructions, any other a call.
+/// Values up to this size, which covers most strings, are copied with a constant length. That takes a few instructions
+/// instead of a call to `memcpy`.
 const SHORT: usize = 32;
 
 impl Slices {
-    /// Values that lie in `bytes` from one of `ends` to the next. The first is where the first value begins.
+    /// Value `i` is `bytes[ends[i]..ends[i + 1]]`, so the first of `ends` is the start of the first value.
     pub fn new(ends: Vec<usize>, bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
         assert!(ends.is_sorted() && ends.last().is_some_and(|last| *last <= bytes.len()), "values lie in their bytes");
         Self { ends, bytes }
     }
 
-    /// How many there are.
+    /// The number of values.
     pub fn len(&self) -> usize {
         self.ends.len() - 1
     }
 
-    /// Whether there is none.
+    /// Whether there are no values.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// A value.
+    /// The value at an index.
     pub fn get(&self, at: usize) -> &[u8] {
         &self.bytes[self.ends[at]..self.ends[at + 1]]
     }
 
-    /// The length of each.
+    /// The length of each value.
     pub fn lengths(&self) -> impl ExactSizeIterator<Item = usize> {
         self.ends.windows(2).map(|ends| ends[1] - ends[0])
     }
 
-    /// Appends some of them, and where each ends.
+    /// Appends the values at `indexes` to `out`, and their end offsets to `ends`.
     pub(crate) fn gather(&self, places: &[u32], valid: Option<&[bool]>, out: &mut Grown, ends: &mut Vec<u32>) {
         let (bytes, begin, first): (&[u8], usize, usize) = (&self.bytes, out.len(), ends.len());
         let mut end = begin;
@@ -60,7 +62,7 @@ impl Slices {
             end += if valid.is_none_or(|valid| valid[place]) { self.ends[place + 1] - self.ends[place] } else { 0 };
             end as u32
         }));
-        // Room for what is copied behind the last value.
+        // Leave space for the constant-length copy to overrun the last value.
         let (room, mut at) = (out.grow(end - begin + SHORT), 0);
         for (place, end) in places.iter().zip(&ends[first..]) {
             let (from, next) = (self.ends[*place as usize], *end as usize - begin);
@@ -87,14 +89,14 @@ impl Slices {
 #[derive(Debug, Clone)]
 pub struct ValueColumn {
     ty: FeatureType,
-    /// Which rows have a value; `None` if all have.
+    /// Which rows are not null, or `None` if no row is null.
     valid: Option<Vec<bool>>,
     values: Values,
 }
 
 #[derive(Debug, Clone)]
 enum Values {
-    /// What stands where a row has none is passed over.
+    /// The bytes of a null row are ignored.
     Fixed {
         width: usize,
         bytes: Bytes,
@@ -103,7 +105,7 @@ enum Values {
 }
 
 impl ValueColumn {
-    /// Values of fixed width, one after the other.
+    /// A column of contiguous fixed-width values.
     pub fn fixed(ty: FeatureType, valid: Option<Vec<bool>>, bytes: impl Into<Bytes>) -> Self {
         let (Width::Fixed(width), bytes) = (ty.width(), bytes.into()) else { panic!("{ty} has no fixed width") };
         assert!(bytes.len().is_multiple_of(width), "{} bytes are no values of {ty}", bytes.len());
@@ -111,19 +113,19 @@ impl ValueColumn {
         Self { ty, valid, values: Values::Fixed { width, bytes } }
     }
 
-    /// Values of variable width.
+    /// A column of variable-width values.
     pub fn variable(ty: FeatureType, valid: Option<Vec<bool>>, values: Slices) -> Self {
         assert!(ty.width() == Width::Variable, "{ty} has a fixed width");
         assert!(valid.as_ref().is_none_or(|valid| valid.len() == values.len()), "a flag for each value");
         Self { ty, valid, values: Values::Variable(values) }
     }
 
-    /// What the values are.
+    /// The type of the values.
     pub fn ty(&self) -> FeatureType {
         self.ty
     }
 
-    /// Rows.
+    /// The number of rows.
     pub fn len(&self) -> usize {
         match &self.values {
             Values::Fixed { width, bytes } => bytes.len() / width,
@@ -131,7 +133,7 @@ impl ValueColumn {
         }
     }
 
-    /// Whether there is no row.
+    /// Whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -149,13 +151,13 @@ impl ValueColumn {
         self.valid.as_ref().is_none_or(|valid| valid[row])
     }
 
-    /// The value of a row, by itself.
+    /// Decodes the value of a row.
     pub fn value(&self, row: usize) -> Value {
         let value = |bytes| Value::decode(self.ty, bytes).expect("whoever made the column has seen to its values");
         self.get(row).map_or(Value::Null, value)
     }
 
-    /// The values, if they are of variable width. What stands where a row has none is not to be looked at.
+    /// The values, if they have variable width. The bytes of a null row are arbitrary.
     pub fn slices(&self) -> Option<&Slices> {
         match &self.values {
             Values::Fixed { .. } => None,
@@ -163,7 +165,7 @@ impl ValueColumn {
         }
     }
 
-    /// The values, one after the other, if they are of fixed width and none is missing.
+    /// The values as one contiguous slice, if they have a fixed width and the column has no validity flags.
     pub fn all_fixed(&self) -> Option<&[u8]> {
         match &self.values {
             Values::Fixed { bytes, .. } if self.valid.is_none() => Some(bytes),
@@ -171,7 +173,7 @@ impl ValueColumn {
         }
     }
 
-    /// Which rows have a value; `None` if all have.
+    /// Which rows are not null, or `None` if no row is null.
     pub fn valid(&self) -> Option<&[bool]> {
         self.valid.as_deref()
     }
@@ -185,7 +187,7 @@ impl ValueColumn {
         Block { ty: self.ty, valid, rows: rows.len(), cells }
     }
 
-    /// Appends the values of some rows; `ends` are of those of variable width.
+    /// Appends the values at `indexes`. For a variable-width type, it also appends their end offsets to `ends`.
     pub(crate) fn gather(&self, places: &[u32], out: &mut Grown, ends: &mut Vec<u32>) {
         let valid = self.valid();
         match &self.values {
@@ -232,23 +234,23 @@ fn gather<const N: usize>(bytes: &[u8], places: &[u32], valid: Option<&[bool]>, 
     }
 }
 
-/// Rows in columns.
+/// Rows in columnar form.
 #[derive(Debug, Clone)]
 pub struct RowColumns {
-    /// Canonical ones.
+    /// The canonical keys.
     pub keys: Slices,
-    /// Microseconds since 1970-01-01T00:00:00Z.
+    /// The event times, in microseconds since 1970-01-01T00:00:00Z.
     pub event_times: Vec<i64>,
-    /// Features ascending.
+    /// The columns, in ascending order of feature position.
     pub columns: Vec<ValueColumn>,
 }
 
-/// Bytes of a line of the cache.
+/// The size of a CPU cache line.
 const LINE: usize = 64;
 
 impl RowColumns {
-    /// Brings some rows into the caches of this core, in the order in which they lie: whoever made them on another core has them in its own,
-    /// and to ask for each line only when it is needed takes several times as long.
+    /// Prefetches a range of rows into this core's caches, in memory order. The rows were usually built on another
+    /// core, and fetching each cache line on demand takes several times as long.
     pub fn fetch(&self, rows: Range<usize>) {
         let mut seen = 0;
         let mut slices = |slices: &Slices| {
@@ -272,12 +274,12 @@ impl RowColumns {
         self.event_times.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.event_times.is_empty()
     }
 
-    /// Some of the rows.
+    /// A copy of the rows at these indexes.
     pub fn take(&self, places: &[u32]) -> Self {
         Self {
             keys: self.keys.take(places),
@@ -335,7 +337,7 @@ mod tests {
             valid.push(value(ty, row) != Value::Null);
             ends.push(bytes.len());
         }
-        // What lies under a null is not to be seen.
+        // The bytes behind a null must not reach the batch.
         if let Width::Fixed(width) = ty.width() {
             for row in (0..rows).filter(|row| !valid[*row]) {
                 bytes[row * width..(row + 1) * width].fill(0xee);

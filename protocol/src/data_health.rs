@@ -39,7 +39,7 @@ pub struct DataHealth {
     pub counts: Vec<(String, (u64, u64))>,
     /// Only in the report on one feature group or view.
     pub freshness: Vec<Freshness>,
-    /// The same.
+    /// Also only in the report on one feature group or view.
     pub coverage: Vec<Coverage>,
 }
 crate::wire_struct!(DataHealth {
@@ -207,7 +207,7 @@ pub struct NodeFindings {
     pub problems: Vec<Problem>,
     /// What it could not determine.
     pub unknown: Vec<Problem>,
-    /// Of its own reads.
+    /// The coverage of the reads that this node has served.
     pub coverage: Vec<Coverage>,
 }
 crate::wire_struct!(NodeFindings { problems: list, unknown: list, coverage: list });

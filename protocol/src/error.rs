@@ -1,5 +1,5 @@
-//! Error codes on the wire. A code's class tells a client what to do without knowing the code: a code from a newer
-//! version still has its class in its number.
+//! Error codes and error responses. The class of a code tells a client how to react. It is encoded in the number, so
+//! that clients can also handle codes from newer releases.
 
 use std::fmt;
 
@@ -10,28 +10,28 @@ use crate::limits::ERROR_MESSAGE_BYTES_MAX;
 /// What the caller should do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
-    /// Ask again, here or elsewhere, after a pause.
+    /// Retry after a delay, on this node or another.
     Retry,
-    /// Ask another node; the answer may say which.
+    /// Try another node. The response may name one.
     Redirect,
-    /// The request is wrong and will stay wrong.
+    /// The request is invalid, and retrying will not help.
     Reject,
-    /// The node cannot go on; ask another, tell the operator.
+    /// The node cannot continue. Try another one, and alert the operator.
     Stop,
 }
 
 macro_rules! codes {
     ($(#[doc = $doc:literal] $name:ident = $number:literal),* $(,)?) => {
-        /// What went wrong. The thousands are the class: 1 retry, 2 redirect, 3 reject, 4 stop.
+        /// The cause of an error. The thousands digit is the class: 1 retry, 2 redirect, 3 reject, 4 stop.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum ErrorCode {
             $(#[doc = $doc] $name,)*
-            /// A code of a newer version.
+            /// A code from a newer release.
             Unknown(u16),
         }
 
         impl ErrorCode {
-            /// Every code that this version knows.
+            /// Every code that this release knows.
             pub const ALL: &[ErrorCode] = &[$(ErrorCode::$name),*];
 
             /// The number on the wire.
@@ -44,7 +44,7 @@ macro_rules! codes {
                 match self { $(Self::$name => $doc.trim(),)* Self::Unknown(_) => "A code from a newer release." }
             }
 
-            /// The code of a number.
+            /// The code with this number on the wire.
             pub fn from_number(number: u16) -> Self {
                 match number { $($number => Self::$name,)* other => Self::Unknown(other) }
             }
@@ -144,24 +144,24 @@ impl Wire for ErrorCode {
     }
 }
 
-/// An answer that is an error.
+/// The body of an error response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct ErrorBody {
     /// What went wrong.
     pub code: ErrorCode,
-    /// What was wrong, where, and what would be right; for people.
+    /// A human-readable description of what was wrong, where, and how to fix it.
     pub message: String,
-    /// How long to wait before asking again, in milliseconds; 0 if the node cannot say.
+    /// How long to wait before retrying, in milliseconds, or 0 if the node has no estimate.
     pub retry_after_ms: u32,
-    /// Who leads, if the node knows.
+    /// The partition's leader, if the node knows it.
     pub leader: Option<NodeId>,
-    /// The version of the map that this node has.
+    /// The node's metadata version.
     pub map_version: MapVersion,
 }
 crate::wire_struct!(ErrorBody { code, message, retry_after_ms, leader, map_version });
 
 impl ErrorBody {
-    /// An error with a message, which is cut at [`ERROR_MESSAGE_BYTES_MAX`].
+    /// An error with a message, which is truncated to [`ERROR_MESSAGE_BYTES_MAX`].
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         let mut message = message.into();
         if message.len() > ERROR_MESSAGE_BYTES_MAX {

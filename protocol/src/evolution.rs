@@ -1,9 +1,10 @@
-//! How the schema of one version of a group changes while rows stand and clients work: features are added, with a default
-//! or without, dropped, widened, and get further names. Nothing else changes, the storage of a feature neither; all else is a
-//! new version of the group.
+//! Schema evolution: how one version of a feature group can change while it has rows and clients.
 //!
-//! What makes it safe for those who know an earlier schema: a feature keeps its place for ever, a name is given to one
-//! feature for ever, and the definition remembers which type a feature had when ([`Feature::type_at`]).
+//! Features can be added (with or without a default), dropped, widened and given aliases. Any other change to them,
+//! including one of their quantization, needs a new version of the feature group.
+//!
+//! Three rules keep clients with an earlier schema safe: a feature never changes position, a name never moves to
+//! another feature, and the definition records each feature's earlier types ([`Feature::type_at`]).
 
 use crate::catalog::{EarlierType, Feature, FeatureGroup};
 use crate::storage::Storage;
@@ -11,13 +12,13 @@ use crate::types::FeatureType;
 use crate::widen::{widen, widens};
 
 impl Feature {
-    /// The type that it had in a schema version of its group.
+    /// The feature's type in a given schema version of its feature group.
     #[inline]
     pub fn type_at(&self, schema_version: u32) -> FeatureType {
         self.earlier.iter().find(|earlier| schema_version < earlier.until).map_or(self.ty, |earlier| earlier.ty)
     }
 
-    /// Whether it is called this.
+    /// Whether this is its name or one of its aliases.
     pub fn is_called(&self, name: &str) -> bool {
         self.names().any(|known| known == name)
     }
@@ -27,7 +28,7 @@ impl Feature {
         std::iter::once(self.name.as_str()).chain(self.aliases.iter().map(String::as_str))
     }
 
-    /// Whether it is the feature that has the place so far.
+    /// Checks that this is the same feature as `old`, which had its position.
     fn stands_for(&self, old: &Self) -> Result<(), String> {
         let (name, given) = (&old.name, &self.name);
         match name == given {
@@ -39,7 +40,7 @@ impl Feature {
         }
     }
 
-    /// Whether it keeps what may not change, apart from name and type.
+    /// Checks the immutable properties other than the name and type.
     fn keeps(&self, old: &Self) -> Result<(), String> {
         let name = &old.name;
         if let Some(lost) = old.aliases.iter().find(|alias| !self.aliases.contains(alias)) {
@@ -68,8 +69,8 @@ impl Feature {
     }
 }
 
-/// The features of a group after a change, as the one who defines wants them. `schema_version` is that of the group after
-/// it. The error says what may not change, and what would be right.
+/// Returns the features after a change from `old` to `wanted`, with their type history filled in. `schema_version` is
+/// the version after the change. The error names the forbidden change and suggests an alternative.
 pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Result<Vec<Feature>, String> {
     let state = |features: &[Feature]| {
         features.last().filter(|last| last.is_aggregate_state()).map(|last| (features.len(), last.clone()))
@@ -120,8 +121,8 @@ pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Resul
 }
 
 impl FeatureGroup {
-    /// Whether this definition may take the place of `old`, which may be several schema versions behind. Descriptions, time
-    /// to live and late horizon may change with it.
+    /// Checks that this definition may replace `old`, which can be several schema versions behind. Descriptions, the
+    /// TTL and the late horizon may differ.
     pub fn follows(&self, old: &Self) -> Result<(), String> {
         let identity = |group: &Self| (group.project.clone(), group.name.clone(), group.version, group.set);
         let keys = |group: &Self| (group.entity.name.clone(), group.entity.keys.clone(), group.entity.partition_by);
@@ -138,7 +139,8 @@ impl FeatureGroup {
         }
         for (old_feature, new) in old.features.iter().zip(&self.features) {
             new.stands_for(old_feature)?;
-            // The types are a chain that `check` has walked, so what it was then widens to what it is.
+            // `check` has verified that each type in the history widens to the next, so the old type widens to the
+            // current one.
             if !new.earlier.starts_with(&old_feature.earlier) || new.type_at(old.schema_version) != old_feature.ty {
                 return Err(format!("{} is {} and cannot become {}", old_feature.name, old_feature.ty, new.ty));
             }
@@ -159,7 +161,7 @@ mod tests {
         FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features)
     }
 
-    /// The group after a change to its features.
+    /// Applies a change to the features, and returns the validated feature group.
     fn after(old: &FeatureGroup, change: impl FnOnce(&mut Vec<Feature>)) -> Result<FeatureGroup, String> {
         let mut wanted = old.features.clone();
         wanted.iter_mut().for_each(|feature| feature.earlier.clear());

@@ -1,61 +1,61 @@
-//! What is so now of a group or a view, beside what its definition says: its rows, and who reads them.
+//! Live statistics of a feature group or view: its rows and its readers.
 
 use crate::about::{About, Subject};
 use crate::ids::{FeatureGroupId, PartitionId};
 
-/// Asks a node for the facts that it has.
+/// Asks a node for its statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FactsRequest {
-    /// A group or a view.
+    /// The feature group or view.
     pub of: Subject,
-    /// The partitions whose rows it is to look at.
+    /// The partitions whose rows to examine.
     pub partitions: Vec<PartitionId>,
 }
 crate::wire_struct!(FactsRequest { of, partitions: list });
 
-/// Keys that are told as examples: enough to try a read, and no way to list a group.
+/// Maximum number of example keys. It is enough to try a read, but too few to enumerate a feature group.
 pub const EXAMPLES_MAX: usize = 5;
 
-/// Asks a node for keys that have rows there.
+/// Asks a node for some keys that have rows on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExamplesRequest {
-    /// Of this group.
+    /// The feature group.
     pub group: FeatureGroupId,
 }
 crate::wire_struct!(ExamplesRequest { group });
 
-/// The facts that one node has.
+/// The statistics of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FactsAnswer {
-    /// What people are told of it, as far as the asker may see that.
+    /// The object's annotations, limited to what the caller may see.
     pub about: Option<About>,
-    /// The partitions that were looked at: those asked for that the node serves.
+    /// The requested partitions that the node serves and has examined.
     pub partitions: Vec<PartitionId>,
-    /// Their rows.
+    /// The statistics of their rows.
     pub rows: RowFacts,
-    /// Who has read at this node since its start.
+    /// The principals that have read the object on this node since it started.
     pub readers: Vec<ReaderFacts>,
 }
 crate::wire_struct!(FactsAnswer { about, partitions: list, rows, readers: list });
 
-/// The rows of a group in some partitions. Times are microseconds since 1970-01-01T00:00:00Z.
+/// Statistics of a feature group's rows in some partitions. Times are in microseconds since 1970-01-01T00:00:00Z.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RowFacts {
-    /// How many there are, with those that have expired and are not removed yet.
+    /// The number of rows, including expired rows that have not been removed yet.
     pub rows: u64,
-    /// When a write last changed one; `None` if that was before the snapshots that the replicas started from.
+    /// When a write last changed a row. `None` if that was before the snapshots that the replicas started from.
     pub written_us: Option<i64>,
-    /// The newest event time that one was written with.
+    /// The newest event time that has been written.
     pub newest_event_us: Option<i64>,
-    /// How many were looked at for nulls.
+    /// The number of rows that were sampled to count nulls.
     pub sampled: u32,
-    /// How many of those have no value, by the place of the feature; `None` where the asker may not read it.
+    /// The number of nulls in the sample, by feature position. `None` for features that the caller may not read.
     pub nulls: Vec<Option<u32>>,
 }
 crate::wire_struct!(RowFacts { rows, written_us, newest_event_us, sampled, nulls: list });
 
 impl RowFacts {
-    /// Adds those of other partitions.
+    /// Adds the statistics of other partitions.
     pub fn add(&mut self, other: Self) {
         self.rows = self.rows.saturating_add(other.rows);
         self.written_us = self.written_us.max(other.written_us);
@@ -76,22 +76,22 @@ impl RowFacts {
     }
 }
 
-/// One who reads.
+/// The read activity of one principal through one view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReaderFacts {
-    /// Who; empty for all readers together of whom the asker is not told.
+    /// The principal. An empty name aggregates all readers that the caller may not see.
     pub who: String,
-    /// By which view; empty if none was named.
+    /// The view, or empty if the reads named none.
     pub view: String,
-    /// Requests a minute, at the pace of the last seconds.
+    /// Requests per minute, extrapolated from the last few seconds.
     pub per_minute: u64,
-    /// Microseconds since the last one.
+    /// Microseconds since the last request.
     pub idle_us: u64,
 }
 crate::wire_struct!(ReaderFacts { who, view, per_minute, idle_us });
 
 impl ReaderFacts {
-    /// Makes one of all that are of the same reader and view; the busiest comes first.
+    /// Merges entries with the same principal and view, and sorts the busiest first.
     pub fn merged(mut all: Vec<Self>) -> Vec<Self> {
         all.sort_by(|one, other| (&one.who, &one.view).cmp(&(&other.who, &other.view)));
         all.dedup_by(|next, kept| {

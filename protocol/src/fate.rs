@@ -1,48 +1,49 @@
-//! What became of keys: for messages that say why a row is not there, or why a write changed nothing.
+//! Key status: whether a key has a row, a tombstone or neither. Clients use it to explain why a row is missing, or why
+//! a write had no effect.
 
 use crate::ids::{FeatureGroupId, PartitionId};
 use crate::key::KeyBlock;
 
-/// Asks the leader of a partition what became of some keys.
+/// Asks the leader of a partition for the status of some keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FatesRequest {
     /// The partition.
     pub partition: PartitionId,
-    /// The group.
+    /// The feature group.
     pub group: FeatureGroupId,
     /// Canonical keys.
     pub keys: KeyBlock,
 }
 crate::wire_struct!(FatesRequest { partition, group, keys });
 
-/// What became of each key, in the order asked.
+/// The response to a [`KeyStatusRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FatesAnswer {
-    /// One for each key.
+    /// The status of each key, in request order.
     pub fates: Vec<KeyFate>,
-    /// The time of the partition, microseconds since 1970-01-01T00:00:00Z: what has expired, has by this.
+    /// The partition time, in microseconds since 1970-01-01T00:00:00Z. It determines which rows have expired.
     pub time_us: i64,
 }
 crate::wire_struct!(FatesAnswer { fates: list, time_us });
 
-/// What became of a key in a group, as far as its partition remembers.
+/// What a partition stores for a key of a feature group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeyFate {
-    /// There is no row, and no deletion is remembered.
+    /// Neither a row nor a tombstone.
     None,
-    /// There is a row, expired or not; its event time, microseconds since 1970-01-01T00:00:00Z.
+    /// A row, which may have expired, with its event time in microseconds since 1970-01-01T00:00:00Z.
     Row(i64),
-    /// The row was deleted.
+    /// A tombstone.
     Deleted(Deletion),
 }
 crate::wire_enum!(KeyFate { 0 => None, 1 => Row(x), 2 => Deleted(x) });
 
-/// A deletion that is remembered. Times are microseconds since 1970-01-01T00:00:00Z.
+/// A tombstone. Times are in microseconds since 1970-01-01T00:00:00Z.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deletion {
-    /// Its event time: an event that is older does not bring the row back.
+    /// The event time of the delete. Older events cannot recreate the row.
     pub event_time: i64,
-    /// Until then; from then on, any event does.
+    /// When the tombstone expires. After that, any event recreates the row.
     pub until_us: i64,
 }
 crate::wire_struct!(Deletion { event_time, until_us });

@@ -1,4 +1,4 @@
-//! One feature of a group: what its definition says of it, and the bytes of that.
+//! The definition of one feature, and its encoding.
 
 use crate::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use crate::limits::FEATURE_ALIASES_MAX;
@@ -8,33 +8,36 @@ use crate::unit::Unit;
 use crate::value::check_value;
 use crate::widen::{EARLIER_TYPES_MAX, widens};
 
-/// A feature of a group.
+/// A feature of a feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Feature {
-    /// Its name, unique in the group, not that of a key column.
+    /// Its canonical name. It is unique in the feature group, and differs from the key columns.
     pub name: String,
     /// Its type.
     pub ty: FeatureType,
-    /// How its values are kept, if not in their type. It is of a type that it fits, and does not change.
+    /// The quantized format in which values are stored, if any. It must support the type, and never changes.
     pub storage: Option<Storage>,
-    /// What the whole numbers count that files have for it, a Timestamp; `None`: what fits the numbers of the file.
+    /// For a Timestamp, the unit of integers in input files. If `None`, it is inferred from the file's values.
     pub unit: Option<Unit>,
-    /// What it means, for people.
+    /// A free-text description.
     pub description: String,
-    /// Further names, as good as the first one and as unique: any text, as columns of files have them.
+    /// Alternative names, which are as valid and as unique as `name`. They can be any string, to match the columns of
+    /// files.
     pub aliases: Vec<String>,
-    /// The bytes of what rows have that were written without the feature; `None`: a null. A null that was written stays one.
+    /// The encoded value for rows that were written without this feature. `None` means null. An explicitly written null
+    /// stays null.
     pub default: Option<Vec<u8>>,
-    /// Whether it is gone: what batches have of it is passed over, and nobody reads it. It keeps its place and its names.
+    /// Whether it was dropped. Its values in batches are then ignored and it cannot be read, but it keeps its position
+    /// and names.
     pub dropped: bool,
-    /// The types that it had before, the first one first. The root group's to fill in: empty in a definition by names.
+    /// Its earlier types, oldest first. The metadata group fills this in, so it is empty in a user's definition.
     pub earlier: Vec<EarlierType>,
 }
 
-/// A type that a feature had.
+/// A type that a feature had before it was widened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EarlierType {
-    /// The first schema version of the group in which it had another one.
+    /// The first schema version in which the feature no longer had this type.
     pub until: u32,
     /// The type.
     pub ty: FeatureType,
@@ -57,24 +60,25 @@ impl Feature {
         }
     }
 
-    /// Bytes of a value of fixed width where it is kept: in lanes, in snapshots, and in the limit on writes.
+    /// The width of a stored value, after quantization. It applies to memory, snapshots and the partition size limit.
     #[inline]
     pub fn stored_width(&self) -> Width {
         self.storage.map_or_else(|| self.ty.width(), |storage| Width::Fixed(storage.width(self.ty)))
     }
 
-    /// The bytes of its default as they are read: those of a value that was written.
+    /// The encoded default as reads return it. Like a written value, it goes through quantization.
     pub fn default_as_read(&self) -> Option<Vec<u8>> {
         let bytes = self.default.as_ref()?;
         Some(self.storage.map_or_else(|| bytes.clone(), |storage| storage.as_read(bytes)))
     }
 
-    /// Whether it has more than name, type, description and storage: earlier programs know nothing of that.
+    /// Whether it has aliases, a default or earlier types, or is dropped. Older releases cannot decode these fields.
     pub fn has_more(&self) -> bool {
         !self.aliases.is_empty() || self.default.is_some() || self.dropped || !self.earlier.is_empty()
     }
 
-    /// Checks storage, aliases, default and earlier types; its group is at this schema version.
+    /// Checks the quantization, unit, aliases, default and earlier types. `schema_version` is that of its feature
+    /// group.
     pub(crate) fn check(&self, schema_version: u32) -> Result<(), DecodeError> {
         self.storage.map_or(Ok(()), |storage| storage.check_type(self.ty))?;
         if let Some(unit) = self.unit.filter(|_| self.ty != FeatureType::Timestamp) {
@@ -111,16 +115,17 @@ impl Feature {
     }
 }
 
-/// Name, type and description. Where there is more, the type's tag has this bit, and the rest comes behind: a program that
-/// knows no such features refuses the tag and misreads nothing.
+/// A feature is encoded as its name, type and description. This bit in the type's tag means that the schema evolution
+/// fields follow. Older releases reject the unknown tag instead of misreading the rest.
 const FEATURE_HAS_MORE: u8 = 0x80;
-/// Likewise, where there is a storage, which comes next.
+/// Likewise, this bit means that the quantized format comes next.
 const FEATURE_HAS_STORAGE: u8 = 0x40;
-/// Likewise, where there is a unit, which comes last.
+/// Likewise, this bit means that a unit comes last.
 const FEATURE_HAS_UNIT: u8 = 0x20;
 /// Marks the state of aggregates, so that older clients refuse the group. Their retries would count events twice.
 const FEATURE_IS_STATE: u8 = 0x10;
-/// The encoded name of a state with [options](crate::aggregate::Options). Older programs refuse it, and print it.
+/// The encoded name of a state with [options](crate::aggregate::Options). Older releases reject it and print it in the
+/// error.
 const STATE_WITH_OPTIONS: &str = "of cluster version 17 (upgrade this program)";
 
 impl Wire for Feature {

@@ -1,7 +1,8 @@
-//! Hash maps whose hasher is fixed: equal inputs give equal iteration order in every process. For keys that users choose
-//! use them only where the map is bounded, since collisions can be crafted.
+//! Hash maps with a fixed hasher, so that equal inputs give the same iteration order in every process.
+//!
+//! Collisions can be crafted, so use them for user-chosen keys only if the map's size is bounded.
 
-#[allow(clippy::disallowed_types)] // the deterministic forms below are made of them
+#[allow(clippy::disallowed_types)] // The deterministic aliases below are built from these.
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -21,8 +22,8 @@ impl Hasher for FixedHasher {
 }
 
 /// A hash map with a fixed hasher.
-#[allow(clippy::disallowed_types)] // this is the deterministic form that the ban points to
+#[allow(clippy::disallowed_types)] // This is the replacement that the lint recommends.
 pub type FixedMap<K, V> = HashMap<K, V, BuildHasherDefault<FixedHasher>>;
 /// A hash set with a fixed hasher.
-#[allow(clippy::disallowed_types)] // as above
+#[allow(clippy::disallowed_types)] // This is the replacement that the lint recommends.
 pub type FixedSet<K> = HashSet<K, BuildHasherDefault<FixedHasher>>;

@@ -1,32 +1,32 @@
-//! IEEE 754 binary16, in which values of Float32 features may be kept ([`crate::storage`]).
+//! Conversion to and from IEEE 754 binary16, a [quantized format](crate::storage) for Float32 values.
 //!
-//! Rounding is to nearest, ties to even, by the method of Fabian Giesen's `float_to_half_fast3_rtne` (public domain). Replicas
-//! must agree on every bit, whatever processor each runs on: all of it is integers, and sums of singles that IEEE 754 defines to
-//! the last bit and that no NaN goes into. That is why it is not the `half` crate, which takes the processor's own instructions
-//! where it finds some.
+//! It rounds to nearest, ties to even, using Fabian Giesen's `float_to_half_fast3_rtne` (public domain). Replicas must
+//! agree on every bit on any processor. The code therefore uses only integer operations, and `f32` additions without
+//! NaN operands, which IEEE 754 defines exactly. The `half` crate is unsuitable because it uses hardware instructions
+//! where they exist.
 
 const EXPONENT_16: u16 = 0x1f << 10;
 const FRACTION_16: u16 = (1 << 10) - 1;
 const SIGN_16: u16 = 1 << 15;
-/// The highest bit of a fraction: a NaN that has it raises no exception.
+/// The highest fraction bit, which makes a NaN quiet.
 const QUIET_16: u16 = 1 << 9;
-/// How many bits less a fraction has.
+/// The difference between the fraction widths of `f32` and binary16.
 const SHIFT: u32 = 23 - 10;
-/// How far the exponents of both lie apart, at its place in a single.
+/// The difference between the exponent biases, shifted to the exponent field of an `f32`.
 const BIAS: u32 = (127 - 15) << 23;
 
 const MAGNITUDE_32: u32 = u32::MAX >> 1;
 pub(crate) const INFINITY_32: u32 = 0xff << 23;
-/// 2^-14, the least that is not subnormal in binary16.
+/// 2^-14, the smallest normal binary16.
 const NORMAL_MIN_32: u32 = (127 - 14) << 23;
-/// 2^16, which lies beyond it.
+/// 2^16, which overflows binary16.
 const BEYOND_32: u32 = (127 + 16) << 23;
 
-/// The greatest value: 65,504.
+/// The largest finite value: 65,504.
 pub(crate) const MAX: f32 = 65_504.0;
 
-/// The binary16 that is nearest to the single with these bits. What rounds beyond [`MAX`] is infinite, as infinity is; a NaN stays
-/// one, quiet, with its sign and the upper ten bits of its payload.
+/// Rounds the `f32` with these bits to the nearest binary16. A value that rounds above [`MAX`] becomes infinite. A NaN
+/// becomes a quiet NaN with the same sign and the upper ten bits of its payload.
 fn from_single(bits: u32) -> u16 {
     let magnitude = bits & MAGNITUDE_32;
     let rounded = if magnitude > INFINITY_32 {
@@ -34,7 +34,7 @@ fn from_single(bits: u32) -> u16 {
     } else if magnitude >= BEYOND_32 {
         EXPONENT_16
     } else if magnitude < NORMAL_MIN_32 {
-        // The last bit of 0.5 is worth 2^-24, as that of a subnormal is: the sum is rounded to it.
+        // The last bit of 0.5 is worth 2^-24, like that of a subnormal binary16, so the addition does the rounding.
         ((f32::from_bits(magnitude) + 0.5).to_bits() - 0.5_f32.to_bits()) as u16
     } else {
         let odd = magnitude >> SHIFT & 1;
@@ -43,11 +43,11 @@ fn from_single(bits: u32) -> u16 {
     (bits >> 16) as u16 & SIGN_16 | rounded
 }
 
-/// The bits of the single of the same value; of a NaN, of the same payload.
+/// The bits of the `f32` with the same value. A NaN keeps its payload.
 fn to_single(half: u16) -> u32 {
     let magnitude = u32::from(half & !SIGN_16) << SHIFT;
     let single = match half & EXPONENT_16 {
-        // As the fraction of 2^-14, and that taken away again.
+        // A subnormal: use it as the fraction of 2^-14, and then subtract 2^-14.
         0 => (f32::from_bits(magnitude + NORMAL_MIN_32) - f32::from_bits(NORMAL_MIN_32)).to_bits(),
         EXPONENT_16 => magnitude | INFINITY_32,
         _ => magnitude + BIAS,
@@ -55,20 +55,20 @@ fn to_single(half: u16) -> u32 {
     u32::from(half & SIGN_16) << 16 | single
 }
 
-/// Whether a single is finite and beyond [`MAX`], by its bits.
+/// Whether the `f32` with these bits is finite and its magnitude exceeds [`MAX`].
 pub(crate) fn is_beyond(bits: u32) -> bool {
     let magnitude = bits & MAGNITUDE_32;
     magnitude > MAX.to_bits() && magnitude < INFINITY_32
 }
 
-/// Narrows singles, 4 bytes each, to as many binary16, 2 bytes each.
+/// Converts `f32` values (4 bytes each) to binary16 (2 bytes each).
 pub(crate) fn narrow(singles: &[u8], out: &mut [u8]) {
     for (half, single) in out.as_chunks_mut::<2>().0.iter_mut().zip(singles.as_chunks::<4>().0) {
         *half = from_single(u32::from_le_bytes(*single)).to_le_bytes();
     }
 }
 
-/// Widens binary16, 2 bytes each, to as many singles, 4 bytes each.
+/// Converts binary16 values (2 bytes each) to `f32` (4 bytes each).
 pub(crate) fn widen(halves: &[u8], out: &mut [u8]) {
     for (single, half) in out.as_chunks_mut::<4>().0.iter_mut().zip(halves.as_chunks::<2>().0) {
         *single = to_single(u16::from_le_bytes(*half)).to_le_bytes();
@@ -83,7 +83,7 @@ mod tests {
         from_single(value.to_bits())
     }
 
-    /// The value of a finite binary16 by the words of the standard.
+    /// The value of a finite binary16, computed directly from the standard's definition.
     fn by_the_standard(half: u16) -> f64 {
         let (exponent, fraction) = (i32::from(half >> 10 & 0x1f), f64::from(half & 0x3ff));
         let magnitude = match exponent {
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_error_is_what_it_is_said_to_be() {
-        // Every 97th pattern of the whole range: all exponents, and fractions of every kind.
+        // Every 97th bit pattern covers all exponents and a wide variety of fractions.
         for bits in (0..=MAX.to_bits()).step_by(97) {
             let value = f64::from(f32::from_bits(bits));
             let error = (f64::from(f32::from_bits(to_single(from_single(bits)))) - value).abs();

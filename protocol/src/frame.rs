@@ -1,4 +1,4 @@
-//! The frame around every message, 64 bytes, then the body:
+//! The frame around every message: a 64-byte header, followed by the body.
 //!
 //! ```text
 //!  0  u32  magic "STOA"            24  u128 cluster id
@@ -9,7 +9,7 @@
 //! 16  u64  request id
 //! ```
 //!
-//! The body begins with project and principal where the kind says so (message.rs).
+//! The body of a request starts with its [`Caller`](crate::message::Caller).
 
 use bytes::Bytes;
 
@@ -20,94 +20,94 @@ use crate::message::{ANSWER, Kind};
 
 /// "STOA" in little-endian order.
 pub const FRAME_MAGIC: u32 = u32::from_le_bytes(*b"STOA");
-/// The protocol version that this code speaks.
+/// The protocol version that this release supports.
 pub const PROTOCOL_VERSION: u16 = 1;
-/// Bytes of the header.
+/// The size of the header.
 pub const FRAME_HEADER_BYTES: usize = 64;
 
-/// The flag of an answer to a read whose body has no checksum.
+/// The flag of a read response whose body has no checksum.
 const UNCHECKED: u32 = 1;
 
 /// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// What the body is.
+    /// The kind of message in the body.
     pub kind: u16,
-    /// Chosen by the sender; an answer repeats its request's.
+    /// An ID that the sender chooses. A response repeats the ID of its request.
     pub request_id: u64,
-    /// The cluster that the sender means; 0 in a first contact that asks for it.
+    /// The cluster that the message is addressed to, or 0 in a first request that discovers it.
     pub cluster: ClusterId,
-    /// The version of the map that the sender has.
+    /// The sender's metadata version.
     pub map_version: MapVersion,
     /// How long the sender will still wait, in microseconds. In a response, the node's [timeline](crate::timeline).
     pub remaining_us: u64,
 }
 
-/// Why a frame is refused.
+/// Why a frame is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// It is not a frame at all.
+    /// The input is not a frame.
     #[error("these bytes do not begin with a Stoa frame")]
     NotAFrame,
-    /// It speaks another version of the protocol.
+    /// The frame uses another protocol version.
     #[error("the frame uses protocol version {theirs}, but this release supports {PROTOCOL_VERSION}")]
     Version {
         /// The version in the frame.
         theirs: u16,
     },
-    /// Its bytes were damaged on the way.
+    /// The frame was corrupted in transit.
     #[error("the frame is corrupt: {0}")]
     Damaged(&'static str),
-    /// A field has a value that it may not have.
+    /// A field has an invalid value.
     #[error(transparent)]
     Field(#[from] DecodeError),
 }
 
-/// A body with room for its header before it, so that the frame around it is the same memory.
+/// A message body with space reserved for the header, so that framing it needs no copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FramedBody {
-    /// The room, then the body.
+    /// The space for the header, followed by the body.
     bytes: Vec<u8>,
     flags: u32,
 }
 
 impl FramedBody {
-    /// An empty body that takes so many bytes without moving.
+    /// An empty body that can grow to `bytes` without reallocating.
     pub fn with_capacity(bytes: usize) -> Self {
         let mut room = Vec::with_capacity(FRAME_HEADER_BYTES + bytes);
         room.resize(FRAME_HEADER_BYTES, 0);
         Self { bytes: room, flags: 0 }
     }
 
-    /// Leaves the checksum out, of an answer to a read that goes straight into TLS over TCP, which has a better one. Every client that
-    /// speaks TCP takes that.
+    /// Omits the body checksum. This is only for read responses sent over TLS on TCP, which has a stronger integrity
+    /// check. Every client that supports TCP accepts it.
     #[must_use]
     pub fn unchecked(self) -> Self {
         Self { flags: UNCHECKED, ..self }
     }
 
-    /// Where to append to. What is there already must stay.
+    /// The buffer to append to. The caller must not remove its existing contents.
     pub fn out(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// Bytes of the body.
+    /// The size of the body.
     pub fn len(&self) -> usize {
         self.bytes.len() - FRAME_HEADER_BYTES
     }
 
-    /// Whether there are none.
+    /// Whether the body is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The body by itself.
+    /// Returns the body without the space for the header.
     pub fn into_body(mut self) -> Vec<u8> {
         self.bytes.split_off(FRAME_HEADER_BYTES)
     }
 }
 
-/// A copy.
+/// Copies the body.
 impl From<&[u8]> for FramedBody {
     fn from(body: &[u8]) -> Self {
         let mut framed = Self::with_capacity(body.len());
@@ -116,12 +116,12 @@ impl From<&[u8]> for FramedBody {
     }
 }
 
-/// A whole frame: the header, its two checksums, and a copy of the body.
+/// Encodes a frame: the header with both checksums, and a copy of the body.
 pub fn encode_frame(header: &FrameHeader, body: &[u8]) -> Bytes {
     seal_frame(header, body.into())
 }
 
-/// The same of a body that has room for the header.
+/// Like [`encode_frame`], but writes the header in place instead of copying the body.
 pub fn seal_frame(header: &FrameHeader, framed: FramedBody) -> Bytes {
     let FramedBody { mut bytes, flags } = framed;
     assert!(bytes.len() <= FRAME_BYTES_MAX, "a body must be checked against the frame limit");
@@ -142,21 +142,21 @@ pub fn seal_frame(header: &FrameHeader, framed: FramedBody) -> Bytes {
     bytes.into()
 }
 
-/// Makes a whole frame the same answer to another request.
+/// Changes the request ID of an encoded frame, so that it can answer another request.
 pub fn readdress(frame: &mut [u8], request_id: u64) {
     let (head, header_crc) = frame[..FRAME_HEADER_BYTES].split_at_mut(FRAME_HEADER_BYTES - 4);
     head[16..24].copy_from_slice(&request_id.to_le_bytes());
     header_crc.copy_from_slice(&crc32fast::hash(head).to_le_bytes());
 }
 
-/// What the header says, with nothing checked: for the choice of a queue, or a refusal.
+/// Reads the header without validating anything. Use it only to choose a queue or to address a rejection.
 pub fn glance(bytes: &[u8]) -> Option<FrameHeader> {
     let head: &[u8; FRAME_HEADER_BYTES] = bytes.first_chunk()?;
     let (request_id, (cluster, (map_version, remaining_us))) = Wire::from_bytes(&head[16..56]).ok()?;
     Some(FrameHeader { kind: u16::from_le_bytes([head[6], head[7]]), request_id, cluster, map_version, remaining_us })
 }
 
-/// Takes a frame apart and checks both checksums.
+/// Splits a frame into header and body, and verifies both checksums.
 pub fn decode_frame(bytes: &Bytes) -> Result<(FrameHeader, Bytes), FrameError> {
     if bytes.len() < FRAME_HEADER_BYTES {
         return Err(FrameError::NotAFrame);

@@ -334,7 +334,7 @@ pub struct Fenced {
 }
 crate::wire_struct!(Fenced { index, rows, written_us });
 
-/// What became of restored rows. Tombstones are not counted.
+/// The outcomes of restored rows. Tombstones are not counted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoreCounts {

@@ -1,8 +1,8 @@
-//! Bytes that grow at their end, in memory that is used again and again.
+//! An append-only byte buffer that reuses its memory.
 
 use std::ops::Deref;
 
-/// As a `Vec`, but that room for more is not filled with zeros before it is written to, where something has been before.
+/// Like a `Vec<u8>`, but growing into previously used memory does not zero it first.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Grown {
     memory: Vec<u8>,
@@ -10,12 +10,12 @@ pub(crate) struct Grown {
 }
 
 impl Grown {
-    /// Nothing yet, in the memory of something else.
+    /// An empty buffer that reuses this memory.
     pub fn over(memory: Vec<u8>) -> Self {
         Self { memory, len: 0 }
     }
 
-    /// So many bytes more, to be written to: what is in them is of an earlier time.
+    /// Grows by `by` bytes and returns them for writing. They may contain stale data.
     pub fn grow(&mut self, by: usize) -> &mut [u8] {
         let end = self.len + by;
         if end > self.memory.len() {
@@ -34,7 +34,7 @@ impl Grown {
         }
     }
 
-    /// Lets somebody append who needs a `Vec` for that.
+    /// Runs a function that appends to a `Vec`.
     pub fn append<V>(&mut self, append: impl FnOnce(&mut Vec<u8>) -> V) -> V {
         self.memory.truncate(self.len);
         let outcome = append(&mut self.memory);
@@ -42,7 +42,7 @@ impl Grown {
         outcome
     }
 
-    /// Appends values of one width.
+    /// Appends fixed-width values.
     pub fn extend_from_numbers<const N: usize>(&mut self, numbers: impl ExactSizeIterator<Item = [u8; N]>) {
         let room = self.grow(numbers.len() * N).as_chunks_mut::<N>().0;
         room.iter_mut().zip(numbers).for_each(|(room, number)| *room = number);
@@ -54,22 +54,22 @@ impl Grown {
         self.grow(by).fill(0);
     }
 
-    /// Has room for so many bytes in all.
+    /// Reserves capacity for `bytes` in total.
     pub fn reserve(&mut self, bytes: usize) {
         self.memory.reserve(bytes.saturating_sub(self.memory.len()));
     }
 
-    /// Keeps the first bytes alone.
+    /// Keeps only the first `len` bytes.
     pub fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }
 
-    /// Keeps the memory alone.
+    /// Empties the buffer, and keeps its memory.
     pub fn clear(&mut self) {
         self.len = 0;
     }
 
-    /// What there is, and nothing of earlier times.
+    /// Returns the contents, without any stale data.
     pub fn into_vec(mut self) -> Vec<u8> {
         self.memory.truncate(self.len);
         self.memory

@@ -1,4 +1,4 @@
-//! Names of things as numbers. All are issued by the root group's log and never used twice.
+//! Numeric IDs. The metadata group issues them through its log, and never reuses one.
 
 use std::fmt;
 
@@ -28,38 +28,38 @@ macro_rules! id {
 }
 
 id!(
-    /// A process that hosts replicas, 1 and up.
+    /// Identifies a node, a process that hosts replicas. IDs start at 1.
     NodeId, u64);
 id!(
-    /// A partition of a partition set, and the Raft group that replicates it.
+    /// Identifies a partition, and the Raft group that replicates it.
     PartitionId, u64);
 id!(
-    /// One replica in one life: a new number for each partition and incarnation.
+    /// Identifies a replica. Each partition has its own replica IDs, and a rebuilt replica gets a new one.
     ReplicaId, u64);
 id!(
-    /// A partition set: a map from ranges of the key hash to partitions.
+    /// Identifies a partition set, which maps ranges of key hashes to partitions.
     PartitionSetId, u64);
 id!(
-    /// One version of a feature group.
+    /// Identifies one version of a feature group.
     FeatureGroupId, u64);
 id!(
-    /// One version of a feature view.
+    /// Identifies one version of a feature view.
     ViewId, u64);
 id!(
-    /// Counts the changes of the catalog and the partition map.
+    /// The metadata version. It increases with every change to the catalog or the cluster map.
     MapVersion, u64);
 id!(
-    /// A place in the log of one partition.
+    /// An index in the Raft log of one partition.
     LogIndex, u64);
 
-/// A cluster, drawn at random when it is made; shown as 32 hexadecimal digits.
+/// Identifies a cluster. It is chosen at random when the cluster is created, and displayed as 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
-    /// Reads 32 hexadecimal digits.
+    /// Parses 32 hexadecimal digits.
     pub fn parse(text: &str) -> Option<Self> {
-        // A number may have a sign in front.
+        // `from_str_radix` alone would also accept a leading sign.
         let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         is_hex.then(|| u128::from_str_radix(text, 16).ok()).flatten().map(Self)
     }
@@ -80,7 +80,8 @@ impl Wire for ClusterId {
     }
 }
 
-/// The root group's partition id: the catalog, the nodes and the maps live there. Data partitions begin at 2.
+/// The partition ID of the metadata group, which stores the catalog, the nodes and the cluster map. Data partitions
+/// start at 2.
 pub const ROOT_PARTITION: PartitionId = PartitionId(1);
 
 #[cfg(test)]

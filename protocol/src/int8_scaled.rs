@@ -1,42 +1,46 @@
-//! Vectors of Float32 as one scale and an Int8 for each item, in which embeddings may be kept ([`crate::storage`]).
+//! A [quantized format](crate::storage) for embeddings, which stores a Float32 vector as one scale and an Int8 per
+//! item.
 //!
 //! ```text
 //! 0  f32 scale, a normal number
 //! 4  i8[n] items, -127 to 127; each stands for scale * item
 //! ```
 //!
-//! The scale is max|x| / 127, rounded up to 17 significant bits, and 2^-126 at the least. Since an item has 7 bits, the product
-//! of both has 24 at the most, and is a Float32 exactly. Three things follow. An item is off by the rounding to a whole number of
-//! scales alone, half a scale at the most. What was read can be written again and is kept as the same bytes. And neither
-//! subnormal numbers nor the rounding of a product are left to a processor.
+//! The scale is max|x| / 127, rounded up to 17 significant bits, and at least 2^-126. An item has 7 bits, so their
+//! product has at most 24 bits and is an exact Float32. As a result:
+//!
+//! - The only error comes from rounding to a multiple of the scale, so it is at most half the scale.
+//! - Writing back a value that was read stores the same bytes.
+//! - Nothing depends on how a processor rounds products or handles subnormal numbers.
 
-/// The greatest magnitude: 127 times the greatest scale whose product with 127 is finite; about 3.4028e38.
+/// The largest supported magnitude, about 3.4028e38. It is 127 times the largest scale for which that product is
+/// finite.
 pub(crate) const MAX: f32 = f32::from_bits(0x7f7f_fff8);
 
-/// Bytes of the scale.
+/// The size of the scale.
 pub(crate) const SCALE_BYTES: usize = 4;
 
 const ITEM_MAX: f64 = 127.0;
-/// Bits that a double has behind the 17 that a scale has.
+/// The significand bits of an `f64` beyond the 17 of a scale.
 const ROUNDED_BITS: u32 = 52 - 16;
-/// Added to a double of magnitude below 2^51, it leaves in the last bits the nearest whole number, ties to even.
+/// Adding this to an `f64` of magnitude below 2^51 leaves the nearest integer (ties to even) in its low bits.
 const TO_WHOLE: f64 = 1.5 * (1_u64 << 52) as f64;
 
-/// The scale of vectors whose greatest magnitude is this, up to [`MAX`].
+/// The scale for a vector with this largest magnitude, which must not exceed [`MAX`].
 fn scale_of(magnitude: f32) -> f32 {
     let least = (f64::from(magnitude) / ITEM_MAX).to_bits();
     let rounded_up = least.next_multiple_of(1 << ROUNDED_BITS);
     (f64::from_bits(rounded_up) as f32).max(f32::MIN_POSITIVE)
 }
 
-/// The place of the first single that is not finite or is beyond [`MAX`].
+/// The index of the first `f32` that is not finite or exceeds [`MAX`].
 pub(crate) fn unfit(singles: &[u8]) -> Option<usize> {
-    // NaN and infinities have greater bits than any number.
+    // Without the sign, NaN and infinities have larger bit patterns than any finite number.
     let is_unfit = |single: &[u8; 4]| u32::from_le_bytes(*single) & (u32::MAX >> 1) > MAX.to_bits();
     singles.as_chunks::<4>().0.iter().position(is_unfit)
 }
 
-/// Narrows singles, 4 bytes each, none of which is [`unfit`], to a scale and as many items.
+/// Quantizes `f32` values to a scale and one byte each. [`find_unsupported`] must have found none among them.
 pub(crate) fn narrow(singles: &[u8], out: &mut [u8]) {
     let singles = singles.as_chunks::<4>().0;
     let magnitude = singles.iter().map(|single| u32::from_le_bytes(*single) & (u32::MAX >> 1)).max().unwrap_or(0);
@@ -48,12 +52,12 @@ pub(crate) fn narrow(singles: &[u8], out: &mut [u8]) {
     }
 }
 
-/// The scale of what was narrowed.
+/// Decodes the scale of a quantized vector.
 pub(crate) fn scale(stored: [u8; SCALE_BYTES]) -> f32 {
     f32::from_le_bytes(stored)
 }
 
-/// Widens items to as many singles, 4 bytes each.
+/// Converts quantized items back to `f32` values (4 bytes each).
 pub(crate) fn widen(scale: f32, items: &[u8], out: &mut [u8]) {
     for (single, item) in out.as_chunks_mut::<4>().0.iter_mut().zip(items) {
         *single = (scale * f32::from(*item as i8)).to_le_bytes();
@@ -116,7 +120,7 @@ mod tests {
             check(values);
         }
         assert_eq!(narrowed(&[0.0, -0.0]), [&least.to_le_bytes()[..], &[0, 0]].concat(), "a zero has no sign");
-        // With a scale of 1, ties go to the even one.
+        // With a scale of 1, ties round to even.
         let (scale, back) = read(&narrowed(&[127.0, 0.5, 1.5, 2.5, -0.5, -1.5, -2.5, 126.5]));
         assert_eq!((scale, &back[..]), (1.0, &[127.0, 0.0, 2.0, 2.0, 0.0, -2.0, -2.0, 126.0][..]));
     }
@@ -140,7 +144,7 @@ mod tests {
             patterns in prop::collection::vec(any::<u32>(), 2..40),
             near in any::<Option<u8>>(),
         ) {
-            // Patterns of any magnitude, or of few magnitudes near each other.
+            // Use either arbitrary magnitudes, or a few that are close together.
             let exponent = |bits: u32| near.map_or(bits, |near| {
                 bits & !(0xff << 23) | (u32::from(near).saturating_sub(bits & 7)) << 23
             });

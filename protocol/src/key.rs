@@ -1,7 +1,7 @@
-//! How an entity becomes bytes, and bytes a partition.
+//! Canonical entity keys, and the hash that assigns them to partitions.
 //!
-//! Canonical key bytes are the key columns in order, each a class tag and a payload whose byte order is the value order,
-//! so that comparing two keys as bytes compares them column by column:
+//! A canonical key is the concatenation of its columns. Each column is a class tag and an order-preserving payload, so
+//! comparing two keys as bytes compares them column by column:
 //!
 //! ```text
 //! class       tag   payload
@@ -62,7 +62,7 @@ impl KeyType {
         ("Binary", Self::Binary),
     ];
 
-    /// Reads a type as people write it, such as `Int64`.
+    /// Parses the name of a type, such as `Int64`.
     pub fn parse(text: &str) -> Result<Self, DecodeError> {
         let found = Self::NAMES.iter().find(|(name, _)| *name == text.trim());
         found.map(|(_, ty)| *ty).ok_or_else(|| {
@@ -71,7 +71,7 @@ impl KeyType {
         })
     }
 
-    /// Canonical bytes of a value of this type, its tag included; `None` where they vary.
+    /// The size of a canonical column of this type, including its tag, or `None` if the size varies.
     pub fn canonical_width(self) -> Option<usize> {
         match self {
             Self::Bool => Some(2),
@@ -164,7 +164,7 @@ impl KeyValue {
     }
 }
 
-/// As people write it.
+/// Formats the value as users write it.
 impl fmt::Display for KeyValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -178,10 +178,10 @@ impl fmt::Display for KeyValue {
     }
 }
 
-/// Why a key is refused.
+/// Why a key is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// The number of values is not that of the entity's key columns.
+    /// The number of values differs from the number of key columns.
     #[error("the key has {given} values, but the entity has {wanted} key columns")]
     Count {
         /// Values given.
@@ -192,7 +192,7 @@ pub enum KeyError {
     /// A value is not of its column's type.
     #[error("key column {column} is {wanted}, but {given} was given")]
     Type {
-        /// Place of the column, from 0.
+        /// The index of the column, from 0.
         column: usize,
         /// The column's type.
         wanted: KeyType,
@@ -202,7 +202,7 @@ pub enum KeyError {
     /// An integer does not fit its column's type.
     #[error("key column {column} is {wanted} ({low} to {high}), but {given} was given")]
     Range {
-        /// Place of the column, from 0.
+        /// The index of the column, from 0.
         column: usize,
         /// The column's type.
         wanted: KeyType,
@@ -216,21 +216,21 @@ pub enum KeyError {
     /// A String or Binary value is empty.
     #[error("key column {column} is empty; a key value must have 1 to {KEY_COLUMN_BYTES_MAX} bytes")]
     Empty {
-        /// Place of the column, from 0.
+        /// The index of the column, from 0.
         column: usize,
     },
     /// A value or the whole key is too long.
     #[error("a key of {bytes} bytes is over the limit of {limit}")]
     TooLong {
-        /// Bytes given.
+        /// The actual size.
         bytes: usize,
-        /// Largest number of bytes.
+        /// The maximum size.
         limit: usize,
     },
-    /// Bytes that claim to be a key are not canonical.
+    /// An encoded key is not in canonical form.
     #[error("the bytes of key column {column} are not canonical: {why}")]
     NotCanonical {
-        /// Place of the column, from 0.
+        /// The index of the column, from 0.
         column: usize,
         /// What is wrong.
         why: &'static str,
@@ -262,7 +262,7 @@ pub fn encode_key(types: &[KeyType], values: &[KeyValue], out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-/// The canonical bytes of a key that is one whole number; `None` if that is out of the range of the type.
+/// Encodes a key with a single integer column. Returns `None` if the value is out of range for the type.
 #[inline]
 pub fn encode_number(ty: KeyType, given: i64) -> Option<[u8; 9]> {
     let (low, high) = ty.range();
@@ -317,7 +317,7 @@ fn encode_bytes(column: usize, ty: KeyType, bytes: &[u8], out: &mut Vec<u8>) -> 
     Ok(())
 }
 
-/// The values that canonical bytes stand for. Accepts exactly what [`encode_key`] makes for these types.
+/// Decodes a canonical key. It accepts exactly the bytes that [`encode_key`] produces for these types.
 pub fn decode_key(types: &[KeyType], bytes: &[u8]) -> Result<Vec<KeyValue>, KeyError> {
     if bytes.len() > KEY_BYTES_MAX {
         return Err(KeyError::TooLong { bytes: bytes.len(), limit: KEY_BYTES_MAX });
@@ -338,18 +338,18 @@ pub fn decode_key(types: &[KeyType], bytes: &[u8]) -> Result<Vec<KeyValue>, KeyE
 /// Checks that `bytes` are the canonical bytes of some key of these types, without building its values.
 #[inline]
 pub fn check_key(types: &[KeyType], bytes: &[u8]) -> Result<(), KeyError> {
-    // The common case, one integer, needs no more than this.
+    // Fast path for the common case of a single integer.
     if let ([KeyType::Int64], [TAG_INT, _, _, _, _, _, _, _, _]) = (types, bytes) {
         return Ok(());
     }
-    // What is wrong with it is found out on the long way.
+    // The full decoder handles escaped zeros and produces the error.
     match bytes.len() <= KEY_BYTES_MAX && types.iter().try_fold(bytes, behind_plain_column) == Some(&[]) {
         true => Ok(()),
         false => decode_key(types, bytes).map(drop),
     }
 }
 
-/// What follows a canonical column without an escaped zero; `None` if the bytes do not begin with one.
+/// Skips one canonical column that has no escaped zero byte. Returns `None` if the input does not start with one.
 #[inline]
 fn behind_plain_column<'a>(bytes: &'a [u8], ty: &KeyType) -> Option<&'a [u8]> {
     let rest = bytes.strip_prefix(&[ty.tag()])?;
@@ -368,7 +368,7 @@ fn behind_plain_column<'a>(bytes: &'a [u8], ty: &KeyType) -> Option<&'a [u8]> {
     }
 }
 
-/// Bytes of an integer: its tag, and eight.
+/// The size of an integer column: a tag and eight bytes.
 const INTEGER_BYTES: usize = 9;
 
 fn decode_column(column: usize, ty: KeyType, bytes: &[u8]) -> Result<(KeyValue, &[u8]), KeyError> {
@@ -460,10 +460,10 @@ pub fn partition_hash(prefix: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(prefix)
 }
 
-/// Canonical keys one after the other, as a request carries them.
+/// A sequence of canonical keys in one buffer, as requests carry them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyBlock {
-    /// Where each key ends; one more than there are keys, the first 0.
+    /// The key offsets, starting with 0. There is one more offset than there are keys.
     offsets: Vec<u32>,
     bytes: Vec<u8>,
 }
@@ -474,7 +474,7 @@ impl KeyBlock {
         Self { offsets: vec![0], bytes: Vec::new() }
     }
 
-    /// Adds a key that is canonical already.
+    /// Appends a key that is already canonical.
     pub fn push(&mut self, key: &[u8]) {
         self.bytes.extend_from_slice(key);
         self.offsets.push(self.bytes.len() as u32);
@@ -485,24 +485,24 @@ impl KeyBlock {
         self.offsets.len().saturating_sub(1)
     }
 
-    /// Whether there are none.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The key at a place; panics beyond the end.
+    /// The key at an index. Panics if it is out of bounds.
     pub fn get(&self, at: usize) -> &[u8] {
         &self.bytes[self.offsets[at] as usize..self.offsets[at + 1] as usize]
     }
 
-    /// Keys `first` to `first + count`; panics beyond the end.
+    /// The keys from `first` up to, but not including, `first + count`. Panics if they are out of bounds.
     #[inline]
     pub fn range(&self, first: usize, count: usize) -> KeyRange<'_> {
         assert!(first + count <= self.len(), "keys {first} to {} of {}", first + count, self.len());
         KeyRange { block: self, first, count }
     }
 
-    /// Appends the bytes of one block with the keys of all of these.
+    /// Encodes the keys of several blocks as a single block.
     pub fn put_joined(blocks: &[&Self], out: &mut Vec<u8>) {
         (blocks.iter().map(|block| block.len()).sum::<usize>() as u32).put(out);
         blocks.iter().flat_map(|block| block.iter()).for_each(|key| (key.len() as u16).put(out));
@@ -515,7 +515,7 @@ impl KeyBlock {
     }
 }
 
-/// Some keys of a [`KeyBlock`] that lie side by side.
+/// A contiguous range of keys in a [`KeyBlock`].
 #[derive(Debug, Clone, Copy)]
 pub struct KeyRange<'a> {
     block: &'a KeyBlock,
@@ -524,12 +524,13 @@ pub struct KeyRange<'a> {
 }
 
 impl<'a> KeyRange<'a> {
-    /// Checks that all of them are canonical keys of these columns; the error comes with the place of the first that is not.
+    /// Checks that all keys are canonical for these column types. The error includes the index of the first invalid
+    /// key.
     ///
     /// # Errors
     /// As [`check_key`].
     pub fn check(&self, types: &[KeyType]) -> Result<(), (usize, KeyError)> {
-        // The common case, one integer, needs no more than this: all are as long, and begin with its tag.
+        // Fast path for the common case of a single integer: only the length and tag of each key matter.
         if let [KeyType::Int64] = types {
             let Self { block, first, count } = *self;
             let ends = block.offsets.get(first..first + count + 1).unwrap_or_default();
@@ -549,27 +550,27 @@ impl<'a> KeyRange<'a> {
         self.count
     }
 
-    /// Bytes of all of them.
+    /// The total size of the keys.
     pub fn bytes(&self) -> usize {
         let end = |at: usize| self.block.offsets.get(at).map_or(0, |end| *end as usize);
         end(self.first + self.count) - end(self.first)
     }
 
-    /// Whether there are none.
+    /// Whether there are no keys.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// All of them in order.
+    /// All keys in order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
         let Self { block, first, count } = *self;
-        // Of a block that never had a key there are no offsets.
+        // A default block has no offsets at all.
         let ends = block.offsets.get(first..first + count + 1).unwrap_or_default();
         ends.windows(2).map(move |ends| &block.bytes[ends[0] as usize..ends[1] as usize])
     }
 }
 
-/// A u32 count, a u16 length each, then all bytes.
+/// Encoded as a u32 count, a u16 length for each key, and then the bytes of all keys.
 impl Wire for KeyBlock {
     fn put(&self, out: &mut Vec<u8>) {
         Self::put_joined(&[self], out);
@@ -603,7 +604,7 @@ mod tests {
     fn keys_are_checked_together_as_each_by_itself() {
         let int = |tag: u8, bytes: usize| [vec![tag], vec![7; bytes]].concat();
         let texts = encode(&[KeyType::String], &[KeyValue::String("a key".to_owned())]).unwrap();
-        // Among them pairs that are as long together as two integers are.
+        // Some adjacent pairs have the same total length as two valid integers.
         let cases = [int(TAG_INT, 8), int(TAG_INT, 7), int(TAG_INT, 9), int(TAG_INT + 1, 8), texts, int(TAG_INT, 8)];
         for first in 0..cases.len() {
             for end in first..=cases.len() {

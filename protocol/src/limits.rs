@@ -1,102 +1,103 @@
-//! Every limit of the protocol, with its reason. A limit is part of the protocol: both ends check it.
+//! The limits of the protocol, each with its reason. Both clients and nodes enforce them.
 
-/// Bytes of a whole frame. One frame is one message; 8 MiB carries a row batch at its limit and 1,000 rows of a wide
-/// view with room to spare, and bounds what a peer can make us hold.
+/// Maximum size of a frame, which holds one message. It easily fits the largest row batch or 1,000 rows of a wide view,
+/// and bounds the memory that a peer can make the receiver allocate.
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// Bytes of a row batch, hence of a log entry: a quarter of a frame, so that an append of several entries fits one.
+/// Maximum size of a row batch, and so of a log entry. It is a quarter of a frame, so that one append can carry several
+/// entries.
 pub const BATCH_BYTES_MAX: usize = 2 << 20;
 
-/// Rows of a row batch: bounds the time one apply takes (about 10 ms).
+/// Maximum number of rows in a batch. It bounds the duration of one apply to about 10 ms.
 pub const BATCH_ROWS_MAX: usize = 16_384;
 
-/// Rows of one multi-get. Ranking asks for hundreds; beyond this a caller pages.
+/// Maximum number of rows in one multi-get. Ranking needs hundreds; callers that need more must page.
 pub const READ_ROWS_MAX: usize = 4_096;
 
-/// Sections (one partition and feature group each) of one request to one node.
+/// Maximum number of sub-requests (each for one partition and feature group) in a request to one node.
 pub const READ_SECTIONS_MAX: usize = 4_096;
 
-/// Key columns of an entity.
+/// Maximum number of key columns of an entity.
 pub const KEY_COLUMNS_MAX: usize = 8;
 
-/// Bytes of one String or Binary key column.
+/// Maximum size of one String or Binary key column.
 pub const KEY_COLUMN_BYTES_MAX: usize = 1_024;
 
-/// Canonical bytes of a whole key.
+/// Maximum size of a canonical key.
 pub const KEY_BYTES_MAX: usize = 4_096;
 
-/// Features of one group. Tables of 3,000 features are brought; if each is of an event of its own, the times of a row
-/// fill a value (`store/src/times.rs`).
+/// Maximum number of features in a feature group. Users import tables with 3,000 features. If every feature comes from
+/// a different event, the per-value event times of a row just fit in one value (`store/src/times.rs`).
 pub const GROUP_FEATURES_MAX: usize = 3_600;
 
-/// Features that a group has at the most before cluster version 5.
+/// Maximum number of features in a feature group before cluster version 5.
 pub const GROUP_FEATURES_MAX_BEFORE_5: usize = 1_024;
 
-/// Names of a feature beside its first one: enough to rename it every year.
+/// Maximum number of aliases of a feature. It is enough to rename the feature every year.
 pub const FEATURE_ALIASES_MAX: usize = 16;
 
-/// Bytes of the defaults of all features of a group: as many as a row of fixed values has, for zeros of several embeddings.
+/// Maximum total size of a feature group's defaults. It equals the fixed-width row limit, so that several embeddings
+/// can default to zeros.
 pub const DEFAULTS_BYTES_MAX: usize = ROW_FIXED_BYTES_MAX;
 
-/// Features of one view: all of the widest group, and some of others.
+/// Maximum number of features in a view. It fits all of the widest feature group and some from others.
 pub const VIEW_FEATURES_MAX: usize = 4_096;
 
-/// Features that a view has at the most before cluster version 5.
+/// Maximum number of features in a view before cluster version 5.
 pub const VIEW_FEATURES_MAX_BEFORE_5: usize = 2_048;
 
-/// Bytes of one String, Binary, Json or Array value.
+/// Maximum size of one String, Binary, Json or Array value.
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// Items of a FixedArray: the largest embeddings in use have 4,096.
+/// Maximum number of items in a FixedArray. The largest embeddings in use have 4,096.
 pub const FIXED_ARRAY_ITEMS_MAX: usize = 4_096;
 
-/// Bytes of all fixed-width values of one row, validity and event time apart.
+/// Maximum total size of a row's fixed-width values, excluding validity bits and the event time.
 pub const ROW_FIXED_BYTES_MAX: usize = 64 << 10;
 
-/// Bytes of a name of a project, group, view, feature or zone.
+/// Maximum size of the name of a project, feature group, view, feature or zone.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Bytes of the name of a column of a file: spreadsheets have whole sentences there.
+/// Maximum size of a column name in a file. Spreadsheets can have whole sentences as headers.
 pub const COLUMN_NAME_BYTES_MAX: usize = 256;
 
-/// Bytes of a description.
+/// Maximum size of a description.
 pub const DESCRIPTION_BYTES_MAX: usize = 1_024;
 
-/// Bytes of the message of an error.
+/// Maximum size of an error message.
 pub const ERROR_MESSAGE_BYTES_MAX: usize = 2_048;
 
-/// Partitions of one partition set.
+/// Maximum number of partitions in a partition set.
 pub const SET_PARTITIONS_MAX: usize = 4_096;
 
-/// Nodes that a cluster has at the most.
+/// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_024;
 
-/// Writer sessions that one partition remembers; the one unused longest is forgotten first.
+/// Maximum number of writer sessions that a partition remembers. It evicts the least recently used one.
 pub const WRITER_SESSIONS_MAX: usize = 1_024;
 
-/// How far an event time may lie ahead of the leader's clock, in microseconds: 5 minutes. An event from 2099 would
-/// block its key for ever.
+/// How far an event time may be ahead of the leader's clock, in microseconds: 5 minutes. An event dated 2099 would
+/// block all later writes to its key.
 pub const EVENT_FUTURE_US_MAX: i64 = 5 * 60 * 1_000_000;
 
-/// How long a delete keeps older events out unless the group says otherwise, in microseconds: 7 days.
+/// The default late horizon, for which a delete blocks older events, in microseconds: 7 days.
 pub const LATE_HORIZON_US_DEFAULT: i64 = 7 * 24 * 3_600 * 1_000_000;
 
-/// The shortest time to live of a group's rows, in microseconds: 1 second. Replicas come to know the time of their partition
-/// with its log, so that a shorter one would say little.
+/// The shortest TTL, in microseconds: 1 second. Replicas learn the partition time from the log, so a shorter TTL could
+/// not be enforced accurately.
 pub const TTL_US_MIN: i64 = 1_000_000;
 
-/// The longest time to live of a group's rows, in microseconds: 3,650 days. Whoever wants them for longer wants them for
-/// ever, which is what a group without a time to live says.
+/// The longest TTL, in microseconds: 3,650 days. To keep rows for longer, define no TTL.
 pub const TTL_US_MAX: i64 = 3_650 * 24 * 3_600 * 1_000_000;
 
-/// Rows and tombstones that one command of a partition's log removes: bounds the time that its apply takes, as
-/// [`BATCH_ROWS_MAX`] does that of a batch.
+/// Maximum number of rows and tombstones that one sweep command removes. Like [`BATCH_ROWS_MAX`], it bounds the
+/// duration of one apply.
 pub const SWEEP_ROWS_MAX: u32 = 16_384;
 
-/// Time a read may take unless the caller says otherwise, in microseconds.
+/// The default deadline of a read, in microseconds.
 pub const READ_DEADLINE_US_DEFAULT: u64 = 50_000;
 
-/// Longest time that any request may ask for, in microseconds.
+/// The longest deadline that any request may have, in microseconds.
 pub const DEADLINE_US_MAX: u64 = 60_000_000;
 
 const _: () = {

@@ -1,29 +1,30 @@
-//! What the catalog has, a line for each: a list that people look through. Definitions are asked for by name.
+//! Lists the catalog with a one-line summary of each item. Full definitions are fetched separately, by name.
 
 use crate::catalog::KeyColumn;
 
-/// Bytes of items in one answer; the next request goes on behind its last one. A catalog holds up to 10,000 items of each kind.
+/// Maximum size of the items in one response. Larger results are paged, because a catalog can have 10,000 items of each
+/// kind.
 pub const LIST_BYTES_MAX: usize = 1 << 20;
 
-/// Asks for the items of the catalog that come after one, by kind and name.
+/// Asks for a page of catalog items, ordered by kind and name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListRequest {
-    /// The last item that the asker has; `None` for the first request.
+    /// The last item of the previous page, or `None` for the first page.
     pub after: Option<(ItemKind, String)>,
 }
 crate::wire_struct!(ListRequest { after });
 
-/// Some items, by kind and name.
+/// A page of catalog items, ordered by kind and name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListAnswer {
     /// The items.
     pub items: Vec<CatalogItem>,
-    /// Whether there are more behind them.
+    /// Whether more items follow.
     pub more: bool,
 }
 crate::wire_struct!(ListAnswer { items: list, more });
 
-/// Kinds of what a catalog has, in the order in which they build on each other.
+/// The kinds of catalog items, in dependency order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ItemKind {
     /// A project.
@@ -39,18 +40,19 @@ pub enum ItemKind {
 }
 crate::wire_enum!(ItemKind { 1 => Project, 2 => Entity, 3 => Group, 4 => View, 5 => Source });
 
-/// What there is to say of an item in a line.
+/// The summary of one catalog item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CatalogItem {
-    /// What it is.
+    /// Its kind.
     pub kind: ItemKind,
-    /// Its name; `project/name@version` of groups and views.
+    /// Its name. Feature groups and views use `project/name@version`.
     pub name: String,
-    /// The key columns: those of an entity, of a group's entity, or those that a reader of the view gives.
+    /// The key columns of an entity or of a feature group's entity, or those that a view's callers supply.
     pub keys: Vec<KeyColumn>,
-    /// What it is built on: the entity of a group, the groups that a view reads, the topic and group of a source.
+    /// Its dependencies: the entity of a feature group, the feature groups of a view, or the topic and feature group of
+    /// a source.
     pub of: Vec<String>,
-    /// Features of a group or view.
+    /// The number of features in a feature group or view.
     pub features: u32,
     /// Its description.
     pub description: String,

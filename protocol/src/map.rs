@@ -1,27 +1,27 @@
-//! Where everything is: the nodes, and which replicas hold which range of key hashes. The root group makes it; nodes and
-//! clients keep a copy and replace it when an answer shows them a newer version.
+//! The cluster map: the nodes, and the replicas that hold each range of key hashes. The metadata group maintains it.
+//! Nodes and clients cache it, and refresh it when a response has a newer version.
 
 use std::net::SocketAddr;
 
 use crate::codec::{DecodeError, Reader, Wire};
 use crate::ids::{ClusterId, MapVersion, NodeId, PartitionId, PartitionSetId, ReplicaId};
 
-/// The pool of all nodes and projects that name no other, and the name of its partition set.
+/// The default pool of nodes and projects. Its partition set has the same name.
 pub const SHARED_POOL: &str = "shared";
 
-/// In the name of a set aside, and in no name of a pool.
+/// Marks the name of an auxiliary set. Pool names cannot contain it.
 const ASIDE: char = '~';
 
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeInfo {
-    /// Its number.
+    /// Its ID.
     pub id: NodeId,
     /// Its zone.
     pub zone: String,
-    /// Where it listens.
+    /// The address that it listens on.
     pub addr: SocketAddr,
-    /// Drawn at random when its data directory was made: a node that comes back empty is another one.
+    /// A random ID of its data directory. It distinguishes a node that has lost its data from the original.
     pub incarnation: u64,
 }
 crate::wire_struct!(NodeInfo { id, zone, addr, incarnation });
@@ -39,7 +39,7 @@ impl Wire for SocketAddr {
 /// A replica of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaInfo {
-    /// Its number, never used twice.
+    /// Its ID, which is never reused.
     pub id: ReplicaId,
     /// The node that hosts it.
     pub node: NodeId,
@@ -49,23 +49,24 @@ crate::wire_struct!(ReplicaInfo { id, node });
 /// A partition: a range of key hashes and its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionInfo {
-    /// Its number, that of its Raft group.
+    /// Its ID, which also identifies its Raft group.
     pub id: PartitionId,
-    /// The smallest hash of its range; the range ends before the next partition's.
+    /// The smallest hash in its range. The range ends where the next partition's starts.
     pub first_hash: u64,
-    /// Its voters, one in each of three zones. The first one is where leadership should lie.
+    /// Its voters, one in each of three zones. The first is the preferred leader.
     pub replicas: Vec<ReplicaInfo>,
 }
 crate::wire_struct!(PartitionInfo { id, first_hash, replicas: list });
 
-/// A partition set: partitions sorted by their first hash, the first of which is 0 unless the set is [aside](Self::is_aside).
+/// A partition set: partitions sorted by their first hash. The first starts at 0, unless the set is
+/// [auxiliary](Self::is_auxiliary).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionSet {
-    /// Its number.
+    /// Its ID.
     pub id: PartitionSetId,
     /// Its name.
     pub name: String,
-    /// Raised by restore and unsafe recovery.
+    /// Increases with each restore or unsafe recovery.
     pub incarnation: u32,
     /// Its partitions.
     pub partitions: Vec<PartitionInfo>,
@@ -85,10 +86,10 @@ impl PartitionSet {
         self.partitions.get(self.place_of(hash)?)
     }
 
-    /// The place of that partition among all.
+    /// The index in `partitions` of the partition that owns a key hash.
     #[inline]
     pub fn place_of(&self, hash: u64) -> Option<usize> {
-        // Right if the ranges are equal.
+        // This guess is correct if all ranges have the same size.
         let guess = ((u128::from(hash) * self.partitions.len() as u128) >> 64) as usize;
         let reaches = |at: usize| self.partitions.get(at).is_some_and(|partition| partition.first_hash <= hash);
         match reaches(guess) && !reaches(guess + 1) {
@@ -97,23 +98,23 @@ impl PartitionSet {
         }
     }
 
-    /// The largest hash of the partition at a place.
+    /// The largest hash of the partition at an index.
     pub fn last_hash(&self, at: usize) -> u64 {
         self.partitions.get(at + 1).map_or(u64::MAX, |next| next.first_hash.wrapping_sub(1))
     }
 
-    /// Whether it only holds partitions that a [split or merge](crate::repartition) is filling, or has left behind.
+    /// Whether it only holds partitions that a [split or merge](crate::repartition) is filling, or has retired.
     pub fn is_aside(&self) -> bool {
         self.name.contains(ASIDE)
     }
 
-    /// An empty set aside of this one.
+    /// An empty auxiliary set for a split or merge of this set.
     #[must_use]
     pub fn aside(&self, id: PartitionSetId) -> Self {
         Self { id, name: format!("{}{ASIDE}{id}", self.name), incarnation: self.incarnation, partitions: Vec::new() }
     }
 
-    /// Whether it has the partitions that it was made with, whose numbers follow its own.
+    /// Whether it still has its initial partitions, whose IDs directly follow the set's own.
     pub fn is_as_made(&self) -> bool {
         self.partitions.iter().zip(1..).all(|(partition, at)| partition.id.0 == self.id.0.wrapping_add(at))
     }
@@ -124,7 +125,7 @@ impl PartitionSet {
     }
 }
 
-/// What a list that ascends has of a partition. Without a search where numbers have no gaps.
+/// Looks up a partition in a list sorted by ID. It avoids the binary search if the IDs are consecutive.
 #[inline]
 pub fn find_partition<T>(list: &[(PartitionId, T)], partition: PartitionId) -> Option<&T> {
     let guess = partition.0.wrapping_sub(list.first()?.0.0) as usize;
@@ -132,16 +133,16 @@ pub fn find_partition<T>(list: &[(PartitionId, T)], partition: PartitionId) -> O
     list.get(guess).filter(|(id, _)| *id == partition).or_else(searched).map(|(_, found)| found)
 }
 
-/// The whole map.
+/// The nodes and partition sets of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterMap {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Rises with every change.
+    /// The metadata version, which increases with every change.
     pub version: MapVersion,
     /// All nodes, sorted by id.
     pub nodes: Vec<NodeInfo>,
-    /// The replicas of the root group.
+    /// The replicas of the metadata group.
     pub root: Vec<ReplicaInfo>,
     /// All partition sets, sorted by id.
     pub sets: Vec<PartitionSet>,
@@ -159,17 +160,17 @@ impl ClusterMap {
         self.sets.iter().find(|s| s.id == id)
     }
 
-    /// A partition by its id, in whatever set.
+    /// A partition of any set, by its ID.
     pub fn partition(&self, id: PartitionId) -> Option<&PartitionInfo> {
         self.sets.iter().flat_map(|s| &s.partitions).find(|p| p.id == id)
     }
 
-    /// The partitions that keys go to: those of all sets that are not [aside](PartitionSet::is_aside).
+    /// The partitions that keys are routed to, which excludes those of [auxiliary](PartitionSet::is_auxiliary) sets.
     pub fn partitions_in_use(&self) -> impl Iterator<Item = &PartitionInfo> + Clone {
         self.sets.iter().filter(|set| !set.is_aside()).flat_map(|set| &set.partitions)
     }
 
-    /// The nodes that host replicas of the root group.
+    /// The nodes that host replicas of the metadata group.
     pub fn root_nodes(&self) -> impl Iterator<Item = &NodeInfo> {
         self.root.iter().filter_map(|r| self.node(r.node))
     }

@@ -9,33 +9,34 @@ use crate::read::ConfirmBy;
 
 pub use crate::operations::Kind;
 
-/// Set in the kind of an answer.
+/// The bit that is set in the kind of a response.
 pub const ANSWER: u16 = 0x8000;
-/// The kind of an answer that is an error.
+/// The kind of an error response.
 pub const KIND_ERROR: u16 = 0xffff;
 
-/// Who asks. The principal is what the certificate says; it is repeated here so that a gateway can act for somebody, and
-/// refused if the certificate does not allow that.
+/// Identifies the sender of a request. The principal normally comes from the certificate. A gateway can name another
+/// one to act on its behalf, which the node rejects unless the certificate allows it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Caller {
-    /// The project on whose behalf the request is made; empty if none. In a read the view follows: [`Caller::by_view`].
+    /// The project on whose behalf the request is made, or empty. Reads append the view with [`Caller::by_view`].
     pub project: String,
-    /// The principal; empty for that of the certificate.
+    /// The principal, or empty to use the certificate's.
     pub principal: String,
 }
 crate::wire_struct!(Caller { project, principal });
 
-/// Stands between project and view; no name has it.
+/// Separates the project from the view. Names cannot contain it.
 const VIEW_MARK: char = '#';
 
 impl Caller {
-    /// The same one, reading by a view. Nodes that know no rights pass over the project, so one message is good for all nodes.
+    /// The same caller, reading through a view. Nodes without access control ignore the project field, so all nodes
+    /// accept this form.
     #[must_use]
     pub fn by_view(&self, view: ViewId) -> Self {
         Self { project: format!("{}{VIEW_MARK}{}", self.project, view.0), principal: self.principal.clone() }
     }
 
-    /// Appends the bytes of [`by_view`](Self::by_view), without making it.
+    /// Appends the encoding of [`by_view`](Self::by_view) without allocating a `Caller`.
     pub fn put_by_view(&self, view: ViewId, out: &mut Vec<u8>) {
         let digits = view.0.checked_ilog10().unwrap_or(0) + 1;
         ((self.project.len() + VIEW_MARK.len_utf8()) as u32 + digits).put(out);
@@ -66,17 +67,17 @@ pub struct ViewRequest {
 }
 crate::wire_struct!(ViewRequest { project, name, version });
 
-/// A view and all groups it reads.
+/// A view and the feature groups that it reads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewAnswer {
     /// The view.
     pub view: FeatureView,
-    /// Its groups, each once.
+    /// Its feature groups, without duplicates.
     pub groups: Vec<FeatureGroup>,
 }
 crate::wire_struct!(ViewAnswer { view, groups: list });
 
-/// Asks for a group by its full name.
+/// Asks for a feature group by its full name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupRequest {
     /// The project that owns it.
@@ -88,22 +89,23 @@ pub struct GroupRequest {
 }
 crate::wire_struct!(GroupRequest { project, name, version });
 
-/// A place in a writer session: batches of a session carry 1, 2, 3, … in each partition, and each is applied once.
+/// Identifies a batch in a writer session. A session numbers its batches 1, 2, 3, … in each partition, and each number
+/// is applied once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionStep {
-    /// The session, chosen by the writer: a random number, or the hash of a load's name.
+    /// The session ID, which the writer chooses: a random number, or the hash of a load's name.
     pub session: u128,
-    /// The batch's number in this partition, from 1, without gaps.
+    /// The batch's sequence number in this partition, from 1 and without gaps.
     pub sequence: u64,
 }
 crate::wire_struct!(SessionStep { session, sequence });
 
-/// A row batch for one partition. It is applied whole or not at all.
+/// Writes a row batch to one partition, atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteRequest<Batch = Vec<u8>> {
-    /// The partition; every key of the batch must lie in its range.
+    /// The partition. Every key in the batch must be in its hash range.
     pub partition: PartitionId,
-    /// Its place in a writer session; without one the batch may be applied twice if the writer sends it again.
+    /// The batch's session and sequence number. Without them, a retry may apply the batch twice.
     pub step: Option<SessionStep>,
     /// The bytes of a [`RowBatch`](crate::batch::RowBatch).
     pub batch: Batch,
@@ -111,7 +113,7 @@ pub struct WriteRequest<Batch = Vec<u8>> {
 crate::wire_struct!(WriteRequest { partition, step, batch });
 
 impl WriteRequest<bytes::Bytes> {
-    /// As [`decode_request`], with the batch left where it lies.
+    /// Like [`decode_request`], but shares the batch's bytes with `body` instead of copying them.
     pub fn of_body(body: &bytes::Bytes) -> Result<(Caller, Self), DecodeError> {
         let mut input = Reader::new(body);
         let (caller, (partition, step)) = Wire::get(&mut input)?;
@@ -122,29 +124,29 @@ impl WriteRequest<bytes::Bytes> {
     }
 }
 
-/// What became of a row.
+/// The outcome of writing one row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RowOutcome {
     /// It was written, or deleted.
     Applied,
-    /// The row that was there has a newer event, or the key was deleted by a newer event.
+    /// It was superseded: the key already has a newer row or a newer delete.
     Older,
 }
 crate::wire_enum!(RowOutcome { 0 => Applied, 1 => Older });
 
-/// The batch is durable on a quorum and applied on the leader.
+/// Acknowledges that a batch is durable on a quorum and applied on the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteAnswer {
-    /// Its place in the partition's log.
+    /// The batch's index in the partition's log.
     pub index: LogIndex,
     /// The incarnation of the partition set that `index` belongs to. The client adds the
     /// [timeline](crate::timeline::TimelineId::label).
     pub incarnation: u32,
     /// Rows written or deleted, apart from [unchecked](Self::unchecked) events.
     pub applied: u32,
-    /// Places of the rows that were older than what was there, or duplicate events.
+    /// The indexes of the rows that were superseded by newer events, or were duplicate events.
     pub older: Vec<u32>,
-    /// Whether the session had this batch already, so that nothing was done now.
+    /// Whether the session had already applied this batch, so that this request changed nothing.
     pub repeated: bool,
 }
 crate::wire_struct!(WriteAnswer { index, incarnation, applied, older: list, repeated });
@@ -156,7 +158,7 @@ impl WriteAnswer {
     }
 }
 
-/// Asks the partition's leader how far a writer session has come.
+/// Asks a partition's leader for the progress of a writer session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionRequest {
     /// The partition.
@@ -166,57 +168,57 @@ pub struct SessionRequest {
 }
 crate::wire_struct!(SessionRequest { partition, session });
 
-/// How far a writer session has come.
+/// The progress of a writer session in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionAnswer {
-    /// The last sequence applied; 0 if none, or if the session has been forgotten.
+    /// The last applied sequence number, or 0 if there is none or the session has been evicted.
     pub last: u64,
-    /// The place in the log of that batch.
+    /// The log index of that batch.
     pub index: LogIndex,
 }
 crate::wire_struct!(SessionAnswer { last, index });
 
-/// Asks the partition's leader which writer session was used last, of those whose numbers have this upper half.
+/// Asks a partition's leader for the most recently used writer session whose ID has a given upper half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewestSessionRequest {
     /// The partition.
     pub partition: PartitionId,
-    /// The upper 64 bits of the numbers.
+    /// The upper 64 bits of the session ID.
     pub upper_half: u64,
 }
 crate::wire_struct!(NewestSessionRequest { partition, upper_half });
 
-/// The writer session that was used last.
+/// The response to a [`NewestSessionRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewestSessionAnswer {
-    /// Its number; `None` if there is none, or if it has been forgotten.
+    /// The session ID, or `None` if there is no such session or it has been evicted.
     pub session: Option<u128>,
-    /// What the leader would stamp a write with, microseconds since 1970-01-01T00:00:00Z.
+    /// The timestamp that the leader would give a write now, in microseconds since 1970-01-01T00:00:00Z.
     pub time_us: i64,
 }
 crate::wire_struct!(NewestSessionAnswer { session, time_us });
 
-/// Definitions, taken all or none.
+/// Adds definitions to the catalog, atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplyRequest {
-    /// In the order in which they may refer to each other.
+    /// The definitions, each after those that it refers to.
     pub definitions: Vec<Definition>,
 }
 crate::wire_struct!(ApplyRequest { definitions: list });
 
-/// The catalog holds the definitions.
+/// Confirms that the catalog has the definitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplyAnswer {
-    /// The version of map and catalog after the change.
+    /// The metadata version after the change.
     pub version: MapVersion,
     /// How many definitions were new.
     pub created: u32,
-    /// How many stood there already, the same.
+    /// How many already existed with the same contents.
     pub unchanged: u32,
 }
 crate::wire_struct!(ApplyAnswer { version, created, unchanged });
 
-/// The newest version of map and catalog, as a quorum of the root group has confirmed it.
+/// The newest metadata version, confirmed by a quorum of the metadata group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VersionAnswer {
     /// The version.
@@ -224,30 +226,30 @@ pub struct VersionAnswer {
 }
 crate::wire_struct!(VersionAnswer { version });
 
-/// What a node knows of itself.
+/// A node's status, as the node itself sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// Who it is.
+    /// Its ID, zone and address.
     pub node: NodeInfo,
-    /// The version of the program.
+    /// The version of its binary.
     pub build: String,
-    /// The version of the map it has.
+    /// Its metadata version.
     pub map_version: MapVersion,
-    /// The features of protocol and log that the whole cluster speaks.
+    /// The cluster version, which determines the protocol and log features that all nodes support.
     pub cluster_version: u32,
-    /// Its replicas, the root group's first.
+    /// Its replicas, starting with the metadata replica.
     pub replicas: Vec<ReplicaStatus>,
-    /// Moves that are under way, as this node knows them.
+    /// The replica moves in progress, according to this node's metadata.
     pub moves: Vec<MoveInfo>,
 }
 crate::wire_struct!(NodeStatus { node, build, map_version, cluster_version, replicas: list, moves: list });
 
-/// What a node knows of one of its replicas.
+/// The status of one replica, as its node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaStatus {
     /// The partition.
     pub partition: PartitionId,
-    /// Who leads, as far as this replica knows.
+    /// The leader, as far as this replica knows.
     pub leader: Option<NodeId>,
     /// The term of the leader that it follows.
     pub term: u64,
@@ -261,35 +263,36 @@ pub struct ReplicaStatus {
     pub rows: u64,
     /// Bytes in memory.
     pub bytes: u64,
-    /// What is wrong with it, in words: why it does not serve, or what is wrong with what it serves; empty if nothing is.
+    /// A description of why it is not serving, or of what is wrong with the data that it serves. Empty if it is
+    /// healthy.
     pub trouble: String,
 }
 crate::wire_struct!(ReplicaStatus { partition, leader, term, last, committed, applied, rows, bytes, trouble });
 
-/// What the memory of replicas is used for, in bytes. What is there besides rows is in [`MemoryUse::overhead`].
+/// A breakdown of replica memory. `rows` and `tombstones` are counts, and the other fields are bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemoryUse {
-    /// Rows, without tombstones.
+    /// The number of rows, excluding tombstones.
     pub rows: u64,
-    /// Deleted keys that are remembered.
+    /// The number of tombstones.
     pub tombstones: u64,
-    /// Keys, or references to those that lie in arenas.
+    /// Inline keys, and references to keys in arenas.
     pub keys: u64,
     /// Index segments and directories.
     pub index: u64,
-    /// Event times, validity and values in lanes.
+    /// Event times, validity bits and values in column groups.
     pub lanes: u64,
     /// Values and keys of variable length in arenas.
     pub arena: u64,
-    /// Dictionaries of repeated strings; the strings lie in the arena.
+    /// Dictionaries of repeated strings. The strings themselves are in the arena.
     pub dictionaries: u64,
-    /// Rows and slots that are free or wait for readers and snapshots.
+    /// Rows and slots that are free, or that await reclamation after readers and snapshots finish.
     pub dead: u64,
-    /// Definitions, sessions, lists, ends of slabs.
+    /// Everything other than rows: definitions, sessions, lists and the unused ends of slabs.
     pub overhead: u64,
-    /// The sum of all from `keys` on.
+    /// The sum of the fields from `keys` to `overhead`.
     pub total: u64,
-    /// What the limit on writes counts: equal on all replicas of a partition.
+    /// The size that counts toward the partition size limit. It is the same on all replicas of a partition.
     pub logical_bytes: u64,
 }
 crate::wire_struct!(MemoryUse {
@@ -306,40 +309,41 @@ crate::wire_struct!(MemoryUse {
     logical_bytes,
 });
 
-/// What a node's memory is used for by the rows that it holds.
+/// The memory that a node uses for rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeMemory {
-    /// Each group, over all replicas of the node, by ascending number.
+    /// The memory of each feature group across the node's replicas, sorted by ID.
     pub groups: Vec<GroupMemory>,
-    /// What groups of a partition share, over all replicas of the node: free and waiting slots of arenas, sessions, lists.
+    /// The memory that feature groups share within a partition, across the node's replicas: free arena slots and those
+    /// that await reclamation, sessions and lists.
     pub shared: MemoryUse,
-    /// Each replica, by ascending partition.
+    /// The memory of each replica, sorted by partition.
     pub partitions: Vec<PartitionMemory>,
 }
 crate::wire_struct!(NodeMemory { groups: list, shared, partitions: list });
 
-/// What the rows of one group take on a node.
+/// The memory of one feature group on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMemory {
-    /// The group.
+    /// The feature group.
     pub group: FeatureGroupId,
     /// `project/name@version`.
     pub name: String,
-    /// What its memory is used for, without what it shares with others.
+    /// The breakdown, excluding shared memory.
     pub used: MemoryUse,
 }
 crate::wire_struct!(GroupMemory { group, name, used });
 
-/// What one replica takes on a node, and how far it is from its limit.
+/// The memory of one replica, and its size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionMemory {
     /// The partition.
     pub partition: PartitionId,
     /// Bytes in memory.
     pub total: u64,
-    /// What the limit on writes counts.
+    /// The size that counts toward the partition size limit.
     pub logical_bytes: u64,
-    /// The limit on it; `None` if there is none.
+    /// The partition size limit, if there is one.
     pub logical_bytes_max: Option<u64>,
 }
 crate::wire_struct!(PartitionMemory { partition, total, logical_bytes, logical_bytes_max });
@@ -352,68 +356,70 @@ pub struct DigestRequest {
 }
 crate::wire_struct!(DigestRequest { partition });
 
-/// The digests of one replica at one place of its log.
+/// The digests of one replica at one log index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestAnswer {
-    /// The place of the log that they are of.
+    /// The applied index at which they were computed.
     pub applied: LogIndex,
-    /// The logical digest of each group, sorted.
+    /// The logical digest of each feature group, sorted by ID.
     pub groups: Vec<(FeatureGroupId, u128)>,
-    /// Rows of all groups.
+    /// The number of rows in all feature groups.
     pub rows: u64,
 }
 crate::wire_struct!(DigestAnswer { applied, groups: list, rows });
 
-/// A node asks to be one of the cluster.
+/// A node's request to join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinRequest {
-    /// The cluster that it means.
+    /// The cluster to join.
     pub cluster: ClusterId,
-    /// Who it is.
+    /// The joining node.
     pub node: NodeInfo,
-    /// The lowest and highest cluster version that it speaks.
+    /// The lowest and highest cluster version that it supports.
     pub versions: (u32, u32),
 }
 crate::wire_struct!(JoinRequest { cluster, node, versions });
 
-/// Asks the leader of partitions for commit indices that cover everything that was acknowledged before the request came.
+/// A batched ReadIndex request. It asks a leader for commit indexes that cover every write acknowledged before the
+/// request arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BarrierRequest {
-    /// How the leader is to make sure that it leads.
+    /// How the leader must confirm its leadership.
     pub by: ConfirmBy,
     /// The partitions.
     pub partitions: Vec<PartitionId>,
 }
 crate::wire_struct!(BarrierRequest { by, partitions: list });
 
-/// Confirmed commit indices, in the order asked; `None` where this node does not lead or could not confirm.
+/// The response to a [`ReadIndexRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BarrierAnswer {
-    /// One for each partition.
+    /// The confirmed commit index of each partition, in request order. `None` if the node is not the leader or could
+    /// not confirm it.
     pub committed: Vec<Option<LogIndex>>,
 }
 crate::wire_struct!(BarrierAnswer { committed: list });
 
-/// How far a move has come. Nothing goes back: up to [`MoveStage::Adding`] a move can be given up, then no more.
+/// The stage of a replica move. Stages only advance, and a move can be aborted only during [`MoveStage::Adding`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MoveStage {
-    /// The new replica is a learner, or becomes one, and catches up.
+    /// The new replica is added as a learner and catches up.
     Adding,
-    /// The new replica takes the old one's place among the voters.
+    /// The new replica replaces the old one as a voter.
     Switching,
 }
 crate::wire_enum!(MoveStage { 1 => Adding, 2 => Switching });
 
-/// A replica of a partition gives its place to another one.
+/// A replica move, which replaces one replica of a partition with another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveInfo {
     /// The partition.
     pub partition: PartitionId,
-    /// The replica that goes.
+    /// The outgoing replica.
     pub from: ReplicaInfo,
-    /// The replica that comes, in the same zone; on the same node if that one's data was lost or is given up.
+    /// The incoming replica, in the same zone. It is on the same node if that node's data was lost or discarded.
     pub to: ReplicaInfo,
-    /// How far it has come.
+    /// The current stage.
     pub stage: MoveStage,
 }
 crate::wire_struct!(MoveInfo { partition, from, to, stage });
@@ -423,108 +429,108 @@ crate::wire_struct!(MoveInfo { partition, from, to, stage });
 pub struct ReplaceReplica {
     /// The partition.
     pub partition: PartitionId,
-    /// The replica that goes: by its number, so that a request that is sent twice replaces nothing twice.
+    /// The replica to replace. It is identified by ID, so that a retry cannot replace a second one.
     pub replica: ReplicaId,
-    /// The node of the new one, in the same zone; that of the old one to build it anew in its place.
+    /// The destination node, in the same zone. Use the current node to rebuild the replica in place.
     pub to: NodeId,
 }
 crate::wire_struct!(ReplaceReplica { partition, replica, to });
 
-/// Gives a node's data up: whatever data directory comes next with its number is taken, and all its replicas are built
-/// anew there.
+/// Discards a node's data. The cluster accepts the next data directory that joins with this node ID, and rebuilds all
+/// of the node's replicas there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplaceNode {
     /// The node.
     pub node: NodeId,
-    /// The data directory that is given up, as the map has it: a request that is sent twice gives up one.
+    /// The data directory to discard, as the cluster map has it. This keeps a retry from discarding the replacement.
     pub incarnation: u64,
 }
 crate::wire_struct!(ReplaceNode { node, incarnation });
 
-/// Gives a move up that has not come past [`MoveStage::Adding`].
+/// Aborts a move that is still in [`MoveStage::Adding`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AbortMove {
     /// The partition.
     pub partition: PartitionId,
-    /// The replica that was to come.
+    /// The incoming replica.
     pub replica: ReplicaId,
 }
 crate::wire_struct!(AbortMove { partition, replica });
 
-/// A change of where replicas lie.
+/// A change to replica placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacementRequest {
     /// Replaces one replica.
     Replica(ReplaceReplica),
-    /// Replaces all replicas of a node whose data is gone.
+    /// Replaces all replicas of a node that has lost its data.
     Node(ReplaceNode),
-    /// Gives a move up.
+    /// Aborts a move.
     Abort(AbortMove),
 }
 crate::wire_enum!(PlacementRequest { 1 => Replica(x), 2 => Node(x), 3 => Abort(x) });
 
-/// The root group has taken the change; moves go on by themselves.
+/// Confirms that the metadata group has accepted the change. Moves continue in the background.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementAnswer {
-    /// The version of the map with the change.
+    /// The metadata version that includes the change.
     pub version: MapVersion,
-    /// The moves that were begun or given up, or that go on.
+    /// The moves that were started or aborted, or were already in progress.
     pub moves: Vec<MoveInfo>,
 }
 crate::wire_struct!(PlacementAnswer { version, moves: list });
 
-/// A step of a move that its group's leader has seen done.
+/// A step of a move that the partition's leader has completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MoveStep {
     /// The new replica is a learner and has caught up.
     CaughtUp,
-    /// The new replica is a voter, and the old one is not: committed.
+    /// The membership change that replaces the old voter with the new replica is committed.
     Switched,
 }
 crate::wire_enum!(MoveStep { 1 => CaughtUp, 2 => Switched });
 
-/// How far a move has come.
+/// Reports the progress of a move to the metadata group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveReport {
     /// The partition.
     pub partition: PartitionId,
     /// The new replica.
     pub replica: ReplicaId,
-    /// What was done.
+    /// The completed step.
     pub step: MoveStep,
 }
 crate::wire_struct!(MoveReport { partition, replica, step });
 
-/// Asks the leader of a partition whether all that the partition has lies whole on its other voters, so that the data of
-/// this one may go, which has stopped.
+/// Asks a partition's leader whether the other voters have all of the partition's data, so that the data of this
+/// stopped voter can be discarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpareRequest {
     /// The partition.
     pub partition: PartitionId,
-    /// The voter.
+    /// The stopped voter.
     pub replica: ReplicaId,
 }
 crate::wire_struct!(SpareRequest { partition, replica });
 
-/// How full a node's memory is, and what its process has, in bytes.
+/// A node's memory usage and limit, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RoomAnswer {
-    /// What may be used before rows are refused; 0 if there is no limit.
+    /// The limit above which the node rejects writes, or 0 if there is none.
     pub max: u64,
-    /// What is used.
+    /// The usage that counts toward the limit.
     pub used: u64,
-    /// What the process has for itself: what is used, and what is there for other rows.
+    /// The private memory of the process: `used`, plus free memory that it keeps for new rows.
     pub own: u64,
-    /// Pages of files that it maps, which the system takes back when it needs them.
+    /// Pages of mapped files, which the operating system can reclaim.
     pub mapped: u64,
-    /// What rows take of the process' own, over all replicas.
+    /// The part of `own` that holds rows, across all replicas.
     pub rows: u64,
-    /// What entries of the log take that are kept for followers.
+    /// The log entries that are retained for followers.
     pub log: u64,
 }
 crate::wire_struct!(RoomAnswer { max, used, own, mapped, rows, log });
 
-/// What the answering node's calendar says.
+/// A node's wall clock time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockAnswer {
     /// Microseconds since 1970-01-01T00:00:00Z.
@@ -532,30 +538,31 @@ pub struct ClockAnswer {
 }
 crate::wire_struct!(ClockAnswer { wall_us });
 
-/// A node tells another who it is, before the cluster is formed.
+/// Introduces a node to a peer before the cluster is formed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HelloRequest {
-    /// Who asks.
+    /// The sender.
     pub node: NodeInfo,
 }
 crate::wire_struct!(HelloRequest { node });
 
-/// Who answers, and the replicas of the root group as it knows them; none if no cluster has been formed.
+/// The response to a [`HelloRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HelloAnswer {
-    /// Who answers.
+    /// The responding node.
     pub node: NodeInfo,
-    /// The root group's replicas.
+    /// The replicas of the metadata group as far as the node knows, or empty if no cluster has been formed.
     pub formed: Vec<ReplicaInfo>,
 }
 crate::wire_struct!(HelloAnswer { node, formed: list });
 
-/// How far the log of a data directory reaches on its disk. It only rises, and with each promise that the node gives.
+/// The durable end of a data directory's write-ahead log. It never decreases, and it advances with every vote or entry
+/// that the node acknowledges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LogHeight {
     /// The number of the newest segment.
     pub segment: u64,
-    /// Bytes of it.
+    /// The byte offset in that segment.
     pub offset: u64,
 }
 crate::wire_struct!(LogHeight { segment, offset });
@@ -566,59 +573,61 @@ impl std::fmt::Display for LogHeight {
     }
 }
 
-/// A node tells another how far its log reaches on its disk, and asks how far the other has seen it reach.
+/// Detects disk rollbacks. A node reports the durable end of its write-ahead log to a peer, and asks for the highest
+/// position that the peer has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WitnessRequest {
-    /// The data directory of the node that asks.
+    /// The ID of the sender's data directory.
     pub incarnation: u64,
-    /// How far its log reaches, durably.
+    /// The durable end of the sender's write-ahead log.
     pub height: LogHeight,
 }
 crate::wire_struct!(WitnessRequest { incarnation, height });
 
-/// The greatest height that the answering node has heard of for this data directory, this one among them.
+/// The response to a [`RollbackCheckRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WitnessAnswer {
-    /// The height.
+    /// The highest position that the peer has seen for this data directory, including the one in the request.
     pub seen: LogHeight,
 }
 crate::wire_struct!(WitnessAnswer { seen });
 
-/// Asks for the root group's state if it is newer than the version known.
+/// Asks for the full cluster metadata, if it is newer than the sender's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WatchRequest {
-    /// The version that the asking node has.
+    /// The sender's metadata version.
     pub known: MapVersion,
 }
 crate::wire_struct!(WatchRequest { known });
 
-/// Asks what has changed in the root group's state since a version.
+/// Asks for the changes to the cluster metadata since a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FollowRequest {
-    /// The version that the asking node has.
+    /// The sender's metadata version.
     pub known: MapVersion,
-    /// For what is longer than one answer: the version that it is on the way to, and the next byte.
+    /// To continue a response that has several chunks: its target version, and the offset of the next byte.
     pub piece: Option<(MapVersion, u64)>,
 }
 crate::wire_struct!(FollowRequest { known, piece });
 
-/// A piece of what has changed; its bytes are the raft crate's.
+/// One chunk of a metadata delta. The delta's encoding is opaque to this crate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowAnswer {
-    /// The version that it is a change of: the one that the asker has, or 0, which is nothing, if that one is forgotten.
+    /// The version that the delta applies to. It is the sender's, or 0 (empty metadata) if the node no longer has that
+    /// version.
     pub from: MapVersion,
-    /// The version that it leads to.
+    /// The version that results from the delta.
     pub to: MapVersion,
-    /// Bytes of the whole.
+    /// The size of the whole delta.
     pub total: u64,
-    /// The place of the piece's first byte; 0 if it begins, or begins anew.
+    /// The offset of this chunk. It is 0 when a transfer starts or restarts.
     pub at: u64,
-    /// The piece.
+    /// The chunk.
     pub bytes: Vec<u8>,
 }
 crate::wire_struct!(FollowAnswer { from, to, total, at, bytes });
 
-/// A request's body: who asks, then what.
+/// Encodes the body of a request: the caller, followed by the request.
 pub fn encode_request<T: Wire>(caller: &Caller, request: &T) -> Vec<u8> {
     let mut out = Vec::new();
     caller.put(&mut out);
@@ -626,7 +635,7 @@ pub fn encode_request<T: Wire>(caller: &Caller, request: &T) -> Vec<u8> {
     out
 }
 
-/// Takes a request's body apart.
+/// Decodes the body of a request.
 pub fn decode_request<T: Wire>(body: &[u8]) -> Result<(Caller, T), DecodeError> {
     let mut input = Reader::new(body);
     let caller = Caller::get(&mut input)?;

@@ -1,6 +1,8 @@
-//! Every operation that a node answers, in one table: its number on the wire, what is asked and answered, the right that it
-//! needs, and whether it may be sent again. Decoding, routing, retries and the rights to the whole cluster follow
-//! from it; a right to a project is checked where it is known which project a request is about.
+//! The table of operations that a node serves. Each row has the operation's number on the wire, its request and
+//! response types, the permission that it needs, and whether it may be retried.
+//!
+//! Decoding, routing, retries and cluster-wide authorization are derived from the table. Project permissions are
+//! checked later, once the request's project is known.
 //!
 //! This table is frozen. New operations go into [`crate::added_operations`].
 
@@ -57,12 +59,12 @@ pub const REQUEST_ID: Tag<u128> = Tag::new(1);
 /// The newest cluster version that the client supports. Lists of the catalog omit the kinds that it cannot decode.
 pub const CLIENT_VERSION: Tag<u32> = Tag::new(2);
 
-/// What somebody must be allowed to do whose request is answered.
+/// The permission that an operation needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Right {
-    /// Nothing: whoever reaches the node may ask.
+    /// None. Anyone who can reach the node may send the request.
     Nothing,
-    /// See what the catalog has.
+    /// Browse the catalog.
     Find,
     /// Read rows.
     Read,
@@ -70,34 +72,34 @@ pub enum Right {
     Write,
     /// Change the catalog.
     Define,
-    /// See how nodes do.
+    /// Monitor the status of nodes.
     Look,
-    /// Change where replicas lie.
+    /// Operate the cluster, for example by changing replica placement.
     Operate,
-    /// Be a node of the cluster.
+    /// Act as a node of the cluster.
     BeNode,
 }
 
-/// Whether a request may be sent again when its answer was lost.
+/// Whether a request may be retried after its response was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repeat {
-    /// Twice does what once does.
+    /// Always, because the request is idempotent.
     Freely,
-    /// As a step of a writer session, which is applied once; else a second one may undo what others wrote between the two.
+    /// Only within a writer session, which applies it once. Otherwise a retry could undo what others wrote in between.
     InSession,
 }
 
-/// A request and its answer.
+/// Associates an operation's kind with its request and response types.
 pub trait Operation {
-    /// Its kind.
+    /// The operation's kind.
     const KIND: Kind;
-    /// What is asked, behind the [`Caller`](crate::message::Caller).
+    /// The request, which follows the [`Caller`](crate::message::Caller).
     type Request: Wire;
-    /// What is answered.
+    /// The response.
     type Answer: Wire;
 }
 
-/// Bytes whose form another place knows.
+/// An opaque body that is encoded and decoded elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encoded(pub Vec<u8>);
 
@@ -142,26 +144,26 @@ macro_rules! operations {
         }
 
         impl Kind {
-            /// All of them.
+            /// Every kind in this table.
             pub const ALL: &[Kind] = &[$(Kind::$name),*];
 
-            /// The kind of a number on the wire.
+            /// The kind with this number on the wire.
             pub fn from_number(number: u16) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)* _ => None }
             }
 
-            /// The right that it needs.
+            /// The permission that it needs.
             pub fn right(self) -> Right {
                 match self { $(Self::$name => Right::$right,)* }
             }
 
-            /// Whether it may be sent again.
+            /// Whether the request may be retried after a lost response.
             pub fn repeat(self) -> Repeat {
                 match self { $(Self::$name => Repeat::$repeat,)* }
             }
         }
 
-        /// A type for each kind, by which its request and answer are known.
+        /// One marker type per kind, which implements [`Operation`].
         pub mod of {
             #[allow(clippy::wildcard_imports, reason = "the types of the table")]
             use super::*;
@@ -178,88 +180,85 @@ macro_rules! operations {
 operations! {
     /// Requests on the data path. Their layouts are fixed.
     Data(DataKind) {
-        /// A row batch: [`WriteRequest`], [`WriteAnswer`].
+        /// Writes a row batch.
         Write = 6, WriteRequest => WriteAnswer, Write, InSession;
-        /// A multi-get: [`ReadRequest`](crate::read::ReadRequest), answered by the bytes of [`crate::row_block`]. (5 was one
-        /// whose answer had columns for each section.)
+        /// A multi-get. The response is encoded as in [`crate::row_block`]. Number 5 is retired and must not be reused.
         Read = 12, ReadRequest => Encoded, Read, Freely;
-        /// Another request behind a [`TraceHead`](crate::traffic::TraceHead); its right, answer and repetition are those of the other.
+        /// Wraps another request in a [`TraceHead`](crate::traffic::TraceHead). The inner request determines the
+        /// permission, response and retry rule.
         Traced = 31, Encoded => Encoded, Nothing, InSession;
-        /// The batches of a group that a node's replicas have applied after some indices.
+        /// The batches of a feature group that a node's replicas have applied after the given indexes.
         Changes = 64, ChangesRequest => ChangesAnswer, Read, Freely;
         /// The next rows of a partition.
         Scan = 73, ScanRequest => ScanPage, Read, Freely;
     }
     /// Other requests from clients. They may end with [tagged fields](crate::tagged).
     Control(ControlKind) {
-        /// Asks for a sign of life; empty body both ways.
+        /// A liveness check.
         Ping = 1, Empty => Empty, Nothing, Freely;
-        /// Asks for the cluster map. Empty body, [`ClusterMap`](crate::map::ClusterMap) back.
+        /// The cluster map.
         Map = 2, Empty => ClusterMap, Nothing, Freely;
-        /// Asks for a view and the groups it reads: [`ViewRequest`], [`ViewAnswer`].
+        /// A view and the feature groups that it reads.
         View = 3, ViewRequest => crate::tagged::Tagged<ViewAnswer>, Find, Freely;
-        /// Asks for a group: [`GroupRequest`], [`FeatureGroup`] back.
+        /// The definition of a feature group.
         Group = 4, GroupRequest => FeatureGroup, Find, Freely;
-        /// What a writer session has had acknowledged: [`SessionRequest`], [`SessionAnswer`].
+        /// The last acknowledged batch of a writer session.
         Session = 7, SessionRequest => SessionAnswer, Write, Freely;
-        /// Definitions for the catalog: [`ApplyRequest`], [`ApplyAnswer`].
+        /// Adds definitions to the catalog.
         Apply = 8, ApplyRequest => ApplyAnswer, Define, Freely;
-        /// What a node knows of itself. Empty body, [`NodeStatus`] back.
+        /// The status of a node and its replicas.
         Status = 9, Empty => NodeStatus, Look, Freely;
-        /// The logical digests of a replica: [`DigestRequest`], [`DigestAnswer`].
+        /// The logical digests of a replica.
         Digest = 10, DigestRequest => DigestAnswer, Look, Freely;
-        /// A change of where replicas lie: [`PlacementRequest`], [`PlacementAnswer`].
+        /// Changes replica placement.
         Placement = 11, PlacementRequest => PlacementAnswer, Operate, Freely;
-        /// What a node's memory is used for, by group. Empty body, [`NodeMemory`] back.
+        /// A node's memory usage by feature group.
         Memory = 13, Empty => NodeMemory, Look, Freely;
-        /// Asks the leader of the root group which version of map and catalog has all that was taken before the question. Empty
-        /// body, [`VersionAnswer`] back.
+        /// Asks the metadata leader for a version that includes every change accepted before the request.
         Version = 14, Empty => VersionAnswer, Nothing, Freely;
-        /// What the catalog has, a line for each item: [`ListRequest`](crate::listing::ListRequest),
-        /// [`ListAnswer`](crate::listing::ListAnswer).
+        /// A one-line summary of each catalog item.
         List = 15, ListRequest => ListAnswer, Find, Freely;
-        /// The newest of the writer sessions whose numbers begin alike, as those of all runs of one load do:
-        /// [`NewestSessionRequest`], [`NewestSessionAnswer`].
+        /// The newest writer session with a given ID prefix. All runs of one load share a prefix.
         NewestSession = 16, NewestSessionRequest => NewestSessionAnswer, Write, Freely;
-        /// What became of keys: [`FatesRequest`](crate::fate::FatesRequest), [`FatesAnswer`](crate::fate::FatesAnswer).
+        /// The [status](crate::key_status) of some keys: row, tombstone or neither.
         Fates = 17, FatesRequest => FatesAnswer, Read, Freely;
-        /// Something leaves the catalog: [`DropRequest`](crate::drops::DropRequest), [`DropAnswer`](crate::drops::DropAnswer).
+        /// Removes an object from the catalog.
         Drop = 18, DropRequest => DropAnswer, Define, Freely;
-        /// How full a node's memory is. Empty body, [`RoomAnswer`] back.
+        /// A node's memory usage and limit.
         Room = 19, Empty => RoomAnswer, Look, Freely;
-        /// Definitions, as they were given.
+        /// Definitions, in the form that users wrote them.
         Definitions = 20, DefinitionsRequest => DefinitionsAnswer, Find, Freely;
-        /// Changes several definitions at once, if they are as the asker has seen them.
+        /// Changes several definitions atomically, if the caller's preconditions hold.
         Change = 21, ChangeRequest => ChangeAnswer, Define, Freely;
-        /// What a change would do; nothing changes.
+        /// A dry run of [`Kind::Change`].
         Plan = 22, ChangeRequest => ChangeAnswer, Find, Freely;
         /// Searches the catalog.
         Search = 23, SearchRequest => SearchAnswer, Find, Freely;
-        /// What something is made of, and what is made of it.
+        /// The upstream and downstream lineage of a catalog object.
         Lineage = 24, LineageRequest => LineageAnswer, Find, Freely;
-        /// Lists, adds and ends the keys of projects.
+        /// Lists, adds and revokes the API keys of projects.
         Keys = 25, KeysRequest => KeysAnswer, Define, Freely;
-        /// Which projects are open to everybody.
+        /// The projects that have no access rules, and the node's quota usage.
         Open = 26, Empty => OpenAnswer, Look, Freely;
-        /// Who changed what at a node, and who was refused.
+        /// A page of a node's audit log.
         Audit = 27, AuditRequest => AuditAnswer, Operate, Freely;
-        /// The rows of a group, and who reads a group or a view.
+        /// [Statistics](crate::statistics) of a feature group's rows, and of the readers of a feature group or view.
         Facts = 28, FactsRequest => FactsAnswer, Find, Freely;
-        /// What a node has answered in the last hour.
+        /// A node's request statistics for the last hour.
         Traffic = 29, Empty => TrafficAnswer, Look, Freely;
-        /// Some keys that have rows in a group.
+        /// Some keys that have rows in a feature group.
         Examples = 30, ExamplesRequest => KeyBlock, Read, Freely;
-        /// Registers a follower of changes, or removes it.
+        /// Registers or removes a change stream consumer.
         Register = 65, RegisterRequest => FollowersAnswer, Read, Freely;
-        /// The registered followers of a group.
+        /// The registered change stream consumers of a feature group.
         Followers = 66, FeatureGroupId => FollowersAnswer, Find, Freely;
-        /// What a follower will not ask for again.
+        /// Acknowledges changes on behalf of a consumer.
         Release = 67, ReleaseRequest => Empty, Read, Freely;
-        /// Begins a split or merge, which is answered, or gives one up.
+        /// Starts or aborts a split or merge. The response has the one that was started.
         Repartition = 68, RepartitionRequest => RepartitionsAnswer, Operate, Freely;
-        /// The splits and merges that are under way, and the last that are done.
+        /// The splits and merges in progress, and the most recently completed ones.
         Repartitions = 69, Empty => RepartitionsAnswer, Find, Freely;
-        /// As [`Kind::NewestSession`], of several beginnings.
+        /// Like [`Kind::NewestSession`], for several prefixes.
         NewestSessions = 70, NewestSessionsRequest => NewestSessionAnswer, Write, Freely;
         /// The health of the cluster, which the node assesses from fresh reports.
         Health = 71, Empty => ClusterHealth, Look, Freely;
@@ -328,49 +327,48 @@ operations! {
     }
     /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
     Node(NodeKind) {
-        /// Node to node: a Raft message; its body is the raft crate's.
+        /// A Raft message, encoded by `stoa-raft`.
         Raft = 32, Encoded => Encoded, BeNode, Freely;
-        /// Node to node: joins the cluster: [`JoinRequest`], empty body back.
+        /// Joins the cluster.
         Join = 33, JoinRequest => Empty, BeNode, Freely;
-        /// Node to node: the root group's state if it is newer than the version given; its body is the raft crate's.
+        /// The full cluster metadata, if it is newer than the given version.
         Watch = 34, WatchRequest => Encoded, BeNode, Freely;
-        /// Node to node: the commit index of a partition, confirmed by a quorum: [`BarrierRequest`], [`BarrierAnswer`].
+        /// Batched ReadIndex: the commit indexes of some partitions, confirmed by a quorum.
         Barrier = 35, BarrierRequest => BarrierAnswer, BeNode, Freely;
-        /// Node to node: who are you, and do you know of a formed cluster: [`HelloRequest`], [`HelloAnswer`].
+        /// Exchanges node identities, and asks whether a cluster has been formed.
         Hello = 36, HelloRequest => HelloAnswer, BeNode, Freely;
-        /// Node to node: how far a move has come, for the root group: [`MoveReport`], empty body back.
+        /// Reports the progress of a replica move to the metadata group.
         Move = 37, MoveReport => Empty, BeNode, Freely;
-        /// Node to node: how far the asker's log reaches, and how far it was seen to reach: [`WitnessRequest`],
-        /// [`WitnessAnswer`].
+        /// Disk rollback detection: reports the end of the sender's write-ahead log, and returns the highest one seen.
         Witness = 38, WitnessRequest => WitnessAnswer, BeNode, Freely;
-        /// Node to node: whether a group can do without the data of one of its voters: [`SpareRequest`], empty body back.
+        /// Asks whether the data of one voter of a Raft group can be discarded.
         Spare = 39, SpareRequest => Empty, BeNode, Freely;
-        /// Node to node: what the calendar says. Empty body, [`ClockAnswer`] back.
+        /// The node's wall clock time.
         Clock = 40, Empty => ClockAnswer, BeNode, Freely;
-        /// Node to node: what has changed in the root group's state since a version: [`FollowRequest`], [`FollowAnswer`], or an empty
-        /// body if nothing has.
+        /// Metadata sync: the changes since a version as a [`MetadataSyncAnswer`](crate::message::MetadataSyncAnswer),
+        /// or an empty body if there are none.
         Follow = 41, FollowRequest => Encoded, BeNode, Freely;
-        /// Node to node: joins the cluster as a node of the pool that is named.
+        /// Joins the cluster as a node of the named pool.
         JoinPool = 42, (JoinRequest, String) => Empty, BeNode, Freely;
-        /// Node to node: whether the logs of groups that rest end alike.
+        /// A coalesced heartbeat, which checks that the logs of quiescent Raft groups end at the same entry.
         Pulse = 43, PulseRequest => PulseAnswer, BeNode, Freely;
-        /// Node to node: Raft messages of many groups; its body is the raft crate's.
+        /// A batch of Raft messages from many groups, encoded by `stoa-raft`.
         Bundle = 44, Encoded => Encoded, BeNode, Freely;
-        /// Node to node: the asker wants to lead these partitions.
+        /// Asks for the leadership of some partitions to be transferred to the sender.
         Claim = 45, ClaimRequest => Empty, BeNode, Freely;
-        /// Node to node: rows for a partition that is to take the place of another, and what its log answers.
+        /// Proposes rows to the target partition of a split or merge, and returns the log index.
         Transfer = 46, TransferRequest => LogIndex, BeNode, Freely;
-        /// Node to node: how far a split or merge has come, for the root group.
+        /// Reports the progress of a split or merge to the metadata group.
         ReportRepartition = 47, RepartitionReport => Empty, BeNode, Freely;
-        /// Node to node: how far the logs of shared partitions are applied.
+        /// The applied indexes of the partitions that both nodes have.
         Probe = 48, ProbeRequest => ProbeAnswer, BeNode, Freely;
-        /// Node to node: the node's health, replicas and load.
+        /// The node's health, replicas and load.
         Report = 49, Option<ClusterSummary> => NodeReport, BeNode, Freely;
-        /// Node to node: the sender has an empty data directory, and asks for its replicas to be rebuilt.
+        /// Asks for the sender's replicas to be rebuilt, because its data directory is empty.
         Rebuild = 50, NodeInfo => Empty, BeNode, Freely;
-        /// Node to node: what the node holds as of this metadata version, for a recovery plan.
+        /// What the node holds as of this metadata version, for a recovery plan.
         Inspect = 51, crate::MapVersion => Inventory, BeNode, Freely;
-        /// Node to node: whether the node has checked since its start that it has not missed a recovery.
+        /// Whether the node has checked since it started that it has not missed a recovery.
         Epoch = 52, Empty => bool, BeNode, Freely;
     }
 }

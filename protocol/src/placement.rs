@@ -74,7 +74,7 @@ impl MoveReason {
 /// A replica move in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveProgress {
-    /// What moves where.
+    /// The partition, and its outgoing and incoming replicas.
     pub info: MoveInfo,
     /// Why it moves.
     pub reason: MoveReason,
@@ -105,7 +105,7 @@ crate::wire_struct!(PlannerStatus { map_version, moves_left, bytes_left, seconds
 const NO_PROGRESS: &str = "has made no progress";
 
 impl PlannerStatus {
-    /// Reports that no replica has left a draining node for so many minutes.
+    /// Reports that no replica has left a draining node for this many minutes.
     pub fn note_stalled_drain(&mut self, node: NodeId, minutes: u64) {
         self.waiting.push(format!("the drain of node {node} {NO_PROGRESS} for {minutes} min"));
     }

@@ -1,31 +1,32 @@
-//! Memory that is used again.
+//! A pool of reusable byte buffers.
 //!
-//! Pieces of some hundred kilobytes cost more to get from the system, page by page, than to fill. Whoever makes many of them, one after the
-//! other, makes each in the memory of one that nobody has any more.
+//! For a buffer of a few hundred kilobytes, faulting in fresh pages costs more than filling them. Code that produces
+//! many such buffers in sequence reuses those that are no longer referenced.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-/// Pieces of memory that wait for their next use.
+/// A shared pool of free buffers.
 #[derive(Debug, Clone)]
 pub struct Pool(Arc<Mutex<Free>>);
 
 #[derive(Debug)]
 struct Free {
     pieces: Vec<Vec<u8>>,
-    /// Of all of them.
+    /// The total capacity of `buffers`.
     bytes: usize,
     bytes_max: usize,
 }
 
 impl Pool {
-    /// An empty one, which keeps so many bytes at the most.
+    /// An empty pool that keeps at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         Self(Arc::new(Mutex::new(Free { pieces: Vec::new(), bytes: 0, bytes_max })))
     }
 
-    /// A piece that has room for so many bytes, if there is one, or any. What was in it last is in it still.
+    /// Takes a free buffer, preferring one with a capacity of at least `bytes`. It still has its previous contents. If
+    /// the pool is empty, the buffer is new.
     pub fn piece(&self, bytes: usize) -> Vec<u8> {
         let mut free = self.free();
         let fits = free.pieces.iter().rposition(|piece| piece.capacity() >= bytes);
@@ -35,7 +36,7 @@ impl Pool {
         piece
     }
 
-    /// Hands out a piece, which comes back when nobody has its bytes any more.
+    /// Wraps a buffer in `Bytes`. The buffer returns to the pool when the last reference is dropped.
     pub fn lend(&self, piece: Vec<u8>) -> Bytes {
         Bytes::from_owner(Lent { piece, pool: self.clone() })
     }

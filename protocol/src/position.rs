@@ -1,21 +1,21 @@
-//! How far something has been read or written: an opaque token to callers, a list of log positions to us.
+//! The position of a read or write: a log index for each of some partitions. Callers treat it as an opaque token.
 
 use crate::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use crate::ids::{LogIndex, PartitionId, PartitionSetId};
 use crate::timeline::TimelineId;
 
-/// Version of the token's bytes.
+/// The version of the token's encoding.
 const POSITION_VERSION: u8 = 1;
 /// An encoded part with this set gives the timeline of the parts after it. Older releases ignore unknown sets.
 const TIMELINE_MARKER: PartitionSetId = PartitionSetId(u64::MAX);
 
-/// The place of one partition.
+/// The position in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PartitionPosition {
     /// The partition set.
     pub set: PartitionSetId,
-    /// Raised by restore and unsafe recovery: positions of different incarnations cannot be compared. The upper bits
-    /// hold the [timeline](Self::timeline).
+    /// Increases with each restore or unsafe recovery. Positions of different incarnations are not comparable. The
+    /// upper bits hold the [timeline](Self::timeline).
     pub incarnation: u32,
     /// The partition.
     pub partition: PartitionId,
@@ -31,12 +31,12 @@ pub struct Position {
 }
 
 impl Position {
-    /// Covers nothing.
+    /// An empty position.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Raises one partition's place; a lower one changes nothing.
+    /// Advances the position in one partition. A lower index has no effect.
     pub fn raise(&mut self, part: PartitionPosition) {
         let key = |p: &PartitionPosition| (p.set, p.incarnation, p.partition);
         match self.parts.binary_search_by_key(&key(&part), key) {
@@ -45,7 +45,7 @@ impl Position {
         }
     }
 
-    /// The place of a partition; 0 if it is not covered.
+    /// The index for a partition, or 0 if the position does not cover it.
     pub fn index_of(&self, partition: PartitionId) -> LogIndex {
         self.parts.iter().filter(|p| p.partition == partition).map(|p| p.index).max().unwrap_or_default()
     }

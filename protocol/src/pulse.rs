@@ -1,55 +1,57 @@
-//! What nodes tell each other of groups that rest, in place of a heartbeat for each, and which they want to lead.
+//! Coalesced heartbeats and leadership transfer requests. One message between two nodes replaces the individual Raft
+//! heartbeats of all their quiescent groups.
 
 use crate::ids::{LogIndex, PartitionId, ReplicaId};
 
-/// A replica that rests asks another voter whether its log ends at the same entry.
+/// The entry for one quiescent Raft group. It asks another voter whether its log ends at the same entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Beat {
-    /// The group.
+    /// The Raft group.
     pub partition: PartitionId,
-    /// The replica that is asked.
+    /// The receiving replica.
     pub to: ReplicaId,
-    /// The term of the last entry, and of the asker's vote.
+    /// The term of the last log entry, which is also the term of the sender's vote.
     pub term: u64,
     /// The index of the last entry, which is committed.
     pub index: LogIndex,
-    /// Whether the asker leads: then the other is to rest, too.
+    /// Whether the sender is the leader. If so, the receiver should quiesce too.
     pub leads: bool,
 }
 crate::wire_struct!(Beat { partition, to, term, index, leads });
 
-/// The answer to a [`Beat`].
+/// The reply to a [`GroupHeartbeat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Echo {
-    /// The log ends there, in that term. If the leader has asked, this replica rests.
+    /// The receiver's log ends at the same index and term. If the leader sent the heartbeat, the receiver is now
+    /// quiescent.
     Same,
-    /// Anything else.
+    /// The replica is running, but its state does not match.
     Differs,
-    /// No such replica runs here.
+    /// No such replica runs on this node.
     Absent,
 }
 crate::wire_enum!(Echo { 0 => Same, 1 => Differs, 2 => Absent });
 
-/// All beats from one node to another.
+/// A coalesced heartbeat from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PulseRequest {
-    /// One for each group that rests at the asker and has a voter at the other.
+    /// One entry for each Raft group that is quiescent on the sender and has a voter on the receiver.
     pub beats: Vec<Beat>,
 }
 crate::wire_struct!(PulseRequest { beats: list });
 
-/// The answer to a [`PulseRequest`].
+/// The response to a [`HeartbeatRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PulseAnswer {
-    /// One for each beat, in order.
+    /// One reply for each entry, in request order.
     pub echoes: Vec<Echo>,
 }
 crate::wire_struct!(PulseAnswer { echoes: list });
 
-/// A node asks another to hand partitions over to it.
+/// Asks a node to transfer the leadership of some partitions to the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimRequest {
-    /// The asker has a voter of each.
+    /// The partitions. The sender has a voter in each.
     pub partitions: Vec<PartitionId>,
 }
 crate::wire_struct!(ClaimRequest { partitions: list });

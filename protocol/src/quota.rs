@@ -1,15 +1,15 @@
-//! What a project may use of each node, so that a noisy one does not slow the others.
+//! Per-node request quotas, which keep a busy project from slowing down the others.
 
-/// Shares of one node. 0: as much as there is.
+/// A project's limits on one node. A value of 0 means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Quota {
-    /// Requests a second.
+    /// Requests per second.
     pub requests_per_s: u32,
-    /// Rows a second, read or written.
+    /// Rows read or written per second.
     pub rows_per_s: u32,
-    /// MiB a second, of requests and answers.
+    /// MiB of requests and responses per second.
     pub mib_per_s: u32,
-    /// Requests that are answered at once.
+    /// Concurrent requests.
     pub at_once: u32,
 }
 crate::wire_struct!(Quota { requests_per_s, rows_per_s, mib_per_s, at_once });
@@ -21,22 +21,22 @@ impl Quota {
     }
 }
 
-/// What a project that has a quota uses of a node.
+/// A project's current usage of its quota on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaUse {
     /// The project.
     pub project: String,
-    /// What it may use.
+    /// Its limits.
     pub quota: Quota,
-    /// Requests a second, over the last seconds.
+    /// Requests per second, over the last few seconds.
     pub requests_per_s: u32,
-    /// Rows a second.
+    /// Rows per second.
     pub rows_per_s: u32,
-    /// KiB a second.
+    /// KiB per second.
     pub kib_per_s: u32,
-    /// Requests that are being answered.
+    /// Requests in flight.
     pub at_once: u32,
-    /// Requests that were refused since the node's start.
+    /// Requests rejected since the node started.
     pub refused: u64,
 }
 crate::wire_struct!(QuotaUse { project, quota, requests_per_s, rows_per_s, kib_per_s, at_once, refused });

@@ -1,11 +1,13 @@
-//! What a multi-get asks of one node.
+//! The request that a multi-get sends to one node, and the results in its response.
 //!
-//! A request has projections (which features of which group), keys, and sections: one for each partition and projection,
-//! which names its keys as a range. So features are named once however many partitions they are read from, and keys once
-//! however many groups are read by them. The answer has one result for each section, in the same order; a section fails by
-//! itself. Its rows lie in blocks that sections of one projection share ([`crate::row_block`]).
+//! A request has projections (features of a feature group), keys and sub-requests. A sub-request reads one projection
+//! from one partition, and refers to a range of the keys. Features are thus listed once for all partitions, and keys
+//! once for all feature groups.
 //!
-//! A section may also be [mixed](MIXED): its keys are of any partitions, and the node finds out which.
+//! The response has one result per sub-request, in the same order, and each can fail independently. The rows are in
+//! [blocks](crate::row_block), which sub-requests with the same projection share.
+//!
+//! The keys of a [multi-partition](MULTI_PARTITION) sub-request can belong to any partitions, and the node routes them.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,64 +19,65 @@ use crate::key::KeyBlock;
 use crate::limits::{GROUP_FEATURES_MAX, READ_ROWS_MAX, READ_SECTIONS_MAX};
 use crate::message::Caller;
 
-/// A read with a longer deadline is of a job for which no person waits: under overload it waits, where others are refused.
+/// A read with a longer deadline counts as a batch job. Under overload it is queued, while urgent reads are rejected.
 pub const DEADLINE_URGENT_MAX: Duration = Duration::from_millis(100);
 
-/// How new the answer to a read must be. A section's `at_least` comes on top of it, at every level.
+/// The consistency level of a read. A sub-request's `at_least` applies in addition, at every level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadLevel {
-    /// What the replica that is asked has applied.
+    /// Returns whatever the replica has applied.
     Local {
-        /// How far that may be behind, by the replica's age (see [`SectionHead::age`]); `None`: any distance. A replica
-        /// that is further behind, or does not know, first asks its leader, if there is time.
+        /// The bound on the replica's staleness (see [`SubResponseHeader::age`]), or `None` for no bound. A replica
+        /// that exceeds it, or does not know its staleness, first asks its leader if there is time.
         max_staleness: Option<Duration>,
-        /// What becomes of the read if the replica stays behind further than that.
+        /// What happens if the replica still exceeds the bound.
         on_stale: OnStale,
     },
-    /// Everything that was acknowledged before the read was sent, and everything that an earlier read of this level has
-    /// shown.
+    /// Reflects every write that was acknowledged before the read was sent, and everything that an earlier linearizable
+    /// read has returned.
     Linearizable {
-        /// How the leader knows that it leads.
+        /// How the leader confirms its leadership.
         by: ConfirmBy,
     },
 }
 
 impl ReadLevel {
-    /// How a client sends an unbounded local read if it wants to hear of lag. Nothing is refused, but a replica that lags or
-    /// has no quorum sets [`SectionHead::stale`]. Earlier nodes treat it as the default level. It is opt-in because earlier
+    /// An unbounded local read that asks to be told about lag. Nothing is rejected, but a replica that lags or has no
+    /// quorum sets [`SubResponseHeader::stale`]. Older nodes treat it as the default level. It is opt-in because older
     /// clients would pass the flag on to the application.
     pub const REPORT_LAG: Self = Self::Local { max_staleness: None, on_stale: OnStale::Refuse };
 }
 
 impl Default for ReadLevel {
-    /// Local, however old: the answer says how old.
+    /// A local read with no staleness bound. The response reports the staleness.
     fn default() -> Self {
         Self::Local { max_staleness: None, on_stale: OnStale::Serve }
     }
 }
 
-/// What becomes of a local read at a replica that is behind further than asked.
+/// What happens to a local read on a replica that exceeds the staleness bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnStale {
-    /// It is answered, and the answer is marked.
+    /// It is served, and the response is marked as stale.
     #[default]
     Serve,
-    /// It is refused with [`ErrorCode::Stale`](crate::ErrorCode::Stale): another replica may be less far behind.
+    /// It is rejected with [`ErrorCode::Stale`](crate::ErrorCode::Stale), because another replica may be fresher.
     Refuse,
 }
 crate::wire_enum!(OnStale { 0 => Serve, 1 => Refuse });
 
-/// How a leader makes sure that no other one has been elected.
+/// How a leader confirms that no other leader has been elected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum ConfirmBy {
-    /// A quorum answers a message that was sent after the request came.
+    /// A quorum responds to a message that was sent after the request arrived.
     #[default]
     ReadIndex,
-    /// A quorum has answered so lately that none of it can have voted for another since. Saves the round trip, and rests on
-    /// clocks: they drift less than declared and run on while their machine is suspended.
+    /// A quorum has responded so recently that none of its members can have voted for another candidate. This saves a
+    /// round trip, but assumes that clocks drift less than the declared bound and keep running during suspend.
     Lease,
-    /// A quorum answers the leader's next regular message after the request came. As sound as [`ReadIndex`](Self::ReadIndex),
-    /// and costs no message; takes longer, by up to the time between two heartbeats. From cluster version 4 on.
+    /// A quorum responds to the leader's next regular message after the request arrived. This is as safe as
+    /// [`ReadIndex`](Self::ReadIndex) and needs no extra message, but adds up to one heartbeat interval of latency. It
+    /// needs cluster version 4.
     Heartbeat,
 }
 crate::wire_enum!(ConfirmBy { 0 => ReadIndex, 1 => Lease, 2 => Heartbeat });
@@ -106,27 +109,27 @@ impl Wire for ReadLevel {
     }
 }
 
-/// Whole microseconds; more than fit, which is 584,000 years, are as many as fit.
+/// Converts to whole microseconds, saturating at about 584,000 years.
 fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// An age on the wire that says that the replica does not know.
+/// The encoded staleness of a replica that does not know its own.
 const AGE_UNKNOWN: u64 = u64::MAX;
 
-/// Which features of a group are read.
+/// The features to read from one feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Projection {
     /// The feature group.
     pub group: FeatureGroupId,
-    /// The schema version that the features' places are of.
+    /// The schema version that the feature positions refer to.
     pub schema_version: u32,
-    /// The features, by their places, in the order in which the answer has them.
+    /// The positions of the features, in the order in which the response returns them.
     pub features: Vec<u16>,
 }
 
 impl Projection {
-    /// Appends the bytes of one, without making it.
+    /// Appends the encoding of a projection without allocating one.
     pub fn put_parts(group: FeatureGroupId, schema_version: u32, features: &[u16], out: &mut Vec<u8>) {
         (group, (schema_version, features.len() as u32)).put(out);
         out.extend(features.iter().flat_map(|feature| feature.to_le_bytes()));
@@ -150,23 +153,25 @@ impl Wire for Projection {
     }
 }
 
-/// Stands for the partition of a section whose keys are of any partitions of their group. A node answers a local read of such sections
-/// alone, if it can answer all of them at once and alike; else each fails with [`NotHere`](crate::ErrorCode::NotHere), as at a node that does
-/// not know them, and the client asks partition by partition.
+/// The partition ID of a multi-partition sub-request, whose keys can belong to any partitions of the feature group.
+///
+/// A node serves these only in a local read that has no other kind of sub-request, and only if it can serve all of them
+/// immediately and uniformly. Otherwise each fails with [`NotHere`](crate::ErrorCode::NotHere), as it does on a node
+/// that does not support them, and the client falls back to one sub-request per partition.
 pub const MIXED: PartitionId = PartitionId(u64::MAX);
 
-/// What one multi-get asks of one partition about one group.
+/// The part of a multi-get that reads one feature group from one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadSection {
-    /// The partition, or [`MIXED`].
+    /// The partition, or [`MULTI_PARTITION`].
     pub partition: PartitionId,
-    /// The answer must cover at least this index of the partition's log (0: any).
+    /// The log index that the replica must have applied, or 0 for any.
     pub at_least: LogIndex,
-    /// The place of its projection in the request.
+    /// The index of its projection in the request.
     pub projection: u16,
-    /// The place of its first key among those of the request.
+    /// The index of its first key in the request.
     pub first_key: u32,
-    /// How many keys it has.
+    /// The number of keys.
     pub keys: u32,
 }
 
@@ -182,7 +187,7 @@ impl Wire for ReadSection {
 
     #[inline(always)]
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        // Of a known length, so that no field is checked by itself.
+        // Taking a known length first lets the compiler drop the bounds check of each field.
         let input = &mut Reader::new(input.take(SECTION_BYTES, "a sub-request")?);
         let (partition, at_least) = (PartitionId(u64::get(input)?), LogIndex(u64::get(input)?));
         Ok(Self {
@@ -195,16 +200,16 @@ impl Wire for ReadSection {
     }
 }
 
-/// All that one multi-get asks of one node.
+/// The part of a multi-get that is sent to one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadRequest {
-    /// How new the answer must be.
+    /// The consistency level.
     pub level: ReadLevel,
-    /// What is read of each group.
+    /// The features to read from each feature group.
     pub projections: Vec<Projection>,
     /// Canonical keys.
     pub keys: KeyBlock,
-    /// One section for each partition and projection.
+    /// The sub-requests, one for each partition and projection.
     pub sections: Vec<ReadSection>,
 }
 
@@ -222,7 +227,7 @@ impl Wire for ReadRequest {
 }
 
 impl ReadRequest {
-    /// Whether its sections are [mixed](MIXED); the first one says it of all.
+    /// Whether the sub-requests are [multi-partition](MULTI_PARTITION). The first one decides for all.
     pub fn is_mixed(&self) -> bool {
         self.sections.first().is_some_and(|section| section.partition == MIXED)
     }
@@ -250,21 +255,22 @@ impl ReadRequest {
     }
 }
 
-/// The body of a read, taken apart.
+/// The decoded body of a read request.
 #[derive(Debug)]
 pub struct ReadBody<'a> {
-    /// Who asks.
+    /// The caller.
     pub caller: Caller,
-    /// What is asked.
+    /// The request.
     pub request: ReadRequest,
-    /// The bytes of the caller, and those of the projections: all that rights depend on. A service sends the same in read after read.
+    /// The encoded caller and projections, which are all that authorization depends on. An application repeats them in
+    /// every read, so they can serve as a cache key.
     pub claim: [&'a [u8]; 2],
-    /// Bytes of the whole.
+    /// The size of the whole body.
     pub bytes: usize,
 }
 
 impl<'a> ReadBody<'a> {
-    /// Takes it apart.
+    /// Decodes the body of a read request.
     pub fn decode(body: &'a [u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(body);
         let caller = Caller::get(&mut input)?;
@@ -279,20 +285,20 @@ impl<'a> ReadBody<'a> {
     }
 }
 
-/// What became of one key.
+/// The outcome of reading one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum RowStatus {
-    /// The row is there; each value is present or null.
+    /// The row exists. Each of its values may still be null.
     Found = 0,
     /// There is no row for the key.
     NotFound = 1,
-    /// The row is older than its group's time to live.
+    /// The row is older than its feature group's TTL.
     Expired = 2,
 }
 
 impl RowStatus {
-    /// The status of this number.
+    /// The status with this number on the wire.
     pub fn from_number(number: u8) -> Result<Self, DecodeError> {
         match number {
             0 => Ok(Self::Found),
@@ -303,27 +309,27 @@ impl RowStatus {
     }
 }
 
-/// What is said of all rows of a section, and where they lie.
+/// Describes the rows that answer one sub-request, and locates them in the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SectionHead {
-    /// The schema version that the rows are of.
+    /// The schema version of the rows.
     pub schema_version: u32,
-    /// All rows are at least as new as this place in the partition's log.
+    /// The rows reflect the partition's log up to at least this index.
     pub applied: LogIndex,
     /// The incarnation of the partition set that `applied` belongs to.
     pub incarnation: u32,
-    /// How old the rows may be: everything that was committed this long before the request came is in them. Measured by the
-    /// replica's own clock, from the moment at which it asked the leader for a commit index that a quorum confirmed and
-    /// that it has applied. Whole microseconds; `None` if the replica does not know.
+    /// The staleness bound: the rows include everything that was committed this long before the request arrived. The
+    /// replica measures it on its own clock, from the moment when it asked the leader for a quorum-confirmed commit
+    /// index that it has since applied. It has microsecond precision, and is `None` if the replica does not know it.
     pub age: Option<Duration>,
-    /// Whether the rows may be older than the request allows, so that they are served with this mark alone. At
-    /// [`ReadLevel::REPORT_LAG`]: whether the replica lags or has no quorum.
+    /// Whether the rows may be staler than the request allows. With [`ReadLevel::REPORT_LAG`], whether the replica lags
+    /// or has no quorum.
     pub stale: bool,
-    /// The place of the block in the answer.
+    /// The index of the block in the response.
     pub block: u16,
-    /// The place of the first row in the block.
+    /// The index of the first row in that block.
     pub first_row: u32,
-    /// How many rows there are: as many as the section has keys.
+    /// The number of rows, which equals the number of keys in the sub-request.
     pub rows: u32,
 }
 
@@ -358,7 +364,8 @@ impl Wire for SectionHead {
     }
 }
 
-/// How far the rows of one partition reach, in the answer to a [mixed](MIXED) section.
+/// The applied index and staleness of one partition, in the response to a [multi-partition](MULTI_PARTITION)
+/// sub-request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reach {
     partition: u32,
@@ -369,7 +376,7 @@ pub struct Reach {
 pub(crate) const REACH_BYTES: usize = 16;
 
 impl Reach {
-    /// `None` if the partition's number is beyond 32 bits, or the age beyond 71 minutes.
+    /// Returns `None` if the partition ID exceeds 32 bits, or the staleness exceeds about 71 minutes.
     #[inline]
     pub fn new(partition: PartitionId, applied: LogIndex, age: Option<Duration>) -> Option<Self> {
         let age_us = age.map_or(Some(u32::MAX), |age| u32::try_from(micros(age)).ok().filter(|us| *us < u32::MAX))?;
@@ -408,14 +415,15 @@ impl Wire for Reach {
     }
 }
 
-/// The result of one section.
+/// The result of one sub-request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SectionResult {
-    /// Its rows are there.
+    /// The sub-request succeeded.
     Rows(SectionHead),
-    /// The section failed as a whole.
+    /// The whole sub-request failed.
     Failed(ErrorBody),
-    /// The rows of a [mixed](MIXED) section are there. The head has the lowest index and the highest age of their partitions.
+    /// A [multi-partition](MULTI_PARTITION) sub-request succeeded. The header has the lowest applied index and the
+    /// highest staleness of its partitions.
     Mixed(SectionHead, Vec<Reach>),
 }
 
@@ -448,12 +456,13 @@ impl Wire for SectionResult {
     }
 }
 
-/// The tag of a head that differs from the one before it in index, age and number of rows alone, and whose rows follow that one's.
+/// The tag of a short header. Its rows directly follow those of the previous header, from which it differs only in the
+/// index, staleness and row count.
 const LIKE_BEFORE: u8 = 2;
-/// The tag, u48 index, u24 age and u8 rows.
+/// The size of a short header: the tag, a u48 index, a u24 staleness and a u8 row count.
 const SHORT_BYTES: usize = 11;
 
-/// Appends a list of results, short where they can be.
+/// Appends a list of results, with short headers where possible.
 pub(crate) fn put_results_short(results: &[SectionResult], out: &mut Vec<u8>) {
     (results.len() as u32).put(out);
     let mut before: Option<&SectionHead> = None;
@@ -477,7 +486,8 @@ pub(crate) fn put_results_short(results: &[SectionResult], out: &mut Vec<u8>) {
     }
 }
 
-/// Reads a result of any form; `before` is the last head so far. Of a mixed section it says where the [`Reach`]es lie in the input.
+/// Decodes a result in any form. `previous` is the last header so far. For a multi-partition sub-request, the returned
+/// range locates its [`ReplicaProgress`] entries in the input.
 #[inline(always)]
 pub(crate) fn get_result(
     input: &mut Reader<'_>,

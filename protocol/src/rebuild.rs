@@ -63,7 +63,7 @@ pub struct Handover {
 crate::wire_struct!(Handover { start, sources: list });
 
 impl Handover {
-    /// See the fields.
+    /// A handover with these fields.
     pub fn new(start: ChangePosition, sources: Vec<RestoreSource>) -> Self {
         Self { start, sources }
     }

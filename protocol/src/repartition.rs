@@ -1,5 +1,8 @@
-//! Splits and merges. Either is a **repartition**: the rows of some partitions, its sources, go to new ones, its targets, which then take
-//! their place in the set. Those of them that are not in the set lie in a set [aside](PartitionSet::is_aside), to which no group belongs.
+//! Splits and merges, together called **repartitions**.
+//!
+//! A repartition copies the rows of its source partitions to new target partitions, which then replace the sources in
+//! the partition set. Sources and targets that are not currently in that set are in an
+//! [auxiliary](PartitionSet::is_auxiliary) set, which has no feature groups.
 
 use std::ops::RangeInclusive;
 
@@ -9,41 +12,42 @@ use crate::map::{PartitionInfo, PartitionSet};
 /// A split or a merge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repartition {
-    /// Its number, which is that of its set aside. Later ones have higher numbers.
+    /// Its ID, which is also that of its auxiliary set. Later repartitions have higher IDs.
     pub id: PartitionSetId,
     /// The set that changes.
     pub set: PartitionSetId,
-    /// Neighbours, ascending, each with how far it has come.
+    /// The source partitions with their stages. Their hash ranges are adjacent and in ascending order.
     pub sources: Vec<(Part, Stage)>,
-    /// Likewise; together they have the same hashes.
+    /// The target partitions, in ascending order. Together they cover the same hashes as the sources.
     pub targets: Vec<Part>,
 }
 crate::wire_struct!(Repartition { id, set, sources: list, targets: list });
 
-/// A source or a target.
+/// A source or target partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Part {
     /// The partition.
     pub partition: PartitionId,
     /// The smallest hash of its keys.
     pub first_hash: u64,
-    /// The largest.
+    /// The largest hash of its keys.
     pub last_hash: u64,
-    /// After the switch: the entry of its log before which a source has all its writes, and behind which a target has.
+    /// The log index of the switch, once it has happened. A source has all its writes before this entry, and a target
+    /// after it.
     pub index: LogIndex,
 }
 crate::wire_struct!(Part { partition, first_hash, last_hash, index });
 
-/// How far a source has come; a repartition has come as far as all its sources.
+/// The stage of a source partition. A repartition is in the earliest stage of any of its sources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Its rows are copied while it takes writes.
+    /// Its rows are being copied while it still accepts writes.
     Copying,
-    /// Little is left to copy: it is sealed against writes, and the rest is copied.
+    /// The copy is nearly complete. The source is sealed against writes while the rest is copied.
     Sealing,
-    /// The targets have all, and are in the set. It still answers those who have an older map.
+    /// The targets have all rows and are in the set. The source still responds to clients with an older map.
     Switched,
-    /// Nobody needs it any more.
+    /// The source is no longer needed.
     Ended,
 }
 crate::wire_enum!(Stage { 1 => Copying, 2 => Sealing, 3 => Switched, 4 => Ended });
@@ -56,12 +60,12 @@ impl Part {
 }
 
 impl Repartition {
-    /// How far it has come.
+    /// The earliest stage of any source.
     pub fn stage(&self) -> Stage {
         self.sources.iter().map(|(_, stage)| *stage).min().unwrap_or(Stage::Ended)
     }
 
-    /// Whether the targets have taken the place of the sources.
+    /// Whether the targets have replaced the sources.
     pub fn has_switched(&self) -> bool {
         self.stage() >= Stage::Switched
     }
@@ -71,12 +75,13 @@ impl Repartition {
         self.sources.iter().map(|(part, _)| part)
     }
 
-    /// One of its sources.
+    /// The source with this partition ID, and its stage.
     pub fn source(&self, partition: PartitionId) -> Option<&(Part, Stage)> {
         self.sources.iter().find(|(part, _)| part.partition == partition)
     }
 
-    /// A set as it was before, without replicas; `None` unless it has the targets.
+    /// Reconstructs `set` as it was before this repartition, without replicas. Returns `None` unless it contains the
+    /// targets.
     pub fn undo(&self, set: &PartitionSet) -> Option<PartitionSet> {
         let at = set.partitions.iter().position(|of| self.has_target(of.id))?;
         let has = set.partitions.get(at..at + self.targets.len())?.iter().all(|of| self.has_target(of.id));
@@ -94,14 +99,14 @@ impl Repartition {
     }
 }
 
-/// What an operator asks for. The same request again changes nothing.
+/// An operator's request to split or merge. It is idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RepartitionRequest {
-    /// Two partitions take the place of this one, each with half of its hashes.
+    /// Replaces this partition with two that each have half of its hash range.
     Split(PartitionId),
-    /// One takes the place of this one and the next of its set.
+    /// Replaces this partition and the next one in its set with a single partition.
     Merge(PartitionId),
-    /// Gives up a repartition that has not switched.
+    /// Aborts a repartition that has not switched.
     Abort(PartitionSetId),
 }
 crate::wire_enum!(RepartitionRequest { 1 => Split(x), 2 => Merge(x), 3 => Abort(x) });
@@ -109,43 +114,44 @@ crate::wire_enum!(RepartitionRequest { 1 => Split(x), 2 => Merge(x), 3 => Abort(
 /// The repartitions of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepartitionsAnswer {
-    /// The version of the map that goes with them.
+    /// The metadata version that the list reflects.
     pub version: MapVersion,
-    /// The oldest first.
+    /// The repartitions, oldest first.
     pub repartitions: Vec<Repartition>,
 }
 crate::wire_struct!(RepartitionsAnswer { version, repartitions: list });
 
-/// A [`NewestSessionRequest`](crate::message::NewestSessionRequest) for several upper halves: a load has one for each layout that its set has had.
+/// A [`NewestSessionRequest`](crate::message::NewestSessionRequest) for several prefixes. A load has one prefix for
+/// each layout that its partition set has had.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewestSessionsRequest {
     /// The partition.
     pub partition: PartitionId,
-    /// Of the newest session of each, the one with the highest lower half is answered.
+    /// The prefixes. Of the newest sessions with each prefix, the leader returns the one with the highest lower half.
     pub upper_halves: Vec<u64>,
 }
 crate::wire_struct!(NewestSessionsRequest { partition, upper_halves: list });
 
-/// The leader of a source tells the root group how far that has come.
+/// Reports the progress of a source partition, from its leader to the metadata group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepartitionReport {
-    /// Which.
+    /// The ID of the repartition.
     pub id: PartitionSetId,
     /// The source.
     pub source: PartitionId,
-    /// What it is ready for.
+    /// The stage that the source is ready to enter.
     pub stage: Stage,
     /// For [`Stage::Switched`]: the index of its seal, then that of its last entry in each target.
     pub indices: Vec<LogIndex>,
 }
 crate::wire_struct!(RepartitionReport { id, source, stage, indices: list });
 
-/// A command for the log of a target, from the leader of a source.
+/// A command that the leader of a source proposes to the log of a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransferRequest {
     /// The target.
     pub partition: PartitionId,
-    /// The bytes of the entry.
+    /// The encoded command.
     pub command: Vec<u8>,
 }
 crate::wire_struct!(TransferRequest { partition, command });

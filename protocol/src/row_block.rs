@@ -1,29 +1,29 @@
-//! Rows on their way out.
+//! The encoding of read responses.
 //!
-//! A block holds rows with the features of one projection, side by side as the store copies them: a row of an answer is a
-//! few pieces of a row in memory, and a reader finds a value of it without taking anything apart. An answer has blocks, and
-//! then one result for each section, which says where in a block the section's rows are.
+//! A block holds rows with the features of one projection, in a layout that suits the store. The node builds each row
+//! from a few contiguous copies, and the client reads values in place. A response has its blocks, followed by one
+//! result per sub-request that locates its rows in a block.
 //!
 //! ```text
-//! answer   u32 blocks, the blocks, u32 sections, the results of the sections
+//! response u32 block count, the blocks, u32 sub-request count, the result of each sub-request
 //!
 //! block    0  u32 rows
 //!          4  u32 bytes of a row
 //!          8  u32 bytes of the heap
 //!         12  u16 columns
 //!         14  u16 bytes of validity bits of a row
-//!         16  for each column: 3 bytes type, u32 place in the row, u16 validity bit
+//!         16  for each column: 3 bytes type, u32 offset in the row, u16 validity bit
 //!             the rows
 //!             the heap
 //!
 //! row      0  i64 event time, microseconds since 1970-01-01T00:00:00Z; 0 where there is no row
 //!          8  u8 status
-//!          9  validity bits: bit n is the one of value 1 << (n % 8) in byte n / 8; set where a value is present
-//!             values; one of variable width is u32 start in the heap, u32 length
+//!          9  validity bits: bit n is 1 << (n % 8) in byte n / 8, and is set if the value is not null
+//!             values; a variable-width value is a u32 offset in the heap and a u32 length
 //! ```
 //!
-//! Where a value lies in a row, and which bit says whether it is there, is the sender's choice; two columns may share
-//! both. Nothing is aligned. An absent value is zero bytes.
+//! The sender chooses the offset and validity bit of each column, and two columns may share both. Nothing is aligned.
+//! The bytes of a null are zero.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -39,19 +39,19 @@ use crate::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
 use crate::read::{REACH_BYTES, Reach, RowStatus, SectionHead, SectionResult, get_result, put_results_short};
 use crate::types::{FeatureType, Width};
 
-/// Where a row's status stands in it.
+/// The offset of the status in a row.
 pub const STATUS_AT: usize = 8;
-/// Where its validity bits begin.
+/// The offset of the validity bits in a row.
 pub const VALIDITY_AT: usize = 9;
-/// What a value of variable width has in its row: start and length in the heap.
+/// The size of a variable-width value in its row, where it is a start offset and a length in the heap.
 pub const REFERENCE_BYTES: usize = 8;
 
 const BLOCK_HEAD_BYTES: usize = 16;
 const COLUMN_BYTES: usize = 9;
-/// Bytes of a result with rows: its tag and its head.
+/// The encoded size of a successful result: its tag and its header.
 const RESULT_BYTES: usize = 36;
 
-/// Bytes of a value in its row.
+/// The size of a value in its row.
 pub fn bytes_in_row(ty: FeatureType) -> usize {
     match ty.width() {
         Width::Fixed(width) => width,
@@ -59,37 +59,38 @@ pub fn bytes_in_row(ty: FeatureType) -> usize {
     }
 }
 
-/// Where a column's values and validity bits are in each row.
+/// The location of a column's value and validity bit in each row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BlockColumn {
     /// The feature's type.
     pub ty: FeatureType,
-    /// The value's first byte.
+    /// The offset of the value.
     pub offset: u32,
     /// The validity bit.
     pub bit: u16,
 }
 crate::wire_struct!(BlockColumn { ty, offset, bit });
 
-/// What a row of a block looks like.
+/// The row layout of a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockLayout {
     columns: Vec<BlockColumn>,
     validity_bytes: usize,
     stride: usize,
-    /// The columns as a block has them: a layout is used for many blocks.
+    /// The encoded columns. They are cached, because one layout is used for many blocks.
     encoded: Vec<u8>,
 }
 
 impl BlockLayout {
-    /// These columns, in the order in which they were asked for, in rows of so many bytes, of validity bits and in all.
+    /// A layout with these columns, in projection order. Each row has `stride` bytes, of which `validity_bytes` hold
+    /// validity bits.
     pub fn new(columns: Vec<BlockColumn>, validity_bytes: usize, stride: usize) -> Self {
         let mut encoded = Vec::with_capacity(columns.len() * COLUMN_BYTES);
         columns.iter().for_each(|column| column.put(&mut encoded));
         Self { columns, validity_bytes, stride, encoded }
     }
 
-    /// Columns of these types one after the other.
+    /// A layout that stores columns of these types contiguously.
     pub fn packed(types: impl Iterator<Item = FeatureType>) -> Self {
         let types: Vec<_> = types.collect();
         let validity_bytes = types.len().div_ceil(8);
@@ -103,45 +104,45 @@ impl BlockLayout {
         Self::new(columns, validity_bytes, stride)
     }
 
-    /// The columns, in the order in which they were asked for.
+    /// The columns, in projection order.
     pub fn columns(&self) -> &[BlockColumn] {
         &self.columns
     }
 
-    /// Bytes of a row.
+    /// The size of a row.
     pub fn stride(&self) -> usize {
         self.stride
     }
 
-    /// Bytes of a block of so many rows, without its heap.
+    /// The size of a block with this many rows, excluding its heap.
     pub fn block_bytes(&self, rows: usize) -> usize {
         BLOCK_HEAD_BYTES + self.encoded.len() + rows * self.stride
     }
 }
 
-/// What the receiver of an answer understands.
+/// The response encoding that the client supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
-    /// Every client does.
+    /// The encoding that every client supports.
     Full,
-    /// Those that call over TCP do: short results, and [no checksum](FramedBody::unchecked).
+    /// Short headers and [no checksum](FramedBody::unchecked). Clients that connect over TCP support it.
     Short,
 }
 
-/// Writes the answer to a read, block by block.
+/// Encodes a read response, block by block.
 #[derive(Debug)]
 pub struct AnswerWriter {
     out: FramedBody,
-    /// Where the answer begins in it.
+    /// The offset of the response in `out`.
     start: usize,
     blocks: u16,
     /// Where the first block begins whose rows have not been counted.
     uncounted: usize,
-    /// What the results will take, if none of them is an error.
+    /// The size of the results, assuming that none is an error.
     result_bytes: usize,
 }
 
-/// To any number of sections.
+/// A writer that reserves no space for results in advance.
 impl Default for AnswerWriter {
     fn default() -> Self {
         Self::new(0)
@@ -149,7 +150,7 @@ impl Default for AnswerWriter {
 }
 
 impl AnswerWriter {
-    /// An answer to so many sections, for which it takes room in time.
+    /// A writer that reserves space for the results of this many sub-requests.
     pub fn new(sections: usize) -> Self {
         let mut out = FramedBody::with_capacity(size_of::<u32>());
         let start = out.out().len();
@@ -157,13 +158,14 @@ impl AnswerWriter {
         Self { out, start, blocks: 0, uncounted: start + 4, result_bytes: 4 + sections * RESULT_BYTES }
     }
 
-    /// Takes room in time for so many [`Reach`]es, too.
+    /// Also reserves space for this many [`ReplicaProgress`] entries.
     #[must_use]
     pub fn with_reaches(self, reaches: usize) -> Self {
         Self { result_bytes: self.result_bytes + reaches * (REACH_BYTES + 4), ..self }
     }
 
-    /// Begins a block of rows that are all not found, and gives its number. The one before is finished.
+    /// Starts a block whose rows are all initially not found, and returns its index. The previous block must be
+    /// finished.
     pub fn block<'a>(&'a mut self, layout: &'a BlockLayout, rows: usize) -> (u16, BlockWriter<'a>) {
         let number = self.blocks;
         self.blocks = number.checked_add(1).expect("a request has fewer sections than there are numbers of blocks");
@@ -183,12 +185,12 @@ impl AnswerWriter {
         Some([rows as u64 - missing - expired, missing, expired].into())
     }
 
-    /// Ends the answer with the results of the sections.
+    /// Completes the response with the results of the sub-requests.
     pub fn finish(self, sections: &[SectionResult]) -> FramedBody {
         self.finish_as(Form::Full, sections)
     }
 
-    /// The same, in either form.
+    /// Like [`Self::finish`], in either form.
     pub fn finish_as(self, form: Form, sections: &[SectionResult]) -> FramedBody {
         let Self { mut out, start, blocks, .. } = self;
         out.out()[start..start + 4].copy_from_slice(&u32::from(blocks).to_le_bytes());
@@ -256,20 +258,20 @@ impl<'a> BlockWriter<'a> {
         &mut self.out[at..at + self.layout.stride]
     }
 
-    /// The bytes of these rows, one after the other.
+    /// The contiguous bytes of a range of rows.
     pub fn rows_mut(&mut self, rows: std::ops::Range<usize>) -> &mut [u8] {
         let stride = self.layout.stride;
         &mut self.out[self.rows_at + rows.start * stride..self.rows_at + rows.end * stride]
     }
 
-    /// Sets what became of a row.
+    /// Sets the status and event time of a row.
     pub fn set_status(&mut self, row: usize, status: RowStatus, event_time: i64) {
         let row = self.row_mut(row);
         row[..8].copy_from_slice(&event_time.to_le_bytes());
         row[STATUS_AT] = status as u8;
     }
 
-    /// Sets a value, which `append` puts at the end of what it is given if it is of variable width.
+    /// Sets a variable-width value, which `append` adds to the end of the heap. This does not set the validity bit.
     pub fn set_variable(&mut self, row: usize, offset: usize, append: impl FnOnce(&mut Vec<u8>)) {
         let start = self.out.len();
         append(self.out);
@@ -278,7 +280,7 @@ impl<'a> BlockWriter<'a> {
         self.row_mut(row)[offset..offset + REFERENCE_BYTES].copy_from_slice(&reference.to_le_bytes());
     }
 
-    /// Sets a value of any type to these bytes, which are of its width.
+    /// Sets a value of any type and marks it as valid. For a fixed-width type, `bytes` must have that width.
     pub fn set_value(&mut self, row: usize, column: usize, bytes: &[u8]) {
         let BlockColumn { ty, offset, bit } = self.layout.columns[column];
         let offset = offset as usize;
@@ -289,13 +291,14 @@ impl<'a> BlockWriter<'a> {
         self.row_mut(row)[VALIDITY_AT + usize::from(bit) / 8] |= 1 << (bit % 8);
     }
 
-    /// Makes a row that is not found the same as one of another block, which has the same columns at other places.
+    /// Copies a row from another block, which has the same columns at different offsets. The target row must still be
+    /// unset.
     pub fn copy_row(&mut self, row: usize, (other, of): (&BlockWriter<'_>, usize)) {
         let is_set = |row: &[u8], bit: u16| row[VALIDITY_AT + usize::from(bit) / 8] & 1 << (bit % 8) != 0;
         let from = &other.out[other.rows_at + of * other.layout.stride..][..other.layout.stride];
         self.row_mut(row)[..VALIDITY_AT].copy_from_slice(&from[..VALIDITY_AT]);
         for (at, (own, column)) in self.layout.columns.iter().zip(&other.layout.columns).enumerate() {
-            // Columns that share their place are copied once.
+            // Columns that share an offset are copied only once.
             if !is_set(from, column.bit) || is_set(self.row_mut(row), own.bit) {
                 continue;
             }
@@ -308,12 +311,12 @@ impl<'a> BlockWriter<'a> {
         }
     }
 
-    /// Bytes of the heap so far.
+    /// The current size of the heap.
     pub fn heap_bytes(&self) -> usize {
         self.out.len() - self.heap_at
     }
 
-    /// Makes rows not found again, and takes what was put into the heap after `heap_bytes` away.
+    /// Resets rows to not found, and truncates the heap to `heap_bytes`.
     pub fn clear_rows(&mut self, rows: std::ops::Range<usize>, heap_bytes: usize) {
         self.out.truncate(self.heap_at + heap_bytes);
         let stride = self.layout.stride;
@@ -323,30 +326,31 @@ impl<'a> BlockWriter<'a> {
         }
     }
 
-    /// Ends the block.
+    /// Completes the block by writing the size of its heap.
     pub fn finish(self) {
         let heap = self.heap_bytes() as u32;
         self.out[self.start + 8..self.start + 12].copy_from_slice(&heap.to_le_bytes());
     }
 }
 
-/// The columns of a block as they came, and checked.
+/// The validated columns of a received block.
 #[derive(Debug)]
 struct Columns {
-    /// What was checked: their bytes, those of a row, and those of its validity bits.
+    /// The input that was validated: the encoded columns, the row size and the number of validity bytes.
     said: (Box<[u8]>, usize, usize),
     all: Vec<BlockColumn>,
-    /// The bytes of their types, one after the other.
+    /// The concatenated encodings of the column types.
     types: Vec<u8>,
-    /// Those of variable width.
+    /// The variable-width columns.
     variable: Vec<BlockColumn>,
 }
 
-/// Lists of columns that a thread remembers: those of the groups of some views.
+/// The number of column lists that each thread caches. It is enough for the feature groups of a few views.
 const COLUMNS_KEPT: usize = 32;
 
 thread_local! {
-    /// Answer after answer has the same ones, and to check them costs more than a row does. The newest is last.
+    /// Successive responses repeat the same columns, and validating them costs more than reading a row. The newest
+    /// entry is last.
     static KEPT: RefCell<VecDeque<Arc<Columns>>> = const { RefCell::new(VecDeque::new()) };
 }
 
@@ -389,7 +393,7 @@ impl Columns {
     }
 }
 
-/// A block as it came.
+/// A received block.
 #[derive(Debug)]
 struct Block {
     body: Bytes,
@@ -401,7 +405,7 @@ struct Block {
 }
 
 impl Block {
-    /// Every place in it is checked here, so that nothing can go wrong when a value is looked for.
+    /// Validates every offset in the block, so that looking up a value cannot fail later.
     fn parse(input: &mut Reader<'_>, body: &Bytes) -> Result<Self, DecodeError> {
         let rows = u32::get(input)? as usize;
         let stride = u32::get(input)? as usize;
@@ -452,7 +456,8 @@ fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
     *bytes.first_chunk().expect("a column lies within its row")
 }
 
-/// An encoded value as a Float32; NaN if it is no number. Panics if it is too short for its type.
+/// Converts an encoded value to `f32`, or to NaN if its type is not numeric. Panics if the value is too short for its
+/// type.
 #[inline(never)]
 pub fn number(ty: FeatureType, value: &[u8]) -> f32 {
     match ty {
@@ -466,24 +471,24 @@ pub fn number(ty: FeatureType, value: &[u8]) -> f32 {
     }
 }
 
-/// The rows that answer one section. Clones share the bytes.
+/// The rows that answer one sub-request. Clones share the underlying bytes.
 #[derive(Debug, Clone)]
 pub struct SectionRows {
-    /// What is said of all of them.
+    /// The header that describes all of the rows.
     pub head: SectionHead,
     block: Arc<Block>,
-    /// Where the [`Reach`]es of a mixed section lie in the answer.
+    /// The byte range of the [`ReplicaProgress`] entries in the response, for a multi-partition sub-request.
     reaches: std::ops::Range<u32>,
 }
 
-/// Takes the bytes of an answer apart: each section's rows, or why it failed.
+/// Decodes a read response into the rows or the error of each sub-request.
 pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, DecodeError> {
     let mut input = Reader::new(&body);
     let count = input.count(BLOCK_HEAD_BYTES, "blocks")?;
     if count > READ_SECTIONS_MAX {
         return Err(DecodeError::invalid("the block count", count, format!("up to {READ_SECTIONS_MAX}")));
     }
-    // Most answers have one, which needs no list.
+    // Most responses have a single block, which then needs no `Vec`.
     let mut blocks = (0..count).map(|_| Block::parse(&mut input, &body).map(Arc::new));
     let (first, more) = (blocks.next().transpose()?, blocks.collect::<Result<Vec<_>, _>>()?);
     let section = |result: Result<(SectionHead, _), _>| match result {
@@ -509,7 +514,7 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
     Ok(sections)
 }
 
-/// Rows and columns beyond the ends panic.
+/// Accessors panic if a row or column is out of bounds.
 impl SectionRows {
     /// Number of rows.
     pub fn rows(&self) -> usize {
@@ -521,18 +526,20 @@ impl SectionRows {
         self.block.columns.all.iter().map(|column| column.ty)
     }
 
-    /// Whether its [types](Self::types) are these, each as [`Wire::put`] writes it: one comparison for all columns.
+    /// Whether its [types](Self::types) equal these, each encoded by [`Wire::put`]. This checks all columns in one
+    /// comparison.
     pub fn has_types(&self, types: &[u8]) -> bool {
         self.block.columns.types == types
     }
 
-    /// How far each partition of a mixed section reaches, in no order; nothing of another section.
+    /// The progress of each partition of a multi-partition sub-request, in no particular order. Empty for other
+    /// sub-requests.
     pub fn reaches(&self) -> impl ExactSizeIterator<Item = Reach> {
         let bytes = &self.block.body[self.reaches.start as usize..self.reaches.end as usize];
         bytes.as_chunks().0.iter().map(Reach::of_bytes)
     }
 
-    /// What became of a key.
+    /// The status of a row.
     #[inline]
     pub fn status(&self, row: usize) -> RowStatus {
         match self.row(row)[STATUS_AT] {
@@ -542,12 +549,12 @@ impl SectionRows {
         }
     }
 
-    /// The event time of a row, microseconds since 1970-01-01T00:00:00Z; 0 where there is none.
+    /// The event time of a row in microseconds since 1970-01-01T00:00:00Z, or 0 if it was not found.
     pub fn event_time(&self, row: usize) -> i64 {
         i64::from_le_bytes(*self.row(row).first_chunk().expect("a row begins with it"))
     }
 
-    /// The little-endian bytes of a value; `None` if it is absent.
+    /// The little-endian bytes of a value, or `None` if it is null.
     #[inline]
     pub fn value(&self, column: usize, row: usize) -> Option<&[u8]> {
         let BlockColumn { ty, offset, bit } = self.block.columns.all[column];
@@ -565,7 +572,8 @@ impl SectionRows {
         }
     }
 
-    /// Hands each number that a row has to `put`, as a Float32, behind the place that `columns` pairs its column with.
+    /// For each `(column, target)` pair whose value in this row is not null, calls `put` with the target and the value
+    /// as an `f32`.
     #[inline]
     pub fn numbers(&self, row: usize, columns: &[(usize, usize)], mut put: impl FnMut(usize, f32)) {
         let (row, all) = (self.row(row), &self.block.columns.all[..]);
@@ -582,13 +590,13 @@ impl SectionRows {
         }
     }
 
-    /// Where the columns lie in each [`row`](Self::row).
+    /// The location of each column within a [`row`](Self::row).
     #[inline]
     pub fn columns(&self) -> &[BlockColumn] {
         &self.block.columns.all
     }
 
-    /// All rows, one after the other, and the size of each.
+    /// The contiguous bytes of all rows, and the size of one row.
     #[inline]
     pub fn bytes(&self) -> (&[u8], usize) {
         let stride = self.block.stride;
@@ -645,7 +653,7 @@ mod tests {
         assert_eq!(Reach::new(crate::PartitionId(1 << 32), LogIndex(1), None), None);
     }
 
-    /// Two blocks, of 5 rows for two sections, and of none.
+    /// A response with two blocks. The first has 5 rows for two sub-requests, and the second is empty.
     fn sample() -> Vec<u8> {
         let layout = BlockLayout::packed(TYPES.into_iter());
         let mut answer = AnswerWriter::new(4);
@@ -715,7 +723,7 @@ mod tests {
         assert_eq!(all(last, 1), [None, some(b"c"), some(&[1]), None]);
     }
 
-    /// Looks at everything that there is.
+    /// Accesses every value in a response. Returns whether it could be parsed.
     fn walk(bytes: Vec<u8>) -> bool {
         let Ok(sections) = parse_answer(bytes.into()) else { return false };
         for rows in sections.iter().flatten() {

@@ -1,13 +1,13 @@
-//! Questions of people who look for features: what is there, and what is made of what.
+//! Catalog search and lineage queries.
 
 use crate::about::Subject;
 
-/// Finds of one answer at the most.
+/// Maximum number of results in one response.
 pub const FOUND_MAX: u32 = 1_000;
-/// Bytes of what is searched for.
+/// Maximum size of the search text.
 pub const SEARCH_TEXT_BYTES_MAX: usize = 256;
 
-/// What can be found.
+/// The kinds of objects that a search can find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FoundKind {
     /// A project.
@@ -18,7 +18,7 @@ pub enum FoundKind {
     Group,
     /// A version of a feature view.
     View,
-    /// A feature of a group.
+    /// A feature of a feature group.
     Feature,
     /// A source.
     Source,
@@ -28,87 +28,87 @@ crate::wire_enum!(FoundKind { 1 => Project, 2 => Entity, 3 => Group, 4 => View, 
 /// Searches the catalog.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SearchRequest {
-    /// Words, in any order and spelt nearly right; empty: everything.
+    /// Search terms in any order. Small misspellings are tolerated, and an empty text matches everything.
     pub text: String,
-    /// Of this kind alone.
+    /// Matches only objects of this kind.
     pub kind: Option<FoundKind>,
-    /// Of this project alone.
+    /// Matches only objects in this project.
     pub project: Option<String>,
-    /// Whose owner has this in its name.
+    /// Matches only objects whose owner contains this string.
     pub owner: Option<String>,
-    /// With this tag.
+    /// Matches only objects with this tag.
     pub tag: Option<String>,
-    /// Of this entity.
+    /// Matches only objects of this entity.
     pub entity: Option<String>,
-    /// Of this type, as definitions have it: features alone.
+    /// Matches only features of this type, written as in definitions.
     pub ty: Option<String>,
-    /// How many at the most, up to [`FOUND_MAX`].
+    /// The maximum number of results, up to [`FOUND_MAX`].
     pub limit: u32,
 }
 crate::wire_struct!(SearchRequest { text, kind, project, owner, tag, entity, ty, limit });
 
-/// Something that was found.
+/// One search result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// What it is.
+    /// Its kind.
     pub kind: FoundKind,
-    /// Its name; `project/name@version` of groups and views, with `.feature` behind it of features.
+    /// Its name. Feature groups and views use `project/name@version`, and features append `.feature` to that.
     pub name: String,
     /// The type of a feature.
     pub ty: String,
     /// Its description.
     pub description: String,
-    /// Whose it is.
+    /// Its owner.
     pub owner: String,
     /// Its tags.
     pub tags: Vec<String>,
-    /// The entity of a group or feature.
+    /// The entity of a feature group or feature.
     pub entity: String,
-    /// Views that read it.
+    /// The number of views that read it.
     pub readers: u32,
-    /// That it goes out of use, in words.
+    /// Its deprecation notice, or empty.
     pub deprecated: String,
 }
 crate::wire_struct!(Found { kind, name, ty, description, owner, tags: list, entity, readers, deprecated });
 
-/// What was found, the best first.
+/// The results of a search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SearchAnswer {
-    /// As many as were asked for.
+    /// The best matches first, up to the requested limit.
     pub found: Vec<Found>,
-    /// How many there are.
+    /// The total number of matches.
     pub total: u32,
 }
 crate::wire_struct!(SearchAnswer { found: list, total });
 
-/// Asks what something is made of, and what is made of it.
+/// Asks for the upstream and downstream lineage of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LineageRequest {
-    /// A group, a view or a source.
+    /// A feature group, view or source.
     pub of: Subject,
-    /// One of its features; absent: all.
+    /// Limits the lineage to one of its features.
     pub feature: Option<String>,
 }
 crate::wire_struct!(LineageRequest { of, feature });
 
-/// One thing is made of another, or reads it.
+/// An edge of the lineage graph.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Link {
-    /// What is read: `topic …`, `source …`, `group …`, `view …`, or a feature of these.
+    /// The upstream object: `topic …`, `source …`, `group …`, `view …`, or a feature of one of these.
     pub from: String,
-    /// What reads it: `source …`, `group …`, `view …`, `model …`, `history …` or `training set …`.
+    /// The downstream object: `source …`, `group …`, `view …`, `model …`, `history …` or `training set …`.
     pub to: String,
 }
 crate::wire_struct!(Link { from, to });
 
-/// The way of features through the catalog.
+/// The lineage of an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LineageAnswer {
-    /// What was asked for, as links name it.
+    /// The requested object, named as in the links.
     pub name: String,
-    /// Links that lead to it.
+    /// The upstream links.
     pub above: Vec<Link>,
-    /// Links that lead away from it.
+    /// The downstream links.
     pub below: Vec<Link>,
 }
 crate::wire_struct!(LineageAnswer { name, above: list, below: list });

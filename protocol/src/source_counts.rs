@@ -1,4 +1,4 @@
-//! What became of a [source's](crate::source) records, and how often its paths matched.
+//! Counts the outcomes of a [source's](crate::source) records, and how often its paths matched.
 //!
 //! Workers report increments with their checkpoints, and the cluster adds them up for each epoch.
 

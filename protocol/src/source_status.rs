@@ -20,7 +20,7 @@ pub const PROBLEM_BYTES_MAX: usize = 1_024;
 /// Part of the stop reason of a source whose topic reuses offsets.
 pub const TOPIC_RECREATED: &str = "was recreated or truncated";
 
-/// A source and how far it has come.
+/// A source and its progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceStatus {
     /// Its definition.

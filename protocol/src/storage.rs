@@ -1,20 +1,26 @@
-//! Narrower storage of features: fewer bytes in memory, in snapshots and in the limit on writes, for an error that is known.
+//! Quantization: storing features at reduced precision, with a known error. Quantized values take fewer bytes in memory
+//! and snapshots, and count less toward the partition size limit.
 //!
-//! Writers give Float32 and readers are given Float32, so that batches and answers are the same bytes as ever. In between, where a
-//! row is laid out in its lanes, a value is narrowed **once** ([`Storage::narrow`]), and what is kept from there on is the value
-//! of record: digests and snapshots have its bytes, and every read widens those ([`Storage::widen`]). Both are functions of bits
-//! alone, so that replicas agree. What cannot be kept is refused before that, row by row ([`Storage::check`]): by the client that
-//! lays the batch out, by the leader, and by apply.
+//! Writers send Float32 and readers receive Float32, so batches and responses are unaffected. The store quantizes a
+//! value **once**, when it writes the row ([`Storage::narrow`]). From then on the quantized bytes are authoritative:
+//! digests and snapshots contain them, and every read converts them back ([`Storage::widen`]). Both conversions depend
+//! only on the input bits, so replicas agree.
 //!
-//! | storage | of | bytes of a value | error | refused |
+//! A value that cannot be quantized is rejected beforehand ([`Storage::check`]), by the client that builds the batch,
+//! by the leader and by apply.
+//!
+//! | Format | Types | Bytes per value | Maximum error | Rejected values |
 //! |---|---|---|---|---|
 //! | `float16` | Float32, FixedArray of n | 2, 2 n | 2^-11 of the value from 2^-14 on, 2^-25 below | finite values beyond 65,504 |
 //! | `int8_scaled` | FixedArray of n, n >= 2 | 4 + n | half a scale, the scale max\|x\| / 127 | NaN, infinities, beyond 3.4028e38 |
 //!
-//! `float16` is IEEE 754 binary16, rounded to nearest, ties to even. It keeps signs, of zeros too, and infinities; a NaN stays a NaN, with
-//! its sign and the upper ten bits of its payload, and is quiet. `int8_scaled` has one scale for each value ([`crate::int8_scaled`]):
-//! the scale is up to 2^-16 of itself greater than max|x| / 127, and 2^-126 at the least; it keeps no sign of a zero. Either way
-//! what was read can be written again, and is kept as the same bytes.
+//! `float16` is IEEE 754 binary16, rounded to nearest, ties to even. It preserves infinities and signs, including that
+//! of zero. A NaN becomes a quiet NaN with the same sign and the upper ten bits of its payload.
+//!
+//! `int8_scaled` has one scale per vector. The scale exceeds max|x| / 127 by a factor of at most 1 + 2^-16, and is at
+//! least 2^-126. It does not preserve the sign of zero.
+//!
+//! In both formats, writing back a value that was read stores the same bytes.
 
 use std::fmt;
 
@@ -25,20 +31,20 @@ use crate::error::{ErrorBody, ErrorCode};
 use crate::types::{FeatureType, Width};
 use crate::{float16, int8_scaled};
 
-/// How values are kept, if not in their type.
+/// A quantized format for stored values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Storage {
-    /// Of Float32 and FixedArray: IEEE 754 binary16, 2 bytes an item.
+    /// For Float32 and FixedArray: IEEE 754 binary16, with 2 bytes per item.
     Float16,
-    /// Of FixedArray: a Float32 scale for each value and an Int8 for each item, 4 bytes and 1 an item.
+    /// For FixedArray: a 4-byte Float32 scale per vector, and an Int8 per item.
     Int8Scaled,
 }
 crate::wire_enum!(Storage { 1 => Float16, 2 => Int8Scaled });
 
-/// Why a value cannot be kept in its feature's storage.
+/// Why a value cannot be quantized.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StorageError {
-    /// It is finite, and beyond what the storage has.
+    /// The value is finite, but outside the format's range.
     #[error(
         "{} is {given}, but {storage} only stores values up to {:?}: scale the feature, write a null, or \
          define it without this storage in a new version of the feature group",
@@ -46,14 +52,14 @@ pub enum StorageError {
         storage.magnitude_max()
     )]
     TooLarge {
-        /// The storage.
+        /// The format.
         storage: Storage,
-        /// Which item of an array it is, from 0.
+        /// For an array, the index of the item.
         item: Option<usize>,
-        /// What was given, in words.
+        /// The value, formatted for the message.
         given: String,
     },
-    /// It is NaN or infinite, and has no place on a scale.
+    /// The value is NaN or infinite, which the format cannot represent.
     #[error(
         "{} is {given}, but {storage} only stores finite values: write a number or a null, or define the \
          feature in a new version of the feature group with storage {}",
@@ -61,11 +67,11 @@ pub enum StorageError {
         Storage::Float16
     )]
     NotFinite {
-        /// The storage.
+        /// The format.
         storage: Storage,
-        /// Which item of an array it is, from 0.
+        /// For an array, the index of the item.
         item: Option<usize>,
-        /// What was given, in words.
+        /// The value, formatted for the message.
         given: String,
     },
 }
@@ -77,14 +83,14 @@ fn place(item: Option<usize>) -> String {
 impl Storage {
     const ALL: [(Self, &'static str); 2] = [(Self::Float16, "float16"), (Self::Int8Scaled, "int8_scaled")];
 
-    /// Reads a storage as people write it: `float16` or `int8_scaled`.
+    /// Parses the name of a format: `float16` or `int8_scaled`.
     pub fn parse(text: &str) -> Result<Self, DecodeError> {
         let found = Self::ALL.iter().find(|(_, name)| *name == text);
         let bad = || DecodeError::invalid("the storage format", format!("{text:?}"), "float16 or int8_scaled");
         found.map(|(storage, _)| *storage).ok_or_else(bad)
     }
 
-    /// Checks that values of a type can be kept so, and take fewer bytes than they do else.
+    /// Checks that the format supports a type, and makes its values smaller.
     pub fn check_type(self, ty: FeatureType) -> Result<(), DecodeError> {
         let (fits, of) = match self {
             Self::Float16 => {
@@ -104,7 +110,7 @@ impl Storage {
         ))
     }
 
-    /// Bytes of a value in memory and in snapshots, of a type that it fits ([`Storage::check_type`]).
+    /// The size of a quantized value in memory and in snapshots. The type must have passed [`Storage::check_type`].
     pub fn width(self, ty: FeatureType) -> usize {
         let Width::Fixed(wide) = ty.width() else { unreachable!("{self} of {ty} has been checked") };
         match self {
@@ -113,7 +119,7 @@ impl Storage {
         }
     }
 
-    /// The greatest magnitude that is kept, infinity apart: 65,504 and about 3.4028e38.
+    /// The largest finite magnitude that can be stored: 65,504 for `float16`, and about 3.4028e38 for `int8_scaled`.
     pub fn magnitude_max(self) -> f32 {
         match self {
             Self::Float16 => float16::MAX,
@@ -121,7 +127,7 @@ impl Storage {
         }
     }
 
-    /// The error, for people.
+    /// A description of the quantization error, for users.
     pub fn error(self) -> &'static str {
         match self {
             Self::Float16 => {
@@ -135,10 +141,10 @@ impl Storage {
         }
     }
 
-    /// Checks that a value, whose bytes are of its type, can be kept.
+    /// Checks that an encoded Float32 or FixedArray value can be quantized.
     ///
     /// # Errors
-    /// The first item that cannot.
+    /// The first item that cannot be quantized.
     pub fn check(self, value: &[u8]) -> Result<(), StorageError> {
         let singles = value.as_chunks::<4>().0;
         let unfit = match self {
@@ -154,7 +160,7 @@ impl Storage {
         })
     }
 
-    /// Narrows a value that [`Storage::check`] has passed; `out` has [`Storage::width`] bytes.
+    /// Quantizes a value that has passed [`Storage::check`]. `out` must have [`Storage::width`] bytes.
     pub fn narrow(self, value: &[u8], out: &mut [u8]) {
         match self {
             Self::Float16 => float16::narrow(value, out),
@@ -162,9 +168,11 @@ impl Storage {
         }
     }
 
-    /// Widens what was narrowed; `read` reads bytes of it, from a byte on. That of a null, zero bytes, is widened to zero bytes.
+    /// Converts a quantized value back to Float32. `read` fills a buffer with the quantized bytes from a given offset.
+    /// The zero bytes of a null convert to zero bytes.
     pub fn widen(self, out: &mut [u8], read: impl Fn(usize, &mut [u8])) {
-        // Piece by piece: what was narrowed lies in words that are copied out, and has no limit that a stack would like.
+        // Convert in chunks: the stored bytes must be copied out first, and a whole value can be too large for the
+        // stack.
         const ITEMS: usize = 128;
         let mut stored = [0; 2 * ITEMS];
         let (item_bytes, first) = match self {
@@ -186,7 +194,7 @@ impl Storage {
         }
     }
 
-    /// A value as it is read once it has been written: narrowed and widened.
+    /// The value that a read returns after this one was written: quantized and converted back.
     pub fn as_read(self, value: &[u8]) -> Vec<u8> {
         let items = value.len() / 4;
         let ty = FeatureType::FixedArray { items: u16::try_from(items).expect("an array has up to 4,096 items") };
@@ -205,8 +213,8 @@ impl fmt::Display for Storage {
 }
 
 impl RowBatch {
-    /// Checks that each value can be kept in its feature's storage, of a batch whose features and types are those of the group:
-    /// apply relies on it.
+    /// Checks that every value of a quantized feature can be stored, which apply relies on. The batch's features and
+    /// types must already match `group`.
     ///
     /// # Errors
     /// [`ErrorCode::BadValue`], which names row and feature.
@@ -264,7 +272,7 @@ mod tests {
     #[test]
     fn values_of_any_length_come_back_piece_by_piece() {
         for items in [1, 2, 127, 128, 129, 257, 4_096_usize] {
-            // Whole numbers, of which the greatest is 127: both storages have them.
+            // Both formats represent these integers exactly, because the largest is 127.
             let values: Vec<f32> =
                 (0..items).map(|at| if at == 0 { 127.0 } else { (at * 7 % 255) as f32 - 127.0 }).collect();
             assert_eq!(Storage::Float16.as_read(&bytes(&values)), bytes(&values), "{items} items");

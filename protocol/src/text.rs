@@ -1,5 +1,5 @@
-//! Values as people write them: 19.99, 2026-12-24, 2026-11-30T17:05:00Z. It is the way in which feature files have them, so that
-//! what is shown can be given back; dates beyond the years 0 to 9999 have a sign and more digits, and are no part of that.
+//! Formats values as text: 19.99, 2026-12-24, 2026-11-30T17:05:00Z. Input files use the same formats, so the output can
+//! be loaded again. The exception is dates outside the years 0 to 9999, which get a sign and more digits.
 //!
 //! ```
 //! # use stoa_protocol::{FeatureType, Value, text};
@@ -13,7 +13,7 @@ use crate::calendar::{DAY_US, date_of};
 use crate::types::FeatureType;
 use crate::value::Value;
 
-/// A value of a feature. The type says where the point of a Decimal128 is, and whether a text is one or JSON.
+/// Formats a feature's value. The type supplies the scale of a Decimal128.
 pub fn value(ty: FeatureType, value: &Value) -> String {
     match (ty, value) {
         (FeatureType::Decimal128 { scale }, Value::Decimal128(unscaled)) => decimal(*unscaled, scale),
@@ -21,7 +21,7 @@ pub fn value(ty: FeatureType, value: &Value) -> String {
     }
 }
 
-/// A value whose type is not known, as [`Value`]'s `Display` has it: a Decimal128 is its unscaled integer.
+/// Formats a value without knowing its type, for [`Value`]'s `Display`. A Decimal128 appears as its unscaled integer.
 pub(crate) fn of_no_type(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
@@ -39,7 +39,7 @@ pub(crate) fn of_no_type(value: &Value) -> String {
     }
 }
 
-/// Days since 1970-01-01, as 2026-12-24.
+/// Formats days since 1970-01-01, as in 2026-12-24.
 pub fn date(days: i32) -> String {
     let (year, month, day) = date_of(days);
     let year = match year {
@@ -49,7 +49,8 @@ pub fn date(days: i32) -> String {
     format!("{year}-{month:02}-{day:02}")
 }
 
-/// Microseconds since 1970-01-01T00:00:00Z, as 2026-11-30T17:05:00Z; with a fraction if there is one.
+/// Formats microseconds since 1970-01-01T00:00:00Z, as in 2026-11-30T17:05:00Z. A fraction of a second appears only if
+/// it is not zero.
 pub fn timestamp(us: i64) -> String {
     let days = i32::try_from(us.div_euclid(DAY_US)).expect("64 bits of microseconds are 107 million days");
     let (seconds, fraction) = (us.rem_euclid(DAY_US) / 1_000_000, us.rem_euclid(1_000_000));
@@ -62,7 +63,7 @@ pub fn timestamp(us: i64) -> String {
     text + "Z"
 }
 
-/// An unscaled integer with its point, as 19.99.
+/// Formats an unscaled integer with its decimal point, as in 19.99.
 pub fn decimal(unscaled: i128, scale: u8) -> String {
     let scale = usize::from(scale);
     let digits = format!("{:0width$}", unscaled.unsigned_abs(), width = scale + 1);
@@ -73,17 +74,17 @@ pub fn decimal(unscaled: i128, scale: u8) -> String {
     }
 }
 
-/// Bytes as hexadecimal digits, two each.
+/// Formats bytes as two hexadecimal digits each.
 pub fn binary(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The shortest text that is read as the same Float32.
+/// The shortest text that parses back to the same Float32.
 pub fn float32(v: f32) -> String {
     float(v, f64::from(v))
 }
 
-/// The shortest text that is read as the same number. Few want to count 300 zeros.
+/// The shortest text that parses back to the same number. Very large and very small magnitudes use an exponent.
 fn float(v: impl Display + LowerExp, wide: f64) -> String {
     let is_handy = wide == 0.0 || !wide.is_finite() || (1e-5..1e16).contains(&wide.abs());
     if is_handy { v.to_string() } else { format!("{v:e}") }
@@ -93,7 +94,7 @@ fn list(items: impl Iterator<Item = String>) -> String {
     format!("[{}]", items.collect::<Vec<_>>().join(", "))
 }
 
-/// As JSON has it, so that a comma in a text is not one between two.
+/// Formats an array item. Strings are quoted as in JSON, so that a comma in one is not mistaken for a separator.
 fn item(value: &Value) -> String {
     match value {
         Value::String(text) => quoted(text),

@@ -1,4 +1,4 @@
-//! Timelines tell a cluster's history from one that a rebuild or a volume rollback has erased.
+//! Timelines distinguish a cluster's current history from one that a rebuild or a volume rollback has erased.
 //!
 //! A cluster starts a timeline when it forms, and whenever all its nodes have been down. `docs/internals/timelines.md`
 //! describes the protocol.
@@ -111,7 +111,7 @@ impl Timeline {
     }
 }
 
-/// Whether a position is part of the cluster's history. Of several verdicts, the greatest counts.
+/// Whether a position is part of the cluster's history. When several are combined, the greatest applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Verdict {
@@ -162,7 +162,7 @@ impl Timelines {
         self.all.iter().any(|timeline| timeline.previous_version < version && version < timeline.first_version)
     }
 
-    /// Judges a log index that was seen in a timeline.
+    /// Checks a log index that was observed in the timeline `seen_in`.
     pub fn judge(&self, seen_in: TimelineId, partition: PartitionId, index: LogIndex) -> Verdict {
         if seen_in == TimelineId::NONE || seen_in == self.current() {
             return Verdict::Kept;
@@ -177,7 +177,7 @@ impl Timelines {
         }
     }
 
-    /// Judges a change stream position and its feature group.
+    /// Checks a change stream position and its feature group.
     pub fn judge_position(&self, position: &ChangePosition) -> Verdict {
         let seen_in = position.timeline();
         // A higher ID is that of a later generation, to which the position was carried over.

@@ -1,4 +1,4 @@
-//! Types of features, and how wide their values are.
+//! The types of features, and the widths of their values.
 
 use std::fmt;
 
@@ -18,9 +18,9 @@ pub enum FeatureType {
     Int32,
     /// Signed 64-bit integer.
     Int64,
-    /// IEEE 754 single; every bit pattern is kept, NaN payloads and -0.0 included.
+    /// An IEEE 754 single-precision float. Every bit pattern is preserved, including NaN payloads and -0.0.
     Float32,
-    /// IEEE 754 double; every bit pattern is kept.
+    /// An IEEE 754 double-precision float. Every bit pattern is preserved.
     Float64,
     /// A 128-bit integer times 10 to the minus `scale`, 0 to 38.
     Decimal128 {
@@ -39,7 +39,7 @@ pub enum FeatureType {
     Json,
     /// A list of items of one type, of any length.
     Array(ItemType),
-    /// A list of exactly `n` Float32: an embedding.
+    /// A fixed number of Float32 values, such as an embedding.
     FixedArray {
         /// Number of items, 1 to 4,096.
         items: u16,
@@ -67,7 +67,7 @@ pub enum ItemType {
     Date,
     /// As [`FeatureType::Timestamp`].
     Timestamp,
-    /// As [`FeatureType::String`]: each item behind a u32 length.
+    /// As [`FeatureType::String`]. Each item has a u32 length prefix.
     String,
 }
 
@@ -85,14 +85,14 @@ impl ItemType {
         (ItemType::String, 11, "String", 0),
     ];
 
-    /// Bytes of one item; `None` for strings, which carry their length.
+    /// The size of one item, or `None` for strings, which have a length prefix.
     pub fn width(self) -> Option<usize> {
         let row = Self::ALL.iter().find(|row| row.0 == self).expect("the table lists every item type");
         (row.3 > 0).then_some(row.3)
     }
 }
 
-/// How much room a value takes.
+/// The encoded size of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Width {
     /// Always this many bytes.
@@ -102,7 +102,7 @@ pub enum Width {
 }
 
 impl FeatureType {
-    /// How much room a value takes.
+    /// The encoded size of a value of this type.
     pub fn width(self) -> Width {
         match self {
             Self::Bool | Self::Int8 => Width::Fixed(1),
@@ -115,7 +115,7 @@ impl FeatureType {
         }
     }
 
-    /// Reads a type as people write it: `Int64`, `Decimal128(2)`, `Array<Int32>`, `FixedArray<Float32, 16>`.
+    /// Parses a type as users write it: `Int64`, `Decimal128(2)`, `Array<Int32>` or `FixedArray<Float32, 16>`.
     pub fn parse(text: &str) -> Result<Self, DecodeError> {
         let bad = || {
             DecodeError::invalid(

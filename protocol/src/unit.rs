@@ -1,22 +1,22 @@
-//! Times that are written as whole numbers, and what one of them counts.
+//! The units of timestamps that are written as integers.
 
 use std::fmt;
 
 use crate::calendar::{DAY_US, day_of};
 use crate::codec::DecodeError;
 
-/// What a whole number that stands for a time counts.
+/// The unit of an integer timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Unit {
     /// Seconds since 1970-01-01T00:00:00Z.
     Seconds,
     /// Milliseconds since 1970-01-01T00:00:00Z.
     Millis,
-    /// Microseconds since 1970-01-01T00:00:00Z, as Stoa keeps times.
+    /// Microseconds since 1970-01-01T00:00:00Z, which Stoa uses internally.
     Micros,
     /// Nanoseconds since 1970-01-01T00:00:00Z.
     Nanos,
-    /// The digits of a date, year first: 20240302. It means the first moment of that day in UTC.
+    /// A date as YYYYMMDD, such as 20240302. It stands for midnight UTC at the start of that day.
     Date,
 }
 crate::wire_enum!(Unit { 1 => Seconds, 2 => Millis, 3 => Micros, 4 => Nanos, 5 => Date });
@@ -25,13 +25,13 @@ impl Unit {
     /// Every unit.
     pub const ALL: [Self; 5] = [Self::Seconds, Self::Millis, Self::Micros, Self::Nanos, Self::Date];
 
-    /// Reads a unit as people write it: `s`, `ms`, `us`, `ns` or `date`.
+    /// Parses the name of a unit: `s`, `ms`, `us`, `ns` or `date`.
     pub fn parse(text: &str) -> Result<Self, DecodeError> {
         let bad = || DecodeError::invalid("the time unit", format!("{text:?}"), "s, ms, us, ns or date");
         Self::ALL.into_iter().find(|unit| unit.name() == text).ok_or_else(bad)
     }
 
-    /// As people write it.
+    /// Its name in definitions.
     pub fn name(self) -> &'static str {
         match self {
             Self::Seconds => "s",
@@ -42,8 +42,8 @@ impl Unit {
         }
     }
 
-    /// Microseconds since 1970-01-01T00:00:00Z; nanoseconds are cut, towards the past. `None` if they are beyond 64 bits, or if the
-    /// calendar has no such date.
+    /// Converts to microseconds since 1970-01-01T00:00:00Z, rounding nanoseconds down. Returns `None` on overflow or
+    /// for an invalid date.
     pub fn to_us(self, number: i64) -> Option<i64> {
         match self {
             Self::Seconds => number.checked_mul(1_000_000),

@@ -1,5 +1,5 @@
-//! One value by itself, for edges where speed does not matter: the command line, file readers, tests. The store and the
-//! answers keep values in columns.
+//! A single decoded value, for code where speed does not matter: the command line, file readers and tests. The store
+//! and read responses keep values encoded.
 
 use std::fmt;
 
@@ -37,24 +37,24 @@ pub enum Value {
     FixedArray(Vec<f32>),
 }
 
-/// Why a value is not one of a feature's type.
+/// Why a value is invalid for a feature.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    /// It is of another type.
+    /// The value has another type.
     #[error("{given} was given where the type is {wanted}")]
     Type {
-        /// The value, in words.
+        /// The value, formatted for the message.
         given: String,
         /// The feature's type.
         wanted: FeatureType,
     },
-    /// It is longer than a value may be.
+    /// The value exceeds the size limit.
     #[error("a value of {bytes} bytes is over the limit of {VALUE_BYTES_MAX}")]
     TooLong {
-        /// Bytes of the value.
+        /// The size of the value.
         bytes: usize,
     },
-    /// Bytes of a column are not a value of its type.
+    /// The encoded bytes are not a valid value of the type.
     #[error("the bytes are not a value of type {wanted}: {why}")]
     Bytes {
         /// The feature's type.
@@ -62,14 +62,14 @@ pub enum ValueError {
         /// What is wrong.
         why: String,
     },
-    /// It cannot be kept in its feature's storage.
+    /// The value cannot be quantized to the feature's format.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
 
 impl Value {
-    /// Appends the little-endian bytes of a value of type `ty`; a Null appends the zero bytes of a fixed-width type or
-    /// nothing.
+    /// Appends the little-endian encoding of a value of type `ty`. A null appends zeros for a fixed-width type, and
+    /// nothing otherwise.
     pub fn encode(&self, ty: FeatureType, out: &mut Vec<u8>) -> Result<(), ValueError> {
         let start = out.len();
         self.encode_any(ty, out)
@@ -123,7 +123,7 @@ impl Value {
         Some(())
     }
 
-    /// The value that the bytes of a column stand for.
+    /// Validates and decodes an encoded value.
     pub fn decode(ty: FeatureType, bytes: &[u8]) -> Result<Self, ValueError> {
         check_value(ty, bytes)?;
         Ok(Self::decode_checked(ty, bytes))
@@ -189,12 +189,12 @@ pub fn check_value(ty: FeatureType, bytes: &[u8]) -> Result<(), ValueError> {
     }
 }
 
-/// Whether [`check_value`] finds nothing in any bytes of the type's fixed width.
+/// Whether every bit pattern of the type's fixed width is valid, so that [`check_value`] can be skipped.
 pub(crate) fn takes_any_bytes(ty: FeatureType) -> bool {
     ty != FeatureType::Bool && ty.width() != crate::types::Width::Variable
 }
 
-/// The bytes of an array's items; `None` once where an item is cut off.
+/// Iterates over the encoded items of an array. If an item is truncated, it yields `None` once and ends.
 pub fn array_items(item: ItemType, bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> + Clone {
     let mut rest = Some(bytes);
     std::iter::from_fn(move || {
@@ -219,7 +219,7 @@ pub fn array_items(item: ItemType, bytes: &[u8]) -> impl Iterator<Item = Option<
 }
 
 impl ItemType {
-    /// The feature type whose values the items are.
+    /// The feature type of a single item.
     pub fn as_feature_type(self) -> FeatureType {
         match self {
             Self::Bool => FeatureType::Bool,
@@ -236,8 +236,8 @@ impl ItemType {
     }
 }
 
-/// As people write it, where the value alone says how: of a Decimal128, the unscaled integer. [`crate::text::value`] knows the
-/// type too.
+/// Formats the value as users write it, except that a Decimal128 appears as its unscaled integer.
+/// [`crate::text::value`] also takes the type, and so can place the decimal point.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&text::of_no_type(self))

@@ -1,10 +1,11 @@
-//! Feature views: what a model reads, by names as people define it and by numbers as the root group resolves it.
+//! Feature views: the features that a model reads. A [`ViewDefinition`] refers to them by name, and the metadata group
+//! resolves it to a [`FeatureView`] with IDs.
 //!
-//! One entity may have several roles in a view: buyer and seller are both users. The groups of users are then read once by
-//! the buyer's key and once by the seller's, which callers give under different names.
+//! An entity can have several roles in a view. For example, the buyer and the seller are both users. The view then
+//! reads the users' feature groups once with each key, and callers pass the two keys under different names.
 //!
-//! Without roles the bytes are those that views had before there were any. With roles a program of before refuses them: it
-//! would read them by the wrong keys.
+//! A view without roles has an encoding that older releases can decode. They reject a view with roles, which they would
+//! otherwise read with the wrong keys.
 
 use std::collections::BTreeSet;
 
@@ -20,14 +21,14 @@ use crate::limits::VIEW_FEATURES_MAX;
 pub struct ViewFeature {
     /// Its name in the view: the feature's own, or an alias.
     pub name: String,
-    /// The group it comes from.
+    /// The feature group that it comes from.
     pub group: FeatureGroupId,
-    /// Its place in that group.
+    /// Its position in that feature group.
     pub feature: u16,
 }
 crate::wire_struct!(ViewFeature { name, group, feature });
 
-/// A key column of an entity that callers of a view give under another name.
+/// Maps a key column of an entity to the name under which a view's callers pass it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyGiven {
     /// Its name in the entity.
@@ -37,14 +38,14 @@ pub struct KeyGiven {
 }
 crate::wire_struct!(KeyGiven { key, given });
 
-/// A role of an entity whose key callers give under names of its own.
+/// A role of an entity, whose key callers pass under its own column names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewRole {
     /// Its name.
     pub name: String,
-    /// The key columns that have other names than in the entity.
+    /// The key columns whose names differ from those in the entity.
     pub keys: Vec<KeyGiven>,
-    /// The places in the view of the features that are read by this key.
+    /// The positions in the view of the features that are read with this key.
     pub features: Vec<u16>,
 }
 crate::wire_struct!(ViewRole { name, keys: list, features: list });
@@ -52,7 +53,7 @@ crate::wire_struct!(ViewRole { name, keys: list, features: list });
 /// One version of a feature view: what a model reads, in a fixed order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FeatureView {
-    /// Its number; issued by the root group.
+    /// Its ID, issued by the metadata group.
     pub id: ViewId,
     /// The project that owns it.
     pub project: String,
@@ -60,13 +61,13 @@ pub struct FeatureView {
     pub name: String,
     /// Its version, 1 and up.
     pub version: u32,
-    /// The key columns that a caller gives for each row: those of all entities, equal names once, in order.
+    /// The key columns that a caller passes for each row: those of all its entities in order, without duplicate names.
     pub keys: Vec<KeyColumn>,
-    /// Its features, in the order of the answer.
+    /// Its features, in the order in which reads return them.
     pub features: Vec<ViewFeature>,
-    /// What it is for, for people.
+    /// A free-text description.
     pub description: String,
-    /// Whose keys have other names than in their entity. Features of none of them are read by the names of the entity.
+    /// The roles that rename key columns. A feature in no role is read with the entity's own column names.
     pub roles: Vec<ViewRole>,
 }
 
@@ -102,7 +103,7 @@ impl FeatureView {
         format!("{}/{}@{}", self.project, self.name, self.version)
     }
 
-    /// The role by whose key each feature is read, in the order of the features.
+    /// For each feature in order, the role whose key it is read with.
     pub fn roles_by_feature(&self) -> Vec<Option<&ViewRole>> {
         let mut roles = vec![None; self.features.len()];
         for role in &self.roles {
@@ -115,7 +116,7 @@ impl FeatureView {
         roles
     }
 
-    /// Checks names and counts; that its groups exist is the catalog's to check.
+    /// Checks names and counts. The catalog checks that its feature groups exist.
     pub fn check(&self) -> Result<(), DecodeError> {
         check_name("the name of a project", &self.project)?;
         check_name("the name of a feature view", &self.name)?;
@@ -140,13 +141,13 @@ impl FeatureView {
 }
 
 impl ViewRole {
-    /// The name under which callers give a key column of the entity.
+    /// The name under which callers pass a key column of the entity.
     pub fn given<'a>(&'a self, key: &'a str) -> &'a str {
         self.keys.iter().find(|renamed| renamed.key == key).map_or(key, |renamed| &renamed.given)
     }
 }
 
-/// A version of a feature view, by names.
+/// A version of a feature view as users write it, with references by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewDefinition {
     /// The project that owns it.
@@ -155,30 +156,30 @@ pub struct ViewDefinition {
     pub name: String,
     /// Its version.
     pub version: u32,
-    /// The entities whose keys a caller gives.
+    /// The entities whose keys a caller passes.
     pub entities: Vec<ViewEntity>,
-    /// Its features, in the order of the answer.
+    /// Its features, in the order in which reads return them.
     pub features: Vec<ViewFeatureDefinition>,
-    /// What it is for, for people.
+    /// A free-text description.
     pub description: String,
 }
 crate::wire_struct!(ViewDefinition { project, name, version, entities: list, features: list, description });
 
 impl ViewDefinition {
-    /// Whether an entity has a role, or a feature names one: earlier programs know nothing of that.
+    /// Whether an entity has a role, or a feature refers to one. Older releases cannot decode roles.
     pub fn has_roles(&self) -> bool {
         self.entities.iter().any(ViewEntity::has_role) || self.features.iter().any(|feature| feature.of.is_some())
     }
 }
 
-/// An entity whose key a caller of a view gives.
+/// An entity whose key a view's callers pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewEntity {
     /// The entity's name.
     pub entity: String,
-    /// What it is in this view, such as the buyer; the entity itself if absent.
+    /// Its role in this view, such as `buyer`. Without one, the entity's name identifies it.
     pub role: Option<String>,
-    /// Its key columns that callers give under other names.
+    /// The key columns that callers pass under other names.
     pub keys: Vec<KeyGiven>,
 }
 
@@ -190,7 +191,7 @@ impl From<&str> for ViewEntity {
 }
 
 impl ViewEntity {
-    /// What features call it: its role, or the entity's name.
+    /// The name by which features refer to it: its role, or else the entity's name.
     pub fn name(&self) -> &str {
         self.role.as_ref().unwrap_or(&self.entity)
     }
@@ -200,7 +201,7 @@ impl ViewEntity {
     }
 }
 
-/// Without a role, the entity's name alone.
+/// Without a role, the encoding is just the entity's name.
 impl Wire for ViewEntity {
     fn put(&self, out: &mut Vec<u8>) {
         put_string_with_more(&self.entity, self.has_role(), out);
@@ -223,18 +224,18 @@ impl Wire for ViewEntity {
     }
 }
 
-/// A feature of a view, by names.
+/// A feature of a view as users write it, with references by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ViewFeatureDefinition {
-    /// The project that owns the group.
+    /// The project that owns the feature group.
     pub project: String,
-    /// The group's name.
+    /// The feature group's name.
     pub group: String,
-    /// The group's version.
+    /// The feature group's version.
     pub version: u32,
     /// The feature's name.
     pub feature: String,
-    /// Whose it is, of the view's entities ([`ViewEntity::name`]); may be absent where one alone fits.
+    /// The [entity or role](ViewEntity::name) whose key it is read with. It can be omitted if only one fits.
     pub of: Option<String>,
     /// Its name in the view; the feature's own if absent. It also marks a hidden feature, so use [`Self::name`].
     pub alias: Option<String>,
@@ -243,7 +244,8 @@ pub struct ViewFeatureDefinition {
 const HAS_ALIAS: u8 = 1;
 const HAS_OF: u8 = 2;
 
-/// Behind the feature's name a byte says which of the two names follow. Without `of` these are the bytes of an optional alias.
+/// A flags byte after the feature's name says which of `alias` and `of` follow. Without `of`, this is the encoding of
+/// an optional alias.
 impl Wire for ViewFeatureDefinition {
     fn put(&self, out: &mut Vec<u8>) {
         self.project.put(out);
@@ -306,10 +308,10 @@ mod tests {
         }
     }
 
-    /// Group, its version, feature, and the name that the view gives it.
+    /// The feature group, its version, the feature and its alias.
     type OldFeature = ((String, String), (u32, (String, Option<String>)));
 
-    /// What programs without roles read and write.
+    /// The encoding of releases without roles.
     #[derive(Debug, PartialEq)]
     struct OldDefinition {
         names: (String, String),

@@ -1,20 +1,21 @@
-//! Values in wider types. A feature's type may be widened while rows stand: Int8 to Int16, Int32 and Int64, Float32 to
-//! Float64. Every value of the narrower type is one of the wider, so that what was written can be read in either.
+//! Lossless widening of values. A feature with existing rows can be widened from Int8 to Int16, Int32 and Int64, or
+//! from Float32 to Float64. The wider type has every value of the narrower one, so stored values can be read in either.
 //!
-//! A value that was widened can be taken back: [`narrow`] gives the bytes that [`widen`] was given, and `None` for a value
-//! that the narrower type does not have. So a value has one form in which replicas compare it, whatever form it has in the
-//! memory of each ([`narrowest`]). All of it is done on bits: no processor has a say in what becomes of a NaN.
+//! Widening is reversible: [`narrow`] returns the bytes that [`widen`] was given, or `None` for a value that the
+//! narrower type cannot represent. Each value thus has one canonical form ([`narrowest`]), in which replicas compare it
+//! regardless of the type that each stores it in. NaNs are converted bit by bit, so the result does not depend on the
+//! processor.
 
 use std::ops::Deref;
 
 use crate::types::FeatureType;
 
-/// Types that a feature may have had before the one it has: three, of an Int64 that was an Int8 once.
+/// Maximum number of earlier types of a feature. Widening Int8 step by step to Int64 gives three.
 pub const EARLIER_TYPES_MAX: usize = 3;
 
 const SCALAR_BYTES: usize = 8;
 
-/// The little-endian bytes of one number, of whatever width.
+/// The little-endian bytes of one number of any width.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scalar {
     bytes: [u8; SCALAR_BYTES],
@@ -45,8 +46,8 @@ pub fn widens(from: FeatureType, to: FeatureType) -> bool {
     integer || (from, to) == (T::Float32, T::Float64)
 }
 
-/// A value of type `from` as one of type `to`. The caller has made sure that `from` widens to `to`, and that the bytes are
-/// of its width.
+/// Converts a value from type `from` to type `to`. The caller must ensure that `from` widens to `to`, and that `bytes`
+/// has the width of `from`.
 pub fn widen(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Scalar {
     debug_assert!(widens(from, to), "{from} does not widen to {to}");
     match integer_width(to) {
@@ -55,7 +56,7 @@ pub fn widen(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Scalar {
     }
 }
 
-/// A value of type `from` as one of the narrower type `to`, if `to` has it. As [`widen`], the other way round.
+/// The inverse of [`widen`]: converts a value to the narrower type `to`, if that can represent it exactly.
 pub fn narrow(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Option<Scalar> {
     debug_assert!(widens(to, from), "{to} does not widen to {from}");
     let narrowed = match integer_width(to) {
@@ -65,7 +66,8 @@ pub fn narrow(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Option<Scalar
     (*widen(to, from, &narrowed) == *bytes).then_some(narrowed)
 }
 
-/// A value of type `ty` as one of the first of `earlier` that has it: narrow types come first. `None` if none has.
+/// Converts a value of type `ty` to the first type in `earlier` that can represent it. `earlier` must be ordered
+/// narrowest first.
 pub fn narrowest(ty: FeatureType, earlier: impl Iterator<Item = FeatureType>, bytes: &[u8]) -> Option<Scalar> {
     earlier.filter(|before| widens(*before, ty)).find_map(|before| narrow(ty, before, bytes))
 }
@@ -89,7 +91,7 @@ const FRACTION_32: u32 = (1 << 23) - 1;
 const EXPONENT_64: u64 = 0x7ff << 52;
 const FRACTION_SHIFT: u32 = 52 - 23;
 
-/// The bits of a single as those of the double of the same value; a NaN keeps its payload.
+/// Converts the bits of an `f32` to those of the equal `f64`. A NaN keeps its payload.
 fn widen_float(bits: u32) -> u64 {
     if bits & EXPONENT_32 == EXPONENT_32 {
         let sign = u64::from(bits >> 31) << 63;
@@ -98,7 +100,7 @@ fn widen_float(bits: u32) -> u64 {
     f64::from(f32::from_bits(bits)).to_bits()
 }
 
-/// The bits of a single whose value is near that of a double; the same value if there is such a single.
+/// Converts the bits of an `f64` to those of a nearby `f32`. The result is exact if an equal `f32` exists.
 fn narrow_float(bits: u64) -> u32 {
     if bits & EXPONENT_64 == EXPONENT_64 {
         let sign = ((bits >> 63) as u32) << 31;
@@ -142,7 +144,7 @@ mod tests {
     #[test]
     fn every_kind_of_single_is_a_double_and_keeps_its_bits() {
         let singles = [0, 1, 0x8000_0000, 0x0080_0000, 0x3f80_0001, 0x7f7f_ffff, 0x7f80_0000, 0xff80_0000, 0x7fc0_0001];
-        // A NaN that signals becomes no other one.
+        // A signaling NaN must also keep its bits.
         for bits in singles.into_iter().chain([0x7f80_0001u32, 0xffbf_ffff]) {
             let wide = widen(Float32, Float64, &bits.to_le_bytes());
             assert_eq!(*narrow(Float64, Float32, &wide).unwrap(), bits.to_le_bytes(), "{bits:08x}");

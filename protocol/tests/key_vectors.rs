@@ -1,5 +1,5 @@
-//! The published vectors of keys: values, canonical bytes, and the hash that decides the partition. Other
-//! implementations check themselves against the same file; what it says may never change.
+//! The published test vectors for keys: their values, canonical bytes and partition hash. Other implementations test
+//! against the same file, so its contents must never change.
 //!
 //! Integers stand for Date (days) and Timestamp (microseconds); Binary values are hexadecimal.
 

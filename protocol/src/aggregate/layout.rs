@@ -1,4 +1,7 @@
-//! Where a key's state keeps what. The layout follows from the definition, so this file is part of the stored format.
+//! The layout of a key's aggregate state. It is derived from the definition, so this file is part of the stored format.
+//!
+//! The state is a sequence of 8-byte words, divided into sections. A section holds either tiles (partial aggregates,
+//! one per hop) or entries (individual values). Offset marks, which detect replayed events, come last.
 
 use super::moments::Moments;
 use super::{AGGREGATES_MAX, Aggregate, Function, LAST_STRING_BYTES_MAX, MARKS_MAX};
@@ -10,7 +13,8 @@ use crate::{DecodeError, Feature, FeatureType as T};
 pub(super) const MARK_WORDS: usize = 3;
 /// The words of an entry of `last` or `distinct`, not counting the bytes of a string.
 pub(super) const ENTRY_WORDS: usize = 2;
-/// The word of a lifetime tile with its oldest event time. Erasure needs it, and the expiry does not tell.
+/// The word of a lifetime tile that holds its oldest event time. Erasure needs that time, and cannot derive it from the
+/// expiry.
 pub(super) const OLDEST_WORD: usize = 1;
 
 /// The compiled aggregates of a feature group.
@@ -20,7 +24,7 @@ pub struct Layout {
     pub(super) feature: u16,
     pub(super) filters: Vec<(String, Filter)>,
     pub(super) inputs: Vec<Input>,
-    /// The marks follow them as one more section.
+    /// The offset marks follow these as one more section.
     pub(super) sections: Vec<Section>,
     pub(super) outputs: Vec<Output>,
     /// The sections of each set of aligned lists.
@@ -42,9 +46,9 @@ pub(super) struct Section {
     pub window_us: i64,
     pub hop_us: i64,
     pub kind: Kind,
-    /// The words of a tile, or the most words of an entry.
+    /// The size of a tile, or the maximum size of an entry, in words.
     pub stride: usize,
-    /// The most tiles or entries.
+    /// The maximum number of tiles or entries.
     pub count_max: usize,
 }
 
@@ -155,7 +159,7 @@ impl Layout {
         8 * self.sections.iter().map(|section| section.overhead() + section.stride * section.count_max).sum::<usize>()
     }
 
-    /// The most bytes that one event adds to a key's state: an entry in each section, and a mark.
+    /// The maximum number of bytes that one event adds to a key's state: an entry in each section, and a mark.
     pub fn event_bytes_max(&self) -> usize {
         8 * (self.sections.iter().map(|section| section.overhead() + section.stride).sum::<usize>() + MARK_WORDS)
     }
@@ -212,7 +216,7 @@ impl Section {
         self.window_us == LIFETIME
     }
 
-    /// The words for its end and, with IDs, the watermark.
+    /// The words that store the section's end offset and, for IDs, the watermark.
     fn overhead(&self) -> usize {
         1 + usize::from(matches!(self.kind, Kind::Ids))
     }

@@ -61,7 +61,8 @@ impl<'a> State<'a> {
         self.words.as_flattened()
     }
 
-    /// Whether it is known to hold an event at or before a time. The tile of that time's own hop cannot tell.
+    /// Whether the state is known to hold an event at or before a time. Tiles cannot answer this for events in the same
+    /// hop as that time.
     pub fn has_event_until(&self, time_us: i64) -> bool {
         self.layout.sections.iter().enumerate().any(|(number, section)| match section.kind {
             Kind::Tiles(_) if section.is_lifetime() => {
@@ -162,7 +163,8 @@ impl<'a> State<'a> {
         start..at + stride
     }
 
-    /// There are too many tiles only while partition time lags. The newest then shows that the oldest has expired.
+    /// Removes expired tiles. Tiles exceed their limit only while partition time lags, and the newest tile then proves
+    /// that the oldest has expired.
     fn trim_tiles(&mut self, number: usize, now_us: i64) {
         let (Section { stride, count_max, .. }, Range { start, end }) =
             (&self.layout.sections[number], self.range(number));

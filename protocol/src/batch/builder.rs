@@ -1,4 +1,4 @@
-//! Batches in the making: row by row, or out of columns.
+//! Builds batches, either row by row or from columns.
 
 use super::{BATCH_FORMAT, BATCH_MAGIC, FLAG_OPS, FLAG_SEQUENCES, RowBatch, RowOp};
 use crate::catalog::FeatureGroup;
@@ -26,20 +26,20 @@ pub struct RowBatchBuilder {
     size: BatchSize,
 }
 
-/// How large a batch is, by its rows: so much can be said before any of them is laid out.
+/// Estimates the encoded size of a batch without encoding its rows.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchSize {
     columns: usize,
-    /// Bytes of a row in all columns, those of variable values and whether there is one apart.
+    /// The fixed bytes per row, excluding variable-width data and validity bits.
     row_bytes: usize,
     rows: usize,
     bytes: usize,
 }
 
 impl BatchSize {
-    /// Of a batch without rows, with columns of these types.
+    /// The size of an empty batch with columns of these types.
     pub fn new(types: impl Iterator<Item = FeatureType>) -> Self {
-        // Its key's end, its times, its kind.
+        // Every row has a key offset, an event time, a sequence and an operation.
         let (mut columns, mut row_bytes) = (0, 4 + 8 + 8 + 1);
         for ty in types {
             columns += 1;
@@ -57,13 +57,13 @@ impl BatchSize {
         self.rows
     }
 
-    /// Adds a row with so many bytes in its key and its variable values.
+    /// Adds a row whose key and variable-width values total `variable_bytes`.
     #[inline]
     pub fn add(&mut self, variable_bytes: usize) {
         self.add_all(1, variable_bytes);
     }
 
-    /// Adds rows that have so many of them together.
+    /// Adds rows whose keys and variable-width values total `variable_bytes`.
     #[inline]
     pub(super) fn add_all(&mut self, rows: usize, variable_bytes: usize) {
         let flags = |rows: usize| self.columns * rows.div_ceil(8);
@@ -71,17 +71,17 @@ impl BatchSize {
         self.rows += rows;
     }
 
-    /// Bytes of the finished batch, at most 8 too many a part.
+    /// The size of the finished batch, overestimated by at most 8 bytes per part.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether another row of `row_bytes` variable bytes (key included) would break a limit of a batch.
+    /// Whether another row with `row_bytes` of key and variable-width data would exceed a batch limit.
     #[inline]
     pub fn is_full(&self, row_bytes: usize) -> bool {
         let bytes = self.bytes();
-        // Nearly always this tells, without a division.
+        // This test nearly always decides, and avoids the division below.
         if self.rows < BATCH_ROWS_MAX && 2 * bytes + 64 + row_bytes <= BATCH_BYTES_MAX {
             return false;
         }
@@ -96,13 +96,13 @@ struct BuilderColumn {
     ty: FeatureType,
     storage: Option<Storage>,
     validity: Vec<u8>,
-    /// Of values of variable width: 0, and where each ends.
+    /// For variable-width types: 0, followed by the end offset of each value.
     ends: Vec<u32>,
     values: Grown,
 }
 
 impl RowBatchBuilder {
-    /// An empty batch for the features given by their places in `group`; they are sorted here.
+    /// An empty batch for the features at these positions in `group`. The positions are sorted and deduplicated.
     pub fn new(group: &FeatureGroup, features: &[u16]) -> Self {
         let mut features = features.to_vec();
         features.sort_unstable();
@@ -114,7 +114,7 @@ impl RowBatchBuilder {
         Self::of_columns(group.id, group.schema_version, columns.collect())
     }
 
-    /// An empty batch for rows of another one.
+    /// An empty batch with the same feature group, schema version and columns as `batch`.
     pub(super) fn like(batch: &RowBatch) -> Self {
         let columns = batch.columns().iter().map(|column| (column.feature, column.ty));
         Self::of_types(batch.group(), batch.schema_version(), columns)
@@ -183,18 +183,18 @@ impl RowBatchBuilder {
         self.event_times.len()
     }
 
-    /// Bytes of the finished batch, at most 8 too many a part.
+    /// The size of the finished batch, overestimated by at most 8 bytes per part.
     pub fn bytes(&self) -> usize {
         self.size.bytes()
     }
 
-    /// Whether another row of `row_bytes` variable bytes (key included) would break a limit of a batch.
+    /// Whether another row with `row_bytes` of key and variable-width data would exceed a batch limit.
     pub fn is_full(&self, row_bytes: usize) -> bool {
         self.size.is_full(row_bytes)
     }
 
-    /// Adds a row whose values stand in the order of [`RowBatchBuilder::features`]. A refused row leaves the batch as
-    /// it was; the error names the feature's place.
+    /// Adds an upsert. `values` must be in the order of [`RowBatchBuilder::features`]. If a value is invalid, the batch
+    /// is unchanged and the error includes the feature's position.
     pub fn upsert(
         &mut self,
         key: &[u8],
@@ -222,8 +222,8 @@ impl RowBatchBuilder {
         Ok(())
     }
 
-    /// Adds rows out of many, in the order of their `places`. Their columns are those of the batch, and their values fit their storage:
-    /// nothing is looked at.
+    /// Adds the rows at `indexes`, in that order. Nothing is validated: the caller guarantees that the columns match
+    /// those of the batch and that the values can be quantized.
     pub fn extend(&mut self, rows: &RowColumns, places: &[u32]) {
         assert_eq!(rows.columns.len(), self.columns.len(), "a column for each feature of the batch");
         let (row, count) = (self.rows(), places.len());
@@ -268,7 +268,7 @@ impl RowBatchBuilder {
         self.push_row(key, event_time, sequence, RowOp::Delete, 0);
     }
 
-    /// `variable_bytes` are those of the row's values.
+    /// `variable_bytes` counts the row's variable-width values, but not its key.
     fn push_row(&mut self, key: &[u8], event_time: i64, sequence: u64, op: RowOp, variable_bytes: usize) {
         self.keys.extend_from_slice(key);
         self.size.add(key.len() + variable_bytes);
@@ -278,19 +278,19 @@ impl RowBatchBuilder {
         self.ops.push(u8::from(op == RowOp::Delete));
     }
 
-    /// The finished batch; `None` if it has no rows. Rows that break a limit of the batch are the caller's mistake (see
+    /// Returns the batch, or `None` if it has no rows. The caller must have kept it within the batch limits (see
     /// [`RowBatchBuilder::is_full`]).
     pub fn finish(mut self) -> Option<RowBatch> {
         self.take()
     }
 
-    /// As [`Self::finish`]; the builder is empty then, and has the memory that the next batch needs.
+    /// Like [`Self::finish`], but leaves the builder empty and keeps its buffers for the next batch.
     pub fn take(&mut self) -> Option<RowBatch> {
         let laid_out = self.lay_out(Vec::new())?;
         Some(RowBatch::parse(laid_out.into()).expect("what the builder lays out is a batch"))
     }
 
-    /// As [`Self::take`]; the batch lies in memory of the pool.
+    /// Like [`Self::take`], but encodes the batch into a buffer from the pool.
     pub fn take_in(&mut self, pool: &Pool) -> Option<RowBatch> {
         let laid_out = self.lay_out(pool.piece(self.bytes()))?;
         Some(RowBatch::parse(pool.lend(laid_out)).expect("what the builder lays out is a batch"))
@@ -358,7 +358,7 @@ impl BuilderColumn {
         Self { feature, ty, storage, validity: Vec::new(), ends: vec![0], values: Grown::default() }
     }
 
-    /// Appends a value, or nothing if it is none of the feature's.
+    /// Appends a value. Appends nothing if the value is invalid for the feature.
     fn encode(&mut self, value: &Value) -> Result<(), ValueError> {
         self.values.append(|bytes| {
             let start = bytes.len();
@@ -375,7 +375,7 @@ impl BuilderColumn {
         self.validity[row / 8] |= u8::from(valid) << (row % 8);
     }
 
-    /// As [`Self::set_valid`], of `count` rows that have a value.
+    /// Marks `count` rows as valid, starting at `row`.
     fn set_all_valid(&mut self, row: usize, count: usize) {
         let first_whole = row.next_multiple_of(8).min(row + count);
         (row..first_whole).for_each(|row| self.set_valid(row, true));
@@ -386,7 +386,7 @@ impl BuilderColumn {
         }
     }
 
-    /// As [`Self::set_valid`], of rows at some places.
+    /// Appends the validity of the source rows at `indexes`, starting at `row`.
     fn set_valid_of(&mut self, row: usize, places: &[u32], valid: &[bool]) {
         let valid = |place: &u32| valid[*place as usize];
         let first = (row.next_multiple_of(8) - row).min(places.len());
@@ -398,7 +398,7 @@ impl BuilderColumn {
         rest.iter().zip(row..).for_each(|(place, row)| self.set_valid(row, valid(place)));
     }
 
-    /// Drops what row `row`, the last one, has added.
+    /// Removes the value of `row`, which must be the last row.
     fn forget(&mut self, row: usize) {
         let end = match self.ty.width() {
             Width::Fixed(width) => row * width,

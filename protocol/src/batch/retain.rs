@@ -1,14 +1,14 @@
-//! A batch without some of its columns.
+//! Removes columns from a batch.
 
 use super::RowBatch;
 
-/// Where the number of columns stands.
+/// The location of the column count in the header.
 const COLUMN_COUNT: std::ops::Range<usize> = 24..28;
-/// Bytes of a column before its validity.
+/// The size of a column's header, which precedes its validity bitmap.
 const COLUMN_HEAD_BYTES: usize = 8;
 
 impl RowBatch {
-    /// The same rows with the features that are wanted, by their places. Nothing is copied if all are.
+    /// Keeps only the features whose positions satisfy `is_wanted`. Nothing is copied if all of them do.
     #[must_use]
     pub fn retain_features(self, is_wanted: impl Fn(u16) -> bool) -> Self {
         if self.columns.iter().all(|column| is_wanted(column.feature)) {

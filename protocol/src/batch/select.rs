@@ -3,7 +3,7 @@
 use super::{RowBatch, RowBatchBuilder};
 
 impl RowBatch {
-    /// The rows at these places, in this order; `None` if there are none.
+    /// The rows at these indexes, in this order, or `None` if there are none.
     pub fn select(&self, places: &[u32]) -> Option<Self> {
         let mut builder = RowBatchBuilder::like(self);
         places.iter().for_each(|place| builder.push_from(self, *place as usize));

@@ -96,7 +96,7 @@ fn a_batch_has_the_types_that_its_own_schema_has() {
     let mut builder = RowBatchBuilder::new(&widened, &[0]);
     builder.upsert(&key(1), 0, 0, &[Value::Int(i64::MAX)]).unwrap();
     assert_eq!(builder.finish().unwrap().check(&widened, 0), Ok(()));
-    // The bytes of one schema under the number of the other.
+    // A batch with the old type that claims the new schema version.
     let mut builder = RowBatchBuilder::new(&FeatureGroup { schema_version: 2, ..group() }, &[0]);
     builder.upsert(&key(1), 0, 0, &[Value::Int(1)]).unwrap();
     let error = builder.finish().unwrap().check(&widened, 0).unwrap_err();

@@ -43,7 +43,7 @@ pub struct Rejection<'a> {
     pub reason: &'a str,
 }
 
-/// What checks found in some rows.
+/// The result of checking some rows.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Verdict<'a> {

@@ -62,7 +62,7 @@ impl CheckResult {
         self.failed = self.failed.saturating_add(other.failed);
     }
 
-    /// Judges the counts.
+    /// The outcome that the counts imply.
     pub fn outcome(&self) -> CheckOutcome {
         let passed = self.checked.saturating_sub(self.failed) as f64 / self.checked as f64;
         match self.checked {

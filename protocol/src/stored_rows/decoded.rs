@@ -1,4 +1,4 @@
-//! A stored row with the event of each value spelled out.
+//! A decoded stored row, with an explicit event for each value.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
