@@ -1,102 +1,57 @@
-//! What both ends of Stoa agree on: feature types and schemas, canonical keys and their hash, row batches, requests and
-//! answers, error codes, and every limit.
+//! The types and encodings that Stoa's clients and nodes share: definitions, keys, row batches, requests, responses,
+//! error codes and limits.
 //!
-//! It must never know: tokio, sockets, Raft, clocks, chance. Everything here is bytes in, bytes out, and is tested by
-//! itself. Foreign bytes are checked before anything is allocated for them; no input panics.
+//! This crate must not depend on Tokio, sockets, Raft, clocks or randomness. It only converts and validates data.
+//! Untrusted lengths are checked before anything is allocated for them, and no input causes a panic.
 //!
-//! Start reading at [`key`] (how an entity becomes bytes, and bytes a partition), then [`batch`] (rows on their way in),
-//! [`read`] and [`row_block`] (rows on their way out), and [`frame`].
+//! Start reading at [`key`] (how an entity key is encoded and assigned to a partition), then [`batch`] (writes),
+//! [`read`] and [`row_block`] (reads), and [`frame`].
+//!
+//! The source is layered. Each folder imports only from those listed before it:
+//!
+//! | Folder | Contents |
+//! |---|---|
+//! | `wire` | Codec, frames, IDs, errors, limits and cluster versions |
+//! | `topology` | Cluster map, splits and merges, and log positions |
+//! | `values` | Feature types, values and keys |
+//! | `model` | Definitions of entities, feature groups, views and sources |
+//! | `expression` | The SQL expression engine |
+//! | `rows` | Batches, reads, stored rows and the state of aggregates |
+//! | `options` | Options that extend definitions |
+//! | `control` | Control plane messages |
+//! | `rpc` | The tables of operations |
+//! | `compat` | Version requirements and former names |
 
-pub mod about;
-pub mod access;
-pub mod added_operations;
-pub mod aggregate;
-pub mod backlog;
-pub mod backup;
-pub mod batch;
-pub mod calendar;
-pub mod catalog;
-pub mod change;
-pub mod change_position;
-pub mod change_stream;
-pub mod checks;
-pub mod codec;
-pub mod columns;
-pub mod data_health;
-pub mod drift;
-pub mod drops;
-pub mod erasure;
-pub mod erasure_status;
-pub mod error;
-pub mod evolution;
+mod compat;
+mod control;
 pub mod expression;
-pub mod extension;
-pub mod facts;
-pub mod failover;
-pub mod fate;
-pub mod feature;
-pub mod federation;
-pub mod federation_status;
-pub mod field_path;
 pub mod fixed_map;
-mod float16;
-pub mod frame;
-pub mod freshness;
-pub mod generation;
-mod grown;
-pub mod health;
-pub mod history;
-pub mod hydration;
-pub mod ids;
-mod int8_scaled;
-pub mod key;
-pub mod limits;
-pub mod listing;
-pub mod loads;
-pub mod lookup;
-pub mod map;
-pub mod memory_quota;
-pub mod message;
-pub mod offline;
-pub mod on_demand;
-pub mod operations;
-pub mod placement;
-pub mod pool;
-pub mod position;
-pub mod pulse;
-pub mod purge;
-pub mod quota;
-pub mod read;
-pub mod rebuild;
-pub mod recent_writes;
-pub mod recovery;
-pub mod repartition;
-pub mod requirements;
-pub mod revocation;
-pub mod row_block;
-pub mod row_count;
-pub mod sample;
-pub mod scan;
-pub mod search;
-pub mod source;
-pub mod source_counts;
-pub mod source_shape;
-pub mod source_status;
-pub mod storage;
-pub mod stored_rows;
-pub mod streams;
-pub mod tagged;
-pub mod text;
-pub mod timeline;
-pub mod traffic;
-pub mod training;
-pub mod types;
-pub mod unit;
-pub mod value;
-pub mod versions;
-pub mod view;
-pub mod widen;
-pub mod zone;
+mod model;
+mod options;
+mod rows;
+mod rpc;
+mod topology;
+mod values;
+mod wire;
+
+// The public modules have flat paths, whichever folder they are in.
+pub use compat::requirements;
+pub use control::catalog::{access, change, data_health, drops, facts, listing, search};
+pub use control::cluster::{health, hydration, placement, pulse, recovery, traffic};
+pub use control::ingest::{loads, source_counts, source_status, streams};
+pub use control::lifecycle::{backup, erasure, erasure_status, generation, purge, rebuild, revocation};
+pub use control::multi_cluster::{failover, federation, federation_status};
+pub use control::offline_store::{backlog, history, offline, training};
+pub use model::{about, catalog, evolution, feature, field_path, lookup, on_demand, quota, source, view};
+pub use options::{checks, drift, extension, freshness, memory_quota, source_shape};
+pub use rows::{
+    aggregate, batch, change_stream, columns, fate, pool, read, recent_writes, row_block, row_count, sample, scan,
+    stored_rows,
+};
+pub use rpc::{added_operations, message, operations};
+pub use topology::{change_position, map, position, repartition, timeline, zone};
+pub use values::{calendar, key, storage, text, types, unit, value, widen};
+pub use wire::{codec, error, frame, ids, limits, tagged, versions};
 
 pub use batch::{BatchColumn, BatchSize, ColumnValues, RowBatch, RowBatchBuilder, RowOp};
 pub use catalog::{Entity, FeatureGroup, FeatureView, KeyColumn, OnExpired, Ttl};

@@ -9,8 +9,9 @@ use super::parser::{CAST_FLOAT32, NodeKind, parse};
 use super::program::{Output, Source, Step};
 use super::time::check_zones;
 use super::{ExpressionError, ITEMS_PER_OPERATION, OPERATIONS_MAX, STRING_COMPARISON_OPERATIONS};
-use crate::on_demand::OnDemandFeature;
-use crate::{FeatureType as T, ItemType, Value};
+use crate::model::on_demand::OnDemandFeature;
+use crate::values::types::{FeatureType as T, ItemType};
+use crate::values::value::Value;
 
 /// A comparison with a literal up to this long counts as one operation.
 const SHORT_LITERAL_BYTES_MAX: usize = 128;

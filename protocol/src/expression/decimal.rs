@@ -123,6 +123,6 @@ impl From<i64> for Decimal {
 
 impl fmt::Display for Decimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&crate::text::decimal(self.unscaled, self.scale as u8))
+        f.write_str(&crate::values::text::decimal(self.unscaled, self.scale as u8))
     }
 }

@@ -6,8 +6,11 @@
 use super::compiler::expression_type;
 use super::parser::{Node, NodeKind, parse};
 use super::{CompileError, ExpressionError, Program, Source, Vector};
-use crate::on_demand::{OnDemand, OnDemandFeature};
-use crate::{Feature, FeatureType as T, RowBatch, Value};
+use crate::model::feature::Feature;
+use crate::model::on_demand::{OnDemand, OnDemandFeature};
+use crate::rows::batch::RowBatch;
+use crate::values::types::FeatureType as T;
+use crate::values::value::Value;
 
 /// Maximum length of a filter. It bounds the depth of its SQL.
 pub const FILTER_BYTES_MAX: usize = 512;

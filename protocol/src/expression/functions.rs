@@ -5,8 +5,8 @@ use std::fmt;
 use super::parser::CAST_FLOAT32;
 use super::vector::{Vector, finite};
 use super::{lists, math, strings, time};
-use crate::FeatureType;
-use crate::calendar::DAY_US;
+use crate::values::calendar::DAY_US;
+use crate::values::types::FeatureType;
 
 pub(super) const SECOND_US: i64 = 1_000_000;
 const HOUR_US: i64 = 3_600 * SECOND_US;

@@ -3,9 +3,9 @@
 use super::compiler::expression_type;
 use super::functions::{Arguments, Bool, Bytes, Element, Int, binary, dot, unary, zip_with};
 use super::vector::{Vector, finite};
-use crate::calendar::DAY_US;
-use crate::value::array_items;
-use crate::{FeatureType as T, ItemType};
+use crate::values::calendar::DAY_US;
+use crate::values::types::{FeatureType as T, ItemType};
+use crate::values::value::array_items;
 
 /// It also gets the item types of the first two arguments.
 pub(super) type ListKernel = for<'v, 'a> fn(Arguments<'v, 'a>, [ItemType; 2]) -> Vector<'a>;

@@ -2,7 +2,7 @@
 
 use super::lexer::{Names, Token, TokenKind, tokenize};
 use super::{EXPRESSION_BYTES_MAX, EXPRESSION_DEPTH_MAX, ExpressionError};
-use crate::Value;
+use crate::values::value::Value;
 
 /// The name of the cast that makes a result `Float32`.
 pub(super) const CAST_FLOAT32: &str = "CAST AS Float32";

@@ -9,7 +9,7 @@ mod compile;
 use std::cmp::Ordering;
 
 pub(crate) use self::block::{BLOCK_ROWS, Block, Cells, mask};
-use crate::FeatureType;
+use crate::values::types::FeatureType;
 
 /// A compiled condition.
 #[derive(Debug)]

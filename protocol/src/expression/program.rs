@@ -9,10 +9,10 @@ use super::lists::ListKernel;
 use super::strings::{Builder, Strings};
 use super::vector::{OutputColumn, Vector};
 use super::{ExpressionError, STRING_RESULT_BYTES_MAX};
-use crate::catalog::check_description;
-use crate::codec::check_name;
-use crate::on_demand::{INPUTS_MAX, ON_DEMAND_FEATURES_MAX, OnDemand, RequestInput};
-use crate::{DecodeError, FeatureType, ItemType, KeyColumn};
+use crate::model::catalog::{KeyColumn, check_description};
+use crate::model::on_demand::{INPUTS_MAX, ON_DEMAND_FEATURES_MAX, OnDemand, RequestInput};
+use crate::values::types::{FeatureType, ItemType};
+use crate::wire::codec::{DecodeError, check_name};
 
 /// Type-checked expressions, as a list of steps that each compute one column from earlier ones.
 #[derive(Debug)]

@@ -8,8 +8,9 @@ use super::functions::{Parameter, VARIADIC, canonical, overloads};
 use super::lexer::{Names, number_length};
 use super::parser::{NodeKind, parse_with};
 use super::scalar::{Scalar, TimeParser, call};
-use crate::field_path::{FieldPath, PathRoot, PathStep};
-use crate::{FeatureType as T, Value};
+use crate::model::field_path::{FieldPath, PathRoot, PathStep};
+use crate::values::types::FeatureType as T;
+use crate::values::value::Value;
 
 /// A compiled `filter` or computed column.
 #[derive(Debug, Clone, Default)]

@@ -10,8 +10,8 @@ use super::functions::{Implementation, Parameter, overloads};
 use super::math::round_shortest;
 use super::strings::Strings;
 use super::{Decimal, Vector};
-use crate::FeatureType as T;
-use crate::limits::VALUE_BYTES_MAX;
+use crate::values::types::FeatureType as T;
+use crate::wire::limits::VALUE_BYTES_MAX;
 
 /// Converts a string, or the digits of a number, to microseconds since 1970.
 pub type TimeParser = fn(&str) -> Option<i64>;
@@ -110,7 +110,7 @@ impl fmt::Display for Scalar<'_> {
             Self::Float(number) => write!(f, "{number:?}"),
             Self::Text(text) => write!(f, "'{text:.60}'"),
             Self::Enum(name, _) => write!(f, "'{name:.60}'"),
-            Self::Time(us) => f.write_str(&crate::text::timestamp(*us)),
+            Self::Time(us) => f.write_str(&crate::values::text::timestamp(*us)),
             Self::Other(_) => f.write_str("an object, array or bytes"),
             Self::Invalid(why) => f.write_str(why),
         }

@@ -2,8 +2,11 @@
 //! and `test_on_demand_functions.py` compares functions with DuckDB.
 
 use super::*;
-use crate::on_demand::{OnDemand, OnDemandFeature};
-use crate::{FeatureType as T, ItemType, KeyColumn, KeyType, Value};
+use crate::model::catalog::KeyColumn;
+use crate::model::on_demand::{OnDemand, OnDemandFeature};
+use crate::values::key::KeyType;
+use crate::values::types::{FeatureType as T, ItemType};
+use crate::values::value::Value;
 
 fn stored() -> [(&'static str, T, Value); 12] {
     [
@@ -164,7 +167,7 @@ fn a_long_string_affects_only_its_row() {
 #[test]
 fn other_columns_hide_keys() {
     let feature = OnDemandFeature { name: "f".into(), expression: "a + b + c".into(), description: String::new() };
-    let inputs = vec![crate::on_demand::RequestInput { name: "b".into(), ty: T::Int8 }];
+    let inputs = vec![crate::model::on_demand::RequestInput { name: "b".into(), ty: T::Int8 }];
     let keys = ["a", "b", "c"].map(|name| KeyColumn { name: name.into(), ty: KeyType::Int8 });
     let definition = OnDemand { inputs, features: vec![feature] };
     let program = Program::compile_with_keys(&definition, [("a", T::Int8)], &keys).unwrap();
@@ -174,15 +177,16 @@ fn other_columns_hide_keys() {
 
 #[test]
 fn only_newer_forms_need_a_newer_cluster() {
-    use crate::catalog::{Definition, ViewDefinition};
-    use crate::source_shape::{Computed, SourceFilter};
+    use crate::model::catalog::Definition;
+    use crate::model::view::ViewDefinition;
+    use crate::options::source_shape::{Computed, SourceFilter};
 
     let of_view = |text: &str, ty| {
         let (project, name, description) = ("p".into(), "v".into(), String::new());
         let view = ViewDefinition { project, name, version: 1, entities: vec![], features: vec![], description };
-        let inputs = vec![crate::on_demand::RequestInput { name: "at".into(), ty }];
+        let inputs = vec![crate::model::on_demand::RequestInput { name: "at".into(), ty }];
         let features = vec![OnDemandFeature { name: "f".into(), expression: text.into(), description: String::new() }];
-        crate::requirements::version_of(&Definition::of_view(view, Some(OnDemand { inputs, features })))
+        crate::compat::requirements::version_of(&Definition::of_view(view, Some(OnDemand { inputs, features })))
     };
     for (text, view, source) in [
         ("round(at) + hour(now()) -- sin(at)", 13, 17),
@@ -194,7 +198,7 @@ fn only_newer_forms_need_a_newer_cluster() {
         ("at || at", 19, 19),
         ("hour(at AT TIME ZONE 'UTC')", 19, 19),
     ] {
-        let [mut filter, mut computed]: [crate::extension::Extensions; 2] = Default::default();
+        let [mut filter, mut computed]: [crate::options::extension::Extensions; 2] = Default::default();
         filter.set(&SourceFilter::new(text));
         computed.set(&Computed::new(vec![("c".into(), text.into())]));
         assert_eq!([of_view(text, T::Int8), filter.version(), computed.version()], [view, source, source], "{text}");
@@ -230,7 +234,7 @@ fn sources_share_the_scalar_functions() {
 
 #[test]
 fn filters_and_checks_refuse_functions() {
-    let group = crate::FeatureGroup::simple(1, "g", &[("id", KeyType::Bool)], &[("s", T::String)]);
+    let group = crate::model::catalog::FeatureGroup::simple(1, "g", &[("id", KeyType::Bool)], &[("s", T::String)]);
     for text in ["lower(s) = 'a'", "s || s = 'a'", "contains(s, 'a')", "pi() > 3"] {
         assert!(Filter::compile(text, &group.features).unwrap_err().message.starts_with("a filter can only"));
         let error = predicate::Predicate::compile(text, &group.features).err().unwrap();

@@ -7,8 +7,8 @@ use super::functions::Implementation::Columns;
 use super::functions::{Arguments, Bytes, Element, Function, INT, Int, SECOND_US, STRING, TIME, unary};
 use super::parser::{Node, NodeKind};
 use super::{ExpressionError, Vector};
-use crate::Value;
-use crate::calendar::{DAY_US, date_of, day_of};
+use crate::values::calendar::{DAY_US, date_of, day_of};
+use crate::values::value::Value;
 
 /// Dates and weekdays repeat after 400 years.
 const CYCLE_SECONDS: i64 = 146_097 * 86_400;

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use crate::FeatureType;
-use crate::calendar::DAY_US;
-use crate::limits::VALUE_BYTES_MAX;
+use crate::values::calendar::DAY_US;
+use crate::values::types::FeatureType;
+use crate::wire::limits::VALUE_BYTES_MAX;
 
 /// One value per row, in the representation that operations work on.
 #[derive(Debug, Clone)]

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::functions::{FUNCTIONS, canonical, names};
 use super::lexer::Names;
 use super::parser::{Node, NodeKind, parse, parse_with};
-use crate::FeatureType;
-use crate::on_demand::{OnDemand, OnDemandView};
-use crate::versions::{RANKING_VERSION, STREAMS_VERSION};
+use crate::model::on_demand::{OnDemand, OnDemandView};
+use crate::values::types::FeatureType;
+use crate::wire::versions::{RANKING_VERSION, STREAMS_VERSION};
 
 /// Whether a view has an array input, or an expression with a key or a newer function.
 pub(crate) fn needs_ranking_version(OnDemandView { view, on_demand }: &OnDemandView) -> bool {

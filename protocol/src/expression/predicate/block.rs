@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-use crate::FeatureType as T;
 use crate::expression::vector::decimal_to_float;
-use crate::value::array_items;
+use crate::values::types::FeatureType as T;
+use crate::values::value::array_items;
 
 pub(crate) const BLOCK_ROWS: usize = u64::BITS as usize;
 

@@ -4,12 +4,14 @@ use std::cmp::Ordering::{self, Equal, Greater, Less};
 
 use super::block::scale;
 use super::{Predicate, Test, shortlex};
-use crate::aggregate::writable_count;
-use crate::calendar::{DAY_US, day_of};
 use crate::expression::ExpressionError;
 use crate::expression::lexer::number_length;
 use crate::expression::parser::{NodeKind, parse};
-use crate::{Feature, FeatureType as T, Value};
+use crate::model::feature::Feature;
+use crate::rows::aggregate::writable_count;
+use crate::values::calendar::{DAY_US, day_of};
+use crate::values::types::FeatureType as T;
+use crate::values::value::Value;
 
 const SUPPORTED: &str =
     "a check can only compare features, their length() and constants, and use AND, OR, NOT, IN, BETWEEN and IS NULL";

@@ -1,0 +1,213 @@
+//! The data health report, which alerts, the console and `stoa health` all show. See `docs/internals/data-health.md`.
+
+use crate::model::about::{FullName, Subject};
+
+/// The kinds of problems. They are strings on the wire, so that clients can show those of newer releases.
+pub mod kind {
+    /// A freshness target is missed.
+    pub const STALE: &str = "stale";
+    /// A check, load, source, history or mirror fails.
+    pub const FAILING: &str = "failing";
+    /// A feature differs from its training set.
+    pub const DRIFTING: &str = "drifting";
+    /// A feature group has no rows.
+    pub const EMPTY: &str = "empty";
+    /// A view finds fewer rows than usual.
+    pub const MISSING_ROWS: &str = "missing_rows";
+    /// A memory quota is nearly or fully used.
+    pub const QUOTA: &str = "quota";
+    /// Erased values are still in files after their deadline.
+    pub const ERASURE: &str = "erasure";
+    /// All of them.
+    pub const ALL: &[&str] = &[STALE, FAILING, DRIFTING, EMPTY, MISSING_ROWS, QUOTA, ERASURE];
+}
+
+/// The entries in each list of a report. With this, a report fits one frame.
+pub const LISTED_MAX: usize = 1_000;
+
+/// One cluster's report, limited to what the caller may see.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct DataHealth {
+    /// The cluster time of the evaluation.
+    pub evaluated_us: i64,
+    /// Errors come before warnings.
+    pub problems: Vec<Problem>,
+    /// What could not be determined. Only kind, subject and cause are set.
+    pub unknown: Vec<Problem>,
+    /// For each kind, the number of things evaluated and of problems, including those beyond [`LISTED_MAX`].
+    pub counts: Vec<(String, (u64, u64))>,
+    /// Only in the report on one feature group or view.
+    pub freshness: Vec<Freshness>,
+    /// Also only in the report on one feature group or view.
+    pub coverage: Vec<Coverage>,
+}
+crate::wire_struct!(DataHealth {
+    evaluated_us,
+    problems: list,
+    unknown: list,
+    counts: list,
+    freshness: list,
+    coverage: list
+});
+
+/// Something that is wrong with data.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Problem {
+    /// One of [`kind`].
+    pub kind: String,
+    /// Subdivides the kind.
+    pub reason: String,
+    /// Whether it is less than an error.
+    pub is_warning: bool,
+    /// `None` for the whole cluster.
+    pub subject: Option<Subject>,
+    /// The owner of the feature, the subject or the project. It may be empty.
+    pub owner: String,
+    /// What else it concerns: `group`, `feature`, `check` or `training_set`.
+    pub labels: Vec<(String, String)>,
+    /// What happened.
+    pub cause: String,
+    /// What to do.
+    pub remedy: String,
+    /// The measurements behind it.
+    pub figures: Vec<(String, f64)>,
+}
+crate::wire_struct!(Problem { kind, reason, is_warning, subject, owner, labels: list, cause, remedy, figures: list });
+
+impl Problem {
+    /// An error without labels and figures.
+    pub fn new(kind: &str, reason: &str, subject: Option<Subject>, cause: String) -> Self {
+        Self { kind: kind.into(), reason: reason.into(), subject, cause, ..Self::default() }
+    }
+
+    /// Sets the remedy.
+    #[must_use]
+    pub fn with_remedy(self, remedy: &str) -> Self {
+        Self { remedy: remedy.into(), ..self }
+    }
+
+    /// Adds a label.
+    #[must_use]
+    pub fn with_label(mut self, name: &str, value: &str) -> Self {
+        self.labels.push((name.into(), value.into()));
+        self
+    }
+
+    /// Adds a figure.
+    #[must_use]
+    pub fn with_figure(mut self, name: &str, value: f64) -> Self {
+        self.figures.push((name.into(), value));
+        self
+    }
+
+    /// The value of a label. The subject provides `project`, and one of `group`, `view` and `source`.
+    pub fn label(&self, name: &str) -> Option<String> {
+        match (name, &self.subject) {
+            ("project", Some(subject)) => subject.project().map(Into::into),
+            ("group", Some(Subject::Group(name))) | ("view", Some(Subject::View(name))) => Some(name.to_string()),
+            ("source", Some(Subject::Source(name))) => Some(name.clone()),
+            _ => self.labels.iter().find(|(label, _)| label == name).map(|(_, value)| value.clone()),
+        }
+    }
+}
+
+/// The state of one freshness target.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Freshness {
+    /// The feature group.
+    pub group: FullName,
+    /// `None` for the target of the feature group itself.
+    pub feature: Option<String>,
+    /// The maximum age in microseconds.
+    pub target_us: i64,
+    /// The share of the rows that must meet it.
+    pub share: f64,
+    /// The event time that this share has reached, or `None` if nothing was written.
+    pub as_of_us: Option<i64>,
+    /// Whether the target is met.
+    pub is_met: bool,
+}
+crate::wire_struct!(Freshness { group, feature, target_us, share, as_of_us, is_met });
+
+impl Freshness {
+    /// A target that has not been evaluated.
+    pub fn new(group: FullName, feature: Option<String>, target_us: i64, share: f64) -> Self {
+        Self { group, feature, target_us, share, as_of_us: None, is_met: false }
+    }
+}
+
+/// Rows that were read, by status.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RowCounts {
+    /// Found, and not expired.
+    pub found: u64,
+    /// Not found.
+    pub missing: u64,
+    /// Older than the TTL.
+    pub expired: u64,
+}
+crate::wire_struct!(RowCounts { found, missing, expired });
+
+impl RowCounts {
+    /// Their sum.
+    pub fn total(self) -> u64 {
+        self.found + self.missing + self.expired
+    }
+
+    /// The share that was missing or expired.
+    pub fn miss_share(self) -> f64 {
+        (self.missing + self.expired) as f64 / self.total().max(1) as f64
+    }
+}
+
+impl From<[u64; 3]> for RowCounts {
+    #[inline]
+    fn from([found, missing, expired]: [u64; 3]) -> Self {
+        Self { found, missing, expired }
+    }
+}
+
+impl std::ops::AddAssign for RowCounts {
+    #[inline]
+    fn add_assign(&mut self, other: Self) {
+        *self = [self.found + other.found, self.missing + other.missing, self.expired + other.expired].into();
+    }
+}
+
+/// How many of the rows that a view reads from a feature group are there.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Coverage {
+    /// The view's full name.
+    pub view: String,
+    /// The feature group's full name.
+    pub group: String,
+    /// The rows of the latest window.
+    pub recent: RowCounts,
+    /// The microseconds since that window began.
+    pub age_us: i64,
+    /// The share that is usually missing or expired, once it is known.
+    pub usual_share: Option<f64>,
+    /// Whether the share has risen.
+    pub has_risen: bool,
+    /// The microseconds for which a node has observed the rise or, without one, the usual share.
+    pub observed_us: i64,
+}
+crate::wire_struct!(Coverage { view, group, recent, age_us, usual_share, has_risen, observed_us });
+
+/// What one node contributes to a report.
+#[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
+pub struct NodeFindings {
+    /// The problems that it sees by itself.
+    pub problems: Vec<Problem>,
+    /// What it could not determine.
+    pub unknown: Vec<Problem>,
+    /// The coverage of the reads that this node has served.
+    pub coverage: Vec<Coverage>,
+}
+crate::wire_struct!(NodeFindings { problems: list, unknown: list, coverage: list });

@@ -1,0 +1,9 @@
+//! Browsing and changing the catalog, access control, and reports on its objects. Start at [`change`].
+
+pub mod access;
+pub mod change;
+pub mod data_health;
+pub mod drops;
+pub mod facts;
+pub mod listing;
+pub mod search;

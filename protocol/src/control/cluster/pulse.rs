@@ -1,0 +1,57 @@
+//! Coalesced heartbeats and leadership transfer requests. One message between two nodes replaces the individual Raft
+//! heartbeats of all their quiescent groups.
+
+use crate::wire::ids::{LogIndex, PartitionId, ReplicaId};
+
+/// The entry for one quiescent Raft group. It asks another voter whether its log ends at the same entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Beat {
+    /// The Raft group.
+    pub partition: PartitionId,
+    /// The receiving replica.
+    pub to: ReplicaId,
+    /// The term of the last log entry, which is also the term of the sender's vote.
+    pub term: u64,
+    /// The index of the last entry, which is committed.
+    pub index: LogIndex,
+    /// Whether the sender is the leader. If so, the receiver should quiesce too.
+    pub leads: bool,
+}
+crate::wire_struct!(Beat { partition, to, term, index, leads });
+
+/// The reply to a [`GroupHeartbeat`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Echo {
+    /// The receiver's log ends at the same index and term. If the leader sent the heartbeat, the receiver is now
+    /// quiescent.
+    Same,
+    /// The replica is running, but its state does not match.
+    Differs,
+    /// No such replica runs on this node.
+    Absent,
+}
+crate::wire_enum!(Echo { 0 => Same, 1 => Differs, 2 => Absent });
+
+/// A coalesced heartbeat from one node to another.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PulseRequest {
+    /// One entry for each Raft group that is quiescent on the sender and has a voter on the receiver.
+    pub beats: Vec<Beat>,
+}
+crate::wire_struct!(PulseRequest { beats: list });
+
+/// The response to a [`HeartbeatRequest`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PulseAnswer {
+    /// One reply for each entry, in request order.
+    pub echoes: Vec<Echo>,
+}
+crate::wire_struct!(PulseAnswer { echoes: list });
+
+/// Asks a node to transfer the leadership of some partitions to the sender.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClaimRequest {
+    /// The partitions. The sender has a voter in each.
+    pub partitions: Vec<PartitionId>,
+}
+crate::wire_struct!(ClaimRequest { partitions: list });

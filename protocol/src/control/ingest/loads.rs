@@ -1,0 +1,263 @@
+//! The records of recent loads, and the versions of the tables that they read. See `docs/internals/load-records.md`.
+
+use crate::model::about::FullName;
+use crate::model::catalog::FeatureGroup;
+use crate::wire::ids::FeatureGroupId;
+
+/// The loads that are kept per feature group: over a month of nightly ones.
+pub const LOADS_MAX: usize = 50;
+/// The table positions that are kept per feature group: 16 tables in three generations.
+pub const TABLES_MAX: usize = 48;
+/// A longer input description or name is truncated.
+pub const TEXT_BYTES_MAX: usize = 512;
+/// The size of a table's location and ID together, and of a load's details.
+pub const FIELD_BYTES_MAX: usize = 2_048;
+/// How often a running load is recorded again.
+pub const HEARTBEAT_US: u64 = 3_000_000;
+/// A running load without a heartbeat for this long is listed as interrupted.
+pub const INTERRUPTED_AFTER_US: i64 = 15_000_000;
+
+/// What a load does with its rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LoadMode {
+    /// Merges them into the current rows.
+    Merge,
+    /// Replaces all rows.
+    Replace,
+    /// Applies the changes of a table.
+    Changes,
+    /// Adds them to the history only.
+    Backfill,
+}
+crate::wire_enum!(LoadMode { 1 => Merge, 2 => Replace, 3 => Changes, 4 => Backfill });
+
+impl LoadMode {
+    /// Its name in messages and JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Merge => "merge",
+            Self::Replace => "replace",
+            Self::Changes => "changes",
+            Self::Backfill => "backfill",
+        }
+    }
+}
+
+/// The state of a load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LoadOutcome {
+    /// It has not ended.
+    Running,
+    /// It succeeded.
+    Finished,
+    /// It had nothing to do.
+    Skipped,
+    /// It ended with an error, and may have written some rows.
+    Failed,
+    /// Its client stopped reporting, and may have written some rows.
+    Interrupted,
+    /// It succeeded, and a rollback or restore has undone it.
+    RolledBack,
+}
+crate::wire_enum!(LoadOutcome {
+    1 => Running, 2 => Finished, 3 => Skipped, 4 => Failed, 5 => Interrupted, 6 => RolledBack
+});
+
+impl LoadOutcome {
+    /// Its name in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Finished => "finished",
+            Self::Skipped => "skipped",
+            Self::Failed => "failed",
+            Self::Interrupted => "interrupted",
+            Self::RolledBack => "rolled_back",
+        }
+    }
+}
+
+/// The row counts of a load, as its client reported them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LoadCounts {
+    /// In the input.
+    pub read: u64,
+    /// Written.
+    pub written: u64,
+    /// Already there, older than the stored row, or erased.
+    pub unchanged: u64,
+    /// Superseded by a delete.
+    pub deleted: u64,
+    /// Older than the TTL.
+    pub expired: u64,
+    /// Invalid.
+    pub bad: u64,
+    /// Keys that the load removed.
+    pub removed: u64,
+    /// Added to the history, but not served.
+    pub history_only: u64,
+}
+crate::wire_struct!(LoadCounts { read, written, unchanged, deleted, expired, bad, removed, history_only });
+
+impl LoadCounts {
+    /// Each count with its name in JSON.
+    pub fn named(mut self) -> impl Iterator<Item = (&'static str, u64)> {
+        Vec::from_iter(self.named_mut().map(|(name, count)| (name, *count))).into_iter()
+    }
+
+    /// The same, for setting them.
+    pub fn named_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut u64)> {
+        let Self { read, written, unchanged, deleted, expired, bad, removed, history_only } = self;
+        let names = ["read", "written", "unchanged", "deleted", "expired", "bad", "removed", "history_only"];
+        names.into_iter().zip([read, written, unchanged, deleted, expired, bad, removed, history_only])
+    }
+}
+
+/// One run of a load. It holds no keys or values. Times are cluster time, in microseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Load {
+    /// Random. The client library sets it.
+    pub id: u64,
+    /// The feature group.
+    pub group: FullName,
+    /// The generation that gets the rows.
+    pub generation: FeatureGroupId,
+    /// What it does with them.
+    pub mode: LoadMode,
+    /// A path, a URL, or the kind of frame.
+    pub input: String,
+    /// The name that its user gave it, or empty.
+    pub name: String,
+    /// A hash of its input and options, or 0.
+    pub identity: u64,
+    /// Its rows so far.
+    pub counts: LoadCounts,
+    /// Its state.
+    pub outcome: LoadOutcome,
+    /// Who ran it. The cluster sets this and the two times.
+    pub principal: String,
+    /// A time before its first write.
+    pub started_us: i64,
+    /// Its end, or its last heartbeat.
+    pub updated_us: i64,
+    /// Encoded [tagged fields](crate::tagged::TaggedFields), which the cluster stores unchanged. None are defined yet.
+    pub details: Vec<u8>,
+}
+crate::wire_struct!(Load {
+    id,
+    group,
+    generation,
+    mode,
+    input,
+    name,
+    identity,
+    counts,
+    outcome,
+    principal,
+    started_us,
+    updated_us,
+    details
+});
+
+impl Load {
+    /// A running load into this generation.
+    pub fn new(group: &FeatureGroup, mode: LoadMode, input: &str) -> Self {
+        Self {
+            id: 0,
+            group: FullName { project: group.project.clone(), name: group.name.clone(), version: group.version },
+            generation: group.id,
+            mode,
+            input: input.to_owned(),
+            name: String::new(),
+            identity: 0,
+            counts: LoadCounts::default(),
+            outcome: LoadOutcome::Running,
+            principal: String::new(),
+            started_us: 0,
+            updated_us: 0,
+            details: Vec::new(),
+        }
+    }
+
+    /// When it ended, or was last heard of before an interruption.
+    pub fn ended_us(&self) -> Option<i64> {
+        (self.outcome != LoadOutcome::Running).then_some(self.updated_us)
+    }
+
+    /// Makes its texts safe to store and to show to others.
+    pub fn sanitize(&mut self) {
+        self.input = public_location(&self.input);
+        for text in [&mut self.input, &mut self.name] {
+            *text = text[..text.floor_char_boundary(TEXT_BYTES_MAX)].replace(char::is_control, " ");
+        }
+    }
+}
+
+/// A location without control characters and, if it is a URL, without user information and query.
+pub fn public_location(location: &str) -> String {
+    let location = location.replace(char::is_control, " ");
+    let Some((scheme, rest)) = location.split_once("://") else { return location };
+    // A secret key may contain slashes, but a path may contain `@`.
+    let credentials = rest.split_once('@').filter(|(user, _)| !user.split(':').next().unwrap_or(user).contains('/'));
+    let rest = credentials.map_or(rest, |(_, rest)| rest);
+    format!("{scheme}://{}", rest.split('?').next().unwrap_or(rest))
+}
+
+/// How far a generation has been loaded from a Delta table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TablePosition {
+    /// The position holds only while this generation is current. It is 0 once rows may have been lost or undone.
+    pub generation: FeatureGroupId,
+    /// The table's [public location](public_location).
+    pub location: String,
+    /// The ID in the table's metadata.
+    pub table_id: String,
+    /// A hash of the columns and options that the table was read with.
+    pub reading: u64,
+    /// The version of the last completed load.
+    pub loaded: Option<u64>,
+    /// The version of a load that has begun to write and has not completed.
+    pub pending: Option<u64>,
+    /// Whether that load applies changes instead of a snapshot.
+    pub pending_changes: bool,
+}
+crate::wire_struct!(TablePosition { generation, location, table_id, reading, loaded, pending, pending_changes });
+
+impl TablePosition {
+    /// The position before the first load.
+    pub fn new(generation: FeatureGroupId, location: &str, table_id: &str) -> Self {
+        let (location, table_id) = (public_location(location), table_id.to_owned());
+        Self { generation, location, table_id, reading: 0, loaded: None, pending: None, pending_changes: false }
+    }
+}
+
+/// The load records of a feature group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Loads {
+    /// Its current generation.
+    pub generation: FeatureGroupId,
+    /// Newest first.
+    pub loads: Vec<Load>,
+    /// Those of all generations, most recently set first.
+    pub tables: Vec<TablePosition>,
+}
+crate::wire_struct!(Loads { generation, loads: list, tables: list });
+
+impl Default for Loads {
+    fn default() -> Self {
+        Self { generation: FeatureGroupId(0), loads: Vec::new(), tables: Vec::new() }
+    }
+}
+
+impl Loads {
+    /// The tables that the current rows were loaded from, each with its version.
+    pub fn current_tables(&self) -> impl Iterator<Item = (&TablePosition, u64)> {
+        self.tables.iter().filter(|of| of.generation == self.generation).filter_map(|of| Some((of, of.loaded?)))
+    }
+}

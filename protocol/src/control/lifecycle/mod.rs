@@ -1,0 +1,9 @@
+//! Backing up, replacing and erasing rows. Start at [`backup`], [`generation`] or [`erasure`].
+
+pub mod backup;
+pub mod erasure;
+pub mod erasure_status;
+pub mod generation;
+pub mod purge;
+pub mod rebuild;
+pub mod revocation;

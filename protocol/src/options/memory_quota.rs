@@ -1,0 +1,178 @@
+//! Memory quotas: the option, the usage that nodes report, and the error for a refused write.
+
+use crate::control::catalog::listing::ItemKind;
+use crate::model::catalog::Definition;
+use crate::options::extension::{Extension, Extensions};
+use crate::wire::codec::DecodeError;
+use crate::wire::error::{ErrorBody, ErrorCode};
+use crate::wire::ids::{FeatureGroupId, NodeId};
+use crate::wire::tagged::Tag;
+use crate::wire::versions::QUALITY_VERSION;
+
+/// In a `Room` request, asks for [`USAGE`]. If false, the response omits feature groups and projects without a limit.
+pub const WANTS_USAGE: Tag<bool> = Tag::new(84);
+/// In a `Room` response, the usage of the caller's projects.
+pub const USAGE: Tag<NodeUsage> = Tag::new(84);
+
+/// [`ErrorCode`] is frozen, so this text distinguishes a project's limit from a node's.
+const REFUSAL: &str = "memory quota reached: ";
+const RETRY_AFTER_MS: u32 = 1_000;
+
+/// `quota: {memory_mib: N}`: the memory that a project's rows may use on each node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryQuota {
+    /// The limit in MiB.
+    pub mib: u32,
+}
+crate::wire_struct!(MemoryQuota { mib });
+
+impl MemoryQuota {
+    /// A quota of this many MiB.
+    pub fn new(mib: u32) -> Self {
+        Self { mib }
+    }
+
+    /// The quota of a project with these options, in bytes.
+    pub fn bytes_of(options: &Extensions) -> Option<u64> {
+        options.value::<Self>().ok()?.map(|quota| u64::from(quota.mib) << 20)
+    }
+}
+
+impl Extension for MemoryQuota {
+    const TAG: u16 = 37;
+    const NAME: &str = "quota";
+    const VERSION: u32 = QUALITY_VERSION;
+    const KINDS: &[ItemKind] = &[ItemKind::Project];
+
+    fn check(&self, _: &Definition) -> Result<(), DecodeError> {
+        if self.mib > 0 { Ok(()) } else { Err(DecodeError::invalid("the memory quota", 0, "at least 1 MiB")) }
+    }
+
+    fn to_json(&self) -> String {
+        format!("{{\"memory_mib\": {}}}", self.mib)
+    }
+}
+
+/// The usage of one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeUsage {
+    /// Sorted by name.
+    pub projects: Vec<ProjectMemory>,
+}
+crate::wire_struct!(NodeUsage { projects: list });
+
+/// A project's memory on one node, in bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProjectMemory {
+    /// The project.
+    pub project: String,
+    /// The node.
+    pub node: NodeId,
+    /// The rows and tombstones of all generations, with their indexes.
+    pub used: u64,
+    /// The project's quota.
+    pub quota: Option<u64>,
+    /// The quota or, if that is lower, the memory that the node has for this project's mirrors.
+    pub limit: Option<u64>,
+    /// Whether upserts are refused.
+    pub blocked: bool,
+    /// Whether the node is still loading rows that could reach the limit.
+    pub may_be_full: bool,
+    /// Largest first.
+    pub groups: Vec<GroupUsage>,
+}
+crate::wire_struct!(ProjectMemory { project, node, used, quota, limit, blocked, may_be_full, groups: list });
+
+/// A feature group's part of [`ProjectMemory::used`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupUsage {
+    /// The current generation.
+    pub id: FeatureGroupId,
+    /// The full name.
+    pub group: String,
+    /// All generations.
+    pub bytes: u64,
+    /// The staged and the previous generation.
+    pub hidden_bytes: u64,
+    /// The staged generation.
+    pub staged_bytes: u64,
+    /// Whether the rows are copied from another cluster.
+    pub is_mirror: bool,
+}
+crate::wire_struct!(GroupUsage { id, group, bytes, hidden_bytes, staged_bytes, is_mirror });
+
+impl ProjectMemory {
+    /// The bytes left until the limit, if there is one.
+    pub fn free(&self) -> Option<u64> {
+        self.limit.map(|limit| if self.blocked { 0 } else { limit.saturating_sub(self.used) })
+    }
+
+    /// Whether the limit is the node's limit for mirrors, and not the quota.
+    pub fn is_mirror_limit(&self) -> bool {
+        self.limit != self.quota
+    }
+
+    /// The project, usage and limit as a sentence.
+    pub fn summary(&self) -> String {
+        let usage = format!("project {} uses {} on node {}", self.project, mib(self.used), self.node);
+        match self.limit {
+            None => usage,
+            Some(limit) if self.is_mirror_limit() => format!(
+                "{usage}, where its mirrors may use {}; the rest is in use or reserved for this cluster's own projects",
+                mib(limit)
+            ),
+            Some(limit) => format!("{usage}, and its quota is {} MiB", limit >> 20),
+        }
+    }
+
+    /// How to get below the limit.
+    pub fn remedy(&self) -> &'static str {
+        match self.is_mirror_limit() {
+            true => "Raise memory.max_mib on this cluster's nodes, or revoke the grant of a large mirror",
+            false => {
+                "Have admin raise quota.memory_mib, or get below 95% of it: drop a feature group, discard a kept \
+                 generation (`stoa rollback GROUP --discard previous`), or delete rows, which frees strings and \
+                 variable-length arrays at once and the rest after late_horizon"
+            }
+        }
+    }
+
+    /// The error for an upsert while the project is blocked.
+    pub fn refusal(&self) -> ErrorBody {
+        let (summary, remedy) = (self.summary(), self.remedy());
+        refusal(format!("{summary}. {remedy}. Reads and deletes continue; see `stoa quotas`"))
+    }
+
+    /// The error for deletes of keys without a row, whose tombstones would far exceed the quota.
+    pub fn tombstone_refusal(&self, keys: usize, bytes: u64) -> ErrorBody {
+        refusal(format!(
+            "{}. {keys} of the deleted keys have no row, and their tombstones would add {} until late_horizon has \
+             passed. Delete only keys that have rows, or have admin raise quota.memory_mib",
+            self.summary(),
+            mib(bytes)
+        ))
+    }
+}
+
+fn refusal(why: String) -> ErrorBody {
+    ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..ErrorBody::new(ErrorCode::MemoryFull, format!("{REFUSAL}{why}")) }
+}
+
+/// Whether an error is a [`ProjectMemory::refusal`].
+pub fn is_refusal(error: &ErrorBody) -> bool {
+    error.code == ErrorCode::MemoryFull && mentions_refusal(&error.message)
+}
+
+/// The same for an error that has been turned into text.
+pub fn mentions_refusal(message: &str) -> bool {
+    message.contains(REFUSAL)
+}
+
+/// A size such as `12.5 MiB`.
+pub fn mib(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
+}

@@ -1,0 +1,7 @@
+//! The tables of operations, which pair each request with its response, wire number and permission.
+//!
+//! It refers to the messages of every other layer, and no other layer depends on it. Start at [`operations`].
+
+pub mod added_operations;
+pub mod message;
+pub mod operations;

@@ -1,0 +1,392 @@
+//! The table of operations that a node serves. Each row has the operation's number on the wire, its request and
+//! response types, the permission that it needs, and whether it may be retried.
+//!
+//! Decoding, routing, retries and cluster-wide authorization are derived from the table. Project permissions are
+//! checked later, once the request's project is known.
+//!
+//! This table is frozen. New operations go into [`crate::added_operations`].
+
+use crate::control::catalog::access::{AuditAnswer, AuditRequest, KeysAnswer, KeysRequest, OpenAnswer};
+use crate::control::catalog::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
+use crate::control::catalog::drops::{DropAnswer, DropRequest};
+use crate::control::catalog::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
+use crate::control::catalog::listing::{ListAnswer, ListRequest};
+use crate::control::catalog::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
+use crate::control::cluster::health::{ClusterHealth, ClusterSummary, NodeReport, ProbeAnswer, ProbeRequest};
+use crate::control::cluster::placement::LifecycleRequest;
+use crate::control::cluster::pulse::{ClaimRequest, PulseAnswer, PulseRequest};
+use crate::control::cluster::recovery::{Inventory, RecoverRequest, RecoveryPlan};
+use crate::control::cluster::traffic::TrafficAnswer;
+use crate::control::ingest::source_status::{ReportAnswer, SourceControl, SourcesAnswer, SourcesRequest, WorkerReport};
+use crate::control::lifecycle::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
+use crate::control::lifecycle::erasure::{
+    ErasureChange, ErasureChanged, ErasurePlanRequest, ListPage, ListPageRequest, ListsAnswer, PurgeRequest, Purged,
+};
+use crate::control::multi_cluster::federation::{
+    ClusterInfo, FederationCommand, FederationOutcome, FenceRequest, MirrorCheckpoint, ProgressRequest, SyncPage,
+    SyncRequest,
+};
+use crate::control::multi_cluster::federation_status::FederationStatus;
+use crate::control::offline_store::backlog::BacklogAnswer;
+use crate::control::offline_store::history::{HistoriesAnswer, HistoryReport};
+use crate::control::offline_store::training::{TrainingChange, TrainingSetsAnswer, TrainingSetsRequest};
+use crate::model::catalog::FeatureGroup;
+use crate::rows::change_stream::{ChangesAnswer, ChangesRequest, FollowersAnswer, RegisterRequest, ReleaseRequest};
+use crate::rows::fate::{FatesAnswer, FatesRequest};
+use crate::rows::read::ReadRequest;
+use crate::rows::sample::{SampleAnswer, SampleRequest};
+use crate::rows::scan::{ScanPage, ScanRequest};
+use crate::rpc::message::{
+    ApplyAnswer, ApplyRequest, BarrierAnswer, BarrierRequest, ClockAnswer, DigestAnswer, DigestRequest, Empty,
+    FollowRequest, GroupRequest, HelloAnswer, HelloRequest, JoinRequest, MoveReport, NewestSessionAnswer,
+    NewestSessionRequest, NodeMemory, NodeStatus, PlacementAnswer, PlacementRequest, RoomAnswer, SessionAnswer,
+    SessionRequest, SpareRequest, VersionAnswer, ViewAnswer, ViewRequest, WatchRequest, WitnessAnswer, WitnessRequest,
+    WriteAnswer, WriteRequest,
+};
+use crate::topology::change_position::ChangePosition;
+use crate::topology::map::{ClusterMap, NodeInfo};
+use crate::topology::repartition::{
+    NewestSessionsRequest, RepartitionReport, RepartitionRequest, RepartitionsAnswer, TransferRequest,
+};
+use crate::values::key::KeyBlock;
+use crate::wire::codec::{DecodeError, Reader, Wire};
+use crate::wire::ids::{FeatureGroupId, LogIndex, PartitionId};
+use crate::wire::tagged::Tag;
+
+/// A random ID on a request that changes the metadata. A retry with the same ID gets the original response.
+pub const REQUEST_ID: Tag<u128> = Tag::new(1);
+
+/// The newest cluster version that the client supports. Lists of the catalog omit the kinds that it cannot decode.
+pub const CLIENT_VERSION: Tag<u32> = Tag::new(2);
+
+/// The permission that an operation needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Right {
+    /// None. Anyone who can reach the node may send the request.
+    Nothing,
+    /// Browse the catalog.
+    Find,
+    /// Read rows.
+    Read,
+    /// Write rows.
+    Write,
+    /// Change the catalog.
+    Define,
+    /// Monitor the status of nodes.
+    Look,
+    /// Operate the cluster, for example by changing replica placement.
+    Operate,
+    /// Act as a node of the cluster.
+    BeNode,
+}
+
+/// Whether a request may be retried after its response was lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Repeat {
+    /// Always, because the request is idempotent.
+    Freely,
+    /// Only within a writer session, which applies it once. Otherwise a retry could undo what others wrote in between.
+    InSession,
+}
+
+/// Associates an operation's kind with its request and response types.
+pub trait Operation {
+    /// The operation's kind.
+    const KIND: Kind;
+    /// The request, which follows the [`Caller`](crate::message::Caller).
+    type Request: Wire;
+    /// The response.
+    type Answer: Wire;
+}
+
+/// An opaque body that is encoded and decoded elsewhere.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Encoded(pub Vec<u8>);
+
+impl Wire for Encoded {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.0);
+    }
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self(input.take(input.left(), "bytes")?.to_vec()))
+    }
+}
+
+macro_rules! operations {
+    ($($(#[$about:meta])* $route:ident($kinds:ident) {
+        $($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident;)*
+    })*) => {
+        operations!(@kinds $($($(#[$doc])* $name = $number, $request => $answer, $right, $repeat;)*)*);
+
+        /// Which dispatcher handles a request. Each matches its own enum exhaustively, so a missing handler is a
+        /// compile error.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Route {
+            $($(#[$about])* $route($kinds),)*
+        }
+
+        $($(#[$about])* #[derive(Debug, Clone, Copy, PartialEq, Eq)] pub enum $kinds { $($(#[$doc])* $name,)* })*
+
+        impl Kind {
+            /// The dispatcher for this kind.
+            #[inline]
+            pub fn route(self) -> Route {
+                match self { $($(Self::$name => Route::$route($kinds::$name),)*)* }
+            }
+        }
+    };
+    (@kinds $($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident;)*) => {
+        /// The kinds of requests.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[repr(u16)]
+        pub enum Kind {
+            $($(#[$doc])* $name = $number,)*
+        }
+
+        impl Kind {
+            /// Every kind in this table.
+            pub const ALL: &[Kind] = &[$(Kind::$name),*];
+
+            /// The kind with this number on the wire.
+            pub fn from_number(number: u16) -> Option<Self> {
+                match number { $($number => Some(Self::$name),)* _ => None }
+            }
+
+            /// The permission that it needs.
+            pub fn right(self) -> Right {
+                match self { $(Self::$name => Right::$right,)* }
+            }
+
+            /// Whether the request may be retried after a lost response.
+            pub fn repeat(self) -> Repeat {
+                match self { $(Self::$name => Repeat::$repeat,)* }
+            }
+        }
+
+        /// One marker type per kind, which implements [`Operation`].
+        pub mod of {
+            #[allow(clippy::wildcard_imports, reason = "the types of the table")]
+            use super::*;
+            $($(#[$doc])* #[derive(Debug, Clone, Copy)] pub struct $name;
+            impl Operation for $name {
+                const KIND: Kind = Kind::$name;
+                type Request = $request;
+                type Answer = $answer;
+            })*
+        }
+    };
+}
+
+operations! {
+    /// Requests on the data path. Their layouts are fixed.
+    Data(DataKind) {
+        /// Writes a row batch.
+        Write = 6, WriteRequest => WriteAnswer, Write, InSession;
+        /// A multi-get. The response is encoded as in [`crate::row_block`]. Number 5 is retired and must not be reused.
+        Read = 12, ReadRequest => Encoded, Read, Freely;
+        /// Wraps another request in a [`TraceHead`](crate::traffic::TraceHead). The inner request determines the
+        /// permission, response and retry rule.
+        Traced = 31, Encoded => Encoded, Nothing, InSession;
+        /// The batches of a feature group that a node's replicas have applied after the given indexes.
+        Changes = 64, ChangesRequest => ChangesAnswer, Read, Freely;
+        /// The next rows of a partition.
+        Scan = 73, ScanRequest => ScanPage, Read, Freely;
+    }
+    /// Other requests from clients. They may end with [tagged fields](crate::tagged).
+    Control(ControlKind) {
+        /// A liveness check.
+        Ping = 1, Empty => Empty, Nothing, Freely;
+        /// The cluster map.
+        Map = 2, Empty => ClusterMap, Nothing, Freely;
+        /// A view and the feature groups that it reads.
+        View = 3, ViewRequest => crate::wire::tagged::Tagged<ViewAnswer>, Find, Freely;
+        /// The definition of a feature group.
+        Group = 4, GroupRequest => FeatureGroup, Find, Freely;
+        /// The last acknowledged batch of a writer session.
+        Session = 7, SessionRequest => SessionAnswer, Write, Freely;
+        /// Adds definitions to the catalog.
+        Apply = 8, ApplyRequest => ApplyAnswer, Define, Freely;
+        /// The status of a node and its replicas.
+        Status = 9, Empty => NodeStatus, Look, Freely;
+        /// The logical digests of a replica.
+        Digest = 10, DigestRequest => DigestAnswer, Look, Freely;
+        /// Changes replica placement.
+        Placement = 11, PlacementRequest => PlacementAnswer, Operate, Freely;
+        /// A node's memory usage by feature group.
+        Memory = 13, Empty => NodeMemory, Look, Freely;
+        /// Asks the metadata leader for a version that includes every change accepted before the request.
+        Version = 14, Empty => VersionAnswer, Nothing, Freely;
+        /// A one-line summary of each catalog item.
+        List = 15, ListRequest => ListAnswer, Find, Freely;
+        /// The newest writer session with a given ID prefix. All runs of one load share a prefix.
+        NewestSession = 16, NewestSessionRequest => NewestSessionAnswer, Write, Freely;
+        /// The [status](crate::key_status) of some keys: row, tombstone or neither.
+        Fates = 17, FatesRequest => FatesAnswer, Read, Freely;
+        /// Removes an object from the catalog.
+        Drop = 18, DropRequest => DropAnswer, Define, Freely;
+        /// A node's memory usage and limit.
+        Room = 19, Empty => RoomAnswer, Look, Freely;
+        /// Definitions, in the form that users wrote them.
+        Definitions = 20, DefinitionsRequest => DefinitionsAnswer, Find, Freely;
+        /// Changes several definitions atomically, if the caller's preconditions hold.
+        Change = 21, ChangeRequest => ChangeAnswer, Define, Freely;
+        /// A dry run of [`Kind::Change`].
+        Plan = 22, ChangeRequest => ChangeAnswer, Find, Freely;
+        /// Searches the catalog.
+        Search = 23, SearchRequest => SearchAnswer, Find, Freely;
+        /// The upstream and downstream lineage of a catalog object.
+        Lineage = 24, LineageRequest => LineageAnswer, Find, Freely;
+        /// Lists, adds and revokes the API keys of projects.
+        Keys = 25, KeysRequest => KeysAnswer, Define, Freely;
+        /// The projects that have no access rules, and the node's quota usage.
+        Open = 26, Empty => OpenAnswer, Look, Freely;
+        /// A page of a node's audit log.
+        Audit = 27, AuditRequest => AuditAnswer, Operate, Freely;
+        /// [Statistics](crate::statistics) of a feature group's rows, and of the readers of a feature group or view.
+        Facts = 28, FactsRequest => FactsAnswer, Find, Freely;
+        /// A node's request statistics for the last hour.
+        Traffic = 29, Empty => TrafficAnswer, Look, Freely;
+        /// Some keys that have rows in a feature group.
+        Examples = 30, ExamplesRequest => KeyBlock, Read, Freely;
+        /// Registers or removes a change stream consumer.
+        Register = 65, RegisterRequest => FollowersAnswer, Read, Freely;
+        /// The registered change stream consumers of a feature group.
+        Followers = 66, FeatureGroupId => FollowersAnswer, Find, Freely;
+        /// Acknowledges changes on behalf of a consumer.
+        Release = 67, ReleaseRequest => Empty, Read, Freely;
+        /// Starts or aborts a split or merge. The response has the one that was started.
+        Repartition = 68, RepartitionRequest => RepartitionsAnswer, Operate, Freely;
+        /// The splits and merges in progress, and the most recently completed ones.
+        Repartitions = 69, Empty => RepartitionsAnswer, Find, Freely;
+        /// Like [`Kind::NewestSession`], for several prefixes.
+        NewestSessions = 70, NewestSessionsRequest => NewestSessionAnswer, Write, Freely;
+        /// The health of the cluster, which the node assesses from fresh reports.
+        Health = 71, Empty => ClusterHealth, Look, Freely;
+        /// Drains, undrains or removes a node, or pauses or resumes placement.
+        Lifecycle = 72, LifecycleRequest => VersionAnswer, Operate, Freely;
+        /// An index that covers every write that a partition has acknowledged, confirmed by a quorum.
+        CommitIndex = 74, PartitionId => LogIndex, Look, Freely;
+        /// The catalog with access rules and API key hashes, for a backup.
+        ExportCatalog = 75, ExportRequest => CatalogExport, Find, Freely;
+        /// Records a backup, or restores definitions.
+        Backup = 76, BackupCommand => Empty, Operate, Freely;
+        /// Restores rows.
+        Restore = 77, RestoreRows => Empty, Operate, Freely;
+        /// Plans or applies a recovery from the permanent loss of a quorum.
+        Recover = 80, RecoverRequest => RecoveryPlan, Operate, Freely;
+        /// The status and checkpoints of sources, from the leader of the metadata group.
+        Sources = 81, SourcesRequest => SourcesAnswer, Find, Freely;
+        /// Records the progress of an ingestion worker.
+        ReportSources = 82, WorkerReport => ReportAnswer, Write, Freely;
+        /// Pauses, resumes or rewinds a source.
+        ControlSource = 83, SourceControl => VersionAnswer, Write, Freely;
+        /// The status of feature groups with history, from the leader of the metadata group.
+        Histories = 90, Empty => HistoriesAnswer, Find, Freely;
+        /// Records the progress of an archiver.
+        ReportHistory = 91, (FeatureGroupId, HistoryReport) => Empty, Write, Freely;
+        /// Asks the archiver to commit all acknowledged writes, and returns a ticket.
+        FlushHistory = 92, FeatureGroupId => u64, Read, Freely;
+        /// Named training sets, from the leader of the metadata group.
+        TrainingSets = 93, TrainingSetsRequest => TrainingSetsAnswer, Find, Freely;
+        /// A page of the export records after a key, from the leader of the metadata group.
+        TrainingExports = 94, Option<crate::control::offline_store::training::ExportKey> => crate::control::offline_store::training::TrainingExports, Find, Freely;
+        /// Saves or drops a training set, or records an export.
+        ChangeTraining = 95, TrainingChange => Empty, Read, Freely;
+        /// Adds keys to an erasure list.
+        Erase = 102, ErasureChange => ErasureChanged, Define, Freely;
+        /// The erasure lists, without their keys.
+        ErasureLists = 103, Empty => ListsAnswer, Find, Freely;
+        /// A page of an erasure list.
+        ErasurePage = 104, ListPageRequest => ListPage, Find, Freely;
+        /// What an erasure would affect.
+        ErasurePlan = 105, ErasurePlanRequest => crate::control::lifecycle::erasure::ErasurePlan, Find, Freely;
+        /// Deletes the rows of erased keys in one partition.
+        Purge = 106, PurgeRequest => Purged, Define, Freely;
+        /// How much log this node retains for each archiver.
+        HistoryBacklog = 98, Empty => BacklogAnswer, Find, Freely;
+        /// Whether a feature group has had history since its creation, and a position before its first write.
+        HistoryStart = 99, FeatureGroupId => (bool, Option<ChangePosition>), Find, Freely;
+        /// A random sample of a feature group's values, for statistics.
+        Sample = 108, SampleRequest => SampleAnswer, Read, Freely;
+        /// The primary cluster of a project, if this cluster is federated and knows the project.
+        Locate = 110, String => Option<ClusterInfo>, Find, Freely;
+        /// The state of the federation, from the leader of the metadata group.
+        Federation = 111, Empty => FederationStatus, Look, Freely;
+        /// Changes the federation.
+        Federate = 112, FederationCommand => FederationOutcome, Define, Freely;
+        /// Changes to a member's share of the catalog, from the leader of the metadata group.
+        Sync = 113, SyncRequest => SyncPage, Look, Freely;
+        /// Loads or stores the progress of the federation agent.
+        Progress = 114, ProgressRequest => Option<MirrorCheckpoint>, Operate, Freely;
+        /// Replaces rows of a mirror, whatever their event times.
+        Replace = 115, RestoreRows => Empty, Operate, InSession;
+        /// Ends the writes to a feature group that is being moved.
+        Fence = 116, FenceRequest => LogIndex, Read, Freely;
+        /// As [`Kind::Purge`], which refuses another cluster's feature group so that it is not reported as erased.
+        PurgeMirror = 117, PurgeRequest => Purged, Define, Freely;
+    }
+    /// Requests between nodes. All except `Raft` and `Bundle` may end with tagged fields.
+    Node(NodeKind) {
+        /// A Raft message, encoded by `stoa-raft`.
+        Raft = 32, Encoded => Encoded, BeNode, Freely;
+        /// Joins the cluster.
+        Join = 33, JoinRequest => Empty, BeNode, Freely;
+        /// The full cluster metadata, if it is newer than the given version.
+        Watch = 34, WatchRequest => Encoded, BeNode, Freely;
+        /// Batched ReadIndex: the commit indexes of some partitions, confirmed by a quorum.
+        Barrier = 35, BarrierRequest => BarrierAnswer, BeNode, Freely;
+        /// Exchanges node identities, and asks whether a cluster has been formed.
+        Hello = 36, HelloRequest => HelloAnswer, BeNode, Freely;
+        /// Reports the progress of a replica move to the metadata group.
+        Move = 37, MoveReport => Empty, BeNode, Freely;
+        /// Disk rollback detection: reports the end of the sender's write-ahead log, and returns the highest one seen.
+        Witness = 38, WitnessRequest => WitnessAnswer, BeNode, Freely;
+        /// Asks whether the data of one voter of a Raft group can be discarded.
+        Spare = 39, SpareRequest => Empty, BeNode, Freely;
+        /// The node's wall clock time.
+        Clock = 40, Empty => ClockAnswer, BeNode, Freely;
+        /// Metadata sync: the changes since a version as a [`MetadataSyncAnswer`](crate::message::MetadataSyncAnswer),
+        /// or an empty body if there are none.
+        Follow = 41, FollowRequest => Encoded, BeNode, Freely;
+        /// Joins the cluster as a node of the named pool.
+        JoinPool = 42, (JoinRequest, String) => Empty, BeNode, Freely;
+        /// A coalesced heartbeat, which checks that the logs of quiescent Raft groups end at the same entry.
+        Pulse = 43, PulseRequest => PulseAnswer, BeNode, Freely;
+        /// A batch of Raft messages from many groups, encoded by `stoa-raft`.
+        Bundle = 44, Encoded => Encoded, BeNode, Freely;
+        /// Asks for the leadership of some partitions to be transferred to the sender.
+        Claim = 45, ClaimRequest => Empty, BeNode, Freely;
+        /// Proposes rows to the target partition of a split or merge, and returns the log index.
+        Transfer = 46, TransferRequest => LogIndex, BeNode, Freely;
+        /// Reports the progress of a split or merge to the metadata group.
+        ReportRepartition = 47, RepartitionReport => Empty, BeNode, Freely;
+        /// The applied indexes of the partitions that both nodes have.
+        Probe = 48, ProbeRequest => ProbeAnswer, BeNode, Freely;
+        /// The node's health, replicas and load.
+        Report = 49, Option<ClusterSummary> => NodeReport, BeNode, Freely;
+        /// Asks for the sender's replicas to be rebuilt, because its data directory is empty.
+        Rebuild = 50, NodeInfo => Empty, BeNode, Freely;
+        /// What the node holds as of this metadata version, for a recovery plan.
+        Inspect = 51, crate::wire::ids::MapVersion => Inventory, BeNode, Freely;
+        /// Whether the node has checked since it started that it has not missed a recovery.
+        Epoch = 52, Empty => bool, BeNode, Freely;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::message::ANSWER;
+
+    #[test]
+    fn kinds_come_back_from_their_numbers_and_those_of_nodes_need_their_right() {
+        for number in 0..=u16::MAX {
+            assert!(Kind::from_number(number).is_none_or(|kind| kind as u16 == number && number < ANSWER));
+        }
+        for kind in Kind::ALL {
+            assert_eq!(kind.right() == Right::BeNode, matches!(kind.route(), Route::Node(_)), "{kind:?}");
+            assert_eq!(Kind::from_number(*kind as u16), Some(*kind));
+            assert_eq!(kind.right() == Right::BeNode, (32..64).contains(&(*kind as u16)), "{kind:?}");
+        }
+    }
+}
