@@ -5,8 +5,8 @@
 
 use crate::expression::versions::needs_ranking_version;
 use crate::model::about::DefinitionId;
+use crate::model::aggregate::has_options;
 use crate::model::catalog::Definition;
-use crate::rows::aggregate::has_options;
 use crate::wire::versions::{
     AGGREGATES_VERSION, CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION,
     FEDERATION_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, HISTORY_VERSION, RANKING_VERSION, ROLES_VERSION,
@@ -60,8 +60,47 @@ fn highest(is_used: impl Fn(&Part) -> bool) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+    use crate::model::on_demand::{OnDemand, OnDemandFeature, RequestInput};
+    use crate::model::view::ViewDefinition;
+    use crate::options::extension::Extensions;
+    use crate::options::source_shape::{Computed, SourceFilter};
+    use crate::values::types::{FeatureType as T, ItemType};
+
     #[test]
     fn released_backup_formats_do_not_change() {
         assert_eq!([1, 10, 11, 12, 13, 14, 18].map(super::backup_format), [1, 1, 2, 3, 4, 5, 5]);
+    }
+
+    #[test]
+    fn only_newer_forms_need_a_newer_cluster() {
+        let of_view = |text: &str, ty| {
+            let (project, name, description) = ("p".into(), "v".into(), String::new());
+            let view = ViewDefinition { project, name, version: 1, entities: vec![], features: vec![], description };
+            let inputs = vec![RequestInput { name: "at".into(), ty }];
+            let features =
+                vec![OnDemandFeature { name: "f".into(), expression: text.into(), description: String::new() }];
+            version_of(&Definition::of_view(view, Some(OnDemand { inputs, features })))
+        };
+        for (text, view, source) in [
+            ("round(at) + hour(now()) -- sin(at)", 13, 17),
+            ("misspelled(at)", 13, 17),
+            ("id", 19, 17),
+            ("round(at, 1)", 19, 17),
+            ("pow(at, 2)", 19, 19),
+            ("pi()", 19, 19),
+            ("at || at", 19, 19),
+            ("hour(at AT TIME ZONE 'UTC')", 19, 19),
+        ] {
+            let [mut filter, mut computed]: [Extensions; 2] = Default::default();
+            filter.set(&SourceFilter::new(text));
+            computed.set(&Computed::new(vec![("c".into(), text.into())]));
+            assert_eq!(
+                [of_view(text, T::Int8), filter.version(), computed.version()],
+                [view, source, source],
+                "{text}"
+            );
+        }
+        assert_eq!(of_view("1", T::Array(ItemType::Int8)), 19);
     }
 }

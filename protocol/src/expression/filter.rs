@@ -8,7 +8,6 @@ use super::parser::{Node, NodeKind, parse};
 use super::{CompileError, ExpressionError, Program, Source, Vector};
 use crate::model::feature::Feature;
 use crate::model::on_demand::{OnDemand, OnDemandFeature};
-use crate::rows::batch::RowBatch;
 use crate::values::types::FeatureType as T;
 use crate::values::value::Value;
 
@@ -72,15 +71,14 @@ impl Filter {
         &self.sql
     }
 
-    /// Whether the condition is true, for each row.
-    pub(crate) fn evaluate(&self, batch: &RowBatch) -> Vec<bool> {
+    /// Whether the condition is true, for each row. `column` returns the values of a feature by its position and type.
+    pub(crate) fn evaluate<'a>(&'a self, rows: usize, column: impl Fn(u16, T) -> Vector<'a>) -> Vec<bool> {
         let load = |source| {
             let Source::Stored(at) = source else { unreachable!("a filter reads only fields") };
-            let (values, ty) = (batch.values_of(self.fields[at].0), self.fields[at].1);
-            Vector::decode(ty, (0..batch.rows()).map(|row| values?.value(row)))
+            column(self.fields[at].0, self.fields[at].1)
         };
-        let results = self.program.evaluate(batch.rows(), load).expect("only String results can be too large");
-        (0..batch.rows()).map(|row| results[0].value(row) == Some(&[1])).collect()
+        let results = self.program.evaluate(rows, load).expect("only String results can be too large");
+        (0..rows).map(|row| results[0].value(row) == Some(&[1])).collect()
     }
 }
 

@@ -175,37 +175,6 @@ fn other_columns_hide_keys() {
     assert_eq!(used, [None, None, Some(&keys[2])]);
 }
 
-#[test]
-fn only_newer_forms_need_a_newer_cluster() {
-    use crate::model::catalog::Definition;
-    use crate::model::view::ViewDefinition;
-    use crate::options::source_shape::{Computed, SourceFilter};
-
-    let of_view = |text: &str, ty| {
-        let (project, name, description) = ("p".into(), "v".into(), String::new());
-        let view = ViewDefinition { project, name, version: 1, entities: vec![], features: vec![], description };
-        let inputs = vec![crate::model::on_demand::RequestInput { name: "at".into(), ty }];
-        let features = vec![OnDemandFeature { name: "f".into(), expression: text.into(), description: String::new() }];
-        crate::compat::requirements::version_of(&Definition::of_view(view, Some(OnDemand { inputs, features })))
-    };
-    for (text, view, source) in [
-        ("round(at) + hour(now()) -- sin(at)", 13, 17),
-        ("misspelled(at)", 13, 17),
-        ("id", 19, 17),
-        ("round(at, 1)", 19, 17),
-        ("pow(at, 2)", 19, 19),
-        ("pi()", 19, 19),
-        ("at || at", 19, 19),
-        ("hour(at AT TIME ZONE 'UTC')", 19, 19),
-    ] {
-        let [mut filter, mut computed]: [crate::options::extension::Extensions; 2] = Default::default();
-        filter.set(&SourceFilter::new(text));
-        computed.set(&Computed::new(vec![("c".into(), text.into())]));
-        assert_eq!([of_view(text, T::Int8), filter.version(), computed.version()], [view, source, source], "{text}");
-    }
-    assert_eq!(of_view("1", T::Array(ItemType::Int8)), 19);
-}
-
 /// Replicas must agree on which zones exist. If an update of the database adds one, gate it on a cluster version.
 #[test]
 fn the_set_of_time_zones_is_fixed() {

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::control::catalog::access::{Access, PRINCIPALS_MAX};
-use crate::model::catalog::{Definition, FeatureGroup, GrantDefinition, parse_full_name};
+use crate::model::catalog::{Definition, GrantDefinition, parse_full_name};
+use crate::model::permissions::{Access, PRINCIPALS_MAX};
 use crate::model::quota::Quota;
 use crate::topology::map::SHARED_POOL;
 use crate::values::text;
@@ -269,20 +269,6 @@ impl About {
             check_texts("a tag", &feature.tags, 1, TAG_BYTES_MAX, TAGS_MAX)?;
         }
         Ok(())
-    }
-
-    /// The positions of a group's personal features: those that are marked, and the aggregates that depend on them.
-    pub fn personal_features(&self, group: &FeatureGroup) -> BTreeSet<u16> {
-        let marked = self.features.iter().filter(|said| said.personal == Some(true));
-        let names: BTreeSet<&String> = marked.map(|said| &said.name).collect();
-        let features = (0..).zip(&group.features).filter(|(_, feature)| names.contains(&feature.name));
-        let mut personal: BTreeSet<u16> = features.map(|(at, _)| at).collect();
-        for (at, inputs) in group.aggregate_inputs().take_while(|_| !names.is_empty()) {
-            if inputs.iter().any(|input| personal.contains(input)) {
-                personal.insert(at);
-            }
-        }
-        personal
     }
 }
 

@@ -249,8 +249,12 @@ impl FeatureGroup {
         time_us.saturating_sub(deleted_us) > self.late_horizon_us
     }
 
-    /// Checks names, counts and widths.
-    pub fn check(&self) -> Result<(), DecodeError> {
+    /// Implements [`Self::check`]. Aggregates must be compiled to be checked, which a higher layer does in
+    /// `check_aggregates`. That returns the features other than their state.
+    pub(crate) fn check_with(
+        &self,
+        check_aggregates: fn(&Self) -> Result<&[Feature], DecodeError>,
+    ) -> Result<(), DecodeError> {
         check_name("the name of a project", &self.project)?;
         check_name("the name of a feature group", &self.name)?;
         check_description(&self.description)?;
@@ -264,7 +268,7 @@ impl FeatureGroup {
         }
         let (mut fixed, mut defaults) = (0, 0);
         let mut names = FeatureNames::of_keys(&self.entity);
-        for (at, feature) in self.check_aggregates()?.iter().enumerate() {
+        for (at, feature) in check_aggregates(self)?.iter().enumerate() {
             check_description(&feature.description)?;
             names.add(at, feature)?;
             feature.check(self.schema_version)?;
@@ -391,9 +395,9 @@ pub enum Definition {
     /// A Kafka topic that is written to a feature group.
     Source(crate::model::source::SourceDefinition),
     /// Whether the changes of a feature group are archived.
-    History(crate::control::offline_store::history::HistoryDefinition),
+    History(crate::model::history_setting::HistoryDefinition),
     /// The clusters of a federation that hold a project's rows.
-    Location(crate::control::multi_cluster::federation::LocationDefinition),
+    Location(crate::model::location::LocationDefinition),
 }
 crate::wire_enum!(Definition {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => Grant(x), 5 => View(x), 6 => About(x), 7 => Source(x),

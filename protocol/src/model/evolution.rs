@@ -6,11 +6,12 @@
 //! Three rules keep clients with an earlier schema safe: a feature never changes position, a name never moves to
 //! another feature, and the definition records each feature's earlier types ([`Feature::type_at`]).
 
-use crate::model::catalog::FeatureGroup;
+use crate::model::catalog::{FeatureGroup, OnExpired, Ttl};
 use crate::model::feature::{EarlierType, Feature};
 use crate::values::storage::Storage;
 use crate::values::types::FeatureType;
 use crate::values::widen::{widen, widens};
+use crate::wire::limits::TTL_US_MIN;
 
 impl Feature {
     /// The feature's type in a given schema version of its feature group.
@@ -122,6 +123,22 @@ pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Resul
 }
 
 impl FeatureGroup {
+    /// The TTL and late horizon that mark a dropped feature group. The TTL is the minimum plus one microsecond, which
+    /// no user can define because definitions use whole seconds.
+    const ENDS: (Option<Ttl>, i64) = (Some(Ttl { after_us: TTL_US_MIN + 1, on_expired: OnExpired::Expire }), 0);
+
+    /// The definition that partitions receive when the feature group is dropped. It expires the rows, so that the
+    /// normal sweep removes them.
+    pub fn ended(&self) -> Self {
+        let (ttl, late_horizon_us) = Self::ENDS;
+        Self { ttl, late_horizon_us, schema_version: self.schema_version + 1, ..self.clone() }
+    }
+
+    /// Whether this definition came from [`Self::ended`].
+    pub fn has_ended(&self) -> bool {
+        (self.ttl, self.late_horizon_us) == Self::ENDS
+    }
+
     /// Checks that this definition may replace `old`, which can be several schema versions behind. Descriptions, the
     /// TTL and the late horizon may differ.
     pub fn follows(&self, old: &Self) -> Result<(), String> {

@@ -130,7 +130,7 @@ const STATE_WITH_OPTIONS: &str = "of cluster version 17 (upgrade this program)";
 
 impl Wire for Feature {
     fn put(&self, out: &mut Vec<u8>) {
-        match crate::rows::aggregate::has_options(std::slice::from_ref(self)) {
+        match crate::model::aggregate::has_options(std::slice::from_ref(self)) {
             true => STATE_WITH_OPTIONS.to_owned().put(out),
             false => self.name.put(out),
         }
@@ -175,14 +175,14 @@ impl Wire for Feature {
         }
         let has_options = tag & FEATURE_IS_STATE != 0 && feature.name == STATE_WITH_OPTIONS;
         if has_options {
-            feature.name = crate::rows::aggregate::STATE_FEATURE.into();
+            feature.name = crate::model::aggregate::STATE_FEATURE.into();
         }
-        let is_misnamed = has_options && !crate::rows::aggregate::has_options(std::slice::from_ref(&feature));
+        let is_misnamed = has_options && !crate::model::aggregate::has_options(std::slice::from_ref(&feature));
         if is_misnamed || (tag & FEATURE_IS_STATE != 0 && !feature.is_aggregate_state()) {
             return Err(DecodeError::invalid(
                 "the state of aggregates",
                 &feature.name,
-                crate::rows::aggregate::STATE_FEATURE,
+                crate::model::aggregate::STATE_FEATURE,
             ));
         }
         if tag & FEATURE_HAS_STORAGE != 0 {

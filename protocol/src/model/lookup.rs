@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use crate::model::catalog::{Definition, FeatureGroup, KeyColumn};
 use crate::model::view::{FeatureView, KeyGiven, ViewDefinition, ViewFeatureDefinition, ViewRole};
-use crate::rpc::message::ViewAnswer;
 use crate::values::key::KeyType;
 use crate::values::types::FeatureType;
 use crate::wire::ids::FeatureGroupId;
@@ -84,16 +83,6 @@ impl Lookup {
     /// The positions of its links in [`FeatureView::features`].
     pub fn links(&self) -> impl Iterator<Item = usize> {
         self.keys.iter().filter_map(|source| if let KeySource::Link(at) = source { Some(*at) } else { None })
-    }
-}
-
-impl ViewAnswer {
-    /// [`FeatureView::lookups`] with the feature groups of this response.
-    ///
-    /// # Errors
-    /// If the response is inconsistent.
-    pub fn lookups(&self) -> Result<Vec<Lookup>, String> {
-        self.view.lookups(|id| self.groups.iter().find(|group| group.id == id))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The options of drift monitoring.
 
-use crate::control::catalog::listing::ItemKind;
 use crate::model::catalog::Definition;
+use crate::model::item_kind::ItemKind;
 use crate::options::extension::Extension;
 use crate::wire::codec::DecodeError;
 use crate::wire::versions::QUALITY_VERSION;

@@ -1,7 +1,7 @@
 //! The options that refine a feature group's `freshness`, and the samples of event times that it is judged by.
 
-use crate::control::catalog::listing::ItemKind;
 use crate::model::catalog::Definition;
+use crate::model::item_kind::ItemKind;
 use crate::options::extension::Extension;
 use crate::wire::codec::DecodeError;
 use crate::wire::ids::{FeatureGroupId, PartitionId};

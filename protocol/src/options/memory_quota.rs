@@ -1,7 +1,7 @@
 //! Memory quotas: the option, the usage that nodes report, and the error for a refused write.
 
-use crate::control::catalog::listing::ItemKind;
 use crate::model::catalog::Definition;
+use crate::model::item_kind::ItemKind;
 use crate::options::extension::{Extension, Extensions};
 use crate::wire::codec::DecodeError;
 use crate::wire::error::{ErrorBody, ErrorCode};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::control::catalog::listing::ItemKind;
 use crate::expression::versions::source_version;
 use crate::expression::{RecordExpression, RecordInput};
 use crate::model::catalog::{Definition, FeatureGroup};
 use crate::model::field_path::{FieldPath, PathRoot};
+use crate::model::item_kind::ItemKind;
 use crate::model::source::{Deletes, RecordFormat, SourceDefinition};
 use crate::options::extension::{Extension, Extensions};
 use crate::values::types::FeatureType as T;

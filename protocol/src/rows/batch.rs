@@ -221,6 +221,26 @@ impl RowBatch {
         self.check_storage(group)
     }
 
+    /// Checks that every value of a quantized feature can be stored, which apply relies on. The batch's features and
+    /// types must already match `group`.
+    ///
+    /// # Errors
+    /// [`ErrorCode::BadValue`], which names row and feature.
+    pub fn check_storage(&self, group: &FeatureGroup) -> Result<(), ErrorBody> {
+        for (at, column) in self.columns().iter().enumerate() {
+            let feature = &group.features[usize::from(column.feature)];
+            let Some(storage) = feature.storage.filter(|_| !feature.dropped) else { continue };
+            let values = self.column(at);
+            for row in 0..self.rows() {
+                if let Some(Err(error)) = values.value(row).map(|value| storage.check(value)) {
+                    let message = format!("row {row}, feature {}: {error}", feature.name);
+                    return Err(ErrorBody::new(ErrorCode::BadValue, message));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The encoded batch.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes

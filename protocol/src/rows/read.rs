@@ -12,9 +12,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::rpc::message::Caller;
 use crate::values::key::KeyBlock;
 use crate::wire::codec::{DecodeError, Reader, Wire, get_list, put_fields, put_list};
+use crate::wire::envelope::Caller;
 use crate::wire::error::ErrorBody;
 use crate::wire::ids::{FeatureGroupId, LogIndex, PartitionId};
 use crate::wire::limits::{GROUP_FEATURES_MAX, READ_ROWS_MAX, READ_SECTIONS_MAX};

@@ -31,8 +31,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::control::catalog::data_health::RowCounts;
 use crate::rows::read::{REACH_BYTES, Reach, RowStatus, SectionHead, SectionResult, get_result, put_results_short};
+use crate::rows::read_counts::RowCounts;
 use crate::values::types::{FeatureType, Width};
 use crate::wire::codec::{DecodeError, Reader, Wire, put_list};
 use crate::wire::error::ErrorBody;

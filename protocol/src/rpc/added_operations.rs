@@ -25,10 +25,10 @@ use crate::options::extension::Extended;
 use crate::options::freshness::{TimesAnswer, TimesRequest};
 use crate::rows::recent_writes::{RecentWrites, RecentWritesRequest};
 use crate::rows::row_count::{CountPage, CountRequest};
-use crate::rpc::message::Empty;
 use crate::rpc::operations::{Kind, Repeat, Right};
 use crate::topology::change_position::ChangePosition;
 use crate::wire::codec::Wire;
+use crate::wire::envelope::Empty;
 use crate::wire::ids::{FeatureGroupId, PartitionId};
 use crate::wire::versions::{EXTENSIONS_VERSION, GENERATIONS_VERSION, LOADS_VERSION, QUALITY_VERSION, STREAMS_VERSION};
 
@@ -220,7 +220,7 @@ mod tests {
     fn added_kinds_are_for_clients_and_have_unused_numbers() {
         for kind in AddedKind::ALL.iter().copied().map(AnyKind::Added) {
             assert_eq!(AnyKind::from_number(kind.number()), Some(kind));
-            assert!(kind.number() < crate::rpc::message::ANSWER && kind.right() != Right::BeNode, "{kind:?}");
+            assert!(kind.number() < crate::wire::envelope::ANSWER && kind.right() != Right::BeNode, "{kind:?}");
         }
     }
 }

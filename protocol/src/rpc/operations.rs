@@ -8,14 +8,23 @@
 
 use crate::control::catalog::access::{AuditAnswer, AuditRequest, KeysAnswer, KeysRequest, OpenAnswer};
 use crate::control::catalog::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
+use crate::control::catalog::definitions::{
+    ApplyAnswer, ApplyRequest, GroupRequest, VersionAnswer, ViewAnswer, ViewRequest,
+};
 use crate::control::catalog::drops::{DropAnswer, DropRequest};
 use crate::control::catalog::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::control::catalog::listing::{ListAnswer, ListRequest};
 use crate::control::catalog::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 use crate::control::cluster::health::{ClusterHealth, ClusterSummary, NodeReport, ProbeAnswer, ProbeRequest};
+use crate::control::cluster::moves::{MoveReport, PlacementAnswer, PlacementRequest, SpareRequest};
+use crate::control::cluster::peers::{
+    BarrierAnswer, BarrierRequest, ClockAnswer, FollowRequest, HelloAnswer, HelloRequest, JoinRequest, WatchRequest,
+    WitnessAnswer, WitnessRequest,
+};
 use crate::control::cluster::placement::LifecycleRequest;
 use crate::control::cluster::pulse::{ClaimRequest, PulseAnswer, PulseRequest};
 use crate::control::cluster::recovery::{Inventory, RecoverRequest, RecoveryPlan};
+use crate::control::cluster::status::{DigestAnswer, DigestRequest, NodeMemory, NodeStatus, RoomAnswer};
 use crate::control::cluster::traffic::TrafficAnswer;
 use crate::control::ingest::source_status::{ReportAnswer, SourceControl, SourcesAnswer, SourcesRequest, WorkerReport};
 use crate::control::lifecycle::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
@@ -36,12 +45,8 @@ use crate::rows::fate::{FatesAnswer, FatesRequest};
 use crate::rows::read::ReadRequest;
 use crate::rows::sample::{SampleAnswer, SampleRequest};
 use crate::rows::scan::{ScanPage, ScanRequest};
-use crate::rpc::message::{
-    ApplyAnswer, ApplyRequest, BarrierAnswer, BarrierRequest, ClockAnswer, DigestAnswer, DigestRequest, Empty,
-    FollowRequest, GroupRequest, HelloAnswer, HelloRequest, JoinRequest, MoveReport, NewestSessionAnswer,
-    NewestSessionRequest, NodeMemory, NodeStatus, PlacementAnswer, PlacementRequest, RoomAnswer, SessionAnswer,
-    SessionRequest, SpareRequest, VersionAnswer, ViewAnswer, ViewRequest, WatchRequest, WitnessAnswer, WitnessRequest,
-    WriteAnswer, WriteRequest,
+use crate::rows::write::{
+    NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest, WriteAnswer, WriteRequest,
 };
 use crate::topology::change_position::ChangePosition;
 use crate::topology::map::{ClusterMap, NodeInfo};
@@ -50,6 +55,8 @@ use crate::topology::repartition::{
 };
 use crate::values::key::KeyBlock;
 use crate::wire::codec::{DecodeError, Reader, Wire};
+use crate::wire::envelope::Empty;
+use crate::wire::frame::READ_KIND;
 use crate::wire::ids::{FeatureGroupId, LogIndex, PartitionId};
 use crate::wire::tagged::Tag;
 
@@ -373,10 +380,19 @@ operations! {
     }
 }
 
+impl Kind {
+    /// Whether nodes in different epochs may exchange it. These are the requests by which a node learns of a recovery.
+    pub fn crosses_epochs(self) -> bool {
+        matches!(self, Self::Ping | Self::Hello | Self::Probe | Self::Follow | Self::Watch | Self::Inspect)
+    }
+}
+
+const _: () = assert!(Kind::Read as u16 == READ_KIND);
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::message::ANSWER;
+    use crate::wire::envelope::ANSWER;
 
     #[test]
     fn kinds_come_back_from_their_numbers_and_those_of_nodes_need_their_right() {

@@ -3,10 +3,10 @@
 //! A cluster starts a timeline when it forms, and whenever all its nodes have been down. `docs/internals/timelines.md`
 //! describes the protocol.
 
-use crate::rpc::message::Empty;
 use crate::topology::change_position::ChangePosition;
 use crate::topology::position::PartitionPosition;
 use crate::wire::codec::{DecodeError, Reader, Wire};
+use crate::wire::envelope::Empty;
 use crate::wire::frame::FrameHeader;
 use crate::wire::ids::{LogIndex, MapVersion, PartitionId};
 use crate::wire::tagged::Tag;

@@ -1,6 +1,6 @@
 //! Zone names, and how a caller's zone is matched with those of a cluster. `Zones.java` has the same rules.
 
-use crate::rpc::message::Empty;
+use crate::wire::envelope::Empty;
 use crate::wire::tagged::Tag;
 
 /// In a `Map` request: asks for [`ZONE_ALIASES`].

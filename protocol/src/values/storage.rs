@@ -24,12 +24,9 @@
 
 use std::fmt;
 
-use crate::model::catalog::FeatureGroup;
-use crate::rows::batch::RowBatch;
 use crate::values::types::{FeatureType, Width};
 use crate::values::{float16, int8_scaled};
 use crate::wire::codec::DecodeError;
-use crate::wire::error::{ErrorBody, ErrorCode};
 
 /// A quantized format for stored values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -209,28 +206,6 @@ impl fmt::Display for Storage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = Self::ALL.iter().find(|(storage, _)| storage == self).expect("the table lists every storage").1;
         f.write_str(name)
-    }
-}
-
-impl RowBatch {
-    /// Checks that every value of a quantized feature can be stored, which apply relies on. The batch's features and
-    /// types must already match `group`.
-    ///
-    /// # Errors
-    /// [`ErrorCode::BadValue`], which names row and feature.
-    pub fn check_storage(&self, group: &FeatureGroup) -> Result<(), ErrorBody> {
-        for (at, column) in self.columns().iter().enumerate() {
-            let feature = &group.features[usize::from(column.feature)];
-            let Some(storage) = feature.storage.filter(|_| !feature.dropped) else { continue };
-            let values = self.column(at);
-            for row in 0..self.rows() {
-                if let Some(Err(error)) = values.value(row).map(|value| storage.check(value)) {
-                    let message = format!("row {row}, feature {}: {error}", feature.name);
-                    return Err(ErrorBody::new(ErrorCode::BadValue, message));
-                }
-            }
-        }
-        Ok(())
     }
 }
 

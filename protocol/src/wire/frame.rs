@@ -13,9 +13,8 @@
 
 use bytes::Bytes;
 
-use crate::rpc::message::ANSWER;
-use crate::rpc::operations::Kind;
 use crate::wire::codec::{DecodeError, Reader, Wire};
+use crate::wire::envelope::ANSWER;
 use crate::wire::ids::{ClusterId, MapVersion};
 use crate::wire::limits::{DEADLINE_US_MAX, FRAME_BYTES_MAX};
 
@@ -28,6 +27,8 @@ pub const FRAME_HEADER_BYTES: usize = 64;
 
 /// The flag of a read response whose body has no checksum.
 const UNCHECKED: u32 = 1;
+/// The kind of a read request. The table of operations asserts that it agrees.
+pub(crate) const READ_KIND: u16 = 12;
 
 /// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,7 +186,7 @@ pub fn decode_frame(bytes: &Bytes) -> Result<(FrameHeader, Bytes), FrameError> {
     if length != bytes.len() - FRAME_HEADER_BYTES || bytes.len() > FRAME_BYTES_MAX {
         return Err(FrameError::Damaged("length mismatch"));
     }
-    let is_unchecked = (flags, kind) == (UNCHECKED, Kind::Read as u16 | ANSWER);
+    let is_unchecked = (flags, kind) == (UNCHECKED, READ_KIND | ANSWER);
     if flags != 0 && !is_unchecked {
         return Err(DecodeError::invalid("the frame's flags field", flags, "0 in this version").into());
     }

@@ -4,6 +4,7 @@
 //! [`frame`].
 
 pub mod codec;
+pub(crate) mod envelope;
 pub mod error;
 pub mod frame;
 pub mod ids;

@@ -2,6 +2,8 @@
 
 use crate::model::about::{FullName, Subject};
 
+pub use crate::rows::read_counts::RowCounts;
+
 /// The kinds of problems. They are strings on the wire, so that clients can show those of newer releases.
 pub mod kind {
     /// A freshness target is missed.
@@ -136,45 +138,6 @@ impl Freshness {
     /// A target that has not been evaluated.
     pub fn new(group: FullName, feature: Option<String>, target_us: i64, share: f64) -> Self {
         Self { group, feature, target_us, share, as_of_us: None, is_met: false }
-    }
-}
-
-/// Rows that were read, by status.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RowCounts {
-    /// Found, and not expired.
-    pub found: u64,
-    /// Not found.
-    pub missing: u64,
-    /// Older than the TTL.
-    pub expired: u64,
-}
-crate::wire_struct!(RowCounts { found, missing, expired });
-
-impl RowCounts {
-    /// Their sum.
-    pub fn total(self) -> u64 {
-        self.found + self.missing + self.expired
-    }
-
-    /// The share that was missing or expired.
-    pub fn miss_share(self) -> f64 {
-        (self.missing + self.expired) as f64 / self.total().max(1) as f64
-    }
-}
-
-impl From<[u64; 3]> for RowCounts {
-    #[inline]
-    fn from([found, missing, expired]: [u64; 3]) -> Self {
-        Self { found, missing, expired }
-    }
-}
-
-impl std::ops::AddAssign for RowCounts {
-    #[inline]
-    fn add_assign(&mut self, other: Self) {
-        *self = [self.found + other.found, self.missing + other.missing, self.expired + other.expired].into();
     }
 }
 

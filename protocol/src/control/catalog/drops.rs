@@ -1,27 +1,7 @@
 //! Removes objects from the catalog. Requests identify them by ID, so that a retry cannot remove a newer object with
 //! the same name.
 
-use crate::model::catalog::{FeatureGroup, OnExpired, Ttl};
 use crate::wire::ids::{FeatureGroupId, MapVersion, ViewId};
-use crate::wire::limits::TTL_US_MIN;
-
-impl FeatureGroup {
-    /// The TTL and late horizon that mark a dropped feature group. The TTL is the minimum plus one microsecond, which
-    /// no user can define because definitions use whole seconds.
-    const ENDS: (Option<Ttl>, i64) = (Some(Ttl { after_us: TTL_US_MIN + 1, on_expired: OnExpired::Expire }), 0);
-
-    /// The definition that partitions receive when the feature group is dropped. It expires the rows, so that the
-    /// normal sweep removes them.
-    pub fn ended(&self) -> Self {
-        let (ttl, late_horizon_us) = Self::ENDS;
-        Self { ttl, late_horizon_us, schema_version: self.schema_version + 1, ..self.clone() }
-    }
-
-    /// Whether this definition came from [`Self::ended`].
-    pub fn has_ended(&self) -> bool {
-        (self.ttl, self.late_horizon_us) == Self::ENDS
-    }
-}
 
 /// Removes an object from the catalog. The request is rejected while the object is in use.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,6 +2,8 @@
 
 use crate::model::catalog::KeyColumn;
 
+pub use crate::model::item_kind::ItemKind;
+
 /// Maximum size of the items in one response. Larger results are paged, because a catalog can have 10,000 items of each
 /// kind.
 pub const LIST_BYTES_MAX: usize = 1 << 20;
@@ -23,22 +25,6 @@ pub struct ListAnswer {
     pub more: bool,
 }
 crate::wire_struct!(ListAnswer { items: list, more });
-
-/// The kinds of catalog items, in dependency order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ItemKind {
-    /// A project.
-    Project,
-    /// An entity.
-    Entity,
-    /// A version of a feature group.
-    Group,
-    /// A version of a feature view.
-    View,
-    /// A source.
-    Source,
-}
-crate::wire_enum!(ItemKind { 1 => Project, 2 => Entity, 3 => Group, 4 => View, 5 => Source });
 
 /// The summary of one catalog item.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod change;
 pub mod data_health;
+pub(crate) mod definitions;
 pub mod drops;
 pub mod facts;
 pub mod listing;

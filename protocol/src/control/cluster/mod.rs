@@ -2,7 +2,10 @@
 
 pub mod health;
 pub mod hydration;
+pub(crate) mod moves;
+pub(crate) mod peers;
 pub mod placement;
 pub mod pulse;
 pub mod recovery;
+pub(crate) mod status;
 pub mod traffic;

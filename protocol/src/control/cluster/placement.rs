@@ -1,6 +1,6 @@
 //! Node lifecycle requests, and the status of the placement planner.
 
-use crate::rpc::message::MoveInfo;
+use crate::control::cluster::moves::MoveInfo;
 use crate::wire::ids::{MapVersion, NodeId};
 
 /// An operator's change to a node or to the planner.

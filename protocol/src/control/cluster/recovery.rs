@@ -4,7 +4,6 @@
 //! no version that the lost nodes issued can equal or exceed one of the recovered cluster.
 
 use crate::model::catalog::FeatureGroup;
-use crate::rpc::operations::Kind;
 use crate::topology::map::{NodeInfo, ReplicaInfo};
 use crate::wire::ids::{LogIndex, MapVersion, NodeId, PartitionId};
 
@@ -24,13 +23,6 @@ impl MapVersion {
     /// The lowest version of an epoch.
     pub fn of_epoch(epoch: u64) -> Self {
         Self(epoch.saturating_mul(EPOCH_LENGTH))
-    }
-}
-
-impl Kind {
-    /// Whether nodes in different epochs may exchange it. These are the requests by which a node learns of a recovery.
-    pub fn crosses_epochs(self) -> bool {
-        matches!(self, Self::Ping | Self::Hello | Self::Probe | Self::Follow | Self::Watch | Self::Inspect)
     }
 }
 

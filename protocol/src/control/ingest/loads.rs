@@ -2,7 +2,10 @@
 
 use crate::model::about::FullName;
 use crate::model::catalog::FeatureGroup;
+use crate::options::checks::{CheckResult, CheckResults, LOAD_RESULTS};
+use crate::wire::codec::Wire;
 use crate::wire::ids::FeatureGroupId;
+use crate::wire::tagged::TaggedFields;
 
 /// The loads that are kept per feature group: over a month of nightly ones.
 pub const LOADS_MAX: usize = 50;
@@ -144,7 +147,8 @@ pub struct Load {
     pub started_us: i64,
     /// Its end, or its last heartbeat.
     pub updated_us: i64,
-    /// Encoded [tagged fields](crate::tagged::TaggedFields), which the cluster stores unchanged. None are defined yet.
+    /// Encoded [tagged fields](crate::tagged::TaggedFields), which the cluster stores unchanged.
+    /// They hold its [check results](Self::checks).
     pub details: Vec<u8>,
 }
 crate::wire_struct!(Load {
@@ -186,6 +190,19 @@ impl Load {
     /// When it ended, or was last heard of before an interruption.
     pub fn ended_us(&self) -> Option<i64> {
         (self.outcome != LoadOutcome::Running).then_some(self.updated_us)
+    }
+
+    /// The results of the checks that its feature group had.
+    pub fn checks(&self) -> Vec<CheckResult> {
+        let fields = TaggedFields::from_bytes(&self.details).unwrap_or_default();
+        fields.value(LOAD_RESULTS).ok().flatten().unwrap_or_default().all
+    }
+
+    /// Stores them in its details.
+    pub fn set_checks(&mut self, results: &CheckResults) {
+        let mut fields = TaggedFields::from_bytes(&self.details).unwrap_or_default();
+        fields.set(LOAD_RESULTS, Some(results).filter(|results| !results.all.is_empty()));
+        self.details = fields.to_bytes();
     }
 
     /// Makes its texts safe to store and to show to others.

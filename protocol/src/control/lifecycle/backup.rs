@@ -1,9 +1,9 @@
 //! The messages of backup and restore, other than [scans](crate::scan).
 
-use crate::control::catalog::access::ApiKey;
 use crate::control::ingest::source_status::Checkpoint;
 use crate::model::about::About;
 use crate::model::catalog::{Definition, GrantDefinition};
+use crate::model::permissions::ApiKey;
 use crate::model::source::StartPosition;
 use crate::rows::stored_rows::StoredRows;
 use crate::wire::ids::{FeatureGroupId, MapVersion, PartitionId};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::control::catalog::access::{Access, Role};
 use crate::control::lifecycle::backup::CatalogEntry;
 use crate::model::about::{About, AboutFeature, Subject};
 use crate::model::catalog::{Definition, GrantDefinition};
 use crate::model::feature::Feature;
+use crate::model::permissions::{Access, Role};
 
 /// Records in a cluster's list. Every node holds them in memory. Further revocations take effect without a record.
 pub const REVOCATIONS_MAX: usize = 1_000_000;

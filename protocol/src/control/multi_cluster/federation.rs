@@ -1,68 +1,24 @@
 //! Federation: several clusters under the catalog of one home cluster. `docs/internals/federation.md` has the protocol.
 
-use crate::control::catalog::access::ApiKey;
 use crate::model::about::{DefinitionId, FullName};
 use crate::model::catalog::{Definition, FeatureGroup};
+use crate::model::permissions::ApiKey;
 use crate::topology::change_position::ChangePosition;
-use crate::wire::codec::{DecodeError, Wire, check_name};
+use crate::wire::codec::{DecodeError, Wire};
 use crate::wire::ids::{ClusterId, FeatureGroupId, MapVersion, PartitionId};
+
+pub use crate::model::location::{LocationDefinition, check_cluster_name};
 
 /// Clusters in a federation. A TLS handshake with a foreign certificate may try the CA of each.
 pub const CLUSTERS_MAX: usize = 64;
 /// Mirrored feature groups in one cluster. Each keeps a request open, and a connection carries 256.
 pub const MIRRORS_MAX: usize = 200;
-/// A cluster's name is part of the name of its change stream consumers.
-const CLUSTER_NAME_BYTES_MAX: usize = 48;
 /// Room for a CA rotation with large certificates. Every cluster stores the entries of all.
 const CLUSTER_INFO_BYTES_MAX: usize = 32 << 10;
-
-/// Checks the name of a cluster in a federation.
-pub fn check_cluster_name(name: &str) -> Result<(), DecodeError> {
-    const WHAT: &str = "the name of a cluster";
-    check_name(WHAT, name)?;
-    match name.len() <= CLUSTER_NAME_BYTES_MAX {
-        true => Ok(()),
-        false => Err(DecodeError::invalid(WHAT, name, format!("at most {CLUSTER_NAME_BYTES_MAX} characters"))),
-    }
-}
 
 /// The name of the change stream consumer that feeds a cluster's mirror.
 pub fn mirror_consumer(cluster: &str) -> String {
     format!("stoa_mirror_{cluster}")
-}
-
-/// The clusters that hold a project's rows.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LocationDefinition {
-    /// The project.
-    pub project: String,
-    /// The primary: the only cluster that accepts writes.
-    pub cluster: String,
-    /// Clusters with a read-only copy of the whole project, in ascending order.
-    pub mirrors: Vec<String>,
-}
-crate::wire_struct!(LocationDefinition { project, cluster, mirrors: list });
-
-impl LocationDefinition {
-    /// A project without mirrors.
-    pub fn new(project: &str, cluster: &str) -> Self {
-        Self { project: project.to_owned(), cluster: cluster.to_owned(), mirrors: Vec::new() }
-    }
-
-    /// The primary, then the mirrors.
-    pub fn clusters(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(&self.cluster).chain(&self.mirrors).map(String::as_str)
-    }
-
-    /// Checks that the names are valid and distinct.
-    pub fn check(&self) -> Result<(), DecodeError> {
-        self.clusters().try_for_each(check_cluster_name)?;
-        if self.mirrors.contains(&self.cluster) || !self.mirrors.is_sorted_by(|a, b| a < b) {
-            let allowed = format!("distinct clusters other than {}", self.cluster);
-            return Err(DecodeError::invalid("the list of mirrors", self.mirrors.join(", "), allowed));
-        }
-        Ok(())
-    }
 }
 
 /// A project's location with the state of its moves.

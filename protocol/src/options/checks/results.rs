@@ -2,10 +2,7 @@
 
 use std::fmt;
 
-use super::{Check, LOAD_RESULTS};
-use crate::control::ingest::loads::Load;
-use crate::wire::codec::Wire;
-use crate::wire::tagged::TaggedFields;
+use super::Check;
 
 /// What a [`CheckResult`] amounts to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,20 +131,5 @@ impl CheckResults {
         let failed = Vec::from_iter(failed.map(ToString::to_string)).join(", and ");
         let effect = if replaces { "nothing was replaced" } else { "no rows were written" };
         (!failed.is_empty()).then(|| format!("{failed}, so {effect}. Fix the input, or change the check"))
-    }
-}
-
-impl Load {
-    /// The results of the checks that its feature group had.
-    pub fn checks(&self) -> Vec<CheckResult> {
-        let fields = TaggedFields::from_bytes(&self.details).unwrap_or_default();
-        fields.value(LOAD_RESULTS).ok().flatten().unwrap_or_default().all
-    }
-
-    /// Stores them in its details.
-    pub fn set_checks(&mut self, results: &CheckResults) {
-        let mut fields = TaggedFields::from_bytes(&self.details).unwrap_or_default();
-        fields.set(LOAD_RESULTS, Some(results).filter(|results| !results.all.is_empty()));
-        self.details = fields.to_bytes();
     }
 }

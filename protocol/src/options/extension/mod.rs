@@ -9,9 +9,9 @@ mod set;
 use std::collections::BTreeMap;
 
 pub use self::set::{EXTENSIONS_BYTES_MAX, Extensions, field_names};
-use crate::control::catalog::listing::ItemKind;
 use crate::model::about::{DefinitionId, Subject};
 use crate::model::catalog::Definition;
+use crate::model::item_kind::ItemKind;
 use crate::wire::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use crate::wire::tagged::{Tag, Tagged};
 

@@ -2,8 +2,8 @@
 
 use super::set::Known;
 use super::{Extension, Extensions};
-use crate::control::catalog::listing::ItemKind;
 use crate::model::catalog::Definition;
+use crate::model::item_kind::ItemKind;
 use crate::options::freshness::{FeatureFreshness, FreshnessShare};
 use crate::options::memory_quota::MemoryQuota;
 use crate::options::source_shape::{AbsentIsNull, Computed, Explode, SourceFilter};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use super::options::KNOWN;
 use super::{Extension, get_sorted};
-use crate::control::catalog::listing::ItemKind;
 use crate::model::catalog::Definition;
+use crate::model::item_kind::ItemKind;
 use crate::wire::codec::{DecodeError, Reader, Wire, put_list};
 use crate::wire::versions::EXTENSIONS_VERSION;
 

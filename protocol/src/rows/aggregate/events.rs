@@ -3,7 +3,9 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::layout::Input;
-use super::{EventId, LAST_STRING_BYTES_MAX, Layout, ordinal, writable_count};
+use super::{Layout, ordinal};
+use crate::expression::Vector;
+use crate::model::aggregate::{EventId, LAST_STRING_BYTES_MAX, writable_count};
 use crate::model::catalog::FeatureGroup;
 use crate::rows::batch::{ColumnValues, RowBatch, RowOp};
 use crate::wire::error::{ErrorBody, ErrorCode};
@@ -48,7 +50,11 @@ pub struct EventBatch<'a> {
 impl<'a> EventBatch<'a> {
     /// A feature that the batch omits is null.
     pub fn new(layout: &Layout, batch: &'a RowBatch) -> Self {
-        let passed: Vec<_> = layout.filters.iter().map(|(_, filter)| filter.evaluate(batch)).collect();
+        let column = |feature, ty| {
+            let values = batch.values_of(feature);
+            Vector::decode(ty, (0..batch.rows()).map(|row| values?.value(row)))
+        };
+        let passed: Vec<_> = layout.filters.iter().map(|(_, filter)| filter.evaluate(batch.rows(), column)).collect();
         let values = |input: &Input| {
             let column = input.feature.map(|feature| batch.values_of(feature));
             let value = |row: usize| match column {

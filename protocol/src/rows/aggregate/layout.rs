@@ -4,9 +4,11 @@
 //! one per hop) or entries (individual values). Offset marks, which detect replayed events, come last.
 
 use super::moments::Moments;
-use super::{AGGREGATES_MAX, Aggregate, Function, LAST_STRING_BYTES_MAX, MARKS_MAX};
-use super::{EventId, LIFETIME, Options, Variant, aggregates_of, writable_count};
 use crate::expression::Filter;
+use crate::model::aggregate::{
+    AGGREGATES_MAX, Aggregate, EventId, Function, LAST_STRING_BYTES_MAX, LIFETIME, MARKS_MAX, Options, Variant,
+    aggregates_of, writable_count,
+};
 use crate::model::feature::Feature;
 use crate::values::types::FeatureType as T;
 use crate::wire::codec::DecodeError;
@@ -18,6 +20,11 @@ pub(super) const ENTRY_WORDS: usize = 2;
 /// The word of a lifetime tile that holds its oldest event time. Erasure needs that time, and cannot derive it from the
 /// expiry.
 pub(super) const OLDEST_WORD: usize = 1;
+
+impl EventId {
+    /// The memory of one remembered ID.
+    pub const BYTES: usize = 8 * ENTRY_WORDS;
+}
 
 /// The compiled aggregates of a feature group.
 #[derive(Debug, Default)]

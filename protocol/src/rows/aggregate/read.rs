@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 
 use super::layout::{ENTRY_WORDS, Kind, Output};
 use super::state::OVERFLOW;
-use super::{Function, Layout, State, Variant, ordinal};
+use super::{Layout, State, ordinal};
+use crate::model::aggregate::{Function, Variant};
 use crate::model::feature::Feature;
 use crate::values::types::{FeatureType as T, Width};
 use crate::values::value::check_value;

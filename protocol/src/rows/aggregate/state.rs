@@ -16,7 +16,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub use self::ids::IdCheck;
 use super::layout::{Accumulator, ENTRY_WORDS, Kind, MARK_WORDS, OLDEST_WORD, Operation, Section};
 use super::moments::Moments;
-use super::{EventBatch, LAST_STRING_BYTES_MAX, Layout, MARKS_MAX, Origin, ordinal};
+use super::{EventBatch, Layout, Origin, ordinal};
+use crate::model::aggregate::{LAST_STRING_BYTES_MAX, MARKS_MAX};
 use crate::values::types::FeatureType as T;
 
 /// An integer sum that has overflowed.

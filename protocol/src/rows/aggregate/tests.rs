@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::model::aggregate::SECOND_US;
 use crate::model::catalog::{FeatureGroup, OnExpired, Ttl};
 use crate::model::feature::Feature;
 use crate::rows::batch::RowBatchBuilder;

@@ -4,9 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::{Cell, Event, StoredRows};
+use crate::model::aggregate::writable_count;
 use crate::model::catalog::{FeatureGroup, OnExpired};
 use crate::model::feature::Feature;
-use crate::rows::aggregate::{Layout, writable_count};
+use crate::rows::aggregate::Layout;
 use crate::rows::batch::{RowBatch, RowBatchBuilder, RowOp};
 use crate::values::types::Width;
 use crate::wire::codec::DecodeError;

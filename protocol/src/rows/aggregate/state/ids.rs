@@ -3,7 +3,7 @@
 //! The watermark is the newest event time of any ID that was forgotten. A later event is either remembered or new.
 
 use super::{ENTRY_WORDS, EventBatch, Kind, State, Word, int};
-use crate::rows::aggregate::LIFETIME;
+use crate::model::aggregate::LIFETIME;
 
 /// What a key knows about an event's ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

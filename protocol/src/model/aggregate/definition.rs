@@ -1,7 +1,6 @@
 //! What one aggregate computes.
 
 use super::{HOPS_MAX, LIFETIME, SECOND_US, VALUES_MAX, WINDOW_US_MAX, WINDOW_US_MIN};
-use crate::expression::Filter;
 use crate::model::feature::Feature;
 use crate::values::types::FeatureType as T;
 use crate::wire::codec::DecodeError;
@@ -61,7 +60,7 @@ pub struct Aggregate {
     pub window_us: i64,
     /// The step by which the start of the window advances, in whole seconds.
     pub hop_us: i64,
-    /// A [`Filter`] that events must pass.
+    /// A [`Filter`](crate::expression::Filter) that events must pass.
     pub filter: Option<String>,
 }
 crate::wire_struct!(Aggregate { function, of, window_us, hop_us, filter });
@@ -122,18 +121,6 @@ impl Aggregate {
             let expected = format!("{expected} for {}", self.function.written_as(variant).0);
             DecodeError::invalid("the aggregated feature", format!("{} ({})", field.name, field.ty), expected)
         })
-    }
-
-    /// Compiles the filter, if there is one.
-    pub fn compile_filter(&self, fields: &[Feature]) -> Result<Option<Filter>, DecodeError> {
-        let compiled = self.filter.as_ref().map(|text| Filter::compile(text, fields)).transpose();
-        compiled.map_err(|error| DecodeError::invalid("the filter", format!("invalid at {error}"), "a condition"))
-    }
-
-    /// The positions of the features that its value depends on.
-    pub fn inputs(&self, fields: &[Feature]) -> Vec<u16> {
-        let filter = self.compile_filter(fields).ok().flatten();
-        self.of.into_iter().chain(filter.iter().flat_map(Filter::features)).collect()
     }
 
     fn check_limits(&self) -> Result<(), DecodeError> {

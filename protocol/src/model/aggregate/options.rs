@@ -77,7 +77,7 @@ impl Options {
         aggregates.iter().map(Aggregate::span_us).chain(horizon_us).max().filter(|us| *us < i64::MAX)
     }
 
-    pub(super) fn check(&self, aggregates: &[Aggregate], fields: &[Feature]) -> Result<(), DecodeError> {
+    pub(crate) fn check(&self, aggregates: &[Aggregate], fields: &[Feature]) -> Result<(), DecodeError> {
         let malformed = || DecodeError::invalid("a variant", "malformed", "at most one that fits each aggregate");
         if !self.variants.is_sorted_by(|a, b| a.0 < b.0) {
             return Err(malformed());
@@ -118,8 +118,6 @@ impl Function {
 }
 
 impl EventId {
-    /// The memory of one remembered ID.
-    pub const BYTES: usize = 8 * super::layout::ENTRY_WORDS;
     /// Why an event without an ID is invalid.
     pub const MISSING: &str = "an event ID cannot be null or missing";
 

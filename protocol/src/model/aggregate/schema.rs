@@ -1,15 +1,15 @@
 //! How aggregates are represented in a feature group's list of features.
 
-use super::{Aggregate, EventId, Function, Layout, Options, SECOND_US};
-use crate::model::catalog::{Definition, FeatureGroup, OnExpired};
+use super::{Aggregate, EventId, Function, Options};
+use crate::model::catalog::{Definition, FeatureGroup};
 use crate::model::feature::Feature;
 use crate::values::types::FeatureType;
-use crate::wire::codec::{DecodeError, Reader, get_list};
+use crate::wire::codec::{Reader, get_list};
 
 /// The name of the hidden last feature of a group with aggregates. No user can give a feature this name.
 ///
-/// In the definition, its default holds the encoded aggregates. In a row, it holds the key's [`State`](super::State).
-/// In a batch, it holds each event's [`Origin`](super::Origin).
+/// In the definition, its default holds the encoded aggregates. In a row, it holds the key's [`State`](crate::aggregate::State).
+/// In a batch, it holds each event's [`Origin`](crate::aggregate::Origin).
 pub const STATE_FEATURE: &str = "_aggregates";
 
 /// The last feature of a group. The features before it must end with one for each aggregate, of its result type.
@@ -74,15 +74,6 @@ impl FeatureGroup {
         self.ttl.is_some() || self.has_aggregates()
     }
 
-    /// The position of each aggregate, with its [inputs](Aggregate::inputs) and those of the lists aligned with it.
-    pub fn aggregate_inputs(&self) -> impl Iterator<Item = (u16, Vec<u16>)> {
-        let (all, options) = (aggregates_of(&self.features), Options::of(&self.features));
-        self.aggregates().enumerate().map(move |(number, (at, one))| {
-            let others = options.aligned_with(number).into_iter().filter(|other| *other != number);
-            (at, one.inputs(&self.features).into_iter().chain(others.filter_map(|other| all.get(other)?.of)).collect())
-        })
-    }
-
     /// Its aggregates, with their positions among the features.
     pub fn aggregates(&self) -> impl Iterator<Item = (u16, Aggregate)> + use<> {
         (writable_count(&self.features) as u16..).zip(aggregates_of(&self.features))
@@ -99,34 +90,5 @@ impl FeatureGroup {
         let kept =
             self.aggregates().filter_map(|(_, one)| one.of.filter(|_| matches!(one.function, Function::Last(_))));
         kept.filter(|at| self.features.get(usize::from(*at)).is_some_and(|of| of.ty == FeatureType::String)).collect()
-    }
-
-    /// Returns the features other than the state.
-    pub(crate) fn check_aggregates(&self) -> Result<&[Feature], DecodeError> {
-        if Layout::new(&self.features)?.is_none() {
-            return Ok(&self.features);
-        }
-        let suits = |us| self.ttl.is_some_and(|ttl| ttl.after_us >= us && ttl.on_expired == OnExpired::Expire);
-        let expected = match Options::of(&self.features).ttl_us_min(&aggregates_of(&self.features)) {
-            None => self.ttl.map(|_| "none, because expiry would reset the lifetime aggregates".into()),
-            Some(us) => (!suits(us)).then(|| {
-                let horizon = if self.has_event_id() { " and the horizon of event IDs" } else { "" };
-                format!("at least the longest window plus its hop{horizon} ({}s), without serve_last", us / SECOND_US)
-            }),
-        };
-        if let Some(expected) = expected.filter(|_| !self.has_ended()) {
-            return Err(DecodeError::invalid("the ttl", "unsuitable for the aggregates", expected));
-        }
-        let visible = &self.features[..self.features.len() - 1];
-        let is_plain =
-            |of: &Feature| of.default.is_none() && of.storage.is_none() && !of.dropped && of.earlier.is_empty();
-        match visible.iter().find(|feature| !is_plain(feature)) {
-            None => Ok(visible),
-            Some(feature) => {
-                let expected =
-                    "no `default`, `storage`, `dropped` or change of type in a feature group with aggregates";
-                Err(DecodeError::invalid("a feature", &feature.name, expected))
-            }
-        }
     }
 }
