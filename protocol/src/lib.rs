@@ -35,23 +35,25 @@ mod values;
 mod wire;
 
 // The public modules have flat paths, whichever folder they are in.
+pub use compat::modules::{
+    change, change_stream, checks, frame, ids, limits, message, operations, read, row_block, timeline, versions,
+};
+#[doc(hidden)]
+pub use compat::modules::{facts, fate, pulse};
 pub use compat::requirements;
-pub use control::catalog::{access, change, data_health, drops, facts, listing, search};
-pub use control::cluster::{health, hydration, placement, pulse, recovery, traffic};
+pub use control::catalog::{access, data_health, drops, listing, search, statistics};
+pub use control::cluster::{health, heartbeat, hydration, placement, recovery, traffic};
 pub use control::ingest::{loads, source_counts, source_status, streams};
 pub use control::lifecycle::{backup, erasure, erasure_status, generation, purge, rebuild, revocation};
 pub use control::multi_cluster::{failover, federation, federation_status};
 pub use control::offline_store::{backlog, history, offline, training};
 pub use model::{about, catalog, evolution, feature, field_path, lookup, on_demand, quota, source, view};
-pub use options::{checks, drift, extension, freshness, memory_quota, source_shape};
-pub use rows::{
-    aggregate, batch, change_stream, columns, fate, pool, read, recent_writes, row_block, row_count, sample, scan,
-    stored_rows,
-};
-pub use rpc::{added_operations, message, operations};
-pub use topology::{change_position, map, position, repartition, timeline, zone};
+pub use options::{drift, extension, freshness, memory_quota, source_shape};
+pub use rows::{aggregate, batch, columns, key_status, pool, recent_writes, row_count, sample, scan, stored_rows};
+pub use rpc::added_operations;
+pub use topology::{change_position, map, position, repartition, zone};
 pub use values::{calendar, key, storage, text, types, unit, value, widen};
-pub use wire::{codec, error, frame, ids, limits, tagged, versions};
+pub use wire::{codec, error, tagged};
 
 pub use batch::{BatchColumn, BatchSize, ColumnValues, RowBatch, RowBatchBuilder, RowOp};
 pub use catalog::{Entity, FeatureGroup, FeatureView, KeyColumn, OnExpired, Ttl};

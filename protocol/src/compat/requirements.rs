@@ -23,7 +23,7 @@ enum Part {
 /// Cluster version, backup format, and what needs them.
 const TABLE: [(u32, u8, Part); 15] = [
     (EXPIRY_VERSION, 1, Part::Body(|of| matches!(of, Definition::Group(group) if group.ttl.is_some()))),
-    (EVOLUTION_VERSION, 1, Part::Body(Definition::has_more)),
+    (EVOLUTION_VERSION, 1, Part::Body(Definition::has_evolution_fields)),
     (STORAGE_VERSION, 1, Part::Body(Definition::has_storage)),
     (FILE_COLUMNS_VERSION, 1, Part::Body(Definition::has_units)),
     (ROLES_VERSION, 1, Part::Body(|of| matches!(of, Definition::View(view) if view.has_roles()))),

@@ -167,7 +167,7 @@ crate::wire_struct!(About {
 
 impl About {
     /// Empty annotations for an object.
-    pub fn nothing(subject: Subject) -> Self {
+    pub fn empty(subject: Subject) -> Self {
         Self {
             subject,
             owner: String::new(),
@@ -185,7 +185,7 @@ impl About {
 
     /// Whether no annotation is set.
     pub fn is_empty(&self) -> bool {
-        *self == Self::nothing(self.subject.clone())
+        *self == Self::empty(self.subject.clone())
     }
 
     /// Returns the annotations that result when `self` replaces `current`.
@@ -193,26 +193,27 @@ impl About {
     /// Omitting a restriction does not remove it: access rules, the quota, the pool and personal marks are kept unless
     /// `self` sets them.
     #[must_use]
-    pub fn over(&self, known: Option<&Self>) -> Self {
-        let mut said = self.clone();
-        if let Some(known) = known {
-            said.access = said.access.or_else(|| known.access.clone());
-            said.quota = said.quota.or(known.quota);
-            said.pool = said.pool.or_else(|| known.pool.clone());
-            for personal in known.features.iter().filter(|feature| feature.personal == Some(true)) {
-                match said.features.iter_mut().find(|feature| feature.name == personal.name) {
+    pub fn replacing(&self, current: Option<&Self>) -> Self {
+        let mut merged = self.clone();
+        if let Some(current) = current {
+            merged.access = merged.access.or_else(|| current.access.clone());
+            merged.quota = merged.quota.or(current.quota);
+            merged.pool = merged.pool.or_else(|| current.pool.clone());
+            for personal in current.features.iter().filter(|feature| feature.personal == Some(true)) {
+                match merged.features.iter_mut().find(|feature| feature.name == personal.name) {
                     Some(feature) => feature.personal = feature.personal.or(Some(true)),
-                    None => said.features.push(AboutFeature::personal(&personal.name)),
+                    None => merged.features.push(AboutFeature::personal(&personal.name)),
                 }
             }
         }
-        said.quota = said.quota.filter(|quota| !quota.is_empty());
-        said.pool = said.pool.filter(|pool| pool != SHARED_POOL);
-        said.features.iter_mut().for_each(|feature| feature.personal = feature.personal.filter(|personal| *personal));
-        said.features
+        merged.quota = merged.quota.filter(|quota| !quota.is_empty());
+        merged.pool = merged.pool.filter(|pool| pool != SHARED_POOL);
+        merged.features.iter_mut().for_each(|feature| feature.personal = feature.personal.filter(|personal| *personal));
+        merged
+            .features
             .retain(|feature| feature.personal.is_some() || !(feature.owner.is_empty() && feature.tags.is_empty()));
-        said.features.sort_by(|one, other| one.name.cmp(&other.name));
-        said
+        merged.features.sort_by(|one, other| one.name.cmp(&other.name));
+        merged
     }
 
     /// Checks lengths and counts, and that each annotation applies to this kind of object.
@@ -387,8 +388,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_comes_back_and_is_said_of_what_has_it() {
-        let mut about = About::nothing(group());
+    fn annotations_round_trip_keep_restrictions_and_must_fit_their_subject() {
+        let mut about = About::empty(group());
         assert!(about.is_empty());
         about.owner = "team checkout".into();
         about.tags = vec!["web".into()];
@@ -401,14 +402,14 @@ mod tests {
         let definition = Definition::About(about.clone());
         assert_eq!(Definition::from_bytes(&definition.to_bytes()), Ok(definition));
         assert_eq!(about.deprecated.as_ref().unwrap().to_string(), "deprecated, ends on 2027-01-02; use shop/row@2");
-        let silent = About::nothing(group()).over(Some(&about));
-        assert_eq!(silent.features, [AboutFeature::personal("price")], "that keeps people out");
+        let omitted = About::empty(group()).replacing(Some(&about));
+        assert_eq!(omitted.features, [AboutFeature::personal("price")], "that keeps people out");
         let mut open = about.clone();
         open.features[0].personal = Some(false);
-        assert_eq!(open.over(Some(&about)).features[0].personal, None);
+        assert_eq!(open.replacing(Some(&about)).features[0].personal, None);
         let access = Some(Access { owners: vec!["anna".into()], ..Access::default() });
-        let closed = About { access, ..About::nothing(Subject::Project("shop".into())) };
-        assert_eq!(About::nothing(closed.subject.clone()).over(Some(&closed)), closed);
+        let closed = About { access, ..About::empty(Subject::Project("shop".into())) };
+        assert_eq!(About::empty(closed.subject.clone()).replacing(Some(&closed)), closed);
         for wrong in [
             About { subject: Subject::Project("shop".into()), ..about.clone() },
             About { models: vec!["ranker@1".into()], ..about.clone() },

@@ -112,7 +112,7 @@ const HAS_UNIT: u8 = 4;
 /// Encodes the event time column, the TTL and the column's unit as a flags byte followed by the fields that are
 /// present. Without a TTL and a unit, this is the encoding of an optional string, which older releases expect.
 fn put_times(event_time: &Option<String>, ttl: Option<Ttl>, unit: Option<Unit>, out: &mut Vec<u8>) {
-    let has = |there, bit| if there { bit } else { 0 };
+    let has = |is_present, bit| if is_present { bit } else { 0 };
     out.push(has(event_time.is_some(), HAS_EVENT_TIME) | has(ttl.is_some(), HAS_TTL) | has(unit.is_some(), HAS_UNIT));
     event_time.iter().for_each(|column| column.put(out));
     ttl.iter().for_each(|ttl| ttl.put(out));
@@ -221,7 +221,7 @@ impl FeatureGroup {
 
     /// Maps the names and aliases of all live features to their positions. Use it instead of [`Self::feature`] for many
     /// lookups.
-    pub fn places(&self) -> BTreeMap<&str, u16> {
+    pub fn feature_positions(&self) -> BTreeMap<&str, u16> {
         self.live_features().flat_map(|(at, feature)| feature.names().map(move |name| (name, at))).collect()
     }
 
@@ -406,8 +406,8 @@ crate::wire_enum!(Definition {
 
 impl Definition {
     /// Whether any of its features uses the fields for schema evolution ([`Feature::has_evolution_fields`]).
-    pub fn has_more(&self) -> bool {
-        matches!(self, Self::Group(group) if group.features.iter().any(Feature::has_more))
+    pub fn has_evolution_fields(&self) -> bool {
+        matches!(self, Self::Group(group) if group.features.iter().any(Feature::has_evolution_fields))
     }
 
     /// Whether the event time or any feature declares a time unit. Older releases cannot decode units.
@@ -519,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn a_definition_without_a_time_to_live_has_the_bytes_it_had_before_there_was_one() {
+    fn a_definition_without_a_ttl_keeps_the_older_encoding() {
         for event_time in [None, Some("at".to_owned())] {
             let group = FeatureGroup { event_time: event_time.clone(), ..group(None) };
             let bytes = group.to_bytes();
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_live_comes_back_in_both_definitions_and_damage_is_an_error() {
+    fn a_ttl_round_trips_in_both_definitions_and_invalid_input_is_rejected() {
         let times = [
             Ttl { after_us: TTL_US_MIN, on_expired: OnExpired::Expire },
             Ttl { after_us: TTL_US_MAX, on_expired: OnExpired::ServeLast },
@@ -568,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_expires_when_its_time_to_live_is_over_and_goes_a_late_horizon_later() {
+    fn a_row_expires_after_its_ttl_and_is_removable_after_the_late_horizon() {
         let ttl = TTL_US_MIN;
         let group = group(Some(Ttl { after_us: ttl, on_expired: OnExpired::Expire }));
         for event in [-5, 0, 1_000] {

@@ -31,7 +31,7 @@ impl Feature {
     }
 
     /// Checks that this is the same feature as `old`, which had its position.
-    fn stands_for(&self, old: &Self) -> Result<(), String> {
+    fn check_same_feature(&self, old: &Self) -> Result<(), String> {
         let (name, given) = (&old.name, &self.name);
         match name == given {
             true => Ok(()),
@@ -43,7 +43,7 @@ impl Feature {
     }
 
     /// Checks the immutable properties other than the name and type.
-    fn keeps(&self, old: &Self) -> Result<(), String> {
+    fn check_immutable_fields(&self, old: &Self) -> Result<(), String> {
         let name = &old.name;
         if let Some(lost) = old.aliases.iter().find(|alias| !self.aliases.contains(alias)) {
             return Err(format!("alias {lost} of {name} cannot be removed"));
@@ -93,7 +93,7 @@ pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Resul
         }
         let mut feature = wanted.clone();
         if let Some(old) = old.get(at) {
-            feature.stands_for(old)?;
+            feature.check_same_feature(old)?;
             feature.earlier.clone_from(&old.earlier);
             if wanted.ty != old.ty {
                 if old.storage.is_some() {
@@ -113,7 +113,7 @@ pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Resul
                 }
                 feature.earlier.push(EarlierType { until: schema_version, ty: old.ty });
             }
-            feature.keeps(old)?;
+            feature.check_immutable_fields(old)?;
         } else if wanted.dropped {
             return Err(format!("{} is new and cannot be marked as dropped", wanted.name));
         }
@@ -125,18 +125,19 @@ pub fn evolve(old: &[Feature], wanted: &[Feature], schema_version: u32) -> Resul
 impl FeatureGroup {
     /// The TTL and late horizon that mark a dropped feature group. The TTL is the minimum plus one microsecond, which
     /// no user can define because definitions use whole seconds.
-    const ENDS: (Option<Ttl>, i64) = (Some(Ttl { after_us: TTL_US_MIN + 1, on_expired: OnExpired::Expire }), 0);
+    const DROPPED_TTL_AND_HORIZON: (Option<Ttl>, i64) =
+        (Some(Ttl { after_us: TTL_US_MIN + 1, on_expired: OnExpired::Expire }), 0);
 
     /// The definition that partitions receive when the feature group is dropped. It expires the rows, so that the
     /// normal sweep removes them.
     pub fn ended(&self) -> Self {
-        let (ttl, late_horizon_us) = Self::ENDS;
+        let (ttl, late_horizon_us) = Self::DROPPED_TTL_AND_HORIZON;
         Self { ttl, late_horizon_us, schema_version: self.schema_version + 1, ..self.clone() }
     }
 
     /// Whether this definition came from [`Self::ended`].
     pub fn has_ended(&self) -> bool {
-        (self.ttl, self.late_horizon_us) == Self::ENDS
+        (self.ttl, self.late_horizon_us) == Self::DROPPED_TTL_AND_HORIZON
     }
 
     /// Checks that this definition may replace `old`, which can be several schema versions behind. Descriptions, the
@@ -156,13 +157,13 @@ impl FeatureGroup {
             return Err("existing features must keep their position, name and type; add new features at the end".into());
         }
         for (old_feature, new) in old.features.iter().zip(&self.features) {
-            new.stands_for(old_feature)?;
+            new.check_same_feature(old_feature)?;
             // `check` has verified that each type in the history widens to the next, so the old type widens to the
             // current one.
             if !new.earlier.starts_with(&old_feature.earlier) || new.type_at(old.schema_version) != old_feature.ty {
                 return Err(format!("{} is {} and cannot become {}", old_feature.name, old_feature.ty, new.ty));
             }
-            new.keeps(old_feature)?;
+            new.check_immutable_fields(old_feature)?;
         }
         Ok(())
     }
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_changes_step_by_step_or_by_several_at_once_and_knows_its_types() {
+    fn a_schema_can_skip_versions_and_records_its_earlier_types() {
         let first = group();
         let added = Feature { default: Some(vec![7]), ..Feature::new("d", FeatureType::Int8) };
         let second = after(&first, |features| features.push(added)).unwrap();
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_storage_comes_with_its_feature_and_stays() {
+    fn the_quantization_of_a_feature_cannot_change() {
         let vector = FeatureType::FixedArray { items: 4 };
         let narrow = |storage| Feature { storage: Some(storage), ..Feature::new("d", vector) };
         let old = after(&group(), |f| f.push(narrow(Storage::Int8Scaled))).unwrap();
@@ -250,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_mislead_those_who_know_an_earlier_schema_is_refused() {
+    fn changes_that_would_break_clients_with_an_earlier_schema_are_rejected() {
         let old = after(&group(), |f| {
             f.push(Feature { default: Some(vec![7]), ..Feature::new("d", FeatureType::Int8) });
             f[2].aliases.push("text".into());

@@ -73,7 +73,7 @@ impl Feature {
     }
 
     /// Whether it has aliases, a default or earlier types, or is dropped. Older releases cannot decode these fields.
-    pub fn has_more(&self) -> bool {
+    pub fn has_evolution_fields(&self) -> bool {
         !self.aliases.is_empty() || self.default.is_some() || self.dropped || !self.earlier.is_empty()
     }
 
@@ -106,8 +106,8 @@ impl Feature {
         }
         let mut chain = self.earlier.iter().map(|earlier| (earlier.until, earlier.ty)).collect::<Vec<_>>();
         chain.push((schema_version.saturating_add(1), self.ty));
-        let rises = |pair: &[(u32, FeatureType)]| pair[0].0 < pair[1].0 && widens(pair[0].1, pair[1].1);
-        if chain[0].0 < 2 || !chain.windows(2).all(rises) {
+        let is_widening = |pair: &[(u32, FeatureType)]| pair[0].0 < pair[1].0 && widens(pair[0].1, pair[1].1);
+        if chain[0].0 < 2 || !chain.windows(2).all(is_widening) {
             let allowed = format!("successively wider types from schemas before {schema_version}");
             return Err(DecodeError::invalid("the type history of a feature", &self.name, allowed));
         }
@@ -117,7 +117,7 @@ impl Feature {
 
 /// A feature is encoded as its name, type and description. This bit in the type's tag means that the schema evolution
 /// fields follow. Older releases reject the unknown tag instead of misreading the rest.
-const FEATURE_HAS_MORE: u8 = 0x80;
+const FEATURE_HAS_EVOLUTION: u8 = 0x80;
 /// Likewise, this bit means that the quantized format comes next.
 const FEATURE_HAS_STORAGE: u8 = 0x40;
 /// Likewise, this bit means that a unit comes last.
@@ -137,8 +137,8 @@ impl Wire for Feature {
         let tag_at = out.len();
         self.ty.put(out);
         self.description.put(out);
-        if self.has_more() {
-            out[tag_at] |= FEATURE_HAS_MORE;
+        if self.has_evolution_fields() {
+            out[tag_at] |= FEATURE_HAS_EVOLUTION;
             put_list(&self.aliases, out);
             self.default.put(out);
             self.dropped.put(out);
@@ -161,15 +161,15 @@ impl Wire for Feature {
         let name = String::get(input)?;
         let tag = u8::get(input)?;
         let parameter = u16::get(input)?.to_le_bytes();
-        let type_tag = tag & !(FEATURE_HAS_MORE | FEATURE_HAS_STORAGE | FEATURE_HAS_UNIT | FEATURE_IS_STATE);
+        let type_tag = tag & !(FEATURE_HAS_EVOLUTION | FEATURE_HAS_STORAGE | FEATURE_HAS_UNIT | FEATURE_IS_STATE);
         let ty = FeatureType::from_bytes(&[type_tag, parameter[0], parameter[1]])?;
         let mut feature = Self { name, description: Wire::get(input)?, ..Self::new("", ty) };
-        if tag & FEATURE_HAS_MORE != 0 {
+        if tag & FEATURE_HAS_EVOLUTION != 0 {
             feature.aliases = get_list(input, "aliases")?;
             feature.default = Wire::get(input)?;
             feature.dropped = Wire::get(input)?;
             feature.earlier = get_list(input, "earlier types")?;
-            if !feature.has_more() {
+            if !feature.has_evolution_fields() {
                 return Err(DecodeError::invalid("a feature's extension flags field", "nothing", "something"));
             }
         }
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_feature_has_more_comes_back_and_without_it_the_bytes_are_those_of_before() {
+    fn optional_fields_round_trip_and_a_plain_feature_keeps_the_older_encoding() {
         let plain = Feature::new("x", FeatureType::Float32);
         let name = [1, 0, 0, 0, b'x'];
         let (tag, description) = ([6, 0, 0], [0; 4]);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_default_is_kept_as_a_value_is_and_refused_if_its_storage_does_not_keep_it() {
+    fn a_default_is_quantized_like_a_value_and_rejected_if_out_of_range() {
         let ty = FeatureType::FixedArray { items: 2 };
         let with = |storage, values: [f32; 2]| Feature {
             storage: Some(storage),

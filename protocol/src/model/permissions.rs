@@ -70,8 +70,8 @@ impl Access {
 
     /// Whether a principal may read personal features.
     pub fn reads_personal(&self, principal: &str) -> bool {
-        let mut may = self.personal.iter().chain(&self.owners);
-        may.any(|known| known == principal || known == EVERYBODY)
+        let mut permitted = self.personal.iter().chain(&self.owners);
+        permitted.any(|known| known == principal || known == EVERYBODY)
     }
 }
 
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_highest_role_counts_and_everybody_is_anybody() {
+    fn the_highest_role_applies_and_the_wildcard_matches_everyone() {
         let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let access = Access {
             owners: list(&["anna"]),

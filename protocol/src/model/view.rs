@@ -107,8 +107,8 @@ impl FeatureView {
     pub fn roles_by_feature(&self) -> Vec<Option<&ViewRole>> {
         let mut roles = vec![None; self.features.len()];
         for role in &self.roles {
-            for place in &role.features {
-                if let Some(of) = roles.get_mut(usize::from(*place)) {
+            for position in &role.features {
+                if let Some(of) = roles.get_mut(usize::from(*position)) {
                     *of = Some(role);
                 }
             }
@@ -334,7 +334,7 @@ mod tests {
     crate::wire_struct!(OldView { id, names, version, keys: list, features: list, description });
 
     #[test]
-    fn without_roles_a_view_has_the_bytes_of_before_and_with_roles_programs_of_before_refuse_it() {
+    fn older_releases_decode_a_view_without_roles_and_reject_one_with_roles() {
         let (plain, plain_definition) = (view(), definition());
         assert_eq!(OldView::from_bytes(&plain.to_bytes()).unwrap().to_bytes(), plain.to_bytes());
         let old = OldDefinition::from_bytes(&plain_definition.to_bytes()).unwrap();

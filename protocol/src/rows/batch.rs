@@ -273,12 +273,12 @@ impl RowBatch {
     /// The event time of a row, microseconds since 1970-01-01T00:00:00Z.
     #[inline]
     pub fn event_time(&self, row: usize) -> i64 {
-        i64::from_le_bytes(self.eight(&self.event_times, row))
+        i64::from_le_bytes(self.word_at(&self.event_times, row))
     }
 
     /// The source sequence of a row, which breaks ties of event time; 0 if the batch has none.
     pub fn sequence(&self, row: usize) -> u64 {
-        self.sequences.as_ref().map_or(0, |range| u64::from_le_bytes(self.eight(range, row)))
+        self.sequences.as_ref().map_or(0, |range| u64::from_le_bytes(self.word_at(range, row)))
     }
 
     /// The operation of a row.
@@ -325,7 +325,7 @@ impl RowBatch {
         u32::from_le_bytes(self.bytes[at..at + 4].try_into().expect("four bytes")) as usize
     }
 
-    fn eight(&self, range: &Range<usize>, at: usize) -> [u8; 8] {
+    fn word_at(&self, range: &Range<usize>, at: usize) -> [u8; 8] {
         let at = range.start + at * 8;
         self.bytes[at..at + 8].try_into().expect("eight bytes")
     }
@@ -358,9 +358,9 @@ impl<'a> ColumnValues<'a> {
 
     /// The first `rows` values as one contiguous slice, if they have a fixed width and none is null.
     pub fn all_fixed(self, rows: usize) -> Option<&'a [u8]> {
-        let (whole, rest) = (rows / 8, rows % 8);
-        let has_all = self.validity[..whole].iter().all(|bits| *bits == u8::MAX)
-            && (rest == 0 || self.validity[whole].trailing_ones() as usize >= rest);
+        let (full_bytes, rest) = (rows / 8, rows % 8);
+        let has_all = self.validity[..full_bytes].iter().all(|bits| *bits == u8::MAX)
+            && (rest == 0 || self.validity[full_bytes].trailing_ones() as usize >= rest);
         (has_all && self.ends.is_none()).then(|| &self.values[..rows * self.width])
     }
 }

@@ -13,12 +13,12 @@ pub const CHANGES_BYTES_MAX: usize = 1 << 20;
 /// sooner.
 pub const CHANGES_WAIT_MS_MAX: u32 = 1_000;
 /// Maximum number of registered consumers in a cluster. All of them are sent with every metadata change.
-pub const FOLLOWERS_MAX: usize = 1_024;
+pub const CONSUMERS_MAX: usize = 1_024;
 /// Maximum number of consumers of one feature group, so that it cannot use up [`CONSUMERS_MAX`].
-pub const GROUP_FOLLOWERS_MAX: usize = 16;
+pub const GROUP_CONSUMERS_MAX: usize = 16;
 /// Maximum retention of one consumer on a node, which equals a node's total for all consumers. Logs are kept in memory
 /// and are read at startup.
-pub const HOLD_BYTES_MAX: u64 = 1 << 30;
+pub const RETAINED_BYTES_MAX: u64 = 1 << 30;
 
 /// Asks a node for a feature group's batches in some of its replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +46,7 @@ crate::wire_struct!(ChangesAnswer { partitions: list });
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PartitionChanges {
     /// The changes after the consumer's index.
-    Found(Stretch),
+    Found(LogRange),
     /// The replica only has the changes after this index, which is beyond the consumer's. Another replica may retain
     /// more.
     Gone(LogIndex),
@@ -57,13 +57,13 @@ crate::wire_enum!(PartitionChanges { 1 => Found(x), 2 => Gone(x), 3 => Unavailab
 
 /// All batches of a feature group that were applied in a contiguous range of a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stretch {
+pub struct LogRange {
     /// The last index of the range.
     pub through: LogIndex,
     /// The batches, in log order.
     pub batches: Vec<LoggedBatch>,
 }
-crate::wire_struct!(Stretch { through, batches: list });
+crate::wire_struct!(LogRange { through, batches: list });
 
 /// A batch that was committed and applied.
 #[derive(Debug, Clone)]
@@ -97,7 +97,7 @@ impl Wire for LoggedBatch {
 
 /// A registered change stream consumer. Nodes retain the logs of the feature group's partitions for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Follower {
+pub struct Consumer {
     /// Its ID. A consumer that is removed and registered again gets a new one.
     pub id: u64,
     /// The feature group.
@@ -109,7 +109,7 @@ pub struct Follower {
     /// The retention limit: the maximum bytes of log that each node keeps for it.
     pub hold_bytes: u64,
 }
-crate::wire_struct!(Follower { id, group, name, owner, hold_bytes });
+crate::wire_struct!(Consumer { id, group, name, owner, hold_bytes });
 
 /// Registers a consumer, changes its retention limit, or removes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,20 +125,20 @@ crate::wire_struct!(RegisterRequest { group, name, hold_bytes });
 
 /// The registered consumers of a feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FollowersAnswer {
+pub struct ConsumersAnswer {
     /// The metadata version that the list reflects.
     pub version: MapVersion,
     /// The consumers, oldest first.
-    pub followers: Vec<Follower>,
+    pub followers: Vec<Consumer>,
 }
-crate::wire_struct!(FollowersAnswer { version, followers: list });
+crate::wire_struct!(ConsumersAnswer { version, followers: list });
 
 /// Acknowledges changes, so that a node no longer needs to retain them for this consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReleaseRequest {
+pub struct AcknowledgeRequest {
     /// The consumer's name.
     pub name: String,
     /// All changes up to this position are acknowledged.
     pub position: ChangePosition,
 }
-crate::wire_struct!(ReleaseRequest { name, position });
+crate::wire_struct!(AcknowledgeRequest { name, position });

@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::expression::predicate::{Block, Cells, mask};
-use crate::rows::grown::Grown;
+use crate::rows::buffer::ReusableBuffer;
 use crate::values::types::{FeatureType, Width};
 use crate::values::value::Value;
 
@@ -23,7 +23,7 @@ pub struct Slices {
 
 /// Values up to this size, which covers most strings, are copied with a constant length. That takes a few instructions
 /// instead of a call to `memcpy`.
-const SHORT: usize = 32;
+const SHORT_VALUE_BYTES: usize = 32;
 
 impl Slices {
     /// Value `i` is `bytes[ends[i]..ends[i + 1]]`, so the first of `ends` is the start of the first value.
@@ -54,31 +54,40 @@ impl Slices {
     }
 
     /// Appends the values at `indexes` to `out`, and their end offsets to `ends`.
-    pub(crate) fn gather(&self, places: &[u32], valid: Option<&[bool]>, out: &mut Grown, ends: &mut Vec<u32>) {
+    pub(crate) fn gather(
+        &self,
+        indexes: &[u32],
+        valid: Option<&[bool]>,
+        out: &mut ReusableBuffer,
+        ends: &mut Vec<u32>,
+    ) {
         let (bytes, begin, first): (&[u8], usize, usize) = (&self.bytes, out.len(), ends.len());
         let mut end = begin;
-        ends.extend(places.iter().map(|place| {
-            let place = *place as usize;
-            end += if valid.is_none_or(|valid| valid[place]) { self.ends[place + 1] - self.ends[place] } else { 0 };
+        ends.extend(indexes.iter().map(|index| {
+            let index = *index as usize;
+            end += if valid.is_none_or(|valid| valid[index]) { self.ends[index + 1] - self.ends[index] } else { 0 };
             end as u32
         }));
         // Leave space for the constant-length copy to overrun the last value.
-        let (room, mut at) = (out.grow(end - begin + SHORT), 0);
-        for (place, end) in places.iter().zip(&ends[first..]) {
-            let (from, next) = (self.ends[*place as usize], *end as usize - begin);
-            match (bytes[from..].first_chunk::<SHORT>(), room[at..].first_chunk_mut::<SHORT>()) {
-                (Some(value), Some(room)) if next - at <= SHORT => *room = *value,
-                _ => room[at..next].copy_from_slice(&bytes[from..from + next - at]),
+        let (target, mut at) = (out.grow(end - begin + SHORT_VALUE_BYTES), 0);
+        for (index, end) in indexes.iter().zip(&ends[first..]) {
+            let (from, next) = (self.ends[*index as usize], *end as usize - begin);
+            match (
+                bytes[from..].first_chunk::<SHORT_VALUE_BYTES>(),
+                target[at..].first_chunk_mut::<SHORT_VALUE_BYTES>(),
+            ) {
+                (Some(value), Some(target)) if next - at <= SHORT_VALUE_BYTES => *target = *value,
+                _ => target[at..next].copy_from_slice(&bytes[from..from + next - at]),
             }
             at = next;
         }
         out.truncate(end);
     }
 
-    fn take(&self, places: &[u32]) -> Self {
+    fn take(&self, indexes: &[u32]) -> Self {
         let (mut bytes, mut ends) = (Vec::new(), vec![0]);
-        for place in places {
-            bytes.extend_from_slice(self.get(*place as usize));
+        for index in indexes {
+            bytes.extend_from_slice(self.get(*index as usize));
             ends.push(bytes.len());
         }
         Self { ends, bytes: bytes.into() }
@@ -188,20 +197,20 @@ impl ValueColumn {
     }
 
     /// Appends the values at `indexes`. For a variable-width type, it also appends their end offsets to `ends`.
-    pub(crate) fn gather(&self, places: &[u32], out: &mut Grown, ends: &mut Vec<u32>) {
+    pub(crate) fn gather(&self, indexes: &[u32], out: &mut ReusableBuffer, ends: &mut Vec<u32>) {
         let valid = self.valid();
         match &self.values {
-            Values::Variable(values) => values.gather(places, valid, out, ends),
-            Values::Fixed { width: 1, bytes } => gather::<1>(bytes, places, valid, out),
-            Values::Fixed { width: 2, bytes } => gather::<2>(bytes, places, valid, out),
-            Values::Fixed { width: 4, bytes } => gather::<4>(bytes, places, valid, out),
-            Values::Fixed { width: 8, bytes } => gather::<8>(bytes, places, valid, out),
-            Values::Fixed { width: 16, bytes } => gather::<16>(bytes, places, valid, out),
+            Values::Variable(values) => values.gather(indexes, valid, out, ends),
+            Values::Fixed { width: 1, bytes } => gather::<1>(bytes, indexes, valid, out),
+            Values::Fixed { width: 2, bytes } => gather::<2>(bytes, indexes, valid, out),
+            Values::Fixed { width: 4, bytes } => gather::<4>(bytes, indexes, valid, out),
+            Values::Fixed { width: 8, bytes } => gather::<8>(bytes, indexes, valid, out),
+            Values::Fixed { width: 16, bytes } => gather::<16>(bytes, indexes, valid, out),
             Values::Fixed { width, bytes } => {
-                for place in places {
-                    let place = *place as usize;
-                    match valid.is_none_or(|valid| valid[place]) {
-                        true => out.extend_from_slice(&bytes[place * width..(place + 1) * width]),
+                for index in indexes {
+                    let index = *index as usize;
+                    match valid.is_none_or(|valid| valid[index]) {
+                        true => out.extend_from_slice(&bytes[index * width..(index + 1) * width]),
                         false => out.grow(*width).fill(0),
                     }
                 }
@@ -209,13 +218,13 @@ impl ValueColumn {
         }
     }
 
-    fn take(&self, places: &[u32]) -> Self {
-        let valid = self.valid.as_ref().map(|valid| places.iter().map(|place| valid[*place as usize]).collect());
+    fn take(&self, indexes: &[u32]) -> Self {
+        let valid = self.valid.as_ref().map(|valid| indexes.iter().map(|index| valid[*index as usize]).collect());
         let values = match &self.values {
-            Values::Variable(values) => Values::Variable(values.take(places)),
+            Values::Variable(values) => Values::Variable(values.take(indexes)),
             Values::Fixed { width, .. } => {
-                let mut bytes = Grown::default();
-                self.gather(places, &mut bytes, &mut Vec::new());
+                let mut bytes = ReusableBuffer::default();
+                self.gather(indexes, &mut bytes, &mut Vec::new());
                 Values::Fixed { width: *width, bytes: bytes.into_vec().into() }
             }
         };
@@ -223,13 +232,13 @@ impl ValueColumn {
     }
 }
 
-fn gather<const N: usize>(bytes: &[u8], places: &[u32], valid: Option<&[bool]>, out: &mut Grown) {
+fn gather<const N: usize>(bytes: &[u8], indexes: &[u32], valid: Option<&[bool]>, out: &mut ReusableBuffer) {
     let values = bytes.as_chunks::<N>().0;
     match valid {
-        None => out.extend_from_numbers(places.iter().map(|place| values[*place as usize])),
-        Some(valid) => out.extend_from_numbers(places.iter().map(|place| {
-            let place = *place as usize;
-            if valid[place] { values[place] } else { [0; N] }
+        None => out.extend_from_numbers(indexes.iter().map(|index| values[*index as usize])),
+        Some(valid) => out.extend_from_numbers(indexes.iter().map(|index| {
+            let index = *index as usize;
+            if valid[index] { values[index] } else { [0; N] }
         })),
     }
 }
@@ -246,27 +255,30 @@ pub struct RowColumns {
 }
 
 /// The size of a CPU cache line.
-const LINE: usize = 64;
+const CACHE_LINE_BYTES: usize = 64;
 
 impl RowColumns {
     /// Prefetches a range of rows into this core's caches, in memory order. The rows were usually built on another
     /// core, and fetching each cache line on demand takes several times as long.
     pub fn fetch(&self, rows: Range<usize>) {
-        let mut seen = 0;
+        let mut touched = 0;
         let mut slices = |slices: &Slices| {
             let ends = &slices.ends[rows.start..=rows.end];
-            seen ^= ends.iter().step_by(LINE / 8).fold(0, |seen, end| seen ^ *end as u8);
-            seen ^= slices.bytes[ends[0]..ends[ends.len() - 1]].iter().step_by(LINE).fold(0, |seen, byte| seen ^ byte);
+            touched ^= ends.iter().step_by(CACHE_LINE_BYTES / 8).fold(0, |touched, end| touched ^ *end as u8);
+            touched ^= slices.bytes[ends[0]..ends[ends.len() - 1]]
+                .iter()
+                .step_by(CACHE_LINE_BYTES)
+                .fold(0, |touched, byte| touched ^ byte);
         };
         slices(&self.keys);
         self.columns.iter().filter_map(ValueColumn::slices).for_each(&mut slices);
         for column in &self.columns {
             if let Values::Fixed { width, bytes } = &column.values {
                 let bytes = &bytes[rows.start * width..rows.end * width];
-                seen ^= bytes.iter().step_by(LINE).fold(0, |seen, byte| seen ^ byte);
+                touched ^= bytes.iter().step_by(CACHE_LINE_BYTES).fold(0, |touched, byte| touched ^ byte);
             }
         }
-        std::hint::black_box(seen);
+        std::hint::black_box(touched);
     }
 
     /// Number of rows.
@@ -280,11 +292,11 @@ impl RowColumns {
     }
 
     /// A copy of the rows at these indexes.
-    pub fn take(&self, places: &[u32]) -> Self {
+    pub fn take(&self, indexes: &[u32]) -> Self {
         Self {
-            keys: self.keys.take(places),
-            event_times: places.iter().map(|place| self.event_times[*place as usize]).collect(),
-            columns: self.columns.iter().map(|column| column.take(places)).collect(),
+            keys: self.keys.take(indexes),
+            event_times: indexes.iter().map(|index| self.event_times[*index as usize]).collect(),
+            columns: self.columns.iter().map(|column| column.take(indexes)).collect(),
         }
     }
 }
@@ -349,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_out_of_columns_make_the_batch_that_single_rows_make() {
+    fn building_from_columns_equals_building_row_by_row() {
         let names: Vec<String> = (0..TYPES.len()).map(|at| format!("f{at}")).collect();
         let features: Vec<_> = names.iter().zip(TYPES).map(|(name, ty)| (name.as_str(), ty)).collect();
         let group = FeatureGroup::simple(7, "g", &[("id", KeyType::Int64)], &features);
@@ -363,20 +375,20 @@ mod tests {
             event_times: (0..rows).collect(),
             columns: TYPES.map(|ty| column(ty, rows as usize)).into(),
         };
-        let places: Vec<u32> = (0..rows as u32).filter(|row| row % 3 != 1).collect();
+        let indexes: Vec<u32> = (0..rows as u32).filter(|row| row % 3 != 1).collect();
         let features: Vec<u16> = (0..TYPES.len() as u16).collect();
         let mut single = RowBatchBuilder::new(&group, &features);
-        for row in places.iter().map(|place| *place as usize) {
+        for row in indexes.iter().map(|index| *index as usize) {
             let values: Vec<Value> = TYPES.iter().map(|ty| value(*ty, row)).collect();
             assert!(all.columns.iter().map(|column| column.value(row)).eq(values.iter().cloned()));
             single.upsert(all.keys.get(row), row as i64, 0, &values).unwrap();
         }
         let single_bytes = single.bytes();
         let single = single.finish().unwrap();
-        for cut in [0, 1, 7, 8, 9, 63, places.len()] {
+        for cut in [0, 1, 7, 8, 9, 63, indexes.len()] {
             let mut builder = RowBatchBuilder::new(&group, &features);
-            builder.extend(&all, &places[..cut]);
-            builder.extend(&all.take(&places[cut..]), &(0..(places.len() - cut) as u32).collect::<Vec<_>>());
+            builder.extend(&all, &indexes[..cut]);
+            builder.extend(&all.take(&indexes[cut..]), &(0..(indexes.len() - cut) as u32).collect::<Vec<_>>());
             assert_eq!(builder.bytes(), single_bytes);
             let found = builder.finish().unwrap();
             let differs = found.bytes().iter().zip(single.bytes()).position(|(found, wanted)| found != wanted);

@@ -5,10 +5,10 @@
 
 pub mod aggregate;
 pub mod batch;
+mod buffer;
 pub mod change_stream;
 pub mod columns;
-pub mod fate;
-mod grown;
+pub mod key_status;
 pub mod pool;
 pub mod read;
 pub(crate) mod read_counts;

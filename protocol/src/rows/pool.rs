@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 /// A shared pool of free buffers.
 #[derive(Debug, Clone)]
-pub struct Pool(Arc<Mutex<Free>>);
+pub struct Pool(Arc<Mutex<FreeList>>);
 
 #[derive(Debug)]
-struct Free {
-    pieces: Vec<Vec<u8>>,
+struct FreeList {
+    buffers: Vec<Vec<u8>>,
     /// The total capacity of `buffers`.
     bytes: usize,
     bytes_max: usize,
@@ -22,47 +22,47 @@ struct Free {
 impl Pool {
     /// An empty pool that keeps at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(Mutex::new(Free { pieces: Vec::new(), bytes: 0, bytes_max })))
+        Self(Arc::new(Mutex::new(FreeList { buffers: Vec::new(), bytes: 0, bytes_max })))
     }
 
     /// Takes a free buffer, preferring one with a capacity of at least `bytes`. It still has its previous contents. If
     /// the pool is empty, the buffer is new.
-    pub fn piece(&self, bytes: usize) -> Vec<u8> {
+    pub fn take_buffer(&self, bytes: usize) -> Vec<u8> {
         let mut free = self.free();
-        let fits = free.pieces.iter().rposition(|piece| piece.capacity() >= bytes);
-        let Some(at) = fits.or(free.pieces.len().checked_sub(1)) else { return Vec::new() };
-        let piece = free.pieces.swap_remove(at);
-        free.bytes -= piece.capacity();
-        piece
+        let fits = free.buffers.iter().rposition(|buffer| buffer.capacity() >= bytes);
+        let Some(at) = fits.or(free.buffers.len().checked_sub(1)) else { return Vec::new() };
+        let buffer = free.buffers.swap_remove(at);
+        free.bytes -= buffer.capacity();
+        buffer
     }
 
     /// Wraps a buffer in `Bytes`. The buffer returns to the pool when the last reference is dropped.
-    pub fn lend(&self, piece: Vec<u8>) -> Bytes {
-        Bytes::from_owner(Lent { piece, pool: self.clone() })
+    pub fn lend(&self, buffer: Vec<u8>) -> Bytes {
+        Bytes::from_owner(PooledBuffer { buffer, pool: self.clone() })
     }
 
-    fn free(&self) -> MutexGuard<'_, Free> {
+    fn free(&self) -> MutexGuard<'_, FreeList> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct Lent {
-    piece: Vec<u8>,
+struct PooledBuffer {
+    buffer: Vec<u8>,
     pool: Pool,
 }
 
-impl AsRef<[u8]> for Lent {
+impl AsRef<[u8]> for PooledBuffer {
     fn as_ref(&self) -> &[u8] {
-        &self.piece
+        &self.buffer
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
-        let (piece, mut free) = (std::mem::take(&mut self.piece), self.pool.free());
-        if free.bytes + piece.capacity() <= free.bytes_max {
-            free.bytes += piece.capacity();
-            free.pieces.push(piece);
+        let (buffer, mut free) = (std::mem::take(&mut self.buffer), self.pool.free());
+        if free.bytes + buffer.capacity() <= free.bytes_max {
+            free.bytes += buffer.capacity();
+            free.buffers.push(buffer);
         }
     }
 }
@@ -72,18 +72,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_comes_back_when_nobody_has_it_and_no_more_is_kept_than_allowed() {
+    fn unreferenced_buffers_return_to_the_pool_up_to_its_limit() {
         let pool = Pool::new(3_000);
         let first = pool.lend(vec![7; 1_000]);
         let (at, slice) = (first.as_ptr(), first.slice(10..20));
         drop(first);
-        assert!(pool.piece(0).is_empty(), "somebody has a part of it");
+        assert!(pool.take_buffer(0).is_empty(), "somebody has a part of it");
         assert_eq!(slice[..], [7; 10]);
         drop(slice);
         drop([100, 2_500, 500].map(|bytes| pool.lend(vec![1; bytes])));
-        let piece = pool.piece(600);
-        assert_eq!((piece.as_ptr(), piece.len()), (at, 1_000));
-        let mut rest = [pool.piece(600).len(), pool.piece(600).len(), pool.piece(600).len()];
+        let buffer = pool.take_buffer(600);
+        assert_eq!((buffer.as_ptr(), buffer.len()), (at, 1_000));
+        let mut rest = [pool.take_buffer(600).len(), pool.take_buffer(600).len(), pool.take_buffer(600).len()];
         rest.sort_unstable();
         assert_eq!(rest, [0, 100, 500], "2,500 would have been too many");
     }

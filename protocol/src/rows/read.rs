@@ -17,7 +17,18 @@ use crate::wire::codec::{DecodeError, Reader, Wire, get_list, put_fields, put_li
 use crate::wire::envelope::Caller;
 use crate::wire::error::ErrorBody;
 use crate::wire::ids::{FeatureGroupId, LogIndex, PartitionId};
-use crate::wire::limits::{GROUP_FEATURES_MAX, READ_ROWS_MAX, READ_SECTIONS_MAX};
+use crate::wire::limits::{GROUP_FEATURES_MAX, READ_ROWS_MAX, READ_SUB_REQUESTS_MAX};
+
+/// Derives `Debug` with another type name. Error messages contain this output, and their text must not change.
+macro_rules! debug_as {
+    ($name:ident as $label:literal { $($field:ident),* }) => {
+        impl std::fmt::Debug for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.debug_struct($label)$(.field(stringify!($field), &self.$field))*.finish()
+            }
+        }
+    };
+}
 
 /// A read with a longer deadline counts as a batch job. Under overload it is queued, while urgent reads are rejected.
 pub const DEADLINE_URGENT_MAX: Duration = Duration::from_millis(100);
@@ -158,11 +169,11 @@ impl Wire for Projection {
 /// A node serves these only in a local read that has no other kind of sub-request, and only if it can serve all of them
 /// immediately and uniformly. Otherwise each fails with [`NotHere`](crate::ErrorCode::NotHere), as it does on a node
 /// that does not support them, and the client falls back to one sub-request per partition.
-pub const MIXED: PartitionId = PartitionId(u64::MAX);
+pub const MULTI_PARTITION: PartitionId = PartitionId(u64::MAX);
 
 /// The part of a multi-get that reads one feature group from one partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReadSection {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct SubRequest {
     /// The partition, or [`MULTI_PARTITION`].
     pub partition: PartitionId,
     /// The log index that the replica must have applied, or 0 for any.
@@ -174,21 +185,25 @@ pub struct ReadSection {
     /// The number of keys.
     pub keys: u32,
 }
+debug_as!(SubRequest as "ReadSection" { partition, at_least, projection, first_key, keys });
 
-const SECTION_BYTES: usize = 26;
+const SUB_REQUEST_BYTES: usize = 26;
 
-impl Wire for ReadSection {
+impl Wire for SubRequest {
     #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         let [partition, at_least] = [self.partition.0, self.at_least.0].map(u64::to_le_bytes);
         let [first_key, keys] = [self.first_key, self.keys].map(u32::to_le_bytes);
-        put_fields::<SECTION_BYTES>(&[&partition, &at_least, &self.projection.to_le_bytes(), &first_key, &keys], out);
+        put_fields::<SUB_REQUEST_BYTES>(
+            &[&partition, &at_least, &self.projection.to_le_bytes(), &first_key, &keys],
+            out,
+        );
     }
 
     #[inline(always)]
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         // Taking a known length first lets the compiler drop the bounds check of each field.
-        let input = &mut Reader::new(input.take(SECTION_BYTES, "a sub-request")?);
+        let input = &mut Reader::new(input.take(SUB_REQUEST_BYTES, "a sub-request")?);
         let (partition, at_least) = (PartitionId(u64::get(input)?), LogIndex(u64::get(input)?));
         Ok(Self {
             partition,
@@ -210,7 +225,7 @@ pub struct ReadRequest {
     /// Canonical keys.
     pub keys: KeyBlock,
     /// The sub-requests, one for each partition and projection.
-    pub sections: Vec<ReadSection>,
+    pub sections: Vec<SubRequest>,
 }
 
 impl Wire for ReadRequest {
@@ -222,33 +237,37 @@ impl Wire for ReadRequest {
     }
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::get_behind(Wire::get(input)?, get_list(input, "projections")?, input)
+        Self::get_remainder(Wire::get(input)?, get_list(input, "projections")?, input)
     }
 }
 
 impl ReadRequest {
     /// Whether the sub-requests are [multi-partition](MULTI_PARTITION). The first one decides for all.
-    pub fn is_mixed(&self) -> bool {
-        self.sections.first().is_some_and(|section| section.partition == MIXED)
+    pub fn is_multi_partition(&self) -> bool {
+        self.sections.first().is_some_and(|sub_request| sub_request.partition == MULTI_PARTITION)
     }
 
-    fn get_behind(level: ReadLevel, projections: Vec<Projection>, input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn get_remainder(
+        level: ReadLevel,
+        projections: Vec<Projection>,
+        input: &mut Reader<'_>,
+    ) -> Result<Self, DecodeError> {
         let request = Self { level, projections, keys: Wire::get(input)?, sections: get_list(input, "sections")? };
         let (projections, keys) = (request.projections.len(), request.keys.len());
         for (what, count) in [("projections", projections), ("sections", request.sections.len())] {
-            if count > READ_SECTIONS_MAX {
-                return Err(DecodeError::invalid(what, count, format!("up to {READ_SECTIONS_MAX}")));
+            if count > READ_SUB_REQUESTS_MAX {
+                return Err(DecodeError::invalid(what, count, format!("up to {READ_SUB_REQUESTS_MAX}")));
             }
         }
-        for section in &request.sections {
-            let end = section.first_key.checked_add(section.keys).map(|end| end as usize);
-            if usize::from(section.projection) >= projections || end.is_none_or(|end| end > keys) {
+        for sub_request in &request.sections {
+            let end = sub_request.first_key.checked_add(sub_request.keys).map(|end| end as usize);
+            if usize::from(sub_request.projection) >= projections || end.is_none_or(|end| end > keys) {
                 let allowed = format!("a range within {projections} projections and {keys} keys");
-                return Err(DecodeError::invalid("a sub-request", format!("{section:?}"), allowed));
+                return Err(DecodeError::invalid("a sub-request", format!("{sub_request:?}"), allowed));
             }
-            if section.keys as usize > READ_ROWS_MAX {
+            if sub_request.keys as usize > READ_ROWS_MAX {
                 let allowed = format!("up to {READ_ROWS_MAX}");
-                return Err(DecodeError::invalid("a sub-request's key count", section.keys, allowed));
+                return Err(DecodeError::invalid("a sub-request's key count", sub_request.keys, allowed));
             }
         }
         Ok(request)
@@ -279,7 +298,7 @@ impl<'a> ReadBody<'a> {
         let start = input.position();
         let projections = get_list(&mut input, "projections")?;
         let claim = [of_caller, &body[start..input.position()]];
-        let request = ReadRequest::get_behind(level, projections, &mut input)?;
+        let request = ReadRequest::get_remainder(level, projections, &mut input)?;
         input.finish()?;
         Ok(Self { caller, request, claim, bytes: body.len() })
     }
@@ -310,8 +329,8 @@ impl RowStatus {
 }
 
 /// Describes the rows that answer one sub-request, and locates them in the response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SectionHead {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct SubResponseHeader {
     /// The schema version of the rows.
     pub schema_version: u32,
     /// The rows reflect the partition's log up to at least this index.
@@ -332,10 +351,11 @@ pub struct SectionHead {
     /// The number of rows, which equals the number of keys in the sub-request.
     pub rows: u32,
 }
+debug_as!(SubResponseHeader as "SectionHead" { schema_version, applied, incarnation, age, stale, block, first_row, rows });
 
-const HEAD_BYTES: usize = 35;
+const HEADER_BYTES: usize = 35;
 
-impl Wire for SectionHead {
+impl Wire for SubResponseHeader {
     #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         let age = self.age.map_or(AGE_UNKNOWN, |age| micros(age).min(AGE_UNKNOWN - 1));
@@ -343,12 +363,12 @@ impl Wire for SectionHead {
         let [schema, incarnation, first_row, rows] =
             [self.schema_version, self.incarnation, self.first_row, self.rows].map(u32::to_le_bytes);
         let (stale, block) = ([self.stale.into()], self.block.to_le_bytes());
-        put_fields::<HEAD_BYTES>(&[&schema, &applied, &incarnation, &age, &stale, &block, &first_row, &rows], out);
+        put_fields::<HEADER_BYTES>(&[&schema, &applied, &incarnation, &age, &stale, &block, &first_row, &rows], out);
     }
 
     #[inline(always)]
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let input = &mut Reader::new(input.take(HEAD_BYTES, "a sub-response header")?);
+        let input = &mut Reader::new(input.take(HEADER_BYTES, "a sub-response header")?);
         let (schema_version, applied, incarnation) = (Wire::get(input)?, Wire::get(input)?, Wire::get(input)?);
         let age = u64::get(input)?;
         Ok(Self {
@@ -367,15 +387,15 @@ impl Wire for SectionHead {
 /// The applied index and staleness of one partition, in the response to a [multi-partition](MULTI_PARTITION)
 /// sub-request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reach {
+pub struct ReplicaProgress {
     partition: u32,
     age_us: u32,
     applied: u64,
 }
 
-pub(crate) const REACH_BYTES: usize = 16;
+pub(crate) const PROGRESS_BYTES: usize = 16;
 
-impl Reach {
+impl ReplicaProgress {
     /// Returns `None` if the partition ID exceeds 32 bits, or the staleness exceeds about 71 minutes.
     #[inline]
     pub fn new(partition: PartitionId, applied: LogIndex, age: Option<Duration>) -> Option<Self> {
@@ -388,23 +408,23 @@ impl Reach {
         PartitionId(self.partition.into())
     }
 
-    /// As [`SectionHead::applied`].
+    /// As [`SubResponseHeader::applied`].
     pub fn applied(self) -> LogIndex {
         LogIndex(self.applied)
     }
 
-    /// As [`SectionHead::age`].
+    /// As [`SubResponseHeader::age`].
     pub fn age(self) -> Option<Duration> {
         (self.age_us != u32::MAX).then(|| Duration::from_micros(self.age_us.into()))
     }
 
-    pub(crate) fn of_bytes(bytes: &[u8; REACH_BYTES]) -> Self {
+    pub(crate) fn of_bytes(bytes: &[u8; PROGRESS_BYTES]) -> Self {
         let all = u128::from_le_bytes(*bytes);
         Self { partition: all as u32, age_us: (all >> 32) as u32, applied: (all >> 64) as u64 }
     }
 }
 
-impl Wire for Reach {
+impl Wire for ReplicaProgress {
     #[inline]
     fn put(&self, out: &mut Vec<u8>) {
         (u128::from(self.partition) | u128::from(self.age_us) << 32 | u128::from(self.applied) << 64).put(out);
@@ -417,31 +437,31 @@ impl Wire for Reach {
 
 /// The result of one sub-request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SectionResult {
+pub enum SubResponse {
     /// The sub-request succeeded.
-    Rows(SectionHead),
+    Rows(SubResponseHeader),
     /// The whole sub-request failed.
     Failed(ErrorBody),
     /// A [multi-partition](MULTI_PARTITION) sub-request succeeded. The header has the lowest applied index and the
     /// highest staleness of its partitions.
-    Mixed(SectionHead, Vec<Reach>),
+    Mixed(SubResponseHeader, Vec<ReplicaProgress>),
 }
 
 const ROWS: u8 = 0;
 const FAILED: u8 = 1;
-const ROWS_MIXED: u8 = 3;
+const ROWS_MULTI_PARTITION: u8 = 3;
 
-impl Wire for SectionResult {
+impl Wire for SubResponse {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Rows(head) => (ROWS, *head).put(out),
+            Self::Rows(header) => (ROWS, *header).put(out),
             Self::Failed(error) => {
                 FAILED.put(out);
                 error.put(out);
             }
-            Self::Mixed(head, reaches) => {
-                (ROWS_MIXED, *head).put(out);
-                put_list(reaches, out);
+            Self::Mixed(header, progress) => {
+                (ROWS_MULTI_PARTITION, *header).put(out);
+                put_list(progress, out);
             }
         }
     }
@@ -450,7 +470,7 @@ impl Wire for SectionResult {
         match u8::get(input)? {
             ROWS => Wire::get(input).map(Self::Rows),
             FAILED => Wire::get(input).map(Self::Failed),
-            ROWS_MIXED => Ok(Self::Mixed(Wire::get(input)?, get_list(input, "partitions")?)),
+            ROWS_MULTI_PARTITION => Ok(Self::Mixed(Wire::get(input)?, get_list(input, "partitions")?)),
             other => Err(DecodeError::invalid("a sub-request's result", other, "0, 1 or 3")),
         }
     }
@@ -458,27 +478,27 @@ impl Wire for SectionResult {
 
 /// The tag of a short header. Its rows directly follow those of the previous header, from which it differs only in the
 /// index, staleness and row count.
-const LIKE_BEFORE: u8 = 2;
+const SHORT_HEADER: u8 = 2;
 /// The size of a short header: the tag, a u48 index, a u24 staleness and a u8 row count.
-const SHORT_BYTES: usize = 11;
+const SHORT_HEADER_BYTES: usize = 11;
 
 /// Appends a list of results, with short headers where possible.
-pub(crate) fn put_results_short(results: &[SectionResult], out: &mut Vec<u8>) {
+pub(crate) fn put_results_short(results: &[SubResponse], out: &mut Vec<u8>) {
     (results.len() as u32).put(out);
-    let mut before: Option<&SectionHead> = None;
+    let mut previous: Option<&SubResponseHeader> = None;
     for result in results {
-        let SectionResult::Rows(head) = result else {
+        let SubResponse::Rows(header) = result else {
             result.put(out);
             continue;
         };
-        let age = head.age.map_or(AGE_UNKNOWN, micros);
-        let is_small = head.applied.0 >> 48 == 0 && age >> 24 == 0 && head.rows >> 8 == 0;
-        match before
-            .replace(head)
-            .is_some_and(|before| is_small && before.next(head.applied, head.age, head.rows) == *head)
+        let age = header.age.map_or(AGE_UNKNOWN, micros);
+        let is_small = header.applied.0 >> 48 == 0 && age >> 24 == 0 && header.rows >> 8 == 0;
+        match previous
+            .replace(header)
+            .is_some_and(|previous| is_small && previous.next(header.applied, header.age, header.rows) == *header)
         {
-            true => put_fields::<SHORT_BYTES>(
-                &[&[LIKE_BEFORE], &head.applied.0.to_le_bytes()[..6], &age.to_le_bytes()[..3], &[head.rows as u8]],
+            true => put_fields::<SHORT_HEADER_BYTES>(
+                &[&[SHORT_HEADER], &header.applied.0.to_le_bytes()[..6], &age.to_le_bytes()[..3], &[header.rows as u8]],
                 out,
             ),
             false => result.put(out),
@@ -491,30 +511,30 @@ pub(crate) fn put_results_short(results: &[SectionResult], out: &mut Vec<u8>) {
 #[inline(always)]
 pub(crate) fn get_result(
     input: &mut Reader<'_>,
-    before: &mut Option<SectionHead>,
-) -> Result<Result<(SectionHead, Range<u32>), ErrorBody>, DecodeError> {
-    let (head, reaches) = match (u8::get(input)?, &before) {
-        (LIKE_BEFORE, Some(before)) => {
-            let short = input.take(SHORT_BYTES - 1, "a sub-response header")?;
+    previous: &mut Option<SubResponseHeader>,
+) -> Result<Result<(SubResponseHeader, Range<u32>), ErrorBody>, DecodeError> {
+    let (header, progress) = match (u8::get(input)?, &previous) {
+        (SHORT_HEADER, Some(previous)) => {
+            let short = input.take(SHORT_HEADER_BYTES - 1, "a sub-response header")?;
             let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
             let age = Duration::from_micros(number(&short[6..9]));
-            (before.next(LogIndex(number(&short[..6])), Some(age), short[9].into()), 0..0)
+            (previous.next(LogIndex(number(&short[..6])), Some(age), short[9].into()), 0..0)
         }
         (ROWS, _) => (Wire::get(input)?, 0..0),
-        (ROWS_MIXED, _) => {
-            let (head, count) = (Wire::get(input)?, input.count(REACH_BYTES, "partitions")?);
+        (ROWS_MULTI_PARTITION, _) => {
+            let (header, count) = (Wire::get(input)?, input.count(PROGRESS_BYTES, "partitions")?);
             let start = input.position() as u32;
-            input.take(count * REACH_BYTES, "partitions")?;
-            (head, start..input.position() as u32)
+            input.take(count * PROGRESS_BYTES, "partitions")?;
+            (header, start..input.position() as u32)
         }
         (FAILED, _) => return Wire::get(input).map(Err),
         (other, _) => return Err(DecodeError::invalid("a sub-request's result", other, "0, 1, 3, or 2 after rows")),
     };
-    *before = Some(head);
-    Ok(Ok((head, reaches)))
+    *previous = Some(header);
+    Ok(Ok((header, progress)))
 }
 
-impl SectionHead {
+impl SubResponseHeader {
     fn next(&self, applied: LogIndex, age: Option<Duration>, rows: u32) -> Self {
         Self { applied, age, rows, first_row: self.first_row.saturating_add(self.rows), ..*self }
     }
@@ -524,8 +544,8 @@ impl SectionHead {
 mod tests {
     use super::*;
 
-    fn head() -> SectionHead {
-        SectionHead {
+    fn header() -> SubResponseHeader {
+        SubResponseHeader {
             schema_version: 1,
             applied: LogIndex(9),
             incarnation: 0,
@@ -538,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn every_level_comes_back_and_damage_is_an_error() {
+    fn every_level_round_trips_and_invalid_input_is_rejected() {
         let local = |max_staleness, on_stale| ReadLevel::Local { max_staleness, on_stale };
         let levels = [
             (ReadLevel::default(), vec![0, 0, 0]),
@@ -562,42 +582,47 @@ mod tests {
     }
 
     #[test]
-    fn an_age_that_nobody_knows_is_not_one_that_is_long() {
+    fn unknown_staleness_differs_from_maximum_staleness() {
         let ages = [None, Some(Duration::ZERO), Some(Duration::from_secs(3_600)), Some(Duration::MAX)];
-        let back = ages.map(|age| SectionHead::from_bytes(&SectionHead { age, ..head() }.to_bytes()).unwrap().age);
+        let back = ages
+            .map(|age| SubResponseHeader::from_bytes(&SubResponseHeader { age, ..header() }.to_bytes()).unwrap().age);
         assert_eq!(back[..3], ages[..3]);
         assert_eq!(back[3], Some(Duration::from_micros(u64::MAX - 1)));
-        assert_eq!(SectionHead::from_bytes(&head().to_bytes()), Ok(head()));
+        assert_eq!(SubResponseHeader::from_bytes(&header().to_bytes()), Ok(header()));
     }
 
     #[test]
-    fn a_request_comes_back_and_its_sections_stay_within_it() {
+    fn a_request_round_trips_and_its_sub_requests_must_be_in_bounds() {
         let mut keys = KeyBlock::new();
         [&b"k1"[..], b"k2", b"k3"].iter().for_each(|key| keys.push(key));
         let projection = Projection { group: FeatureGroupId(3), schema_version: 1, features: vec![0, 5] };
-        let section =
-            ReadSection { partition: PartitionId(2), at_least: LogIndex(4), projection: 0, first_key: 1, keys: 2 };
-        let request =
-            ReadRequest { level: ReadLevel::default(), projections: vec![projection], keys, sections: vec![section] };
+        let sub_request =
+            SubRequest { partition: PartitionId(2), at_least: LogIndex(4), projection: 0, first_key: 1, keys: 2 };
+        let request = ReadRequest {
+            level: ReadLevel::default(),
+            projections: vec![projection],
+            keys,
+            sections: vec![sub_request],
+        };
         let bytes = request.to_bytes();
         assert_eq!(ReadRequest::from_bytes(&bytes).as_ref(), Ok(&request));
         (0..bytes.len()).for_each(|cut| assert!(ReadRequest::from_bytes(&bytes[..cut]).is_err()));
         let outside = [
-            ReadSection { projection: 1, ..section },
-            ReadSection { first_key: 2, ..section },
-            ReadSection { keys: 3, ..section },
-            ReadSection { first_key: u32::MAX, ..section },
+            SubRequest { projection: 1, ..sub_request },
+            SubRequest { first_key: 2, ..sub_request },
+            SubRequest { keys: 3, ..sub_request },
+            SubRequest { first_key: u32::MAX, ..sub_request },
         ];
-        for section in outside {
-            let request = ReadRequest { sections: vec![section], ..request.clone() };
-            assert!(ReadRequest::from_bytes(&request.to_bytes()).is_err(), "{section:?}");
+        for sub_request in outside {
+            let request = ReadRequest { sections: vec![sub_request], ..request.clone() };
+            assert!(ReadRequest::from_bytes(&request.to_bytes()).is_err(), "{sub_request:?}");
         }
     }
 
     #[test]
-    fn results_come_back_whether_they_can_be_short_or_not() {
+    fn results_round_trip_with_short_and_full_headers() {
         let age = |us| Some(Duration::from_micros(us));
-        let first = SectionHead {
+        let first = SubResponseHeader {
             schema_version: 2,
             applied: LogIndex(9),
             incarnation: 1,
@@ -610,24 +635,24 @@ mod tests {
         let short = first.next(LogIndex((1 << 48) - 2), age((1 << 24) - 3), 255);
         let seconds = [
             short,
-            SectionHead { applied: LogIndex(1 << 48), ..short },
-            SectionHead { age: age(1 << 24), ..short },
-            SectionHead { age: None, ..short },
-            SectionHead { rows: 256, ..short },
-            SectionHead { stale: true, ..short },
-            SectionHead { first_row: 4, ..short },
+            SubResponseHeader { applied: LogIndex(1 << 48), ..short },
+            SubResponseHeader { age: age(1 << 24), ..short },
+            SubResponseHeader { age: None, ..short },
+            SubResponseHeader { rows: 256, ..short },
+            SubResponseHeader { stale: true, ..short },
+            SubResponseHeader { first_row: 4, ..short },
         ];
         for second in seconds {
-            let failed = SectionResult::Failed(ErrorBody::new(crate::wire::error::ErrorCode::NotHere, "moved"));
-            let results = [SectionResult::Rows(first), failed, SectionResult::Rows(second)];
+            let failed = SubResponse::Failed(ErrorBody::new(crate::wire::error::ErrorCode::NotHere, "moved"));
+            let results = [SubResponse::Rows(first), failed, SubResponse::Rows(second)];
             let (mut bytes, mut full) = (Vec::new(), Vec::new());
             put_results_short(&results, &mut bytes);
             put_list(&results, &mut full);
             assert_eq!(bytes.len() < full.len(), second == short);
-            let (mut input, mut before) = (Reader::new(&bytes[4..]), None);
-            let got = [(); 3].map(|()| get_result(&mut input, &mut before).unwrap());
+            let (mut input, mut previous) = (Reader::new(&bytes[4..]), None);
+            let got = [(); 3].map(|()| get_result(&mut input, &mut previous).unwrap());
             assert_eq!(
-                got.map(|got| got.map_or_else(SectionResult::Failed, |(head, _)| SectionResult::Rows(head))),
+                got.map(|got| got.map_or_else(SubResponse::Failed, |(header, _)| SubResponse::Rows(header))),
                 results
             );
             assert_eq!(input.left(), 0);

@@ -31,13 +31,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::rows::read::{REACH_BYTES, Reach, RowStatus, SectionHead, SectionResult, get_result, put_results_short};
+use crate::rows::read::{
+    PROGRESS_BYTES, ReplicaProgress, RowStatus, SubResponse, SubResponseHeader, get_result, put_results_short,
+};
 use crate::rows::read_counts::RowCounts;
 use crate::values::types::{FeatureType, Width};
 use crate::wire::codec::{DecodeError, Reader, Wire, put_list};
 use crate::wire::error::ErrorBody;
 use crate::wire::frame::FramedBody;
-use crate::wire::limits::{GROUP_FEATURES_MAX, READ_SECTIONS_MAX};
+use crate::wire::limits::{GROUP_FEATURES_MAX, READ_SUB_REQUESTS_MAX};
 
 /// The offset of the status in a row.
 pub const STATUS_AT: usize = 8;
@@ -46,7 +48,7 @@ pub const VALIDITY_AT: usize = 9;
 /// The size of a variable-width value in its row, where it is a start offset and a length in the heap.
 pub const REFERENCE_BYTES: usize = 8;
 
-const BLOCK_HEAD_BYTES: usize = 16;
+const BLOCK_HEADER_BYTES: usize = 16;
 const COLUMN_BYTES: usize = 9;
 /// The encoded size of a successful result: its tag and its header.
 const RESULT_BYTES: usize = 36;
@@ -116,7 +118,7 @@ impl BlockLayout {
 
     /// The size of a block with this many rows, excluding its heap.
     pub fn block_bytes(&self, rows: usize) -> usize {
-        BLOCK_HEAD_BYTES + self.encoded.len() + rows * self.stride
+        BLOCK_HEADER_BYTES + self.encoded.len() + rows * self.stride
     }
 }
 
@@ -151,17 +153,17 @@ impl Default for AnswerWriter {
 
 impl AnswerWriter {
     /// A writer that reserves space for the results of this many sub-requests.
-    pub fn new(sections: usize) -> Self {
+    pub fn new(sub_requests: usize) -> Self {
         let mut out = FramedBody::with_capacity(size_of::<u32>());
         let start = out.out().len();
         0u32.put(out.out());
-        Self { out, start, blocks: 0, uncounted: start + 4, result_bytes: 4 + sections * RESULT_BYTES }
+        Self { out, start, blocks: 0, uncounted: start + 4, result_bytes: 4 + sub_requests * RESULT_BYTES }
     }
 
     /// Also reserves space for this many [`ReplicaProgress`] entries.
     #[must_use]
-    pub fn with_reaches(self, reaches: usize) -> Self {
-        Self { result_bytes: self.result_bytes + reaches * (REACH_BYTES + 4), ..self }
+    pub fn with_progress_capacity(self, partitions: usize) -> Self {
+        Self { result_bytes: self.result_bytes + partitions * (PROGRESS_BYTES + 4), ..self }
     }
 
     /// Starts a block whose rows are all initially not found, and returns its index. The previous block must be
@@ -176,29 +178,29 @@ impl AnswerWriter {
     /// Counts the rows of the next finished block by status. Returns `None` once all blocks have been counted.
     #[inline]
     pub fn count_block(&mut self) -> Option<RowCounts> {
-        let (head, rest) = self.out.out().get(self.uncounted..)?.split_first_chunk::<BLOCK_HEAD_BYTES>()?;
+        let (head, rest) = self.out.out().get(self.uncounted..)?.split_first_chunk::<BLOCK_HEADER_BYTES>()?;
         let field = |at: usize| u32::from_le_bytes(head.as_chunks().0[at]) as usize;
         let (rows, stride, heap, columns) = (field(0), field(1), field(2), (field(3) & 0xffff) * COLUMN_BYTES);
-        self.uncounted += BLOCK_HEAD_BYTES + columns + rows * stride + heap;
+        self.uncounted += BLOCK_HEADER_BYTES + columns + rows * stride + heap;
         let sum = sum_statuses(&rest[columns..columns + rows * stride], stride);
         let (missing, expired) = (sum & u64::from(u32::MAX), sum >> 32);
         Some([rows as u64 - missing - expired, missing, expired].into())
     }
 
     /// Completes the response with the results of the sub-requests.
-    pub fn finish(self, sections: &[SectionResult]) -> FramedBody {
-        self.finish_as(Form::Full, sections)
+    pub fn finish(self, results: &[SubResponse]) -> FramedBody {
+        self.finish_as(Form::Full, results)
     }
 
     /// Like [`Self::finish`], in either form.
-    pub fn finish_as(self, form: Form, sections: &[SectionResult]) -> FramedBody {
+    pub fn finish_as(self, form: Form, results: &[SubResponse]) -> FramedBody {
         let Self { mut out, start, blocks, .. } = self;
         out.out()[start..start + 4].copy_from_slice(&u32::from(blocks).to_le_bytes());
         if form == Form::Short {
-            put_results_short(sections, out.out());
+            put_results_short(results, out.out());
             return out.unchecked();
         }
-        put_list(sections, out.out());
+        put_list(results, out.out());
         out
     }
 }
@@ -337,7 +339,7 @@ impl<'a> BlockWriter<'a> {
 #[derive(Debug)]
 struct Columns {
     /// The input that was validated: the encoded columns, the row size and the number of validity bytes.
-    said: (Box<[u8]>, usize, usize),
+    input: (Box<[u8]>, usize, usize),
     all: Vec<BlockColumn>,
     /// The concatenated encodings of the column types.
     types: Vec<u8>,
@@ -346,30 +348,31 @@ struct Columns {
 }
 
 /// The number of column lists that each thread caches. It is enough for the feature groups of a few views.
-const COLUMNS_KEPT: usize = 32;
+const COLUMN_CACHE_MAX: usize = 32;
 
 thread_local! {
     /// Successive responses repeat the same columns, and validating them costs more than reading a row. The newest
     /// entry is last.
-    static KEPT: RefCell<VecDeque<Arc<Columns>>> = const { RefCell::new(VecDeque::new()) };
+    static COLUMN_CACHE: RefCell<VecDeque<Arc<Columns>>> = const { RefCell::new(VecDeque::new()) };
 }
 
 impl Columns {
-    fn kept_or_checked(bytes: &[u8], stride: usize, validity_bytes: usize) -> Result<Arc<Self>, DecodeError> {
-        KEPT.with_borrow_mut(|kept| {
-            let is =
-                |known: &&Arc<Self>| (known.said.1, known.said.2, &*known.said.0) == (stride, validity_bytes, bytes);
-            if let Some(known) = kept.iter().rfind(is) {
-                return Ok(known.clone());
+    fn cached_or_validated(bytes: &[u8], stride: usize, validity_bytes: usize) -> Result<Arc<Self>, DecodeError> {
+        COLUMN_CACHE.with_borrow_mut(|cache| {
+            let is_match = |cached: &&Arc<Self>| {
+                (cached.input.1, cached.input.2, &*cached.input.0) == (stride, validity_bytes, bytes)
+            };
+            if let Some(cached) = cache.iter().rfind(is_match) {
+                return Ok(cached.clone());
             }
-            let columns = Arc::new(Self::checked(bytes, stride, validity_bytes)?);
-            kept.drain(..kept.len().saturating_sub(COLUMNS_KEPT - 1));
-            kept.push_back(columns.clone());
+            let columns = Arc::new(Self::validate(bytes, stride, validity_bytes)?);
+            cache.drain(..cache.len().saturating_sub(COLUMN_CACHE_MAX - 1));
+            cache.push_back(columns.clone());
             Ok(columns)
         })
     }
 
-    fn checked(bytes: &[u8], stride: usize, validity_bytes: usize) -> Result<Self, DecodeError> {
+    fn validate(bytes: &[u8], stride: usize, validity_bytes: usize) -> Result<Self, DecodeError> {
         let all = bytes.chunks(COLUMN_BYTES).map(BlockColumn::from_bytes).collect::<Result<Vec<_>, _>>()?;
         let values_at = VALIDITY_AT + validity_bytes;
         for column in &all {
@@ -389,7 +392,7 @@ impl Columns {
         let variable = all.iter().copied().filter(|column| column.ty.width() == Width::Variable).collect();
         let mut types = Vec::new();
         all.iter().for_each(|column| column.ty.put(&mut types));
-        Ok(Self { said: (bytes.into(), stride, validity_bytes), all, types, variable })
+        Ok(Self { input: (bytes.into(), stride, validity_bytes), all, types, variable })
     }
 }
 
@@ -415,7 +418,8 @@ impl Block {
         if count > GROUP_FEATURES_MAX {
             return Err(DecodeError::invalid("a block's column count", count, format!("up to {GROUP_FEATURES_MAX}")));
         }
-        let columns = Columns::kept_or_checked(input.take(count * COLUMN_BYTES, "columns")?, stride, validity_bytes)?;
+        let columns =
+            Columns::cached_or_validated(input.take(count * COLUMN_BYTES, "columns")?, stride, validity_bytes)?;
         let rows_at = input.position();
         let all = input.take(rows.saturating_mul(stride), "rows")?;
         let heap_at = input.position();
@@ -473,31 +477,31 @@ pub fn number(ty: FeatureType, value: &[u8]) -> f32 {
 
 /// The rows that answer one sub-request. Clones share the underlying bytes.
 #[derive(Debug, Clone)]
-pub struct SectionRows {
+pub struct SubResponseRows {
     /// The header that describes all of the rows.
-    pub head: SectionHead,
+    pub head: SubResponseHeader,
     block: Arc<Block>,
     /// The byte range of the [`ReplicaProgress`] entries in the response, for a multi-partition sub-request.
-    reaches: std::ops::Range<u32>,
+    progress: std::ops::Range<u32>,
 }
 
 /// Decodes a read response into the rows or the error of each sub-request.
-pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, DecodeError> {
+pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SubResponseRows, ErrorBody>>, DecodeError> {
     let mut input = Reader::new(&body);
-    let count = input.count(BLOCK_HEAD_BYTES, "blocks")?;
-    if count > READ_SECTIONS_MAX {
-        return Err(DecodeError::invalid("the block count", count, format!("up to {READ_SECTIONS_MAX}")));
+    let count = input.count(BLOCK_HEADER_BYTES, "blocks")?;
+    if count > READ_SUB_REQUESTS_MAX {
+        return Err(DecodeError::invalid("the block count", count, format!("up to {READ_SUB_REQUESTS_MAX}")));
     }
     // Most responses have a single block, which then needs no `Vec`.
     let mut blocks = (0..count).map(|_| Block::parse(&mut input, &body).map(Arc::new));
     let (first, more) = (blocks.next().transpose()?, blocks.collect::<Result<Vec<_>, _>>()?);
-    let section = |result: Result<(SectionHead, _), _>| match result {
+    let to_rows = |result: Result<(SubResponseHeader, _), _>| match result {
         Err(error) => Ok(Err(error)),
-        Ok((head, reaches)) => {
+        Ok((head, progress)) => {
             let end = head.first_row.checked_add(head.rows).map(|end| end as usize);
             let block = usize::from(head.block).checked_sub(1).map_or(first.as_ref(), |at| more.get(at));
             match block.filter(|block| end.is_some_and(|end| end <= block.rows)) {
-                Some(block) => Ok(Ok(SectionRows { head, block: block.clone(), reaches })),
+                Some(block) => Ok(Ok(SubResponseRows { head, block: block.clone(), progress })),
                 None => {
                     Err(DecodeError::invalid("a sub-response's row range", format!("{head:?}"), "rows within a block"))
                 }
@@ -505,17 +509,17 @@ pub fn parse_answer(body: Bytes) -> Result<Vec<Result<SectionRows, ErrorBody>>, 
         }
     };
     let count = input.count(1, "sections")?;
-    let mut sections = Vec::with_capacity(count.min(READ_SECTIONS_MAX));
-    let mut before = None;
+    let mut results = Vec::with_capacity(count.min(READ_SUB_REQUESTS_MAX));
+    let mut previous = None;
     for _ in 0..count {
-        sections.push(section(get_result(&mut input, &mut before)?)?);
+        results.push(to_rows(get_result(&mut input, &mut previous)?)?);
     }
     input.finish()?;
-    Ok(sections)
+    Ok(results)
 }
 
 /// Accessors panic if a row or column is out of bounds.
-impl SectionRows {
+impl SubResponseRows {
     /// Number of rows.
     pub fn rows(&self) -> usize {
         self.head.rows as usize
@@ -534,9 +538,9 @@ impl SectionRows {
 
     /// The progress of each partition of a multi-partition sub-request, in no particular order. Empty for other
     /// sub-requests.
-    pub fn reaches(&self) -> impl ExactSizeIterator<Item = Reach> {
-        let bytes = &self.block.body[self.reaches.start as usize..self.reaches.end as usize];
-        bytes.as_chunks().0.iter().map(Reach::of_bytes)
+    pub fn progress(&self) -> impl ExactSizeIterator<Item = ReplicaProgress> {
+        let bytes = &self.block.body[self.progress.start as usize..self.progress.end as usize];
+        bytes.as_chunks().0.iter().map(ReplicaProgress::of_bytes)
     }
 
     /// The status of a row.
@@ -577,15 +581,15 @@ impl SectionRows {
     #[inline]
     pub fn numbers(&self, row: usize, columns: &[(usize, usize)], mut put: impl FnMut(usize, f32)) {
         let (row, all) = (self.row(row), &self.block.columns.all[..]);
-        for &(column, place) in columns {
+        for &(column, target) in columns {
             let BlockColumn { ty, offset, bit } = &all[column];
             if !is_present(row, *bit) {
                 continue;
             }
             let value = &row[*offset as usize..];
             match ty {
-                FeatureType::Float32 => put(place, f32::from_le_bytes(first(value))),
-                other => put(place, number(*other, value)),
+                FeatureType::Float32 => put(target, f32::from_le_bytes(first(value))),
+                other => put(target, number(*other, value)),
             }
         }
     }
@@ -621,8 +625,8 @@ mod tests {
     const TYPES: [FeatureType; 4] =
         [FeatureType::Int32, FeatureType::String, FeatureType::Bool, FeatureType::FixedArray { items: 2 }];
 
-    fn head(block: u16, first_row: u32, rows: u32) -> SectionHead {
-        SectionHead {
+    fn head(block: u16, first_row: u32, rows: u32) -> SubResponseHeader {
+        SubResponseHeader {
             schema_version: 3,
             applied: LogIndex(9),
             incarnation: 1,
@@ -638,21 +642,26 @@ mod tests {
         ErrorBody::new(ErrorCode::NotReady, "replaying")
     }
 
-    fn reaches() -> [Reach; 2] {
+    fn progress() -> [ReplicaProgress; 2] {
         [(2, None), (70_000, Some(std::time::Duration::from_secs(4_000)))].map(|(partition, age)| {
-            Reach::new(crate::wire::ids::PartitionId(partition), LogIndex(partition << 40), age).unwrap()
+            ReplicaProgress::new(crate::wire::ids::PartitionId(partition), LogIndex(partition << 40), age).unwrap()
         })
     }
 
     #[test]
-    fn a_reach_says_what_it_was_given_or_is_none() {
-        let told =
-            reaches().map(|reach| (reach.partition().0, reach.applied().0, reach.age().map(|age| age.as_secs())));
-        assert_eq!(told, [(2, 2 << 40, None), (70_000, 70_000 << 40, Some(4_000))]);
-        let aged =
-            |us| Reach::new(crate::wire::ids::PartitionId(2), LogIndex(1), Some(std::time::Duration::from_micros(us)));
+    fn replica_progress_keeps_its_values_or_rejects_those_out_of_range() {
+        let decoded =
+            progress().map(|entry| (entry.partition().0, entry.applied().0, entry.age().map(|age| age.as_secs())));
+        assert_eq!(decoded, [(2, 2 << 40, None), (70_000, 70_000 << 40, Some(4_000))]);
+        let aged = |us| {
+            ReplicaProgress::new(
+                crate::wire::ids::PartitionId(2),
+                LogIndex(1),
+                Some(std::time::Duration::from_micros(us)),
+            )
+        };
         assert_eq!((aged(u32::MAX.into()), aged(1 << 32)), (None, None));
-        assert_eq!(Reach::new(crate::wire::ids::PartitionId(1 << 32), LogIndex(1), None), None);
+        assert_eq!(ReplicaProgress::new(crate::wire::ids::PartitionId(1 << 32), LogIndex(1), None), None);
     }
 
     /// A response with two blocks. The first has 5 rows for two sub-requests, and the second is empty.
@@ -676,19 +685,19 @@ mod tests {
         block.finish();
         let (second, block) = answer.block(&layout, 0);
         block.finish();
-        let rows = |head| SectionResult::Rows(head);
+        let rows = |head| SubResponse::Rows(head);
         answer
             .finish(&[
                 rows(head(first, 3, 2)),
-                SectionResult::Failed(failed()),
-                SectionResult::Mixed(head(first, 0, 3), reaches().to_vec()),
+                SubResponse::Failed(failed()),
+                SubResponse::Mixed(head(first, 0, 3), progress().to_vec()),
                 rows(head(second, 0, 0)),
             ])
             .into_body()
     }
 
     #[test]
-    fn a_section_has_the_block_that_it_names() {
+    fn a_sub_response_reads_the_block_that_it_refers_to() {
         let layout = BlockLayout::packed(TYPES.into_iter());
         let event_time_in = |named| {
             let mut answer = AnswerWriter::new(1);
@@ -697,24 +706,24 @@ mod tests {
                 block.set_status(0, RowStatus::Found, event_time);
                 block.finish();
             }
-            let sections = parse_answer(answer.finish(&[SectionResult::Rows(head(named, 0, 1))]).into_body().into());
-            sections.ok().map(|sections| sections[0].as_ref().unwrap().event_time(0))
+            let results = parse_answer(answer.finish(&[SubResponse::Rows(head(named, 0, 1))]).into_body().into());
+            results.ok().map(|results| results[0].as_ref().unwrap().event_time(0))
         };
         assert_eq!([0, 1, 2, 3].map(event_time_in), [Some(10), Some(11), Some(12), None]);
     }
 
     #[test]
-    fn rows_come_back_where_their_section_says() {
-        let sections = parse_answer(sample().into()).unwrap();
-        let [Ok(last), Err(error), Ok(first), Ok(none)] = &sections[..] else { panic!("{sections:?}") };
+    fn rows_round_trip_at_the_location_in_their_header() {
+        let results = parse_answer(sample().into()).unwrap();
+        let [Ok(last), Err(error), Ok(first), Ok(none)] = &results[..] else { panic!("{results:?}") };
         assert_eq!(*error, failed());
         assert_eq!((none.rows(), first.rows(), last.rows()), (0, 3, 2));
         assert!(none.types().eq(TYPES));
-        assert!(first.reaches().eq(reaches()) && last.reaches().len() == 0);
+        assert!(first.progress().eq(progress()) && last.progress().len() == 0);
         let statuses: Vec<_> = (0..3).map(|row| (first.status(row), first.event_time(row))).collect();
         assert_eq!(statuses, [(RowStatus::Found, 7), (RowStatus::Expired, -1), (RowStatus::NotFound, 0)]);
         assert_eq!((last.status(0), last.status(1)), (RowStatus::NotFound, RowStatus::Found));
-        let all = |rows: &SectionRows, row| {
+        let all = |rows: &SubResponseRows, row| {
             (0..4).map(|column| rows.value(column, row).map(<[u8]>::to_vec)).collect::<Vec<_>>()
         };
         let some = |bytes: &[u8]| Some(bytes.to_vec());
@@ -727,9 +736,9 @@ mod tests {
 
     /// Accesses every value in a response. Returns whether it could be parsed.
     fn walk(bytes: Vec<u8>) -> bool {
-        let Ok(sections) = parse_answer(bytes.into()) else { return false };
-        for rows in sections.iter().flatten() {
-            rows.reaches().for_each(|reach| assert!(reach.age() < Some(std::time::Duration::from_secs(4_295))));
+        let Ok(results) = parse_answer(bytes.into()) else { return false };
+        for rows in results.iter().flatten() {
+            rows.progress().for_each(|entry| assert!(entry.age() < Some(std::time::Duration::from_secs(4_295))));
             for row in 0..rows.rows() {
                 let _ = (rows.status(row), rows.event_time(row));
                 (0..rows.types().len()).for_each(|column| drop(rows.value(column, row).map(<[u8]>::to_vec)));
@@ -739,7 +748,7 @@ mod tests {
     }
 
     #[test]
-    fn no_damaged_answer_panics_wherever_it_is_looked_at() {
+    fn no_access_to_a_corrupt_response_panics() {
         let bytes = sample();
         assert!(walk(bytes.clone()));
         (0..bytes.len()).for_each(|cut| assert!(!walk(bytes[..cut].to_vec()), "cut at {cut}"));

@@ -7,13 +7,13 @@ use crate::wire::ids::{LogIndex, PartitionId};
 /// Identifies a batch in a writer session. A session numbers its batches 1, 2, 3, … in each partition, and each number
 /// is applied once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SessionStep {
+pub struct SessionSequence {
     /// The session ID, which the writer chooses: a random number, or the hash of a load's name.
     pub session: u128,
     /// The batch's sequence number in this partition, from 1 and without gaps.
     pub sequence: u64,
 }
-crate::wire_struct!(SessionStep { session, sequence });
+crate::wire_struct!(SessionSequence { session, sequence });
 
 /// Writes a row batch to one partition, atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct WriteRequest<Batch = Vec<u8>> {
     /// The partition. Every key in the batch must be in its hash range.
     pub partition: PartitionId,
     /// The batch's session and sequence number. Without them, a retry may apply the batch twice.
-    pub step: Option<SessionStep>,
+    pub step: Option<SessionSequence>,
     /// The bytes of a [`RowBatch`](crate::batch::RowBatch).
     pub batch: Batch,
 }
@@ -119,11 +119,11 @@ mod tests {
     use crate::wire::envelope::{decode_request, encode_request};
 
     #[test]
-    fn requests_come_back_with_their_caller() {
+    fn requests_round_trip_with_their_caller() {
         let caller = Caller { project: "shop".into(), principal: "ranker".into() };
         let request = WriteRequest {
             partition: PartitionId(2),
-            step: Some(SessionStep { session: 7, sequence: 1 }),
+            step: Some(SessionSequence { session: 7, sequence: 1 }),
             batch: vec![1, 2, 3],
         };
         let bytes = encode_request(&caller, &request);

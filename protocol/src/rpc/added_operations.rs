@@ -25,7 +25,7 @@ use crate::options::extension::Extended;
 use crate::options::freshness::{TimesAnswer, TimesRequest};
 use crate::rows::recent_writes::{RecentWrites, RecentWritesRequest};
 use crate::rows::row_count::{CountPage, CountRequest};
-use crate::rpc::operations::{Kind, Repeat, Right};
+use crate::rpc::operations::{Kind, Permission, Repeat};
 use crate::topology::change_position::ChangePosition;
 use crate::wire::codec::Wire;
 use crate::wire::envelope::Empty;
@@ -43,7 +43,7 @@ pub trait AddedOperation {
 }
 
 macro_rules! added_operations {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident, $version:ident;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $permission:ident, $repeat:ident, $version:ident;)*) => {
         /// The kinds of requests from cluster version 14 on.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(u16)]
@@ -65,8 +65,8 @@ macro_rules! added_operations {
         impl AnyKind {
             /// The permission that it needs.
             #[inline]
-            pub fn right(self) -> Right {
-                match self { Self::Base(kind) => kind.right(), $(Self::Added(AddedKind::$name) => Right::$right,)* }
+            pub fn permission(self) -> Permission {
+                match self { Self::Base(kind) => kind.permission(), $(Self::Added(AddedKind::$name) => Permission::$permission,)* }
             }
 
             /// Whether the request may be retried after a lost response.
@@ -220,7 +220,10 @@ mod tests {
     fn added_kinds_are_for_clients_and_have_unused_numbers() {
         for kind in AddedKind::ALL.iter().copied().map(AnyKind::Added) {
             assert_eq!(AnyKind::from_number(kind.number()), Some(kind));
-            assert!(kind.number() < crate::wire::envelope::ANSWER && kind.right() != Right::BeNode, "{kind:?}");
+            assert!(
+                kind.number() < crate::wire::envelope::ANSWER && kind.permission() != Permission::BeNode,
+                "{kind:?}"
+            );
         }
     }
 }

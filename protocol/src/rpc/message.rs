@@ -4,19 +4,19 @@ pub use crate::control::catalog::definitions::{
     ApplyAnswer, ApplyRequest, GroupRequest, VersionAnswer, ViewAnswer, ViewRequest,
 };
 pub use crate::control::cluster::moves::{
-    AbortMove, MoveInfo, MoveReport, MoveStage, MoveStep, PlacementAnswer, PlacementRequest, ReplaceNode,
-    ReplaceReplica, SpareRequest,
+    AbortMove, MoveInfo, MoveReport, MoveStage, MoveStep, PlacementAnswer, PlacementRequest, RedundancyCheckRequest,
+    ReplaceNode, ReplaceReplica,
 };
 pub use crate::control::cluster::peers::{
-    BarrierAnswer, BarrierRequest, ClockAnswer, FollowAnswer, FollowRequest, HelloAnswer, HelloRequest, JoinRequest,
-    LogHeight, WatchRequest, WitnessAnswer, WitnessRequest,
+    ClockAnswer, HelloAnswer, HelloRequest, JoinRequest, MetadataSyncAnswer, MetadataSyncRequest, ReadIndexAnswer,
+    ReadIndexRequest, RollbackCheckAnswer, RollbackCheckRequest, WalPosition, WatchRequest,
 };
 pub use crate::control::cluster::status::{
-    DigestAnswer, DigestRequest, GroupMemory, MemoryUse, NodeMemory, NodeStatus, PartitionMemory, ReplicaStatus,
-    RoomAnswer,
+    DigestAnswer, DigestRequest, GroupMemory, MemoryUsageAnswer, MemoryUse, NodeMemory, NodeStatus, PartitionMemory,
+    ReplicaStatus,
 };
 pub use crate::rows::write::{
-    NewestSessionAnswer, NewestSessionRequest, RowOutcome, SessionAnswer, SessionRequest, SessionStep, WriteAnswer,
+    NewestSessionAnswer, NewestSessionRequest, RowOutcome, SessionAnswer, SessionRequest, SessionSequence, WriteAnswer,
     WriteRequest,
 };
 pub use crate::rpc::operations::Kind;

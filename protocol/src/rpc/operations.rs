@@ -12,19 +12,19 @@ use crate::control::catalog::definitions::{
     ApplyAnswer, ApplyRequest, GroupRequest, VersionAnswer, ViewAnswer, ViewRequest,
 };
 use crate::control::catalog::drops::{DropAnswer, DropRequest};
-use crate::control::catalog::facts::{ExamplesRequest, FactsAnswer, FactsRequest};
 use crate::control::catalog::listing::{ListAnswer, ListRequest};
 use crate::control::catalog::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
+use crate::control::catalog::statistics::{ExamplesRequest, StatisticsAnswer, StatisticsRequest};
 use crate::control::cluster::health::{ClusterHealth, ClusterSummary, NodeReport, ProbeAnswer, ProbeRequest};
-use crate::control::cluster::moves::{MoveReport, PlacementAnswer, PlacementRequest, SpareRequest};
+use crate::control::cluster::heartbeat::{HeartbeatAnswer, HeartbeatRequest, TransferLeadershipRequest};
+use crate::control::cluster::moves::{MoveReport, PlacementAnswer, PlacementRequest, RedundancyCheckRequest};
 use crate::control::cluster::peers::{
-    BarrierAnswer, BarrierRequest, ClockAnswer, FollowRequest, HelloAnswer, HelloRequest, JoinRequest, WatchRequest,
-    WitnessAnswer, WitnessRequest,
+    ClockAnswer, HelloAnswer, HelloRequest, JoinRequest, MetadataSyncRequest, ReadIndexAnswer, ReadIndexRequest,
+    RollbackCheckAnswer, RollbackCheckRequest, WatchRequest,
 };
 use crate::control::cluster::placement::LifecycleRequest;
-use crate::control::cluster::pulse::{ClaimRequest, PulseAnswer, PulseRequest};
 use crate::control::cluster::recovery::{Inventory, RecoverRequest, RecoveryPlan};
-use crate::control::cluster::status::{DigestAnswer, DigestRequest, NodeMemory, NodeStatus, RoomAnswer};
+use crate::control::cluster::status::{DigestAnswer, DigestRequest, MemoryUsageAnswer, NodeMemory, NodeStatus};
 use crate::control::cluster::traffic::TrafficAnswer;
 use crate::control::ingest::source_status::{ReportAnswer, SourceControl, SourcesAnswer, SourcesRequest, WorkerReport};
 use crate::control::lifecycle::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
@@ -40,8 +40,8 @@ use crate::control::offline_store::backlog::BacklogAnswer;
 use crate::control::offline_store::history::{HistoriesAnswer, HistoryReport};
 use crate::control::offline_store::training::{TrainingChange, TrainingSetsAnswer, TrainingSetsRequest};
 use crate::model::catalog::FeatureGroup;
-use crate::rows::change_stream::{ChangesAnswer, ChangesRequest, FollowersAnswer, RegisterRequest, ReleaseRequest};
-use crate::rows::fate::{FatesAnswer, FatesRequest};
+use crate::rows::change_stream::{AcknowledgeRequest, ChangesAnswer, ChangesRequest, ConsumersAnswer, RegisterRequest};
+use crate::rows::key_status::{KeyStatusAnswer, KeyStatusRequest};
 use crate::rows::read::ReadRequest;
 use crate::rows::sample::{SampleAnswer, SampleRequest};
 use crate::rows::scan::{ScanPage, ScanRequest};
@@ -68,7 +68,7 @@ pub const CLIENT_VERSION: Tag<u32> = Tag::new(2);
 
 /// The permission that an operation needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Right {
+pub enum Permission {
     /// None. Anyone who can reach the node may send the request.
     Nothing,
     /// Browse the catalog.
@@ -121,9 +121,9 @@ impl Wire for Encoded {
 
 macro_rules! operations {
     ($($(#[$about:meta])* $route:ident($kinds:ident) {
-        $($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident;)*
+        $($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $permission:ident, $repeat:ident;)*
     })*) => {
-        operations!(@kinds $($($(#[$doc])* $name = $number, $request => $answer, $right, $repeat;)*)*);
+        operations!(@kinds $($($(#[$doc])* $name = $number, $request => $answer, $permission, $repeat;)*)*);
 
         /// Which dispatcher handles a request. Each matches its own enum exhaustively, so a missing handler is a
         /// compile error.
@@ -142,7 +142,7 @@ macro_rules! operations {
             }
         }
     };
-    (@kinds $($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $right:ident, $repeat:ident;)*) => {
+    (@kinds $($(#[$doc:meta])* $name:ident = $number:literal, $request:ty => $answer:ty, $permission:ident, $repeat:ident;)*) => {
         /// The kinds of requests.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u16)]
@@ -160,8 +160,8 @@ macro_rules! operations {
             }
 
             /// The permission that it needs.
-            pub fn right(self) -> Right {
-                match self { $(Self::$name => Right::$right,)* }
+            pub fn permission(self) -> Permission {
+                match self { $(Self::$name => Permission::$permission,)* }
             }
 
             /// Whether the request may be retried after a lost response.
@@ -228,11 +228,11 @@ operations! {
         /// The newest writer session with a given ID prefix. All runs of one load share a prefix.
         NewestSession = 16, NewestSessionRequest => NewestSessionAnswer, Write, Freely;
         /// The [status](crate::key_status) of some keys: row, tombstone or neither.
-        Fates = 17, FatesRequest => FatesAnswer, Read, Freely;
+        Fates = 17, KeyStatusRequest => KeyStatusAnswer, Read, Freely;
         /// Removes an object from the catalog.
         Drop = 18, DropRequest => DropAnswer, Define, Freely;
         /// A node's memory usage and limit.
-        Room = 19, Empty => RoomAnswer, Look, Freely;
+        Room = 19, Empty => MemoryUsageAnswer, Look, Freely;
         /// Definitions, in the form that users wrote them.
         Definitions = 20, DefinitionsRequest => DefinitionsAnswer, Find, Freely;
         /// Changes several definitions atomically, if the caller's preconditions hold.
@@ -250,17 +250,17 @@ operations! {
         /// A page of a node's audit log.
         Audit = 27, AuditRequest => AuditAnswer, Operate, Freely;
         /// [Statistics](crate::statistics) of a feature group's rows, and of the readers of a feature group or view.
-        Facts = 28, FactsRequest => FactsAnswer, Find, Freely;
+        Facts = 28, StatisticsRequest => StatisticsAnswer, Find, Freely;
         /// A node's request statistics for the last hour.
         Traffic = 29, Empty => TrafficAnswer, Look, Freely;
         /// Some keys that have rows in a feature group.
         Examples = 30, ExamplesRequest => KeyBlock, Read, Freely;
         /// Registers or removes a change stream consumer.
-        Register = 65, RegisterRequest => FollowersAnswer, Read, Freely;
+        Register = 65, RegisterRequest => ConsumersAnswer, Read, Freely;
         /// The registered change stream consumers of a feature group.
-        Followers = 66, FeatureGroupId => FollowersAnswer, Find, Freely;
+        Followers = 66, FeatureGroupId => ConsumersAnswer, Find, Freely;
         /// Acknowledges changes on behalf of a consumer.
-        Release = 67, ReleaseRequest => Empty, Read, Freely;
+        Release = 67, AcknowledgeRequest => Empty, Read, Freely;
         /// Starts or aborts a split or merge. The response has the one that was started.
         Repartition = 68, RepartitionRequest => RepartitionsAnswer, Operate, Freely;
         /// The splits and merges in progress, and the most recently completed ones.
@@ -341,28 +341,28 @@ operations! {
         /// The full cluster metadata, if it is newer than the given version.
         Watch = 34, WatchRequest => Encoded, BeNode, Freely;
         /// Batched ReadIndex: the commit indexes of some partitions, confirmed by a quorum.
-        Barrier = 35, BarrierRequest => BarrierAnswer, BeNode, Freely;
+        Barrier = 35, ReadIndexRequest => ReadIndexAnswer, BeNode, Freely;
         /// Exchanges node identities, and asks whether a cluster has been formed.
         Hello = 36, HelloRequest => HelloAnswer, BeNode, Freely;
         /// Reports the progress of a replica move to the metadata group.
         Move = 37, MoveReport => Empty, BeNode, Freely;
         /// Disk rollback detection: reports the end of the sender's write-ahead log, and returns the highest one seen.
-        Witness = 38, WitnessRequest => WitnessAnswer, BeNode, Freely;
+        Witness = 38, RollbackCheckRequest => RollbackCheckAnswer, BeNode, Freely;
         /// Asks whether the data of one voter of a Raft group can be discarded.
-        Spare = 39, SpareRequest => Empty, BeNode, Freely;
+        Spare = 39, RedundancyCheckRequest => Empty, BeNode, Freely;
         /// The node's wall clock time.
         Clock = 40, Empty => ClockAnswer, BeNode, Freely;
         /// Metadata sync: the changes since a version as a [`MetadataSyncAnswer`](crate::message::MetadataSyncAnswer),
         /// or an empty body if there are none.
-        Follow = 41, FollowRequest => Encoded, BeNode, Freely;
+        Follow = 41, MetadataSyncRequest => Encoded, BeNode, Freely;
         /// Joins the cluster as a node of the named pool.
         JoinPool = 42, (JoinRequest, String) => Empty, BeNode, Freely;
         /// A coalesced heartbeat, which checks that the logs of quiescent Raft groups end at the same entry.
-        Pulse = 43, PulseRequest => PulseAnswer, BeNode, Freely;
+        Pulse = 43, HeartbeatRequest => HeartbeatAnswer, BeNode, Freely;
         /// A batch of Raft messages from many groups, encoded by `stoa-raft`.
         Bundle = 44, Encoded => Encoded, BeNode, Freely;
         /// Asks for the leadership of some partitions to be transferred to the sender.
-        Claim = 45, ClaimRequest => Empty, BeNode, Freely;
+        Claim = 45, TransferLeadershipRequest => Empty, BeNode, Freely;
         /// Proposes rows to the target partition of a split or merge, and returns the log index.
         Transfer = 46, TransferRequest => LogIndex, BeNode, Freely;
         /// Reports the progress of a split or merge to the metadata group.
@@ -395,14 +395,14 @@ mod tests {
     use crate::wire::envelope::ANSWER;
 
     #[test]
-    fn kinds_come_back_from_their_numbers_and_those_of_nodes_need_their_right() {
+    fn kinds_round_trip_and_node_operations_need_the_node_permission() {
         for number in 0..=u16::MAX {
             assert!(Kind::from_number(number).is_none_or(|kind| kind as u16 == number && number < ANSWER));
         }
         for kind in Kind::ALL {
-            assert_eq!(kind.right() == Right::BeNode, matches!(kind.route(), Route::Node(_)), "{kind:?}");
+            assert_eq!(kind.permission() == Permission::BeNode, matches!(kind.route(), Route::Node(_)), "{kind:?}");
             assert_eq!(Kind::from_number(*kind as u16), Some(*kind));
-            assert_eq!(kind.right() == Right::BeNode, (32..64).contains(&(*kind as u16)), "{kind:?}");
+            assert_eq!(kind.permission() == Permission::BeNode, (32..64).contains(&(*kind as u16)), "{kind:?}");
         }
     }
 }

@@ -106,11 +106,11 @@ impl ChangePosition {
 
     /// Checks that both positions refer to the same logs.
     pub fn check_fits(&self, other: &Self) -> Result<(), DecodeError> {
-        let whose = |of: &Self| {
+        let describe = |of: &Self| {
             format!("feature group {} of cluster {}, incarnation {}", of.group, of.cluster, of.set_incarnation())
         };
-        if whose(self) != whose(other) {
-            return Err(DecodeError::invalid("the position's source", whose(self), whose(other)));
+        if describe(self) != describe(other) {
+            return Err(DecodeError::invalid("the position's source", describe(self), describe(other)));
         }
         let log = |range: &RangePosition| (range.first_hash, range.partition);
         match self.ranges.iter().map(log).eq(other.ranges.iter().map(log)) {
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_of_changes_comes_back_and_a_damaged_or_foreign_one_is_refused() {
+    fn a_change_position_round_trips_and_a_corrupt_or_foreign_one_is_rejected() {
         let ranges = vec![RangePosition { first_hash: 0, partition: PartitionId(3), index: LogIndex(9) }];
         let position = ChangePosition { cluster: ClusterId(1), group: FeatureGroupId(7), incarnation: 0, ranges };
         let bytes = position.to_bytes();

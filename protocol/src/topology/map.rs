@@ -10,7 +10,7 @@ use crate::wire::ids::{ClusterId, MapVersion, NodeId, PartitionId, PartitionSetI
 pub const SHARED_POOL: &str = "shared";
 
 /// Marks the name of an auxiliary set. Pool names cannot contain it.
-const ASIDE: char = '~';
+const AUXILIARY_MARK: char = '~';
 
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,16 +83,17 @@ impl PartitionSet {
 
     /// The partition of a key hash; `None` if the set has no partitions yet.
     pub fn partition_of(&self, hash: u64) -> Option<&PartitionInfo> {
-        self.partitions.get(self.place_of(hash)?)
+        self.partitions.get(self.partition_index(hash)?)
     }
 
     /// The index in `partitions` of the partition that owns a key hash.
     #[inline]
-    pub fn place_of(&self, hash: u64) -> Option<usize> {
+    pub fn partition_index(&self, hash: u64) -> Option<usize> {
         // This guess is correct if all ranges have the same size.
         let guess = ((u128::from(hash) * self.partitions.len() as u128) >> 64) as usize;
-        let reaches = |at: usize| self.partitions.get(at).is_some_and(|partition| partition.first_hash <= hash);
-        match reaches(guess) && !reaches(guess + 1) {
+        let starts_at_or_before =
+            |at: usize| self.partitions.get(at).is_some_and(|partition| partition.first_hash <= hash);
+        match starts_at_or_before(guess) && !starts_at_or_before(guess + 1) {
             true => Some(guess),
             false => self.partitions.partition_point(|p| p.first_hash <= hash).checked_sub(1),
         }
@@ -104,18 +105,23 @@ impl PartitionSet {
     }
 
     /// Whether it only holds partitions that a [split or merge](crate::repartition) is filling, or has retired.
-    pub fn is_aside(&self) -> bool {
-        self.name.contains(ASIDE)
+    pub fn is_auxiliary(&self) -> bool {
+        self.name.contains(AUXILIARY_MARK)
     }
 
     /// An empty auxiliary set for a split or merge of this set.
     #[must_use]
-    pub fn aside(&self, id: PartitionSetId) -> Self {
-        Self { id, name: format!("{}{ASIDE}{id}", self.name), incarnation: self.incarnation, partitions: Vec::new() }
+    pub fn new_auxiliary(&self, id: PartitionSetId) -> Self {
+        Self {
+            id,
+            name: format!("{}{AUXILIARY_MARK}{id}", self.name),
+            incarnation: self.incarnation,
+            partitions: Vec::new(),
+        }
     }
 
     /// Whether it still has its initial partitions, whose IDs directly follow the set's own.
-    pub fn is_as_made(&self) -> bool {
+    pub fn has_initial_partitions(&self) -> bool {
         self.partitions.iter().zip(1..).all(|(partition, at)| partition.id.0 == self.id.0.wrapping_add(at))
     }
 
@@ -167,11 +173,11 @@ impl ClusterMap {
 
     /// The partitions that keys are routed to, which excludes those of [auxiliary](PartitionSet::is_auxiliary) sets.
     pub fn partitions_in_use(&self) -> impl Iterator<Item = &PartitionInfo> + Clone {
-        self.sets.iter().filter(|set| !set.is_aside()).flat_map(|set| &set.partitions)
+        self.sets.iter().filter(|set| !set.is_auxiliary()).flat_map(|set| &set.partitions)
     }
 
     /// The nodes that host replicas of the metadata group.
-    pub fn root_nodes(&self) -> impl Iterator<Item = &NodeInfo> {
+    pub fn metadata_nodes(&self) -> impl Iterator<Item = &NodeInfo> {
         self.root.iter().filter_map(|r| self.node(r.node))
     }
 }

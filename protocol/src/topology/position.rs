@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_only_rises_and_comes_back_from_its_bytes() {
+    fn a_position_only_advances_and_round_trips() {
         let part = |partition, index| PartitionPosition {
             set: PartitionSetId(1),
             incarnation: 0,

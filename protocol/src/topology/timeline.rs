@@ -115,7 +115,7 @@ impl Timeline {
 /// Whether a position is part of the cluster's history. When several are combined, the greatest applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Verdict {
+pub enum PositionStatus {
     /// It is, or it names no timeline.
     Kept,
     /// Too few replicas have started to tell.
@@ -164,30 +164,33 @@ impl Timelines {
     }
 
     /// Checks a log index that was observed in the timeline `seen_in`.
-    pub fn judge(&self, seen_in: TimelineId, partition: PartitionId, index: LogIndex) -> Verdict {
+    pub fn check_index(&self, seen_in: TimelineId, partition: PartitionId, index: LogIndex) -> PositionStatus {
         if seen_in == TimelineId::NONE || seen_in == self.current() {
-            return Verdict::Kept;
+            return PositionStatus::Kept;
         }
-        let Some(next) = self.after(seen_in) else { return Verdict::Lost };
+        let Some(next) = self.after(seen_in) else { return PositionStatus::Lost };
         match next.log_end(partition) {
-            Some(Some(end)) if index <= end => Verdict::Kept,
-            Some(None) => Verdict::Pending,
+            Some(Some(end)) if index <= end => PositionStatus::Kept,
+            Some(None) => PositionStatus::Pending,
             // It had been split or merged.
-            None if partition.0 < next.previous_next_id => Verdict::Kept,
-            _ => Verdict::Lost,
+            None if partition.0 < next.previous_next_id => PositionStatus::Kept,
+            _ => PositionStatus::Lost,
         }
     }
 
     /// Checks a change stream position and its feature group.
-    pub fn judge_position(&self, position: &ChangePosition) -> Verdict {
+    pub fn check_position(&self, position: &ChangePosition) -> PositionStatus {
         let seen_in = position.timeline();
         // A higher ID is that of a later generation, to which the position was carried over.
         let skipped_by = self.after(seen_in).and_then(|next| position.group.0.checked_sub(next.previous_next_id));
         if skipped_by.is_some_and(|count| count < SKIPPED_IDS_MIN) {
-            return Verdict::Lost;
+            return PositionStatus::Lost;
         }
         let ranges = position.ranges.iter();
-        ranges.map(|range| self.judge(seen_in, range.partition, range.index)).max().unwrap_or(Verdict::Kept)
+        ranges
+            .map(|range| self.check_index(seen_in, range.partition, range.index))
+            .max()
+            .unwrap_or(PositionStatus::Kept)
     }
 
     /// The index after which the newest timeline's entries begin, or `None` while that is pending.

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_day_follows_the_one_before_and_the_ends_are_exact() {
+    fn consecutive_days_and_the_range_limits_convert_exactly() {
         for (day, date) in
             [(-719_162, (1, 1, 1)), (0, (1970, 1, 1)), (11_016, (2000, 2, 29)), (2_932_896, (9_999, 12, 31))]
         {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_that_no_calendar_has_are_none() {
+    fn invalid_dates_are_rejected() {
         for (year, month, day) in
             [(0, 1, 1), (10_000, 1, 1), (2023, 2, 29), (1900, 2, 29), (2024, 13, 1), (2024, 4, 31)]
         {

@@ -84,7 +84,7 @@ mod tests {
     }
 
     /// The value of a finite binary16, computed directly from the standard's definition.
-    fn by_the_standard(half: u16) -> f64 {
+    fn reference_value(half: u16) -> f64 {
         let (exponent, fraction) = (i32::from(half >> 10 & 0x1f), f64::from(half & 0x3ff));
         let magnitude = match exponent {
             0 => fraction * 2_f64.powi(-24),
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn every_binary16_is_the_single_of_its_value_and_comes_back() {
+    fn every_binary16_converts_exactly_and_round_trips() {
         for half in 0..=u16::MAX {
             let single = f32::from_bits(to_single(half));
             match (half & EXPONENT_16, half & FRACTION_16) {
@@ -103,7 +103,7 @@ mod tests {
                     assert!(single.is_nan());
                     assert_eq!(single.to_bits() & 0x7f_ffff, u32::from(payload) << 13);
                 }
-                _ => assert_eq!(f64::from(single), by_the_standard(half)),
+                _ => assert_eq!(f64::from(single), reference_value(half)),
             }
             assert_eq!(single.is_sign_negative(), half & SIGN_16 != 0);
             let quiet = if single.is_nan() { QUIET_16 } else { 0 };
@@ -112,9 +112,9 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_between_two_of_them_goes_to_the_nearer_one_and_from_the_middle_to_the_even_one() {
+    fn rounding_is_to_nearest_with_ties_to_even() {
         for low in 0..0x7bff_u16 {
-            let (a, b) = (by_the_standard(low), by_the_standard(low + 1));
+            let (a, b) = (reference_value(low), reference_value(low + 1));
             let middle = ((a + b) / 2.0) as f32;
             assert_eq!(f64::from(middle), (a + b) / 2.0, "a single has the middle");
             let even = if low & 1 == 0 { low } else { low + 1 };
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_error_is_what_it_is_said_to_be() {
+    fn the_error_is_within_the_documented_bound() {
         // Every 97th bit pattern covers all exponents and a wide variety of fractions.
         for bits in (0..=MAX.to_bits()).step_by(97) {
             let value = f64::from(f32::from_bits(bits));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_signs_and_payloads() {
+    fn range_limits_signs_and_nan_payloads() {
         let cases = [
             (0.0, 0),
             (-0.0, SIGN_16),

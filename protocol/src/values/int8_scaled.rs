@@ -24,7 +24,7 @@ const ITEM_MAX: f64 = 127.0;
 /// The significand bits of an `f64` beyond the 17 of a scale.
 const ROUNDED_BITS: u32 = 52 - 16;
 /// Adding this to an `f64` of magnitude below 2^51 leaves the nearest integer (ties to even) in its low bits.
-const TO_WHOLE: f64 = 1.5 * (1_u64 << 52) as f64;
+const TO_INTEGER: f64 = 1.5 * (1_u64 << 52) as f64;
 
 /// The scale for a vector with this largest magnitude, which must not exceed [`MAX`].
 fn scale_of(magnitude: f32) -> f32 {
@@ -34,10 +34,10 @@ fn scale_of(magnitude: f32) -> f32 {
 }
 
 /// The index of the first `f32` that is not finite or exceeds [`MAX`].
-pub(crate) fn unfit(singles: &[u8]) -> Option<usize> {
+pub(crate) fn find_unsupported(singles: &[u8]) -> Option<usize> {
     // Without the sign, NaN and infinities have larger bit patterns than any finite number.
-    let is_unfit = |single: &[u8; 4]| u32::from_le_bytes(*single) & (u32::MAX >> 1) > MAX.to_bits();
-    singles.as_chunks::<4>().0.iter().position(is_unfit)
+    let is_unsupported = |single: &[u8; 4]| u32::from_le_bytes(*single) & (u32::MAX >> 1) > MAX.to_bits();
+    singles.as_chunks::<4>().0.iter().position(is_unsupported)
 }
 
 /// Quantizes `f32` values to a scale and one byte each. [`find_unsupported`] must have found none among them.
@@ -48,7 +48,7 @@ pub(crate) fn narrow(singles: &[u8], out: &mut [u8]) {
     let (to, items) = out.split_at_mut(SCALE_BYTES);
     to.copy_from_slice(&scale.to_le_bytes());
     for (item, single) in items.iter_mut().zip(singles) {
-        *item = (f64::from(f32::from_le_bytes(*single)) / f64::from(scale) + TO_WHOLE).to_bits() as u8;
+        *item = (f64::from(f32::from_le_bytes(*single)) / f64::from(scale) + TO_INTEGER).to_bits() as u8;
     }
 }
 
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_zeros_ties_and_tiny_vectors() {
+    fn range_limits_zeros_ties_and_tiny_vectors() {
         let tiny = f32::from_bits(1);
         let least = f32::MIN_POSITIVE;
         for values in [
@@ -126,10 +126,10 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_scale_is_told_by_its_place() {
-        assert_eq!(unfit(&bytes(&[MAX, -MAX, 0.0, -0.0, f32::from_bits(1)])), None);
+    fn the_index_of_the_first_unsupported_item_is_reported() {
+        assert_eq!(find_unsupported(&bytes(&[MAX, -MAX, 0.0, -0.0, f32::from_bits(1)])), None);
         for bad in [f32::NAN, -f32::NAN, f32::INFINITY, f32::NEG_INFINITY, MAX.next_up(), -f32::MAX] {
-            assert_eq!(unfit(&bytes(&[1.0, 2.0, bad, bad])), Some(2), "{bad:e}");
+            assert_eq!(find_unsupported(&bytes(&[1.0, 2.0, bad, bad])), Some(2), "{bad:e}");
         }
         assert_eq!(f64::from(scale_of(MAX)) * 127.0, f64::from(MAX));
         assert!(
@@ -140,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_item_is_within_half_a_scale_and_what_was_read_is_kept_as_the_same_bytes(
+        fn the_error_is_within_half_a_scale_and_requantizing_is_stable(
             patterns in prop::collection::vec(any::<u32>(), 2..40),
             near in any::<Option<u8>>(),
         ) {

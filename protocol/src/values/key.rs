@@ -344,7 +344,7 @@ pub fn check_key(types: &[KeyType], bytes: &[u8]) -> Result<(), KeyError> {
         return Ok(());
     }
     // The full decoder handles escaped zeros and produces the error.
-    match bytes.len() <= KEY_BYTES_MAX && types.iter().try_fold(bytes, behind_plain_column) == Some(&[]) {
+    match bytes.len() <= KEY_BYTES_MAX && types.iter().try_fold(bytes, skip_unescaped_column) == Some(&[]) {
         true => Ok(()),
         false => decode_key(types, bytes).map(drop),
     }
@@ -352,7 +352,7 @@ pub fn check_key(types: &[KeyType], bytes: &[u8]) -> Result<(), KeyError> {
 
 /// Skips one canonical column that has no escaped zero byte. Returns `None` if the input does not start with one.
 #[inline]
-fn behind_plain_column<'a>(bytes: &'a [u8], ty: &KeyType) -> Option<&'a [u8]> {
+fn skip_unescaped_column<'a>(bytes: &'a [u8], ty: &KeyType) -> Option<&'a [u8]> {
     let rest = bytes.strip_prefix(&[ty.tag()])?;
     match ty {
         KeyType::Bool => rest.split_first().filter(|(flag, _)| **flag <= 1).map(|(_, rest)| rest),
@@ -445,7 +445,7 @@ pub fn key_prefix<'a>(types: &[KeyType], bytes: &'a [u8], columns: usize) -> Res
         end += match ty.canonical_width() {
             Some(width) if width <= rest.len() => width,
             Some(_) => return Err(KeyError::NotCanonical { column, why: "unexpected end of input" }),
-            None if let Some(after) = behind_plain_column(rest, ty) => rest.len() - after.len(),
+            None if let Some(after) = skip_unescaped_column(rest, ty) => rest.len() - after.len(),
             None => {
                 let (_, after) = decode_column(column, *ty, rest)?;
                 rest.len() - after.len()
@@ -535,11 +535,11 @@ impl<'a> KeyRange<'a> {
         if let [KeyType::Int64] = types {
             let Self { block, first, count } = *self;
             let ends = block.offsets.get(first..first + count + 1).unwrap_or_default();
-            let is_long = |ends: &[u32; 2]| ends[1].wrapping_sub(ends[0]) as usize == INTEGER_BYTES;
+            let has_integer_length = |ends: &[u32; 2]| ends[1].wrapping_sub(ends[0]) as usize == INTEGER_BYTES;
             let start = ends.first().map_or(0, |start| *start as usize);
             let keys = block.bytes.get(start..start + count * INTEGER_BYTES).unwrap_or_default();
             let (keys, _) = keys.as_chunks::<INTEGER_BYTES>();
-            if ends.array_windows().all(is_long) && keys.iter().all(|key| key[0] == TAG_INT) {
+            if ends.array_windows().all(has_integer_length) && keys.iter().all(|key| key[0] == TAG_INT) {
                 return Ok(());
             }
         }
@@ -602,7 +602,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_checked_together_as_each_by_itself() {
+    fn checking_a_range_equals_checking_each_key() {
         let int = |tag: u8, bytes: usize| [vec![tag], vec![7; bytes]].concat();
         let texts = encode(&[KeyType::String], &[KeyValue::String("a key".to_owned())]).unwrap();
         // Some adjacent pairs have the same total length as two valid integers.
@@ -641,7 +641,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn keys_come_back_from_their_bytes((types, values) in any_key()) {
+        fn keys_round_trip((types, values) in any_key()) {
             let bytes = encode(&types, &values).unwrap();
             prop_assert_eq!(decode_key(&types, &bytes).unwrap(), values);
             prop_assert!(check_key(&types, &bytes).is_ok());
@@ -661,7 +661,7 @@ mod tests {
         }
 
         #[test]
-        fn the_short_check_says_what_decoding_says((types, values) in any_key(), at in any::<prop::sample::Index>(), byte in prop::sample::select(vec![0, 1, 2, 0x80, 0xff])) {
+        fn the_fast_check_agrees_with_decoding((types, values) in any_key(), at in any::<prop::sample::Index>(), byte in prop::sample::select(vec![0, 1, 2, 0x80, 0xff])) {
             let mut bytes = encode(&types, &values).unwrap();
             let at = at.index(bytes.len());
             prop_assert_eq!(check_key(&types, &bytes), Ok(()));
@@ -671,7 +671,7 @@ mod tests {
         }
 
         #[test]
-        fn foreign_bytes_never_panic_and_only_canonical_ones_pass(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_never_panic_and_only_canonical_ones_pass(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             for types in [&[KeyType::Int64][..], &[KeyType::String, KeyType::Int8], &[KeyType::Bool, KeyType::Binary]] {
                 let _ = key_prefix(types, &bytes, 1);
                 if let Ok(values) = decode_key(types, &bytes) {
@@ -694,7 +694,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_key_says_what_would_be_right() {
+    fn the_error_for_an_invalid_key_states_what_is_expected() {
         let types = [KeyType::Int8, KeyType::String];
         let cases: [(Vec<KeyValue>, &str); 5] = [
             (vec![KeyValue::Int(7)], "has 2 key columns"),
@@ -721,7 +721,7 @@ mod tests {
     }
 
     #[test]
-    fn key_blocks_come_back_and_lying_lengths_are_refused() {
+    fn key_blocks_round_trip_and_false_lengths_are_rejected() {
         let mut block = KeyBlock::new();
         block.push(b"one");
         block.push(b"");

@@ -45,7 +45,7 @@ pub enum StorageError {
     #[error(
         "{} is {given}, but {storage} only stores values up to {:?}: scale the feature, write a null, or \
          define it without this storage in a new version of the feature group",
-        place(*item),
+        describe_item(*item),
         storage.magnitude_max()
     )]
     TooLarge {
@@ -60,7 +60,7 @@ pub enum StorageError {
     #[error(
         "{} is {given}, but {storage} only stores finite values: write a number or a null, or define the \
          feature in a new version of the feature group with storage {}",
-        place(*item),
+        describe_item(*item),
         Storage::Float16
     )]
     NotFinite {
@@ -73,7 +73,7 @@ pub enum StorageError {
     },
 }
 
-fn place(item: Option<usize>) -> String {
+fn describe_item(item: Option<usize>) -> String {
     item.map_or_else(|| "the value".to_owned(), |item| format!("item {item}"))
 }
 
@@ -144,11 +144,11 @@ impl Storage {
     /// The first item that cannot be quantized.
     pub fn check(self, value: &[u8]) -> Result<(), StorageError> {
         let singles = value.as_chunks::<4>().0;
-        let unfit = match self {
+        let unsupported = match self {
             Self::Float16 => singles.iter().position(|single| float16::is_beyond(u32::from_le_bytes(*single))),
-            Self::Int8Scaled => int8_scaled::unfit(value),
+            Self::Int8Scaled => int8_scaled::find_unsupported(value),
         };
-        let Some(at) = unfit else { return Ok(()) };
+        let Some(at) = unsupported else { return Ok(()) };
         let (single, item) = (f32::from_le_bytes(singles[at]), (singles.len() > 1).then_some(at));
         let (storage, given) = (self, format!("{single:?}"));
         Err(match single.is_finite() {
@@ -181,9 +181,9 @@ impl Storage {
             read(0, &mut scale);
         }
         let scale = int8_scaled::scale(scale);
-        for (piece, out) in out.chunks_mut(4 * ITEMS).enumerate() {
+        for (chunk, out) in out.chunks_mut(4 * ITEMS).enumerate() {
             let stored = &mut stored[..out.len() / 4 * item_bytes];
-            read(first + piece * ITEMS * item_bytes, stored);
+            read(first + chunk * ITEMS * item_bytes, stored);
             match self {
                 Self::Float16 => float16::widen(stored, out),
                 Self::Int8Scaled => int8_scaled::widen(scale, stored, out),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_storage_has_a_name_and_is_of_types_that_it_makes_narrower() {
+    fn a_format_round_trips_and_supports_only_types_that_it_shrinks() {
         for storage in [Storage::Float16, Storage::Int8Scaled] {
             assert_eq!(Storage::parse(&storage.to_string()), Ok(storage));
             assert_eq!(Storage::from_bytes(&storage.to_bytes()), Ok(storage));
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_any_length_come_back_piece_by_piece() {
+    fn values_of_any_length_round_trip_in_chunks() {
         for items in [1, 2, 127, 128, 129, 257, 4_096_usize] {
             // Both formats represent these integers exactly, because the largest is 127.
             let values: Vec<f32> =
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_kept_is_refused_with_what_would_be_right() {
+    fn unsupported_values_are_rejected_with_a_remedy() {
         let (float16, int8) = (Storage::Float16, Storage::Int8Scaled);
         let kept = [f32::NAN, f32::INFINITY, f32::NEG_INFINITY, 65_504.0, -65_504.0, 1e-45, -0.0];
         assert_eq!(float16.check(&bytes(&kept)), Ok(()));

@@ -17,12 +17,12 @@ use crate::values::value::Value;
 pub fn value(ty: FeatureType, value: &Value) -> String {
     match (ty, value) {
         (FeatureType::Decimal128 { scale }, Value::Decimal128(unscaled)) => decimal(*unscaled, scale),
-        _ => of_no_type(value),
+        _ => untyped_value(value),
     }
 }
 
 /// Formats a value without knowing its type, for [`Value`]'s `Display`. A Decimal128 appears as its unscaled integer.
-pub(crate) fn of_no_type(value: &Value) -> String {
+pub(crate) fn untyped_value(value: &Value) -> String {
     match value {
         Value::Null => "null".to_owned(),
         Value::Bool(v) => v.to_string(),
@@ -86,8 +86,8 @@ pub fn float32(v: f32) -> String {
 
 /// The shortest text that parses back to the same number. Very large and very small magnitudes use an exponent.
 fn float(v: impl Display + LowerExp, wide: f64) -> String {
-    let is_handy = wide == 0.0 || !wide.is_finite() || (1e-5..1e16).contains(&wide.abs());
-    if is_handy { v.to_string() } else { format!("{v:e}") }
+    let is_moderate = wide == 0.0 || !wide.is_finite() || (1e-5..1e16).contains(&wide.abs());
+    if is_moderate { v.to_string() } else { format!("{v:e}") }
 }
 
 fn list(items: impl Iterator<Item = String>) -> String {
@@ -98,8 +98,8 @@ fn list(items: impl Iterator<Item = String>) -> String {
 fn item(value: &Value) -> String {
     match value {
         Value::String(text) => quoted(text),
-        Value::Date(_) | Value::Timestamp(_) => quoted(&of_no_type(value)),
-        other => of_no_type(other),
+        Value::Date(_) | Value::Timestamp(_) => quoted(&untyped_value(value)),
+        other => untyped_value(other),
     }
 }
 
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_has_a_fraction_only_if_there_is_one_and_any_year() {
+    fn timestamps_omit_a_zero_fraction_and_support_any_year() {
         for (us, wanted) in [
             (0, "1970-01-01T00:00:00Z"),
             (-1, "1969-12-31T23:59:59.999999Z"),

@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_type_comes_back_from_its_text_and_its_bytes() {
+    fn every_type_round_trips_as_text_and_bytes() {
         let mut all = vec![FeatureType::Decimal128 { scale: 38 }, FeatureType::FixedArray { items: 4_096 }];
         all.extend(ItemType::ALL.iter().map(|row| FeatureType::Array(row.0)));
         for name in "Bool Int8 Int16 Int32 Int64 Float32 Float64 Date Timestamp String Binary Json".split(' ') {
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_type_is_refused_with_the_list_of_right_ones() {
+    fn the_error_for_an_invalid_type_lists_the_valid_ones() {
         for text in ["int", "Decimal128(39)", "FixedArray<Float32, 0>", "FixedArray<Float32, 5000>", "Array<Array>", ""]
         {
             let message = FeatureType::parse(text).unwrap_err().to_string();

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beyond_64_bits_or_the_calendar_is_none_and_does_not_wrap() {
+    fn overflows_and_invalid_dates_are_rejected() {
         assert_eq!(Unit::Seconds.to_us(i64::MAX / 1_000_000 + 1), None);
         assert_eq!(Unit::Millis.to_us(i64::MIN), None);
         assert_eq!(Unit::Nanos.to_us(-1), Some(-1));

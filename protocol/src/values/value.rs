@@ -240,7 +240,7 @@ impl ItemType {
 /// [`crate::text::value`] also takes the type, and so can place the decimal point.
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&text::of_no_type(self))
+        f.write_str(&text::untyped_value(self))
     }
 }
 
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_of_a_value_comes_back() {
+    fn values_round_trip_bit_for_bit() {
         round("Float32", Value::Float32(f32::from_bits(0x7fc0_1234)));
         round("Float32", Value::Float32(-0.0));
         round("Float64", Value::Float64(f64::from_bits(0xfff8_0000_dead_beef)));
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_value_are_refused() {
+    fn invalid_encodings_are_rejected() {
         for (ty, bytes) in [
             ("Bool", &[2u8][..]),
             ("Int32", &[1, 2, 3]),

@@ -52,7 +52,7 @@ pub fn widen(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Scalar {
     debug_assert!(widens(from, to), "{from} does not widen to {to}");
     match integer_width(to) {
         Some(width) => Scalar::new(bytes, width, if bytes.last().is_some_and(|b| b & 0x80 != 0) { 0xff } else { 0 }),
-        None => Scalar::new(&widen_float(u32::from_le_bytes(*whole(bytes))).to_le_bytes(), 8, 0),
+        None => Scalar::new(&widen_float(u32::from_le_bytes(*as_array(bytes))).to_le_bytes(), 8, 0),
     }
 }
 
@@ -61,7 +61,7 @@ pub fn narrow(from: FeatureType, to: FeatureType, bytes: &[u8]) -> Option<Scalar
     debug_assert!(widens(to, from), "{to} does not widen to {from}");
     let narrowed = match integer_width(to) {
         Some(width) => Scalar::new(bytes, width, 0),
-        None => Scalar::new(&narrow_float(u64::from_le_bytes(*whole(bytes))).to_le_bytes(), 4, 0),
+        None => Scalar::new(&narrow_float(u64::from_le_bytes(*as_array(bytes))).to_le_bytes(), 4, 0),
     };
     (*widen(to, from, &narrowed) == *bytes).then_some(narrowed)
 }
@@ -82,7 +82,7 @@ fn integer_width(ty: FeatureType) -> Option<usize> {
     }
 }
 
-fn whole<const N: usize>(bytes: &[u8]) -> &[u8; N] {
+fn as_array<const N: usize>(bytes: &[u8]) -> &[u8; N] {
     bytes.try_into().expect("the caller has made sure of the width")
 }
 
@@ -115,7 +115,7 @@ mod tests {
     use FeatureType::*;
 
     #[test]
-    fn every_value_that_was_widened_comes_back_and_others_do_not() {
+    fn widened_values_narrow_back_and_others_do_not() {
         let chains: [&[FeatureType]; 2] = [&[Int8, Int16, Int32, Int64], &[Float32, Float64]];
         for (low, from) in
             chains.iter().flat_map(|chain| chain.iter().enumerate().map(move |(at, ty)| (&chain[..=at], *ty)))
@@ -142,13 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_single_is_a_double_and_keeps_its_bits() {
+    fn every_class_of_float32_widens_and_narrows_bit_for_bit() {
         let singles = [0, 1, 0x8000_0000, 0x0080_0000, 0x3f80_0001, 0x7f7f_ffff, 0x7f80_0000, 0xff80_0000, 0x7fc0_0001];
         // A signaling NaN must also keep its bits.
         for bits in singles.into_iter().chain([0x7f80_0001u32, 0xffbf_ffff]) {
             let wide = widen(Float32, Float64, &bits.to_le_bytes());
             assert_eq!(*narrow(Float64, Float32, &wide).unwrap(), bits.to_le_bytes(), "{bits:08x}");
-            let double = f64::from_bits(u64::from_le_bytes(*whole(&wide)));
+            let double = f64::from_bits(u64::from_le_bytes(*as_array(&wide)));
             let single = f32::from_bits(bits);
             assert!(double == f64::from(single) || (double.is_nan() && single.is_nan()));
         }

@@ -318,10 +318,13 @@ macro_rules! wire_struct {
 
 /// Implements [`Wire`] for an enum: a u8 tag, followed by the variant's single payload if it has one.
 ///
-/// The error for an unknown tag names the type. Write `Type as "Name" { ... }` to use another name there.
+/// The error for an unknown tag names the type. Write `Type as "Name", { ... }` to use another name there.
 #[macro_export]
 macro_rules! wire_enum {
-    ($name:ident { $($tag:literal => $variant:ident $(($payload:ident))?),* $(,)? }) => {
+    ($name:ident { $($variants:tt)* }) => {
+        $crate::wire_enum!($name as stringify!($name), { $($variants)* });
+    };
+    ($name:ident as $label:expr, { $($tag:literal => $variant:ident $(($payload:ident))?),* $(,)? }) => {
         impl $crate::codec::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 match self {
@@ -332,7 +335,7 @@ macro_rules! wire_enum {
                 match <u8 as $crate::codec::Wire>::get(input)? {
                     $($tag => Ok(Self::$variant $(({ let $payload = $crate::codec::Wire::get(input)?; $payload }))?),)*
                     other => Err($crate::codec::DecodeError::invalid(
-                        concat!("the tag of ", stringify!($name)), other, "a tag that this version knows")),
+                        concat!("the tag of ", $label), other, "a tag that this version knows")),
                 }
             }
         }

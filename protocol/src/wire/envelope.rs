@@ -40,7 +40,7 @@ impl Caller {
     }
 
     /// The project, and the view if one is named.
-    pub fn behalf(&self) -> (&str, Option<ViewId>) {
+    pub fn project_and_view(&self) -> (&str, Option<ViewId>) {
         match self.project.rsplit_once(VIEW_MARK) {
             Some((project, view)) => (project, view.parse().ok().map(ViewId)),
             None => (&self.project, None),

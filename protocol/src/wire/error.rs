@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_come_back_from_their_numbers_and_unknown_ones_keep_their_class() {
+    fn codes_round_trip_and_unknown_ones_keep_their_class() {
         for &code in ErrorCode::ALL {
             assert_eq!(ErrorCode::from_number(code.number()), code);
         }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_message_is_cut_between_characters() {
+    fn a_long_message_is_truncated_at_a_character_boundary() {
         let body = ErrorBody::new(ErrorCode::BadKey, "é".repeat(ERROR_MESSAGE_BYTES_MAX));
         assert!(body.message.len() <= ERROR_MESSAGE_BYTES_MAX);
         assert_eq!(ErrorBody::from_bytes(&body.to_bytes()).unwrap(), body);

@@ -76,9 +76,9 @@ pub struct FramedBody {
 impl FramedBody {
     /// An empty body that can grow to `bytes` without reallocating.
     pub fn with_capacity(bytes: usize) -> Self {
-        let mut room = Vec::with_capacity(FRAME_HEADER_BYTES + bytes);
-        room.resize(FRAME_HEADER_BYTES, 0);
-        Self { bytes: room, flags: 0 }
+        let mut buffer = Vec::with_capacity(FRAME_HEADER_BYTES + bytes);
+        buffer.resize(FRAME_HEADER_BYTES, 0);
+        Self { bytes: buffer, flags: 0 }
     }
 
     /// Omits the body checksum. This is only for read responses sent over TLS on TCP, which has a stronger integrity
@@ -145,14 +145,14 @@ pub fn seal_frame(header: &FrameHeader, framed: FramedBody) -> Bytes {
 }
 
 /// Changes the request ID of an encoded frame, so that it can answer another request.
-pub fn readdress(frame: &mut [u8], request_id: u64) {
+pub fn set_request_id(frame: &mut [u8], request_id: u64) {
     let (head, header_crc) = frame[..FRAME_HEADER_BYTES].split_at_mut(FRAME_HEADER_BYTES - 4);
     head[16..24].copy_from_slice(&request_id.to_le_bytes());
     header_crc.copy_from_slice(&crc32fast::hash(head).to_le_bytes());
 }
 
 /// Reads the header without validating anything. Use it only to choose a queue or to address a rejection.
-pub fn glance(bytes: &[u8]) -> Option<FrameHeader> {
+pub fn peek_header(bytes: &[u8]) -> Option<FrameHeader> {
     let head: &[u8; FRAME_HEADER_BYTES] = bytes.first_chunk()?;
     let (request_id, (cluster, (map_version, remaining_us))) = Wire::from_bytes(&head[16..56]).ok()?;
     Some(FrameHeader { kind: u16::from_le_bytes([head[6], head[7]]), request_id, cluster, map_version, remaining_us })
@@ -217,21 +217,21 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_comes_back() {
+    fn a_frame_round_trips() {
         let bytes = encode_frame(&header(), b"body");
         let (back, body) = decode_frame(&bytes).unwrap();
         assert_eq!((back, &body[..]), (header(), &b"body"[..]));
     }
 
     #[test]
-    fn a_readdressed_frame_is_the_one_that_would_be_made_for_that_request() {
+    fn setting_the_request_id_equals_encoding_with_it() {
         let mut frame = encode_frame(&header(), b"body").to_vec();
-        readdress(&mut frame, u64::MAX - 1);
+        set_request_id(&mut frame, u64::MAX - 1);
         assert_eq!(frame, encode_frame(&FrameHeader { request_id: u64::MAX - 1, ..header() }, b"body"));
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let bytes = encode_frame(&header(), b"body");
         for bit in 0..bytes.len() * 8 {
             let mut copy = bytes.to_vec();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn the_error_names_an_unsupported_version() {
         let mut copy = encode_frame(&header(), b"").to_vec();
         copy[4] = 9;
         let crc = crc32fast::hash(&copy[..60]).to_le_bytes();

@@ -82,7 +82,7 @@ impl Wire for ClusterId {
 
 /// The partition ID of the metadata group, which stores the catalog, the nodes and the cluster map. Data partitions
 /// start at 2.
-pub const ROOT_PARTITION: PartitionId = PartitionId(1);
+pub const METADATA_PARTITION: PartitionId = PartitionId(1);
 
 #[cfg(test)]
 mod tests {

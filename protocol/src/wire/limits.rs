@@ -15,7 +15,7 @@ pub const BATCH_ROWS_MAX: usize = 16_384;
 pub const READ_ROWS_MAX: usize = 4_096;
 
 /// Maximum number of sub-requests (each for one partition and feature group) in a request to one node.
-pub const READ_SECTIONS_MAX: usize = 4_096;
+pub const READ_SUB_REQUESTS_MAX: usize = 4_096;
 
 /// Maximum number of key columns of an entity.
 pub const KEY_COLUMNS_MAX: usize = 8;

@@ -65,4 +65,4 @@ pub const PACKING_VERSION: u32 = 20;
 /// mirror keeps the grace period of its TTL when it switches generations.
 pub const MEMBER_ROLLBACK_VERSION: u32 = 21;
 /// The lowest and highest cluster version that this release supports.
-pub const SPOKEN_VERSIONS: (u32, u32) = (FIRST_VERSION, MEMBER_ROLLBACK_VERSION);
+pub const SUPPORTED_VERSIONS: (u32, u32) = (FIRST_VERSION, MEMBER_ROLLBACK_VERSION);

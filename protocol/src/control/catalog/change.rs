@@ -31,13 +31,13 @@ crate::wire_struct!(DefinitionsAnswer { version, definitions: list, next });
 
 /// The state of a definition when the caller last read it. A change is rejected if that state has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct Precondition {
     /// The definition.
     pub id: DefinitionId,
     /// Its [`Definition::fingerprint`], or 0 if it did not exist.
     pub fingerprint: u64,
 }
-crate::wire_struct!(Seen { id, fingerprint });
+crate::wire_struct!(Precondition { id, fingerprint });
 
 /// Changes the catalog atomically.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct ChangeRequest {
     /// The definitions to remove. The change is rejected if one of them is still in use.
     pub gone: Vec<DefinitionId>,
     /// The preconditions. The change is rejected unless all of them hold.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<Precondition>,
 }
 crate::wire_struct!(ChangeRequest { definitions: list, gone: list, seen: list });
 

@@ -52,7 +52,7 @@ mod tests {
     use crate::wire::codec::Wire;
 
     #[test]
-    fn a_list_comes_back_from_its_bytes() {
+    fn a_list_round_trips() {
         let item = CatalogItem {
             kind: ItemKind::Group,
             name: "shop/units@1".into(),

@@ -5,6 +5,6 @@ pub mod change;
 pub mod data_health;
 pub(crate) mod definitions;
 pub mod drops;
-pub mod facts;
 pub mod listing;
 pub mod search;
+pub mod statistics;

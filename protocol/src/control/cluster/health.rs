@@ -209,7 +209,7 @@ const FILL_PERCENT: u64 = 90;
 
 impl Load {
     /// The size of the replicas that a node can still take. On disk, a new snapshot is written before the old one is deleted.
-    pub fn room(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         let limit = (self.memory_limit_bytes > 0).then_some(self.memory_limit_bytes / 100 * FILL_PERCENT);
         let memory = limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.memory_bytes));
         self.disk_free_bytes.map_or(memory, |free| memory.min(free / 2))

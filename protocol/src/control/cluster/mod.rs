@@ -1,11 +1,11 @@
 //! Node membership, health, heartbeats, replica placement and recovery. Start at [`health`].
 
 pub mod health;
+pub mod heartbeat;
 pub mod hydration;
 pub(crate) mod moves;
 pub(crate) mod peers;
 pub mod placement;
-pub mod pulse;
 pub mod recovery;
 pub(crate) mod status;
 pub mod traffic;

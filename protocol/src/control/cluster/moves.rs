@@ -107,10 +107,10 @@ crate::wire_struct!(MoveReport { partition, replica, step });
 /// Asks a partition's leader whether the other voters have all of the partition's data, so that the data of this
 /// stopped voter can be discarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SpareRequest {
+pub struct RedundancyCheckRequest {
     /// The partition.
     pub partition: PartitionId,
     /// The stopped voter.
     pub replica: ReplicaId,
 }
-crate::wire_struct!(SpareRequest { partition, replica });
+crate::wire_struct!(RedundancyCheckRequest { partition, replica });

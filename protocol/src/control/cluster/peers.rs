@@ -44,17 +44,17 @@ crate::wire_struct!(WatchRequest { known });
 
 /// Asks for the changes to the cluster metadata since a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FollowRequest {
+pub struct MetadataSyncRequest {
     /// The sender's metadata version.
     pub known: MapVersion,
     /// To continue a response that has several chunks: its target version, and the offset of the next byte.
     pub piece: Option<(MapVersion, u64)>,
 }
-crate::wire_struct!(FollowRequest { known, piece });
+crate::wire_struct!(MetadataSyncRequest { known, piece });
 
 /// One chunk of a metadata delta. The delta's encoding is opaque to this crate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FollowAnswer {
+pub struct MetadataSyncAnswer {
     /// The version that the delta applies to. It is the sender's, or 0 (empty metadata) if the node no longer has that
     /// version.
     pub from: MapVersion,
@@ -67,40 +67,40 @@ pub struct FollowAnswer {
     /// The chunk.
     pub bytes: Vec<u8>,
 }
-crate::wire_struct!(FollowAnswer { from, to, total, at, bytes });
+crate::wire_struct!(MetadataSyncAnswer { from, to, total, at, bytes });
 
 /// A batched ReadIndex request. It asks a leader for commit indexes that cover every write acknowledged before the
 /// request arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BarrierRequest {
+pub struct ReadIndexRequest {
     /// How the leader must confirm its leadership.
     pub by: ConfirmBy,
     /// The partitions.
     pub partitions: Vec<PartitionId>,
 }
-crate::wire_struct!(BarrierRequest { by, partitions: list });
+crate::wire_struct!(ReadIndexRequest { by, partitions: list });
 
 /// The response to a [`ReadIndexRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BarrierAnswer {
+pub struct ReadIndexAnswer {
     /// The confirmed commit index of each partition, in request order. `None` if the node is not the leader or could
     /// not confirm it.
     pub committed: Vec<Option<LogIndex>>,
 }
-crate::wire_struct!(BarrierAnswer { committed: list });
+crate::wire_struct!(ReadIndexAnswer { committed: list });
 
 /// The durable end of a data directory's write-ahead log. It never decreases, and it advances with every vote or entry
 /// that the node acknowledges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct LogHeight {
+pub struct WalPosition {
     /// The number of the newest segment.
     pub segment: u64,
     /// The byte offset in that segment.
     pub offset: u64,
 }
-crate::wire_struct!(LogHeight { segment, offset });
+crate::wire_struct!(WalPosition { segment, offset });
 
-impl std::fmt::Display for LogHeight {
+impl std::fmt::Display for WalPosition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.segment, self.offset)
     }
@@ -109,21 +109,21 @@ impl std::fmt::Display for LogHeight {
 /// Detects disk rollbacks. A node reports the durable end of its write-ahead log to a peer, and asks for the highest
 /// position that the peer has seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WitnessRequest {
+pub struct RollbackCheckRequest {
     /// The ID of the sender's data directory.
     pub incarnation: u64,
     /// The durable end of the sender's write-ahead log.
-    pub height: LogHeight,
+    pub height: WalPosition,
 }
-crate::wire_struct!(WitnessRequest { incarnation, height });
+crate::wire_struct!(RollbackCheckRequest { incarnation, height });
 
 /// The response to a [`RollbackCheckRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WitnessAnswer {
+pub struct RollbackCheckAnswer {
     /// The highest position that the peer has seen for this data directory, including the one in the request.
-    pub seen: LogHeight,
+    pub seen: WalPosition,
 }
-crate::wire_struct!(WitnessAnswer { seen });
+crate::wire_struct!(RollbackCheckAnswer { seen });
 
 /// A node's wall clock time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -128,7 +128,7 @@ crate::wire_struct!(PartitionMemory { partition, total, logical_bytes, logical_b
 
 /// A node's memory usage and limit, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RoomAnswer {
+pub struct MemoryUsageAnswer {
     /// The limit above which the node rejects writes, or 0 if there is none.
     pub max: u64,
     /// The usage that counts toward the limit.
@@ -142,7 +142,7 @@ pub struct RoomAnswer {
     /// The log entries that are retained for followers.
     pub log: u64,
 }
-crate::wire_struct!(RoomAnswer { max, used, own, mapped, rows, log });
+crate::wire_struct!(MemoryUsageAnswer { max, used, own, mapped, rows, log });
 
 /// Asks a replica for its digests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

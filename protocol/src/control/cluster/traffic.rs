@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quantile_lies_within_its_bucket_and_there_is_none_of_nothing() {
+    fn a_quantile_is_within_its_bucket_and_an_empty_histogram_has_none() {
         let ends = [1.0, 2.0, 4.0];
         assert_eq!(quantile(&[0, 2, 4, 2], &ends, 0.5), Some(3.0));
         assert_eq!(quantile(&[0, 2, 4, 2], &ends, 0.99), Some(4.0));

@@ -87,15 +87,15 @@ impl Rule {
 
     /// Adds it to an entry of its subject. An API key cannot be added, because the rule lacks its hash.
     pub fn add_to(&self, entry: &mut CatalogEntry) {
-        let nothing = || About::nothing(self.subject.clone());
+        let empty = || About::empty(self.subject.clone());
         match (&self.kind, &self.subject) {
             (RuleKind::Closed, Subject::Project(_)) => {
-                entry.about.get_or_insert_with(nothing).access.get_or_insert_default();
+                entry.about.get_or_insert_with(empty).access.get_or_insert_default();
             }
             (RuleKind::Personal(name), _) => {
                 let Some(mark) = entry.feature(name).map(|of| AboutFeature::personal(&of.name)) else { return };
-                let marked = About { features: vec![mark], ..nothing() };
-                entry.about = Some(entry.about.take().unwrap_or_else(nothing).over(Some(&marked)));
+                let marked = About { features: vec![mark], ..empty() };
+                entry.about = Some(entry.about.take().unwrap_or_else(empty).replacing(Some(&marked)));
             }
             (RuleKind::Principal((name, role)), _) => {
                 let Some(access) = entry.about.as_mut().and_then(|about| about.access.as_mut()) else { return };
@@ -127,7 +127,7 @@ impl Rule {
             (RuleKind::Closed, Some(about)) => about.access = None,
             (RuleKind::Personal(name), Some(about)) => {
                 about.features.iter_mut().filter(|of| of.name == *name).for_each(|of| of.personal = None);
-                *about = about.over(None);
+                *about = about.replacing(None);
             }
             (RuleKind::Principal((name, role)), Some(About { access: Some(access), .. })) => {
                 principals(access, *role).retain(|listed| listed != name);

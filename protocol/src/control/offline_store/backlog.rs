@@ -28,7 +28,7 @@ crate::wire_struct!(Backlog { group, set, bytes, bytes_max, stalled_ms });
 
 impl Backlog {
     /// The bytes that bulk loads may still add. They stop at half of the limit; the rest is for online writes.
-    pub fn room(&self) -> u64 {
+    pub fn bulk_bytes_left(&self) -> u64 {
         (self.bytes_max / 2).saturating_sub(self.bytes)
     }
 }

@@ -50,7 +50,7 @@ pub struct Rejection<'a> {
 /// The result of checking some rows.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct Verdict<'a> {
+pub struct CheckReport<'a> {
     /// One for each check.
     pub results: CheckResults,
     /// The index of each invalid row, with the first check that rejects it.
@@ -104,7 +104,7 @@ impl Checker {
     }
 
     /// Checks the upserts of a batch that [fits](RowBatch::check) the feature group.
-    pub fn check_batch(&self, batch: &RowBatch) -> Verdict<'_> {
+    pub fn check_batch(&self, batch: &RowBatch) -> CheckReport<'_> {
         self.check_blocks(
             batch.rows(),
             &|rows| mask(rows.map(|row| batch.op(row) == RowOp::Upsert)),
@@ -114,7 +114,7 @@ impl Checker {
     }
 
     /// Checks rows whose columns are those of `features`, which ascend.
-    pub fn check_columns(&self, features: &[u16], rows: &RowColumns) -> Verdict<'_> {
+    pub fn check_columns(&self, features: &[u16], rows: &RowColumns) -> CheckReport<'_> {
         self.check_blocks(
             rows.len(),
             &|rows| u64::MAX >> (BLOCK_ROWS - rows.len()),
@@ -161,8 +161,8 @@ impl Checker {
         upserts: &dyn Fn(Range<usize>) -> u64,
         column_of: &dyn Fn(u16) -> Option<usize>,
         block: &dyn Fn(usize, Range<usize>) -> Block<'a>,
-    ) -> Verdict<'_> {
-        let mut verdict = Verdict { results: self.no_results(), rejected: BTreeMap::new() };
+    ) -> CheckReport<'_> {
+        let mut report = CheckReport { results: self.no_results(), rejected: BTreeMap::new() };
         let (checks, mut blocks) =
             (Vec::from_iter(self.applicable(|feature| column_of(feature).is_some())), Vec::new());
         for start in (0..count).step_by(BLOCK_ROWS).take_while(|_| !checks.is_empty()) {
@@ -175,16 +175,16 @@ impl Checker {
             let upserts = upserts(rows);
             for &at in &checks {
                 let failed = upserts & self.compiled[at].predicate.failures(&|feature| blocks[self.input_of(feature)]);
-                verdict.results.all[at].checked += u64::from(upserts.count_ones());
-                verdict.results.all[at].failed += u64::from(failed.count_ones());
+                report.results.all[at].checked += u64::from(upserts.count_ones());
+                report.results.all[at].failed += u64::from(failed.count_ones());
                 if failed != 0 && self.checks.all[at].rejects_rows() {
                     for row in (0..BLOCK_ROWS).filter(|row| failed >> row & 1 == 1) {
-                        verdict.rejected.entry(start + row).or_insert(self.rejection(at));
+                        report.rejected.entry(start + row).or_insert(self.rejection(at));
                     }
                 }
             }
         }
-        verdict
+        report
     }
 
     fn omitted<'a>(&self, input: &'a Input, rows: usize) -> Block<'a> {

@@ -6,7 +6,7 @@ mod results;
 #[cfg(test)]
 mod tests;
 
-pub use self::checker::{Checker, Rejection, Verdict};
+pub use self::checker::{CheckReport, Checker, Rejection};
 pub use self::mark::WriteMark;
 pub use self::results::{CheckOutcome, CheckResult, CheckResults};
 use crate::expression::ExpressionError;

@@ -31,13 +31,13 @@ fn expect(expression: &str, types: &[T], passing: &[Value], failing: &[Value]) {
     let checker = Checker::new(&checks(expression), &group);
     let cases = passing.chunks(width).map(|row| (row, false)).chain(failing.chunks(width).map(|row| (row, true)));
     let (rows, fails): (Vec<_>, Vec<_>) = cases.cycle().take(75).unzip();
-    let verdict = checker.check_batch(&batch(&group, &rows));
-    assert_eq!(Vec::from_iter((0..75).map(|row| verdict.rejected.contains_key(&(2 * row)))), fails);
+    let report = checker.check_batch(&batch(&group, &rows));
+    assert_eq!(Vec::from_iter((0..75).map(|row| report.rejected.contains_key(&(2 * row)))), fails);
     let mut results = checker.no_results();
     let single =
         rows.iter().map(|row| checker.check_row((&[0, 1][..width], row), &mut Vec::new(), &mut results).is_some());
     assert_eq!(Vec::from_iter(single), fails);
-    assert_eq!(results, verdict.results);
+    assert_eq!(results, report.results);
 }
 
 fn text(text: &str) -> Value {
@@ -88,8 +88,8 @@ fn an_omitted_feature_skips_a_check_unless_the_rows_are_replaced() {
 #[test]
 fn a_batch_from_before_a_widening_keeps_its_precision() {
     let checker = Checker::new(&checks("a <= 0.1"), &group(&[T::Float64]));
-    let verdict = checker.check_batch(&batch(&group(&[T::Float32]), &[&[Float32(0.1)], &[Float32(0.2)]]));
-    assert_eq!(Vec::from_iter(verdict.rejected.into_keys()), [2]);
+    let report = checker.check_batch(&batch(&group(&[T::Float32]), &[&[Float32(0.1)], &[Float32(0.2)]]));
+    assert_eq!(Vec::from_iter(report.rejected.into_keys()), [2]);
 }
 
 #[test]

@@ -162,7 +162,7 @@ impl Known {
 mod tests {
     use super::*;
     use crate::options::extension::options::Documentation;
-    use crate::wire::versions::SPOKEN_VERSIONS;
+    use crate::wire::versions::SUPPORTED_VERSIONS;
 
     const DOCUMENTATION: &[u8] = b"\x01\0\x0e\0\0\0\x0c\0\0\0\x08\0\0\0http://a";
     const UNKNOWN: &[u8] = b"\xff\0\x63\0\0\0\x01\0\0\0x";
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn the_table_has_distinct_tags_and_supported_versions_and_kinds() {
         assert!(KNOWN.is_sorted_by(|one, next| one.tag < next.tag));
-        assert!(KNOWN.iter().all(|known| (EXTENSIONS_VERSION..=SPOKEN_VERSIONS.1).contains(&(known.version)(&[]))));
+        assert!(KNOWN.iter().all(|known| (EXTENSIONS_VERSION..=SUPPORTED_VERSIONS.1).contains(&(known.version)(&[]))));
         assert_eq!(field_names(ItemKind::Entity), [""; 0]);
     }
 

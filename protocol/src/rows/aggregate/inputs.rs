@@ -37,8 +37,8 @@ impl FeatureGroup {
 impl About {
     /// The positions of a group's personal features: those that are marked, and the aggregates that depend on them.
     pub fn personal_features(&self, group: &FeatureGroup) -> BTreeSet<u16> {
-        let marked = self.features.iter().filter(|said| said.personal == Some(true));
-        let names: BTreeSet<&String> = marked.map(|said| &said.name).collect();
+        let marked = self.features.iter().filter(|feature| feature.personal == Some(true));
+        let names: BTreeSet<&String> = marked.map(|feature| &feature.name).collect();
         let features = (0..).zip(&group.features).filter(|(_, feature)| names.contains(&feature.name));
         let mut personal: BTreeSet<u16> = features.map(|(at, _)| at).collect();
         for (at, inputs) in group.aggregate_inputs().take_while(|_| !names.is_empty()) {

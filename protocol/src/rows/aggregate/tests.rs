@@ -220,16 +220,16 @@ fn a_damaged_definition_is_refused_or_usable() {
 #[test]
 fn a_redacted_state_has_the_kept_aggregates_and_no_other_values() {
     use Function::{Count, Distinct, Last, Max, Min, Sum};
-    let whole = group(T::Int64, &[Count, Sum, Min, Max, Last(2), Distinct(3)]);
-    let layout = layout(&whole);
+    let complete = group(T::Int64, &[Count, Sum, Min, Max, Last(2), Distinct(3)]);
+    let layout = layout(&complete);
     for kept in 0..64 {
-        let (mut state, mut features) = (State::new(&layout), whole.features.clone());
-        add(&mut state, &whole, [(1, Value::Int(700)), (31, Value::Int(900))]);
-        let before = layout.values(&whole.features, state.bytes(), 0);
+        let (mut state, mut features) = (State::new(&layout), complete.features.clone());
+        add(&mut state, &complete, [(1, Value::Int(700)), (31, Value::Int(900))]);
+        let before = layout.values(&complete.features, state.bytes(), 0);
         (0..6).for_each(|at| features[1 + at].dropped = kept >> at & 1 == 0);
         state.redact(&features);
-        assert_eq!(layout.check_state(&whole.features, state.bytes()), Ok(()));
-        let after = layout.values(&whole.features, state.bytes(), 0);
+        assert_eq!(layout.check_state(&complete.features, state.bytes()), Ok(()));
+        let after = layout.values(&complete.features, state.bytes(), 0);
         // `min` and `max` share the count.
         let visible = kept | i32::from(kept & 0b1100 != 0);
         (0..6).for_each(|at| assert_eq!(after[at] == before[at], visible >> at & 1 == 1, "{kept:06b} {at}"));

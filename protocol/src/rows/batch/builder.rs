@@ -2,8 +2,8 @@
 
 use super::{BATCH_FORMAT, BATCH_MAGIC, FLAG_OPS, FLAG_SEQUENCES, RowBatch, RowOp};
 use crate::model::catalog::FeatureGroup;
+use crate::rows::buffer::ReusableBuffer;
 use crate::rows::columns::RowColumns;
-use crate::rows::grown::Grown;
 use crate::rows::pool::Pool;
 use crate::values::storage::Storage;
 use crate::values::types::{FeatureType, Width};
@@ -17,7 +17,7 @@ use crate::wire::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
 pub struct RowBatchBuilder {
     group: FeatureGroupId,
     schema_version: u32,
-    keys: Grown,
+    keys: ReusableBuffer,
     key_ends: Vec<u32>,
     event_times: Vec<i64>,
     sequences: Vec<u64>,
@@ -98,7 +98,7 @@ struct BuilderColumn {
     validity: Vec<u8>,
     /// For variable-width types: 0, followed by the end offset of each value.
     ends: Vec<u32>,
-    values: Grown,
+    values: ReusableBuffer,
 }
 
 impl RowBatchBuilder {
@@ -143,14 +143,14 @@ impl RowBatchBuilder {
         op: RowOp,
         value: impl Fn(usize) -> Option<&'v [u8]>,
     ) {
-        let (place, mut variable_bytes) = (self.rows(), 0);
+        let (index, mut variable_bytes) = (self.rows(), 0);
         for (at, column) in self.columns.iter_mut().enumerate() {
             let value = value(at);
             match value {
                 Some(bytes) => column.values.extend_from_slice(bytes),
                 None => column.encode(&Value::Null).expect("a Null fits every type"),
             }
-            column.set_valid(place, value.is_some());
+            column.set_valid(index, value.is_some());
             if column.ty.width() == Width::Variable {
                 column.ends.push(column.values.len() as u32);
                 variable_bytes += value.map_or(0, <[u8]>::len);
@@ -163,7 +163,7 @@ impl RowBatchBuilder {
         Self {
             group,
             schema_version,
-            keys: Grown::default(),
+            keys: ReusableBuffer::default(),
             key_ends: vec![0],
             event_times: Vec::new(),
             sequences: Vec::new(),
@@ -209,7 +209,7 @@ impl RowBatchBuilder {
             let before = column.values.len();
             if let Err(error) = column.encode(value) {
                 let feature = column.feature;
-                self.columns[..at].iter_mut().for_each(|column| column.forget(row));
+                self.columns[..at].iter_mut().for_each(|column| column.remove_last(row));
                 return Err((feature, error));
             }
             column.set_valid(row, !matches!(value, Value::Null));
@@ -224,25 +224,25 @@ impl RowBatchBuilder {
 
     /// Adds the rows at `indexes`, in that order. Nothing is validated: the caller guarantees that the columns match
     /// those of the batch and that the values can be quantized.
-    pub fn extend(&mut self, rows: &RowColumns, places: &[u32]) {
+    pub fn extend(&mut self, rows: &RowColumns, indexes: &[u32]) {
         assert_eq!(rows.columns.len(), self.columns.len(), "a column for each feature of the batch");
-        let (row, count) = (self.rows(), places.len());
+        let (row, count) = (self.rows(), indexes.len());
         let mut variable_bytes = self.keys.len();
-        rows.keys.gather(places, None, &mut self.keys, &mut self.key_ends);
+        rows.keys.gather(indexes, None, &mut self.keys, &mut self.key_ends);
         variable_bytes = self.keys.len() - variable_bytes;
         for (column, source) in self.columns.iter_mut().zip(&rows.columns) {
             assert_eq!(source.ty(), column.ty, "the values of feature {}", column.feature);
             let before = column.values.len();
-            source.gather(places, &mut column.values, &mut column.ends);
+            source.gather(indexes, &mut column.values, &mut column.ends);
             if column.ty.width() == Width::Variable {
                 variable_bytes += column.values.len() - before;
             }
             match source.valid() {
                 None => column.set_all_valid(row, count),
-                Some(valid) => column.set_valid_of(row, places, valid),
+                Some(valid) => column.set_valid_of(row, indexes, valid),
             }
         }
-        self.event_times.extend(places.iter().map(|place| rows.event_times[*place as usize]));
+        self.event_times.extend(indexes.iter().map(|index| rows.event_times[*index as usize]));
         self.sequences.resize(row + count, 0);
         self.ops.resize(row + count, 0);
         self.size.add_all(count, variable_bytes);
@@ -286,34 +286,34 @@ impl RowBatchBuilder {
 
     /// Like [`Self::finish`], but leaves the builder empty and keeps its buffers for the next batch.
     pub fn take(&mut self) -> Option<RowBatch> {
-        let laid_out = self.lay_out(Vec::new())?;
-        Some(RowBatch::parse(laid_out.into()).expect("what the builder lays out is a batch"))
+        let encoded = self.encode_into(Vec::new())?;
+        Some(RowBatch::parse(encoded.into()).expect("what the builder lays out is a batch"))
     }
 
     /// Like [`Self::take`], but encodes the batch into a buffer from the pool.
     pub fn take_in(&mut self, pool: &Pool) -> Option<RowBatch> {
-        let laid_out = self.lay_out(pool.piece(self.bytes()))?;
-        Some(RowBatch::parse(pool.lend(laid_out)).expect("what the builder lays out is a batch"))
+        let encoded = self.encode_into(pool.take_buffer(self.bytes()))?;
+        Some(RowBatch::parse(pool.lend(encoded)).expect("what the builder lays out is a batch"))
     }
 
-    fn lay_out(&mut self, memory: Vec<u8>) -> Option<Vec<u8>> {
+    fn encode_into(&mut self, memory: Vec<u8>) -> Option<Vec<u8>> {
         if self.rows() == 0 {
             return None;
         }
-        let mut out = Grown::over(memory);
+        let mut out = ReusableBuffer::reusing(memory);
         out.reserve(self.bytes());
         let with_sequences = self.sequences.iter().any(|&s| s != 0);
         let with_ops = self.ops.iter().any(|&op| op != 0);
-        let mut head = Vec::new();
-        BATCH_MAGIC.put(&mut head);
-        BATCH_FORMAT.put(&mut head);
-        ((u16::from(with_sequences) * FLAG_SEQUENCES) | (u16::from(with_ops) * FLAG_OPS)).put(&mut head);
-        self.group.put(&mut head);
-        self.schema_version.put(&mut head);
-        (self.rows() as u32).put(&mut head);
-        (self.columns.len() as u32).put(&mut head);
-        0u32.put(&mut head);
-        out.extend_from_slice(&head);
+        let mut header = Vec::new();
+        BATCH_MAGIC.put(&mut header);
+        BATCH_FORMAT.put(&mut header);
+        ((u16::from(with_sequences) * FLAG_SEQUENCES) | (u16::from(with_ops) * FLAG_OPS)).put(&mut header);
+        self.group.put(&mut header);
+        self.schema_version.put(&mut header);
+        (self.rows() as u32).put(&mut header);
+        (self.columns.len() as u32).put(&mut header);
+        0u32.put(&mut header);
+        out.extend_from_slice(&header);
         put_ends(&self.key_ends, &mut out);
         put_part(&self.keys, &mut out);
         out.extend_from_numbers(self.event_times.iter().map(|time| time.to_le_bytes()));
@@ -324,10 +324,10 @@ impl RowBatchBuilder {
             put_part(&self.ops, &mut out);
         }
         for column in &self.columns {
-            head.clear();
-            column.feature.put(&mut head);
-            column.ty.put(&mut head);
-            put_part(&head, &mut out);
+            header.clear();
+            column.feature.put(&mut header);
+            column.ty.put(&mut header);
+            put_part(&header, &mut out);
             put_part(&column.validity, &mut out);
             if column.ty.width() == Width::Variable {
                 put_ends(&column.ends, &mut out);
@@ -355,7 +355,7 @@ impl RowBatchBuilder {
 
 impl BuilderColumn {
     fn new(feature: u16, ty: FeatureType, storage: Option<Storage>) -> Self {
-        Self { feature, ty, storage, validity: Vec::new(), ends: vec![0], values: Grown::default() }
+        Self { feature, ty, storage, validity: Vec::new(), ends: vec![0], values: ReusableBuffer::default() }
     }
 
     /// Appends a value. Appends nothing if the value is invalid for the feature.
@@ -377,29 +377,29 @@ impl BuilderColumn {
 
     /// Marks `count` rows as valid, starting at `row`.
     fn set_all_valid(&mut self, row: usize, count: usize) {
-        let first_whole = row.next_multiple_of(8).min(row + count);
-        (row..first_whole).for_each(|row| self.set_valid(row, true));
-        let (whole, rest) = ((row + count - first_whole) / 8, (row + count - first_whole) % 8);
-        self.validity.resize(self.validity.len() + whole, u8::MAX);
+        let first_aligned = row.next_multiple_of(8).min(row + count);
+        (row..first_aligned).for_each(|row| self.set_valid(row, true));
+        let (full_bytes, rest) = ((row + count - first_aligned) / 8, (row + count - first_aligned) % 8);
+        self.validity.resize(self.validity.len() + full_bytes, u8::MAX);
         if rest > 0 {
             self.validity.push((1 << rest) - 1);
         }
     }
 
     /// Appends the validity of the source rows at `indexes`, starting at `row`.
-    fn set_valid_of(&mut self, row: usize, places: &[u32], valid: &[bool]) {
-        let valid = |place: &u32| valid[*place as usize];
-        let first = (row.next_multiple_of(8) - row).min(places.len());
-        let (whole, rest) = places[first..].as_chunks::<8>();
-        places[..first].iter().zip(row..).for_each(|(place, row)| self.set_valid(row, valid(place)));
-        let byte = |places: &[u32; 8]| (0..8).fold(0, |byte, at| byte | u8::from(valid(&places[at])) << at);
-        self.validity.extend(whole.iter().map(byte));
-        let row = row + places.len() - rest.len();
-        rest.iter().zip(row..).for_each(|(place, row)| self.set_valid(row, valid(place)));
+    fn set_valid_of(&mut self, row: usize, indexes: &[u32], valid: &[bool]) {
+        let valid = |index: &u32| valid[*index as usize];
+        let first = (row.next_multiple_of(8) - row).min(indexes.len());
+        let (full_bytes, rest) = indexes[first..].as_chunks::<8>();
+        indexes[..first].iter().zip(row..).for_each(|(index, row)| self.set_valid(row, valid(index)));
+        let byte = |indexes: &[u32; 8]| (0..8).fold(0, |byte, at| byte | u8::from(valid(&indexes[at])) << at);
+        self.validity.extend(full_bytes.iter().map(byte));
+        let row = row + indexes.len() - rest.len();
+        rest.iter().zip(row..).for_each(|(index, row)| self.set_valid(row, valid(index)));
     }
 
     /// Removes the value of `row`, which must be the last row.
-    fn forget(&mut self, row: usize) {
+    fn remove_last(&mut self, row: usize) {
         let end = match self.ty.width() {
             Width::Fixed(width) => row * width,
             Width::Variable => {
@@ -416,12 +416,12 @@ impl BuilderColumn {
     }
 }
 
-fn put_part(bytes: &[u8], out: &mut Grown) {
+fn put_part(bytes: &[u8], out: &mut ReusableBuffer) {
     out.extend_from_slice(bytes);
     out.pad();
 }
 
-fn put_ends(ends: &[u32], out: &mut Grown) {
+fn put_ends(ends: &[u32], out: &mut ReusableBuffer) {
     out.extend_from_numbers(ends.iter().map(|end| end.to_le_bytes()));
     out.pad();
 }

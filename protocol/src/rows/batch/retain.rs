@@ -5,7 +5,7 @@ use super::RowBatch;
 /// The location of the column count in the header.
 const COLUMN_COUNT: std::ops::Range<usize> = 24..28;
 /// The size of a column's header, which precedes its validity bitmap.
-const COLUMN_HEAD_BYTES: usize = 8;
+const COLUMN_HEADER_BYTES: usize = 8;
 
 impl RowBatch {
     /// Keeps only the features whose positions satisfy `is_wanted`. Nothing is copied if all of them do.
@@ -15,7 +15,7 @@ impl RowBatch {
             return self;
         }
         let start =
-            |at: usize| self.columns.get(at).map_or(self.bytes.len(), |of| of.validity.start - COLUMN_HEAD_BYTES);
+            |at: usize| self.columns.get(at).map_or(self.bytes.len(), |of| of.validity.start - COLUMN_HEADER_BYTES);
         let wanted: Vec<usize> = (0..self.columns.len()).filter(|at| is_wanted(self.columns[*at].feature)).collect();
         let mut out = self.bytes[..start(0)].to_vec();
         out[COLUMN_COUNT].copy_from_slice(&(wanted.len() as u32).to_le_bytes());
@@ -33,20 +33,23 @@ mod tests {
     use crate::values::value::Value;
 
     #[test]
-    fn a_batch_without_some_features_is_the_one_that_was_written_without_them() {
+    fn retaining_features_equals_building_a_batch_with_only_those() {
         let features = [("a", FeatureType::Int32), ("b", FeatureType::String), ("c", FeatureType::Bool)];
         let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Bool)], &features);
         let values = [Value::Int(7), Value::String("seven".into()), Value::Null];
-        let batch = |places: &[u16]| {
-            let mut batch = RowBatchBuilder::new(&group, places);
-            let values: Vec<Value> = places.iter().map(|at| values[usize::from(*at)].clone()).collect();
+        let batch = |positions: &[u16]| {
+            let mut batch = RowBatchBuilder::new(&group, positions);
+            let values: Vec<Value> = positions.iter().map(|at| values[usize::from(*at)].clone()).collect();
             batch.upsert(&[0x10, 1], 5, 6, &values).unwrap();
             batch.delete(&[0x10, 0], 5, 7);
             batch.finish().unwrap()
         };
         for bits in 0..8 {
-            let places: Vec<u16> = (0..3).filter(|at| bits >> at & 1 == 1).collect();
-            assert_eq!(batch(&[0, 1, 2]).retain_features(|at| places.contains(&at)).bytes(), batch(&places).bytes());
+            let positions: Vec<u16> = (0..3).filter(|at| bits >> at & 1 == 1).collect();
+            assert_eq!(
+                batch(&[0, 1, 2]).retain_features(|at| positions.contains(&at)).bytes(),
+                batch(&positions).bytes()
+            );
         }
     }
 }

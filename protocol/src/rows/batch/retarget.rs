@@ -28,7 +28,7 @@ crate::wire_struct!(Retarget { group, schema_version, columns: list });
 impl Retarget {
     /// Matches the columns of a batch of `from` to the features of `to` by name.
     pub fn new(batch: &RowBatch, from: &FeatureGroup, to: &FeatureGroup) -> Self {
-        let mut positions = to.places();
+        let mut positions = to.feature_positions();
         // The hidden column has the offsets of aggregated events, without which a replay would count them again.
         let state = (0..).zip(&to.features).last().filter(|(_, feature)| feature.is_aggregate_state());
         positions.extend(state.map(|(at, feature)| (feature.name.as_str(), at)));

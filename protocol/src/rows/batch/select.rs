@@ -4,9 +4,9 @@ use super::{RowBatch, RowBatchBuilder};
 
 impl RowBatch {
     /// The rows at these indexes, in this order, or `None` if there are none.
-    pub fn select(&self, places: &[u32]) -> Option<Self> {
+    pub fn select(&self, indexes: &[u32]) -> Option<Self> {
         let mut builder = RowBatchBuilder::like(self);
-        places.iter().for_each(|place| builder.push_from(self, *place as usize));
+        indexes.iter().for_each(|index| builder.push_from(self, *index as usize));
         builder.finish()
     }
 
@@ -29,7 +29,7 @@ mod tests {
     use crate::values::value::Value;
 
     #[test]
-    fn some_rows_of_a_batch_are_the_batch_that_was_written_with_them_alone() {
+    fn selecting_rows_equals_building_a_batch_with_only_those() {
         let features = [("a", FeatureType::Int32), ("b", FeatureType::String), ("c", FeatureType::Bool)];
         let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Bool)], &features);
         let rows = [
@@ -38,9 +38,9 @@ mod tests {
             Some([Value::Null, Value::Null, Value::Bool(true)]),
             Some([Value::Int(-1), Value::String(String::new()), Value::Bool(false)]),
         ];
-        let batch = |places: &[u32]| {
+        let batch = |indexes: &[u32]| {
             let mut batch = RowBatchBuilder::new(&group, &[0, 1, 2]);
-            for &at in places {
+            for &at in indexes {
                 let (key, time, sequence) = ([0x10, at as u8 % 2], i64::from(at), u64::from(at / 2));
                 match &rows[at as usize] {
                     Some(values) => batch.upsert(&key, time, sequence, values).unwrap(),
@@ -50,9 +50,9 @@ mod tests {
             batch.finish()
         };
         for bits in 0..16 {
-            let places: Vec<u32> = (0..4).filter(|at| bits >> at & 1 == 1).collect();
-            let selected = batch(&[0, 1, 2, 3]).unwrap().select(&places);
-            assert_eq!(selected.map(|of| of.bytes().clone()), batch(&places).map(|of| of.bytes().clone()));
+            let indexes: Vec<u32> = (0..4).filter(|at| bits >> at & 1 == 1).collect();
+            let selected = batch(&[0, 1, 2, 3]).unwrap().select(&indexes);
+            assert_eq!(selected.map(|of| of.bytes().clone()), batch(&indexes).map(|of| of.bytes().clone()));
         }
     }
 }

@@ -27,7 +27,7 @@ fn sample() -> RowBatch {
 }
 
 #[test]
-fn rows_come_back_from_their_bytes() {
+fn rows_round_trip() {
     let batch = sample();
     batch.check(&group(), 1_000).unwrap();
     assert_eq!((batch.rows(), batch.columns().len()), (21, 3));
@@ -68,10 +68,10 @@ fn a_refused_row_leaves_the_batch_as_it_was() {
 #[test]
 fn a_batch_that_does_not_fit_its_group_is_refused_with_the_reason() {
     let batch = sample();
-    let mut grown = group();
-    grown.schema_version = 2;
-    assert_eq!(batch.check(&grown, 1_000), Ok(()), "what was laid out before features were appended fits");
-    let mut builder = RowBatchBuilder::new(&grown, &[0]);
+    let mut evolved = group();
+    evolved.schema_version = 2;
+    assert_eq!(batch.check(&evolved, 1_000), Ok(()), "what was laid out before features were appended fits");
+    let mut builder = RowBatchBuilder::new(&evolved, &[0]);
     builder.delete(&key(1), 0, 0);
     let newer = builder.finish().unwrap();
     assert_eq!(newer.check(&group(), 1_000).unwrap_err().code, ErrorCode::SchemaMismatch);
@@ -85,7 +85,7 @@ fn a_batch_that_does_not_fit_its_group_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_batch_has_the_types_that_its_own_schema_has() {
+fn a_batch_is_checked_against_the_types_of_its_schema_version() {
     let narrow = sample();
     let mut widened = group();
     widened.schema_version = 2;
@@ -106,12 +106,12 @@ fn a_batch_has_the_types_that_its_own_schema_has() {
 
 #[test]
 fn no_damaged_batch_panics() {
-    let whole = sample().bytes().to_vec();
-    for cut in 0..whole.len() {
-        assert!(RowBatch::parse(Bytes::copy_from_slice(&whole[..cut])).is_err(), "cut at {cut}");
+    let intact = sample().bytes().to_vec();
+    for cut in 0..intact.len() {
+        assert!(RowBatch::parse(Bytes::copy_from_slice(&intact[..cut])).is_err(), "cut at {cut}");
     }
-    for bit in 0..whole.len() * 8 {
-        let mut copy = whole.clone();
+    for bit in 0..intact.len() * 8 {
+        let mut copy = intact.clone();
         copy[bit / 8] ^= 1 << (bit % 8);
         if let Ok(batch) = RowBatch::parse(copy.into()) {
             let _ = batch.check(&group(), 1_000);

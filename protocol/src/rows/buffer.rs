@@ -4,14 +4,14 @@ use std::ops::Deref;
 
 /// Like a `Vec<u8>`, but growing into previously used memory does not zero it first.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Grown {
+pub(crate) struct ReusableBuffer {
     memory: Vec<u8>,
     len: usize,
 }
 
-impl Grown {
+impl ReusableBuffer {
     /// An empty buffer that reuses this memory.
-    pub fn over(memory: Vec<u8>) -> Self {
+    pub fn reusing(memory: Vec<u8>) -> Self {
         Self { memory, len: 0 }
     }
 
@@ -44,8 +44,8 @@ impl Grown {
 
     /// Appends fixed-width values.
     pub fn extend_from_numbers<const N: usize>(&mut self, numbers: impl ExactSizeIterator<Item = [u8; N]>) {
-        let room = self.grow(numbers.len() * N).as_chunks_mut::<N>().0;
-        room.iter_mut().zip(numbers).for_each(|(room, number)| *room = number);
+        let slots = self.grow(numbers.len() * N).as_chunks_mut::<N>().0;
+        slots.iter_mut().zip(numbers).for_each(|(slot, number)| *slot = number);
     }
 
     /// Appends zeros up to the next multiple of eight.
@@ -76,7 +76,7 @@ impl Grown {
     }
 }
 
-impl Deref for Grown {
+impl Deref for ReusableBuffer {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -89,16 +89,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_there_before_is_not_seen() {
-        let mut grown = Grown::over(vec![7; 20]);
-        grown.extend_from_slice(&[1, 2, 3]);
-        grown.pad();
-        assert_eq!(grown[..], [1, 2, 3, 0, 0, 0, 0, 0]);
-        grown.extend_from_numbers([[4, 4], [5, 5]].into_iter());
-        grown.truncate(10);
-        assert_eq!(grown.clone().into_vec(), [1, 2, 3, 0, 0, 0, 0, 0, 4, 4]);
-        grown.clear();
-        assert!(grown.is_empty());
-        assert_eq!(grown.grow(30).len(), 30, "more than there was");
+    fn stale_contents_are_not_visible() {
+        let mut buffer = ReusableBuffer::reusing(vec![7; 20]);
+        buffer.extend_from_slice(&[1, 2, 3]);
+        buffer.pad();
+        assert_eq!(buffer[..], [1, 2, 3, 0, 0, 0, 0, 0]);
+        buffer.extend_from_numbers([[4, 4], [5, 5]].into_iter());
+        buffer.truncate(10);
+        assert_eq!(buffer.clone().into_vec(), [1, 2, 3, 0, 0, 0, 0, 0, 4, 4]);
+        buffer.clear();
+        assert!(buffer.is_empty());
+        assert_eq!(buffer.grow(30).len(), 30, "more than there was");
     }
 }

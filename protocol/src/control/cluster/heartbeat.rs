@@ -5,7 +5,7 @@ use crate::wire::ids::{LogIndex, PartitionId, ReplicaId};
 
 /// The entry for one quiescent Raft group. It asks another voter whether its log ends at the same entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Beat {
+pub struct GroupHeartbeat {
     /// The Raft group.
     pub partition: PartitionId,
     /// The receiving replica.
@@ -17,11 +17,11 @@ pub struct Beat {
     /// Whether the sender is the leader. If so, the receiver should quiesce too.
     pub leads: bool,
 }
-crate::wire_struct!(Beat { partition, to, term, index, leads });
+crate::wire_struct!(GroupHeartbeat { partition, to, term, index, leads });
 
 /// The reply to a [`GroupHeartbeat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Echo {
+pub enum HeartbeatReply {
     /// The receiver's log ends at the same index and term. If the leader sent the heartbeat, the receiver is now
     /// quiescent.
     Same,
@@ -30,28 +30,28 @@ pub enum Echo {
     /// No such replica runs on this node.
     Absent,
 }
-crate::wire_enum!(Echo { 0 => Same, 1 => Differs, 2 => Absent });
+crate::wire_enum!(HeartbeatReply as "Echo", { 0 => Same, 1 => Differs, 2 => Absent });
 
 /// A coalesced heartbeat from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct PulseRequest {
+pub struct HeartbeatRequest {
     /// One entry for each Raft group that is quiescent on the sender and has a voter on the receiver.
-    pub beats: Vec<Beat>,
+    pub beats: Vec<GroupHeartbeat>,
 }
-crate::wire_struct!(PulseRequest { beats: list });
+crate::wire_struct!(HeartbeatRequest { beats: list });
 
 /// The response to a [`HeartbeatRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PulseAnswer {
+pub struct HeartbeatAnswer {
     /// One reply for each entry, in request order.
-    pub echoes: Vec<Echo>,
+    pub echoes: Vec<HeartbeatReply>,
 }
-crate::wire_struct!(PulseAnswer { echoes: list });
+crate::wire_struct!(HeartbeatAnswer { echoes: list });
 
 /// Asks a node to transfer the leadership of some partitions to the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClaimRequest {
+pub struct TransferLeadershipRequest {
     /// The partitions. The sender has a voter in each.
     pub partitions: Vec<PartitionId>,
 }
-crate::wire_struct!(ClaimRequest { partitions: list });
+crate::wire_struct!(TransferLeadershipRequest { partitions: list });

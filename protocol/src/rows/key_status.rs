@@ -6,7 +6,7 @@ use crate::wire::ids::{FeatureGroupId, PartitionId};
 
 /// Asks the leader of a partition for the status of some keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FatesRequest {
+pub struct KeyStatusRequest {
     /// The partition.
     pub partition: PartitionId,
     /// The feature group.
@@ -14,21 +14,21 @@ pub struct FatesRequest {
     /// Canonical keys.
     pub keys: KeyBlock,
 }
-crate::wire_struct!(FatesRequest { partition, group, keys });
+crate::wire_struct!(KeyStatusRequest { partition, group, keys });
 
 /// The response to a [`KeyStatusRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FatesAnswer {
+pub struct KeyStatusAnswer {
     /// The status of each key, in request order.
-    pub fates: Vec<KeyFate>,
+    pub fates: Vec<KeyStatus>,
     /// The partition time, in microseconds since 1970-01-01T00:00:00Z. It determines which rows have expired.
     pub time_us: i64,
 }
-crate::wire_struct!(FatesAnswer { fates: list, time_us });
+crate::wire_struct!(KeyStatusAnswer { fates: list, time_us });
 
 /// What a partition stores for a key of a feature group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeyFate {
+pub enum KeyStatus {
     /// Neither a row nor a tombstone.
     None,
     /// A row, which may have expired, with its event time in microseconds since 1970-01-01T00:00:00Z.
@@ -36,7 +36,7 @@ pub enum KeyFate {
     /// A tombstone.
     Deleted(Deletion),
 }
-crate::wire_enum!(KeyFate { 0 => None, 1 => Row(x), 2 => Deleted(x) });
+crate::wire_enum!(KeyStatus as "KeyFate", { 0 => None, 1 => Row(x), 2 => Deleted(x) });
 
 /// A tombstone. Times are in microseconds since 1970-01-01T00:00:00Z.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,10 +54,10 @@ mod tests {
     use crate::wire::codec::Wire;
 
     #[test]
-    fn fates_come_back_from_their_bytes() {
+    fn key_statuses_round_trip() {
         let deletion = Deletion { event_time: -5, until_us: i64::MAX };
-        let fates = vec![KeyFate::None, KeyFate::Row(7), KeyFate::Deleted(deletion)];
-        let answer = FatesAnswer { fates, time_us: 9 };
-        assert_eq!(FatesAnswer::from_bytes(&answer.to_bytes()), Ok(answer));
+        let fates = vec![KeyStatus::None, KeyStatus::Row(7), KeyStatus::Deleted(deletion)];
+        let answer = KeyStatusAnswer { fates, time_us: 9 };
+        assert_eq!(KeyStatusAnswer::from_bytes(&answer.to_bytes()), Ok(answer));
     }
 }

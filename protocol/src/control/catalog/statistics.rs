@@ -5,13 +5,13 @@ use crate::wire::ids::{FeatureGroupId, PartitionId};
 
 /// Asks a node for its statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FactsRequest {
+pub struct StatisticsRequest {
     /// The feature group or view.
     pub of: Subject,
     /// The partitions whose rows to examine.
     pub partitions: Vec<PartitionId>,
 }
-crate::wire_struct!(FactsRequest { of, partitions: list });
+crate::wire_struct!(StatisticsRequest { of, partitions: list });
 
 /// Maximum number of example keys. It is enough to try a read, but too few to enumerate a feature group.
 pub const EXAMPLES_MAX: usize = 5;
@@ -26,21 +26,21 @@ crate::wire_struct!(ExamplesRequest { group });
 
 /// The statistics of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FactsAnswer {
+pub struct StatisticsAnswer {
     /// The object's annotations, limited to what the caller may see.
     pub about: Option<About>,
     /// The requested partitions that the node serves and has examined.
     pub partitions: Vec<PartitionId>,
     /// The statistics of their rows.
-    pub rows: RowFacts,
+    pub rows: RowStatistics,
     /// The principals that have read the object on this node since it started.
-    pub readers: Vec<ReaderFacts>,
+    pub readers: Vec<ReaderStatistics>,
 }
-crate::wire_struct!(FactsAnswer { about, partitions: list, rows, readers: list });
+crate::wire_struct!(StatisticsAnswer { about, partitions: list, rows, readers: list });
 
 /// Statistics of a feature group's rows in some partitions. Times are in microseconds since 1970-01-01T00:00:00Z.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RowFacts {
+pub struct RowStatistics {
     /// The number of rows, including expired rows that have not been removed yet.
     pub rows: u64,
     /// When a write last changed a row. `None` if that was before the snapshots that the replicas started from.
@@ -52,9 +52,9 @@ pub struct RowFacts {
     /// The number of nulls in the sample, by feature position. `None` for features that the caller may not read.
     pub nulls: Vec<Option<u32>>,
 }
-crate::wire_struct!(RowFacts { rows, written_us, newest_event_us, sampled, nulls: list });
+crate::wire_struct!(RowStatistics { rows, written_us, newest_event_us, sampled, nulls: list });
 
-impl RowFacts {
+impl RowStatistics {
     /// Adds the statistics of other partitions.
     pub fn add(&mut self, other: Self) {
         self.rows = self.rows.saturating_add(other.rows);
@@ -78,7 +78,7 @@ impl RowFacts {
 
 /// The read activity of one principal through one view.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReaderFacts {
+pub struct ReaderStatistics {
     /// The principal. An empty name aggregates all readers that the caller may not see.
     pub who: String,
     /// The view, or empty if the reads named none.
@@ -88,9 +88,9 @@ pub struct ReaderFacts {
     /// Microseconds since the last request.
     pub idle_us: u64,
 }
-crate::wire_struct!(ReaderFacts { who, view, per_minute, idle_us });
+crate::wire_struct!(ReaderStatistics { who, view, per_minute, idle_us });
 
-impl ReaderFacts {
+impl ReaderStatistics {
     /// Merges entries with the same principal and view, and sorts the busiest first.
     pub fn merged(mut all: Vec<Self>) -> Vec<Self> {
         all.sort_by(|one, other| (&one.who, &one.view).cmp(&(&other.who, &other.view)));
@@ -112,12 +112,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_add_up_and_an_empty_one_takes_nothing_away() {
-        let part =
-            |rows, nulls| RowFacts { rows, written_us: Some(rows as i64), newest_event_us: None, sampled: 4, nulls };
-        let mut all = RowFacts::default();
+    fn row_statistics_add_up_and_an_empty_partition_changes_nothing() {
+        let part = |rows, nulls| RowStatistics {
+            rows,
+            written_us: Some(rows as i64),
+            newest_event_us: None,
+            sampled: 4,
+            nulls,
+        };
+        let mut all = RowStatistics::default();
         assert_eq!(all.null_share(0), None);
-        for part in [part(9, vec![Some(1), None]), RowFacts::default(), part(7, vec![Some(3), None, Some(4)])] {
+        for part in [part(9, vec![Some(1), None]), RowStatistics::default(), part(7, vec![Some(3), None, Some(4)])] {
             all.add(part);
         }
         assert_eq!((all.rows, all.written_us), (16, Some(9)));
@@ -125,10 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn one_who_reads_at_two_nodes_is_one_reader() {
-        let reader =
-            |who: &str, per_minute, idle_us| ReaderFacts { who: who.into(), view: String::new(), per_minute, idle_us };
-        let merged = ReaderFacts::merged(vec![reader("b", 2, 9), reader("a", 3, 1), reader("b", 2, 5)]);
+    fn entries_of_one_reader_on_two_nodes_are_merged() {
+        let reader = |who: &str, per_minute, idle_us| ReaderStatistics {
+            who: who.into(),
+            view: String::new(),
+            per_minute,
+            idle_us,
+        };
+        let merged = ReaderStatistics::merged(vec![reader("b", 2, 9), reader("a", 3, 1), reader("b", 2, 5)]);
         assert_eq!(merged, [reader("b", 4, 5), reader("a", 3, 1)]);
     }
 }
