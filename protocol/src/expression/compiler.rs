@@ -35,7 +35,7 @@ pub(super) struct Compiler<'a> {
     loaded: BTreeMap<Source, usize>,
     /// The sources of the current expression.
     sources: BTreeSet<Source>,
-    /// What operations on arrays and strings count toward the limit, beyond one step each.
+    /// The extra cost of operations on arrays and strings, which counts toward the limit in addition to their steps.
     extra_operations: usize,
 }
 

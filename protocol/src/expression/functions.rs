@@ -21,7 +21,7 @@ pub(super) type Function = (&'static str, &'static [Parameter], Parameter, Imple
 #[derive(Clone, Copy)]
 pub(super) enum Implementation {
     Columns(Kernel),
-    /// The same, at a cost that grows with the length of strings.
+    /// Like `Columns`, but its cost grows with the length of strings.
     Scan(Kernel),
     /// Creates strings. Only this can fail, if they are too large.
     Build(strings::Builder),

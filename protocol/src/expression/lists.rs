@@ -7,10 +7,10 @@ use crate::values::calendar::DAY_US;
 use crate::values::types::{FeatureType as T, ItemType};
 use crate::values::value::array_items;
 
-/// It also gets the item types of the first two arguments.
+/// A kernel that also receives the item types of its first two arguments.
 pub(super) type ListKernel = for<'v, 'a> fn(Arguments<'v, 'a>, [ItemType; 2]) -> Vector<'a>;
 
-/// What a function takes after its array.
+/// The parameter that follows a function's array.
 #[derive(Clone, Copy)]
 pub(super) enum Second {
     Nothing,

@@ -40,8 +40,8 @@ pub const EXPRESSION_DEPTH_MAX: usize = 32;
 pub const OPERATIONS_MAX: usize = 1_024;
 /// A function of a `FixedArray` counts as one more operation for every this many items.
 pub const ITEMS_PER_OPERATION: usize = 32;
-/// What a comparison of two strings counts as, unless one is a short literal. Its cost grows with their length.
-/// Functions that scan a string or an `Array` count the same.
+/// The number of operations that a comparison of two strings counts as, because its cost grows with their length. It
+/// does not apply if one is a short literal. Functions that scan a string or an `Array` count the same.
 pub const STRING_COMPARISON_OPERATIONS: usize = 32;
 /// Maximum total size of the `String` results of one evaluation, which can repeat a long value in every row. The
 /// strings that functions build on the way have the same limit.

@@ -21,7 +21,7 @@ const PRODUCT: u8 = 7;
 const ZONE: u8 = 8;
 
 pub(super) struct Node {
-    /// Where errors about it point, in bytes.
+    /// The byte offset that errors about this node point to.
     pub offset: usize,
     pub kind: NodeKind,
 }

@@ -30,7 +30,7 @@ enum Test {
     Length(u16, [i128; 2]),
     /// The range at both precisions, because writers keep sending `Float32` after a feature is widened.
     Floats(u16, [f32; 2], [f64; 2]),
-    /// Sorted.
+    /// A sorted set.
     IntegerSet(u16, Vec<i128>),
     /// Sorted by [`shortlex`].
     StringSet(u16, Vec<Vec<u8>>),

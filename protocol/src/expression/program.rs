@@ -44,7 +44,7 @@ pub struct Output {
     pub name: String,
     /// The type of its values.
     pub ty: FeatureType,
-    /// What it depends on, directly or through earlier on-demand features.
+    /// The columns that it reads, directly or through earlier on-demand features.
     pub sources: BTreeSet<Source>,
     pub(super) step: usize,
 }

@@ -26,8 +26,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
     ("second", &[TIME], INT, Columns(|v| unary(v, |a: Int| Some(a?.div_euclid(SECOND_US).rem_euclid(60))))),
 ];
 
-/// Requires a known zone in every call of `timezone`, and a calendar part around it. Anywhere else, the local time would
-/// be mistaken for UTC.
+/// Requires a known zone in every call of `timezone`, and a calendar part around it. Anywhere else, the local time
+/// would be mistaken for UTC.
 pub(super) fn check_zones(text: &str, nodes: &[Node]) -> Result<(), ExpressionError> {
     for (at, node) in nodes.iter().enumerate() {
         let Some(("timezone", &[zone, _])) = node.as_call() else { continue };

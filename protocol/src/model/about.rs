@@ -403,7 +403,7 @@ mod tests {
         assert_eq!(Definition::from_bytes(&definition.to_bytes()), Ok(definition));
         assert_eq!(about.deprecated.as_ref().unwrap().to_string(), "deprecated, ends on 2027-01-02; use shop/row@2");
         let omitted = About::empty(group()).replacing(Some(&about));
-        assert_eq!(omitted.features, [AboutFeature::personal("price")], "that keeps people out");
+        assert_eq!(omitted.features, [AboutFeature::personal("price")], "a restriction is kept");
         let mut open = about.clone();
         open.features[0].personal = Some(false);
         assert_eq!(open.replacing(Some(&about)).features[0].personal, None);

@@ -207,12 +207,12 @@ mod tests {
         assert_eq!(plain.to_bytes(), [&name[..], &tag, &description].concat());
         let narrow = Feature { storage: Some(Storage::Float16), ..plain.clone() };
         assert_eq!(narrow.to_bytes(), [&name[..], &[0x46, 0, 0], &description, &[1]].concat());
-        assert!(FeatureType::from_bytes(&[0x46, 0, 0]).is_err(), "a program of before refuses it");
+        assert!(FeatureType::from_bytes(&[0x46, 0, 0]).is_err(), "older releases reject it");
         let default = Some(1_f32.to_le_bytes().to_vec());
         let both = Feature { default, aliases: vec!["y".into()], ..narrow.clone() };
         let time = Feature { unit: Some(Unit::Millis), ..Feature::new("x", FeatureType::Timestamp) };
         assert_eq!(time.to_bytes(), [&name[..], &[0x2a, 0, 0], &description, &[2]].concat());
-        assert!(FeatureType::from_bytes(&[0x2a, 0, 0]).is_err(), "a program of before refuses it");
+        assert!(FeatureType::from_bytes(&[0x2a, 0, 0]).is_err(), "older releases reject it");
         assert!(Feature { unit: time.unit, ..plain.clone() }.check(1).is_err(), "no other type has one");
         for feature in [plain, narrow, both, time] {
             let bytes = feature.to_bytes();

@@ -12,11 +12,11 @@ pub const RETENTION_US_MAX: i64 = 36_500 * 86_400 * 1_000_000;
 /// Whether a feature group's changes are archived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HistorySetting {
-    /// They are not. The catalog does not store this setting.
+    /// Changes are not archived. The catalog does not store this setting.
     Off,
-    /// They are kept indefinitely.
+    /// Changes are kept indefinitely.
     On,
-    /// They are kept for this many microseconds.
+    /// Changes are kept for this many microseconds.
     Retain(i64),
 }
 crate::wire_enum!(HistorySetting { 0 => Off, 1 => On, 2 => Retain(x) });

@@ -2,7 +2,7 @@
 
 use crate::wire::codec::{DecodeError, check_name};
 
-/// A cluster's name is part of the name of its change stream consumers.
+/// Maximum size of a cluster's name, which must fit in the names of its change stream consumers.
 const CLUSTER_NAME_BYTES_MAX: usize = 48;
 
 /// Checks the name of a cluster in a federation.

@@ -1,10 +1,10 @@
 //! Chained lookups and hidden features of a view.
 //!
-//! A *link* is a stored feature whose value is part of the key of another feature group. A *hidden* feature is read for a
-//! link or an expression, but is not returned.
+//! A *link* is a stored feature whose value is part of the key of another feature group. A *hidden* feature is read for
+//! a link or an expression, but is not returned.
 //!
-//! Both decide what a view returns, so they are part of its definition and not extensions, which can change and can be left
-//! out. The definition types are frozen, so they are stored as prefixes of [`KeyGiven::given`] and
+//! Both decide what a view returns, so they are part of its definition and not extensions, which can change and can be
+//! left out. The definition types are frozen, so they are stored as prefixes of [`KeyGiven::given`] and
 //! [`ViewFeatureDefinition::alias`]. A name cannot contain a colon, so earlier releases reject both.
 
 use std::collections::BTreeMap;

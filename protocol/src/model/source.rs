@@ -7,7 +7,7 @@ use crate::model::field_path::FieldPath;
 use crate::wire::codec::{DecodeError, check_column_name, check_name};
 use crate::wire::limits::DESCRIPTION_BYTES_MAX;
 
-/// Sources in a cluster. A worker that runs all of them reports on all of them in one log entry.
+/// Maximum number of sources in a cluster. A worker that runs all of them reports on all of them in one log entry.
 pub const SOURCES_MAX: usize = 1_000;
 /// Maximum length of an inline schema. Every node keeps it in memory.
 pub const SCHEMA_BYTES_MAX: usize = 64 << 10;
@@ -256,9 +256,9 @@ impl fmt::Display for StartPosition {
 pub enum Deletes {
     /// Records without a value, and the delete events of Debezium and Hopsworks.
     Tombstones,
-    /// None: those records are skipped.
+    /// No records delete. Tombstones and delete events are skipped.
     Ignore,
-    /// Those records, and also records with a marker field.
+    /// Tombstones and delete events, and also records with a marker field.
     When(DeleteMarker),
 }
 crate::wire_enum!(Deletes { 0 => Tombstones, 1 => Ignore, 2 => When(x) });

@@ -10,7 +10,7 @@ use crate::wire::versions::QUALITY_VERSION;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IgnoreDrift {
-    /// Their names in the definition.
+    /// The names of the features, as in the definition.
     pub features: Vec<String>,
 }
 crate::wire_struct!(IgnoreDrift { features: list });

@@ -1,4 +1,4 @@
-//! The options that refine a feature group's `freshness`, and the samples of event times that it is judged by.
+//! The options that refine a feature group's `freshness`, and the samples of event times that measure it.
 
 use crate::model::catalog::Definition;
 use crate::model::item_kind::ItemKind;
@@ -23,7 +23,7 @@ impl FreshnessShare {
         (0.0..=1.0).contains(&share).then(|| Self { millionths: (share * f64::from(MILLION)).round() as u32 })
     }
 
-    /// From 0 to 1.
+    /// The share, from 0 to 1.
     pub fn value(self) -> f64 {
         f64::from(self.millionths) / f64::from(MILLION)
     }
@@ -116,7 +116,7 @@ impl GroupProbe {
 pub struct TimesAnswer {
     /// The requested partitions that the node could sample.
     pub partitions: Vec<PartitionId>,
-    /// In the order of the request.
+    /// The result for each feature group, in request order.
     pub groups: Vec<GroupTimes>,
 }
 crate::wire_struct!(TimesAnswer { partitions: list, groups: list });
@@ -127,7 +127,7 @@ crate::wire_struct!(TimesAnswer { partitions: list, groups: list });
 pub struct GroupTimes {
     /// Whether any row is stored.
     pub has_rows: bool,
-    /// In the order of the probe.
+    /// The sample for each target, in the order of the probe.
     pub targets: Vec<TimeSample>,
 }
 crate::wire_struct!(GroupTimes { has_rows, targets: list });

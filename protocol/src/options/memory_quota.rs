@@ -81,7 +81,7 @@ pub struct ProjectMemory {
     pub blocked: bool,
     /// Whether the node is still loading rows that could reach the limit.
     pub may_be_full: bool,
-    /// Largest first.
+    /// The usage by feature group, largest first.
     pub groups: Vec<GroupUsage>,
 }
 crate::wire_struct!(ProjectMemory { project, node, used, quota, limit, blocked, may_be_full, groups: list });
@@ -167,7 +167,7 @@ pub fn is_refusal(error: &ErrorBody) -> bool {
     error.code == ErrorCode::MemoryFull && mentions_refusal(&error.message)
 }
 
-/// The same for an error that has been turned into text.
+/// Like [`is_refusal`], for an error that has been converted to text.
 pub fn mentions_refusal(message: &str) -> bool {
     message.contains(REFUSAL)
 }

@@ -13,9 +13,9 @@ use crate::values::types::FeatureType as T;
 use crate::wire::codec::{DecodeError, Reader, Wire, check_column_name};
 use crate::wire::versions::STREAMS_VERSION;
 
-/// Elements of an exploded array. All rows of a record are in memory together.
+/// Maximum number of elements in an exploded array. All rows of a record are in memory together.
 pub const ELEMENTS_MAX: usize = 4_096;
-/// Computed columns of a source. It bounds the work for each row.
+/// Maximum number of computed columns of a source. It bounds the work for each row.
 pub const COMPUTED_MAX: usize = 100;
 
 /// `filter`: only rows for which a condition is true are written.

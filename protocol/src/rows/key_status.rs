@@ -36,6 +36,7 @@ pub enum KeyStatus {
     /// A tombstone.
     Deleted(Deletion),
 }
+// Error messages keep the name that released versions use.
 crate::wire_enum!(KeyStatus as "KeyFate", { 0 => None, 1 => Row(x), 2 => Deleted(x) });
 
 /// A tombstone. Times are in microseconds since 1970-01-01T00:00:00Z.

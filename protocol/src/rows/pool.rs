@@ -77,7 +77,7 @@ mod tests {
         let first = pool.lend(vec![7; 1_000]);
         let (at, slice) = (first.as_ptr(), first.slice(10..20));
         drop(first);
-        assert!(pool.take_buffer(0).is_empty(), "somebody has a part of it");
+        assert!(pool.take_buffer(0).is_empty(), "a slice still refers to it");
         assert_eq!(slice[..], [7; 10]);
         drop(slice);
         drop([100, 2_500, 500].map(|bytes| pool.lend(vec![1; bytes])));

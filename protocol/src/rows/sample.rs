@@ -6,16 +6,16 @@ use crate::values::key::partition_hash;
 use crate::wire::ids::{FeatureGroupId, PartitionId};
 use crate::wire::tagged::Tag;
 
-/// Rows in one sample. A share is then accurate to 2 percentage points with 99% confidence.
+/// Maximum number of rows in one sample. A share is then accurate to 2 percentage points with 99% confidence.
 pub const SAMPLE_ROWS_MAX: u32 = 4_096;
 
-/// Features in one request, so that the response fits in a frame.
+/// Maximum number of features in one request, so that the response fits in a frame.
 pub const SAMPLE_FEATURES_MAX: usize = 64;
 
-/// Strings that start with the same this many characters are one category.
+/// The number of leading characters that identify a string's category.
 pub const CATEGORY_CHARS_MAX: usize = 64;
 
-/// Features with details in one request, so that the response fits in a frame.
+/// Maximum number of features with details in one request, so that the response fits in a frame.
 pub const DETAILED_FEATURES_MAX: usize = 32;
 
 /// The dimensions that a vector's direction is projected to.
@@ -131,7 +131,7 @@ pub struct FeatureDetails {
     pub codes: FeatureSample,
     /// The number of characters in strings and integers.
     pub lengths: FeatureSample,
-    /// Their classes of characters.
+    /// The character classes of those strings and integers.
     pub shapes: FeatureSample,
     /// The root mean square of each array of floats.
     pub norms: FeatureSample,

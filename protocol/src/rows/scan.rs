@@ -12,10 +12,10 @@ use crate::wire::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use crate::wire::ids::{FeatureGroupId, LogIndex, PartitionId};
 use crate::wire::tagged::Tag;
 
-/// Bookmarks in one request. Each split or merge of the partition being read adds one.
+/// Maximum number of bookmarks in one request. Each split or merge of the partition being read adds one.
 pub const BOOKMARKS_MAX: usize = 64;
 
-/// Keys in one [`KeyList`]. Looking them up takes less time than reading a page.
+/// Maximum number of keys in one [`KeyList`]. Looking them up takes less time than reading a page.
 pub const SCAN_KEYS_MAX: usize = 256;
 /// Limits a [`ScanRequest`] to some keys. Nodes before cluster version 15 reject it.
 pub const SCAN_KEYS: Tag<KeyList> = Tag::new(36);
@@ -82,7 +82,7 @@ pub struct ScanRequest {
     pub at_least: Option<LogIndex>,
     /// The keys that are left.
     pub hashes: HashRange,
-    /// What has been read of them.
+    /// How far those keys have been read.
     pub bookmarks: Vec<Bookmark>,
     /// Whether the permissions for backups apply, instead of those for change streams.
     pub for_backup: bool,
@@ -121,7 +121,7 @@ pub struct ScanCursor {
     pub position: ChangePosition,
     /// The keys that are left, or `None` at the end.
     pub remaining: Option<HashRange>,
-    /// What has been read of them.
+    /// How far those keys have been read.
     pub bookmarks: Vec<Bookmark>,
 }
 

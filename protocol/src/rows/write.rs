@@ -28,7 +28,8 @@ pub struct WriteRequest<Batch = Vec<u8>> {
 crate::wire_struct!(WriteRequest { partition, step, batch });
 
 impl WriteRequest<bytes::Bytes> {
-    /// Like [`decode_request`], but shares the batch's bytes with `body` instead of copying them.
+    /// Like [`decode_request`](crate::message::decode_request), but shares the batch's bytes with `body` instead of
+    /// copying them.
     pub fn of_body(body: &bytes::Bytes) -> Result<(Caller, Self), DecodeError> {
         let mut input = Reader::new(body);
         let (caller, (partition, step)) = Wire::get(&mut input)?;

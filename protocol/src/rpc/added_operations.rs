@@ -164,9 +164,9 @@ added_operations! {
 /// A kind from either table. There will be no third, so this type is exhaustive.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum AnyKind {
-    /// From the frozen table.
+    /// A kind from the frozen table.
     Base(Kind),
-    /// From this one.
+    /// A kind from this table.
     Added(AddedKind),
 }
 

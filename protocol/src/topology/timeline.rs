@@ -13,16 +13,17 @@ use crate::wire::tagged::Tag;
 
 /// In the cluster metadata, and in the response to a `Map` request with [`WANTS_TIMELINES`].
 pub const TIMELINES: Tag<Timelines> = Tag::new(24);
-/// In a `Map` request.
+/// In a `Map` request, asks for [`TIMELINES`].
 pub const WANTS_TIMELINES: Tag<Empty> = Tag::new(24);
 
 /// A timeline skips at least this many map versions. A node never lags that far within one timeline.
 pub const SKIPPED_VERSIONS_MIN: u64 = 1 << 16;
 /// A timeline skips at least this many IDs.
 pub const SKIPPED_IDS_MIN: u64 = 1 << 16;
-/// The timelines that a cluster remembers. Positions from older ones count as lost.
+/// Maximum number of timelines that a cluster remembers. Positions from older ones count as lost.
 const TIMELINES_MAX: usize = 64;
-/// The log indexes that they hold together, unless only two are left. They are sent with every metadata change.
+/// Maximum number of log indexes in all timelines together, although two timelines are always kept. They are sent with
+/// every metadata change.
 const LOG_ENDS_MAX: usize = 4_096;
 /// The low bits of a position's incarnation count recoveries. The others hold its timeline.
 const INCARNATION_BITS: u32 = 10;
@@ -116,18 +117,18 @@ impl Timeline {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PositionStatus {
-    /// It is, or it names no timeline.
+    /// The position is part of the history, or it names no timeline.
     Kept,
     /// Too few replicas have started to tell.
     Pending,
-    /// It was rolled back, or belongs to another cluster.
+    /// The position was rolled back, or belongs to another cluster.
     Lost,
 }
 
 /// A cluster's recent timelines.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Timelines {
-    /// Oldest first.
+    /// The timelines, oldest first.
     all: Vec<Timeline>,
 }
 crate::wire_struct!(Timelines { all: list });

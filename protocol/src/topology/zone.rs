@@ -5,7 +5,7 @@ use crate::wire::tagged::Tag;
 
 /// In a `Map` request: asks for [`ZONE_ALIASES`].
 pub const WANTS_ZONE_ALIASES: Tag<Empty> = Tag::new(118);
-/// In a `Map` response.
+/// The zone aliases in a `Map` response.
 pub const ZONE_ALIASES: Tag<ZoneAliases> = Tag::new(118);
 
 /// The name as a cluster stores it. Every release validates it in the metadata log, where hyphens are not allowed.

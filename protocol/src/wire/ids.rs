@@ -1,4 +1,4 @@
-//! Numeric IDs. The metadata group issues them through its log, and never reuses one.
+//! Numeric IDs, versions and log indexes. The metadata group issues IDs through its log, and never reuses one.
 
 use std::fmt;
 
@@ -34,7 +34,7 @@ id!(
     /// Identifies a partition, and the Raft group that replicates it.
     PartitionId, u64);
 id!(
-    /// Identifies a replica. Each partition has its own replica IDs, and a rebuilt replica gets a new one.
+    /// Identifies a replica. The ID is unique in the cluster, and a rebuilt replica gets a new one.
     ReplicaId, u64);
 id!(
     /// Identifies a partition set, which maps ranges of key hashes to partitions.

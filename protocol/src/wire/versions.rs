@@ -39,7 +39,8 @@ pub const PLACEMENT_VERSION: u32 = 9;
 pub const BACKUP_VERSION: u32 = 10;
 /// From this cluster version on, the catalog has Kafka sources, and the metadata group stores their checkpoints.
 pub const SOURCES_VERSION: u32 = 11;
-/// From this cluster version on, feature groups may have history, and the metadata group stores training sets and erasures.
+/// From this cluster version on, feature groups may have history, and the metadata group stores training sets and
+/// erasures.
 pub const HISTORY_VERSION: u32 = 12;
 /// From this cluster version on, views may have on-demand features.
 pub const EXPRESSIONS_VERSION: u32 = 13;
@@ -53,9 +54,11 @@ pub const EXTENSIONS_VERSION: u32 = 14;
 pub const GENERATIONS_VERSION: u32 = 15;
 /// From this cluster version on, loads are recorded and can replace all rows, and feature groups can be offline-only.
 pub const LOADS_VERSION: u32 = 16;
-/// From this cluster version on, events can have IDs, sources can filter and reshape records, and aggregates can be rebuilt.
+/// From this cluster version on, events can have IDs, sources can filter and reshape records, and aggregates can be
+/// rebuilt.
 pub const STREAMS_VERSION: u32 = 17;
-/// From this cluster version on, projects can have memory quotas, feature groups can have checks, and erasures are purged.
+/// From this cluster version on, projects can have memory quotas, feature groups can have checks, and erasures are
+/// purged.
 pub const QUALITY_VERSION: u32 = 18;
 /// From this cluster version on, views can have chained lookups, hidden features and more expression functions.
 pub const RANKING_VERSION: u32 = 19;

@@ -1,4 +1,5 @@
-//! Access control: roles in a project, API keys and the audit log.
+//! The messages of access control: API keys, the audit log and a node's open projects. It also re-exports the roles
+//! and access rules that they refer to.
 
 use crate::model::quota::QuotaUse;
 
@@ -36,8 +37,8 @@ pub struct KeysAnswer {
 }
 crate::wire_struct!(KeysAnswer { keys: list });
 
-/// Selects one of a node's two audit logs. They are separate, so that the records of one cannot evict those of the
-/// other.
+/// Selects one of a node's two audit logs, each a hash chain. They are separate, so that one cannot evict records of
+/// the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AuditChain {
     /// Changes.

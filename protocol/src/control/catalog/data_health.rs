@@ -20,11 +20,11 @@ pub mod kind {
     pub const QUOTA: &str = "quota";
     /// Erased values are still in files after their deadline.
     pub const ERASURE: &str = "erasure";
-    /// All of them.
+    /// Every kind.
     pub const ALL: &[&str] = &[STALE, FAILING, DRIFTING, EMPTY, MISSING_ROWS, QUOTA, ERASURE];
 }
 
-/// The entries in each list of a report. With this, a report fits one frame.
+/// Maximum number of entries in each list of a report, so that the report fits one frame.
 pub const LISTED_MAX: usize = 1_000;
 
 /// One cluster's report, limited to what the caller may see.
@@ -35,7 +35,7 @@ pub struct DataHealth {
     pub evaluated_us: i64,
     /// Errors come before warnings.
     pub problems: Vec<Problem>,
-    /// What could not be determined. Only kind, subject and cause are set.
+    /// The items whose health could not be determined. Only their kind, subject and cause are set.
     pub unknown: Vec<Problem>,
     /// For each kind, the number of things evaluated and of problems, including those beyond [`LISTED_MAX`].
     pub counts: Vec<(String, (u64, u64))>,
@@ -67,11 +67,11 @@ pub struct Problem {
     pub subject: Option<Subject>,
     /// The owner of the feature, the subject or the project. It may be empty.
     pub owner: String,
-    /// What else it concerns: `group`, `feature`, `check` or `training_set`.
+    /// Labels that narrow down the subject: `group`, `feature`, `check` or `training_set`.
     pub labels: Vec<(String, String)>,
-    /// What happened.
+    /// A description of the cause.
     pub cause: String,
-    /// What to do.
+    /// The recommended action.
     pub remedy: String,
     /// The measurements behind it.
     pub figures: Vec<(String, f64)>,
@@ -162,13 +162,13 @@ pub struct Coverage {
 }
 crate::wire_struct!(Coverage { view, group, recent, age_us, usual_share, has_risen, observed_us });
 
-/// What one node contributes to a report.
+/// One node's contribution to a report.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct NodeFindings {
     /// The problems that it sees by itself.
     pub problems: Vec<Problem>,
-    /// What it could not determine.
+    /// The items whose health the node could not determine.
     pub unknown: Vec<Problem>,
     /// The coverage of the reads that this node has served.
     pub coverage: Vec<Coverage>,

@@ -208,7 +208,8 @@ crate::wire_struct!(Load {
 const FILL_PERCENT: u64 = 90;
 
 impl Load {
-    /// The size of the replicas that a node can still take. On disk, a new snapshot is written before the old one is deleted.
+    /// The size of the replicas that a node can still take. On disk, a new snapshot is written before the old one is
+    /// deleted.
     pub fn free_bytes(&self) -> u64 {
         let limit = (self.memory_limit_bytes > 0).then_some(self.memory_limit_bytes / 100 * FILL_PERCENT);
         let memory = limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.memory_bytes));
@@ -288,7 +289,7 @@ impl NodeHealth {
     }
 }
 
-/// What the metadata leader tells the nodes it surveys, so that each of them can export it as metrics.
+/// The metadata leader's assessment, which it sends with its health checks so that every node can export it as metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSummary {
     /// See [`ClusterHealth::is_healthy`].

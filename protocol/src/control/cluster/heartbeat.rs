@@ -30,6 +30,7 @@ pub enum HeartbeatReply {
     /// No such replica runs on this node.
     Absent,
 }
+// Error messages keep the name that released versions use.
 crate::wire_enum!(HeartbeatReply as "Echo", { 0 => Same, 1 => Differs, 2 => Absent });
 
 /// A coalesced heartbeat from one node to another.

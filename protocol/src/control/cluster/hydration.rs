@@ -13,7 +13,7 @@ pub const HYDRATION: Tag<Hydration> = Tag::new(117);
 /// Stop blockers are plain text, so this prefix identifies those that hydration causes. It must never change.
 const BLOCKER_PREFIX: &str = "waiting for hydration: ";
 
-/// What a node has yet to load. Failed replicas do not count.
+/// The rows that a node has yet to load. Failed replicas do not count.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Hydration {

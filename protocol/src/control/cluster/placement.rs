@@ -90,7 +90,7 @@ pub struct PlannerStatus {
     pub map_version: MapVersion,
     /// Estimated number of moves left, including those in progress.
     pub moves_left: u32,
-    /// Their estimated size.
+    /// The estimated size of those moves.
     pub bytes_left: u64,
     /// The estimated time they will take once nothing blocks them.
     pub seconds_left: u64,
@@ -127,7 +127,7 @@ pub struct ZoneCapacity {
     pub nodes: u32,
     /// The recommended number of nodes.
     pub wanted: u32,
-    /// What each signal calls for, the deciding one first.
+    /// The size that each signal requires, starting with the deciding one.
     pub reasons: Vec<CapacityReason>,
 }
 crate::wire_struct!(ZoneCapacity { pool, zone, nodes, wanted, reasons: list });

@@ -10,7 +10,7 @@ use crate::wire::ids::{LogIndex, MapVersion, NodeId, PartitionId};
 /// The map versions, and the Raft terms, of one epoch. The versions of 9,000 epochs are exact as JSON numbers.
 pub const EPOCH_LENGTH: u64 = 1_000_000_000_000;
 
-/// Feature groups that a plan lists by name.
+/// Maximum number of feature groups that a plan lists by name.
 pub const NAMED_GROUPS_MAX: usize = 10_000;
 
 impl MapVersion {
@@ -79,7 +79,7 @@ pub struct LostQuorum {
     pub partition: PartitionId,
     /// Its most recent remaining replica.
     pub survivor: Option<Survivor>,
-    /// What happens to it.
+    /// How the recovery treats the group.
     pub remedy: Remedy,
 }
 crate::wire_struct!(LostQuorum { partition, survivor, remedy });
@@ -139,7 +139,7 @@ crate::wire_struct!(Survivor {
     outgoing: list
 });
 
-/// What a node holds.
+/// A node's replicas and metadata, as input for a recovery plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Inventory {
     /// The node and its data directory.

@@ -139,7 +139,7 @@ pub struct MemoryUsageAnswer {
     pub mapped: u64,
     /// The part of `own` that holds rows, across all replicas.
     pub rows: u64,
-    /// The log entries that are retained for followers.
+    /// The log entries that the node keeps in memory for followers and change stream consumers.
     pub log: u64,
 }
 crate::wire_struct!(MemoryUsageAnswer { max, used, own, mapped, rows, log });

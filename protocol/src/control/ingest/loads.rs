@@ -7,11 +7,11 @@ use crate::wire::codec::Wire;
 use crate::wire::ids::FeatureGroupId;
 use crate::wire::tagged::TaggedFields;
 
-/// The loads that are kept per feature group: over a month of nightly ones.
+/// Maximum number of load records per feature group. It covers over a month of nightly loads.
 pub const LOADS_MAX: usize = 50;
-/// The table positions that are kept per feature group: 16 tables in three generations.
+/// Maximum number of table positions per feature group. It covers 16 tables in three generations.
 pub const TABLES_MAX: usize = 48;
-/// A longer input description or name is truncated.
+/// Maximum size of a load's input description or name. Longer ones are truncated.
 pub const TEXT_BYTES_MAX: usize = 512;
 /// The size of a table's location and ID together, and of a load's details.
 pub const FIELD_BYTES_MAX: usize = 2_048;
@@ -86,17 +86,17 @@ impl LoadOutcome {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LoadCounts {
-    /// In the input.
+    /// Rows in the input.
     pub read: u64,
-    /// Written.
+    /// Rows that were written.
     pub written: u64,
-    /// Already there, older than the stored row, or erased.
+    /// Rows that were already stored, were older than the stored row, or have an erased key.
     pub unchanged: u64,
     /// Superseded by a delete.
     pub deleted: u64,
     /// Older than the TTL.
     pub expired: u64,
-    /// Invalid.
+    /// Invalid rows.
     pub bad: u64,
     /// Keys that the load removed.
     pub removed: u64,
@@ -111,7 +111,7 @@ impl LoadCounts {
         Vec::from_iter(self.named_mut().map(|(name, count)| (name, *count))).into_iter()
     }
 
-    /// The same, for setting them.
+    /// Like [`Self::named`], with mutable references.
     pub fn named_mut(&mut self) -> impl Iterator<Item = (&'static str, &mut u64)> {
         let Self { read, written, unchanged, deleted, expired, bad, removed, history_only } = self;
         let names = ["read", "written", "unchanged", "deleted", "expired", "bad", "removed", "history_only"];
@@ -123,13 +123,13 @@ impl LoadCounts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Load {
-    /// Random. The client library sets it.
+    /// A random ID, which the client library sets.
     pub id: u64,
     /// The feature group.
     pub group: FullName,
     /// The generation that gets the rows.
     pub generation: FeatureGroupId,
-    /// What it does with them.
+    /// How the load applies its rows.
     pub mode: LoadMode,
     /// A path, a URL, or the kind of frame.
     pub input: String,
@@ -141,7 +141,7 @@ pub struct Load {
     pub counts: LoadCounts,
     /// Its state.
     pub outcome: LoadOutcome,
-    /// Who ran it. The cluster sets this and the two times.
+    /// The principal that ran the load. The cluster sets this and the two times.
     pub principal: String,
     /// A time before its first write.
     pub started_us: i64,
@@ -259,9 +259,9 @@ impl TablePosition {
 pub struct Loads {
     /// Its current generation.
     pub generation: FeatureGroupId,
-    /// Newest first.
+    /// The loads, newest first.
     pub loads: Vec<Load>,
-    /// Those of all generations, most recently set first.
+    /// The table positions of all generations, most recently set first.
     pub tables: Vec<TablePosition>,
 }
 crate::wire_struct!(Loads { generation, loads: list, tables: list });

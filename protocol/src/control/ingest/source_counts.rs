@@ -9,11 +9,12 @@ use crate::options::extension::Extensions;
 use crate::wire::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use crate::wire::tagged::{Tag, Tagged, TaggedFields};
 
-/// Paths of one source that are counted. Each is in every report and metadata snapshot, and has two metric series.
+/// Maximum number of counted paths per source. Each is in every report and metadata snapshot, and has two metric
+/// series.
 pub const COUNTED_FIELDS_MAX: usize = 256;
 /// In a `Sources` or `ReportSources` request: the newest cluster version whose source options the caller applies.
 pub const OPTIONS_VERSION: Tag<u32> = Tag::new(70);
-/// In a `ReportSources` request.
+/// The counter increments in a `ReportSources` request.
 pub const COUNTS: Tag<CountsReports> = Tag::new(71);
 /// In the response to a `Sources` request that has [`OPTIONS_VERSION`].
 const DETAILS: Tag<DetailMap> = Tag::new(70);
@@ -189,7 +190,7 @@ pub struct CountsReport {
 crate::wire_struct!(CountsReport { epoch, id, counts });
 
 impl CountsReport {
-    /// Combines the fields.
+    /// A report with these fields.
     pub fn new(epoch: u64, id: u64, counts: SourceCounts) -> Self {
         Self { epoch, id, counts }
     }
@@ -228,7 +229,7 @@ pub struct SourceDetails {
 }
 
 impl SourceDetails {
-    /// Combines the fields.
+    /// Combines the status with its details.
     pub fn new(answer: SourcesAnswer, details: DetailMap) -> Self {
         Self { answer, details }
     }

@@ -7,15 +7,16 @@ use crate::wire::ids::{FeatureGroupId, MapVersion};
 pub const REPORT_INTERVAL_US: i64 = 5_000_000;
 /// A report older than this no longer describes a running worker, in microseconds.
 pub const REPORT_EXPIRY_US: i64 = 20_000_000;
-/// Kafka partitions of one source, so that its status fits a frame. A source with more is stopped.
+/// Maximum number of Kafka partitions of one source, so that its status fits a frame. A source with more is stopped.
 pub const SOURCE_PARTITIONS_MAX: usize = 4_096;
-/// Checkpoints of all sources, which every metadata snapshot contains. A source that would exceed this is stopped.
+/// Maximum number of checkpoints of all sources, because every metadata snapshot contains them. A source that would
+/// exceed it is stopped.
 pub const CHECKPOINTS_MAX: usize = 65_536;
-/// Workers listed for one source. The checkpoints of further workers are still stored.
+/// Maximum number of workers listed for one source. The checkpoints of further workers are still stored.
 pub const SOURCE_WORKERS_MAX: usize = 128;
-/// Longer worker names are truncated, because each checkpoint stores one.
+/// Maximum size of a worker name. Longer ones are truncated, because each checkpoint stores one.
 pub const WORKER_NAME_BYTES_MAX: usize = 128;
-/// Longer problems and stop reasons are truncated.
+/// Maximum size of a problem or stop reason. Longer ones are truncated.
 pub const PROBLEM_BYTES_MAX: usize = 1_024;
 /// Part of the stop reason of a source whose topic reuses offsets.
 pub const TOPIC_RECREATED: &str = "was recreated or truncated";
@@ -159,11 +160,11 @@ crate::wire_struct!(PartitionProgress { checkpoint, end_offset, delay_us });
 /// The last report about a Kafka partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionStatus {
-    /// What was reported.
+    /// The reported progress.
     pub progress: PartitionProgress,
-    /// By which worker; empty for a restored checkpoint.
+    /// The worker that reported it, or empty for a restored checkpoint.
     pub worker: String,
-    /// When, by the cluster's clock.
+    /// The time of the report, by the cluster's clock.
     pub reported_us: i64,
 }
 crate::wire_struct!(PartitionStatus { progress, worker, reported_us });

@@ -20,7 +20,7 @@ pub struct SourceStreams {
 }
 
 impl SourceStreams {
-    /// For a source with this topic and `stream` option.
+    /// The origins of a source with this topic and `stream` option.
     pub fn new(topic: &str, stream: Option<&str>, explodes: bool) -> Self {
         // Neither name can contain these separators.
         let name = match stream.filter(|stream| *stream != StreamName::DEFAULT) {
@@ -54,7 +54,7 @@ impl SourceStreams {
     }
 }
 
-/// What a feature group has counted, by stream.
+/// The highest offset that a feature group has counted in each stream.
 pub type StreamMarks = BTreeMap<u64, StreamMark>;
 
 /// The marks that some keys have for one stream.

@@ -27,7 +27,7 @@ crate::wire_struct!(CatalogEntry { definition, group, about, grants: list, keys:
 /// Asks for a page of the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExportRequest {
-    /// One project and all entities, or everything.
+    /// Limits the export to one project and all entities. `None` exports everything.
     pub project: Option<String>,
     /// [`CatalogExport::next`] of the previous page.
     pub after: Option<(MapVersion, u32)>,
@@ -37,7 +37,7 @@ crate::wire_struct!(ExportRequest { project, after });
 /// One version of the catalog, or a page of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CatalogExport {
-    /// Each comes after those it refers to.
+    /// The entries, each after those that it refers to.
     pub entries: Vec<CatalogEntry>,
     /// Where the next page starts.
     pub next: Option<(MapVersion, u32)>,
@@ -89,7 +89,7 @@ pub struct RestoreSource {
     pub paused: bool,
     /// When the checkpoints were read, in microseconds since 1970. The delay counts from then until a worker reports.
     pub taken_us: i64,
-    /// One per Kafka partition.
+    /// The checkpoints, one per Kafka partition.
     pub checkpoints: Vec<Checkpoint>,
 }
 crate::wire_struct!(RestoreSource { name, start, paused, taken_us, checkpoints: list });

@@ -7,13 +7,14 @@ use crate::model::catalog::{Entity, FeatureGroup, KeyColumn};
 use crate::values::key::{KeyType, key_prefix};
 use crate::wire::ids::{FeatureGroupId, MapVersion, PartitionId};
 
-/// Keys in all erasure lists together. Every node holds them in memory and in its copy of the metadata.
+/// Maximum number of keys in all erasure lists together. Every node holds them in memory and in its copy of the
+/// metadata.
 pub const ERASURES_MAX: u64 = 2_000_000;
-/// Erasure lists in a cluster. A written row is looked up in each list that covers its feature group.
+/// Maximum number of erasure lists in a cluster. A written row is looked up in each list that covers its feature group.
 pub const ERASURE_LISTS_MAX: usize = 256;
-/// Keys in one [`ErasureChange`], which is one entry of the metadata log.
+/// Maximum number of keys in one [`ErasureChange`], which is one entry of the metadata log.
 pub const CHANGE_KEYS_MAX: usize = 8_192;
-/// Keys in one [`PurgeRequest`]. At the largest key size they still fit a batch.
+/// Maximum number of keys in one [`PurgeRequest`]. At the largest key size they still fit a batch.
 pub const PURGE_KEYS_MAX: usize = 256;
 /// The sequence number of an erasure's deletes, so that they win every tie.
 pub const ERASURE_SEQUENCE: u64 = u64::MAX;
@@ -78,12 +79,12 @@ impl ErasureScope {
     }
 }
 
-/// What identifies an erasure list. It never changes.
+/// The identity of an erasure list. It never changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListId {
     /// The key of its hash function.
     pub salt: Salt,
-    /// Where it applies.
+    /// The feature groups that the list applies to.
     pub scope: ErasureScope,
 }
 crate::wire_struct!(ListId { salt, scope });
@@ -249,7 +250,7 @@ crate::wire_struct!(PurgeRequest { partition, group, salt, erased_us, rows });
 /// The rows that a [`PurgeRequest`] examines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PurgeRows {
-    /// Those with these canonical keys.
+    /// The rows with these canonical keys.
     Keys(crate::values::key::KeyBlock),
     /// Some rows from this position in the partition's index on. The first position is 0.
     Scan(u64),

@@ -8,9 +8,10 @@ use crate::control::lifecycle::erasure::{KeyHash, ListId, Salt};
 use crate::model::catalog::Entity;
 use crate::wire::codec::DecodeError;
 
-/// Records in a cluster: a month of 3,000 requests a day. The oldest finished one makes room for a new one.
+/// Maximum number of erasure records in a cluster, which covers a month of 3,000 requests a day. A new record evicts
+/// the oldest finished one.
 pub const ERASURE_RECORDS_MAX: usize = 100_000;
-/// Records in one response.
+/// Maximum number of records in one response.
 pub const STATUS_PAGE_MAX: usize = 100;
 /// The cluster takes over an erasure whose caller has been silent for this many microseconds.
 pub const ERASURE_LEASE_US: i64 = 15_000_000;
@@ -43,7 +44,7 @@ impl FromStr for ErasureId {
     }
 }
 
-/// What was requested.
+/// The parameters of a requested erasure.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ErasureRequest {
@@ -63,7 +64,7 @@ pub struct ErasureRequest {
     pub erased_us: i64,
     /// Whether to rewrite files now instead of batching it with later erasures.
     pub is_urgent: bool,
-    /// What it will never reach.
+    /// Descriptions of the data that the erasure can never reach.
     pub problems: Vec<String>,
 }
 crate::wire_struct!(ErasureRequest {
@@ -112,7 +113,7 @@ pub enum ErasureStep {
     Abandoned,
     /// The online rows are deleted.
     RowsDeleted,
-    /// Why they are not.
+    /// The online rows could not be deleted, for this reason.
     Failed(String),
     /// The caller has erased all history tables.
     HistoryErased,
@@ -134,7 +135,7 @@ pub enum TableUpdate {
     Searched,
     /// The table is erased up to this [ticket](HistoryWork::ticket).
     Erased(u64),
-    /// Why it is not.
+    /// The table could not be erased, for this reason.
     Failed(String),
     /// Stops tracking the table, or the destination with its tables. It fails if one is in use.
     Untrack,
@@ -158,7 +159,7 @@ crate::wire_struct!(ErasureQuery { ids: list, pending_only, before });
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ErasureStatuses {
-    /// Those that the caller requested or could have requested.
+    /// The erasures that the caller requested or is permitted to request.
     pub erasures: Vec<ErasureStatus>,
 }
 crate::wire_struct!(ErasureStatuses { erasures: list });
@@ -175,15 +176,15 @@ pub struct ErasureStatus {
     pub revision: Option<u64>,
     /// Who requested it.
     pub requested_by: String,
-    /// When.
+    /// When it was requested.
     pub requested_us: i64,
     /// When it should have finished.
     pub deadline_us: i64,
-    /// When it did.
+    /// When it finished.
     pub finished_us: Option<i64>,
     /// Whether it is pending after the deadline.
     pub is_overdue: bool,
-    /// What it waits for.
+    /// The steps that it still waits for.
     pub waits: Vec<Wait>,
 }
 crate::wire_struct!(ErasureStatus {
@@ -248,7 +249,7 @@ impl Part {
 pub struct Wait {
     /// Its kind.
     pub part: Part,
-    /// What it is, such as a table's location or a member's name.
+    /// The object that is waited for, such as a table's location or a member's name.
     pub name: String,
     /// Why it is not done, with a remedy if it needs one.
     pub reason: String,
@@ -268,7 +269,7 @@ impl fmt::Display for Wait {
     }
 }
 
-/// What pending erasures need from someone with access to history.
+/// The work that pending erasures need from a process with access to history tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryWork {

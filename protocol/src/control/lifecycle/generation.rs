@@ -10,13 +10,15 @@ use crate::topology::change_position::ChangePosition;
 use crate::wire::ids::{ClusterId, FeatureGroupId, LogIndex, MapVersion};
 use crate::wire::tagged::Tag;
 
-/// The schema version of the writes that were copied into a staged generation. All other writes to it have a higher one.
+/// The schema version of the writes that were copied into a staged generation. All other writes to it have a higher
+/// one.
 pub const COPY_SCHEMA: u32 = 1;
 /// The schema version of a staged generation until it is sealed, and so of the batches that fill it.
 pub const FILL_SCHEMA: u32 = COPY_SCHEMA + 1;
 /// For how long a replacement with the same input counts as a retry. It is shorter than the interval of a nightly job.
 const RETRY_WITHIN_US: i64 = PREVIOUS_KEPT_US / 2;
-/// The late horizon of a generation while it is filled. A delete must be remembered until the row's old value has arrived.
+/// The late horizon of a generation while it is filled. A delete must be remembered until the row's old value has
+/// arrived.
 pub const FILLING_HORIZON_US: i64 = (1 << 61) + 1;
 /// How long a previous generation is kept, unless its memory is needed.
 pub const PREVIOUS_KEPT_US: i64 = 24 * 3_600_000_000;
@@ -26,7 +28,7 @@ pub const ABANDONED_AFTER_US: i64 = 6 * 3_600_000_000;
 pub const HOLD_US: u64 = 3_000_000;
 /// Previous generations are discarded once a node uses this share of its memory limit.
 pub const EVICT_AT_PERCENT: u64 = 95;
-/// The switches that are remembered per feature group.
+/// Maximum number of switches that are remembered per feature group.
 pub const SWITCHES_MAX: usize = 32;
 /// In the response to a `Restore` request that has a client version.
 pub const RESTORE_COUNTS: Tag<RestoreCounts> = Tag::new(20);
@@ -77,7 +79,7 @@ impl Cause {
     }
 }
 
-/// What a generation is filled from. Times are microseconds since 1970.
+/// The input that a generation is filled from. Times are microseconds since 1970.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Fill {
@@ -117,7 +119,7 @@ pub struct Origin {
 crate::wire_struct!(Origin { cluster, group, finished_us, copied_us });
 
 impl Origin {
-    /// One that the cluster has not recorded.
+    /// An origin that the cluster has not recorded yet.
     pub fn new(cluster: ClusterId, group: FeatureGroupId, finished_us: i64) -> Self {
         Self { cluster, group, finished_us, copied_us: 0 }
     }
@@ -131,13 +133,14 @@ pub struct Generation {
     pub id: FeatureGroupId,
     /// `None` if it began empty, when the feature group was defined.
     pub fill: Option<Fill>,
-    /// A position in its change stream after the fill, and before the switch to it. `None` unless it was filled while staged.
+    /// A position in its change stream after the fill, and before the switch to it. `None` unless it was filled while
+    /// staged.
     pub start: Option<ChangePosition>,
 }
 crate::wire_struct!(Generation { id, fill, start });
 
 impl Generation {
-    /// One without a start position.
+    /// A generation without a start position.
     pub fn new(id: FeatureGroupId, fill: Option<Fill>) -> Self {
         Self { id, fill, start: None }
     }
@@ -159,7 +162,7 @@ impl Generation {
 pub struct Switch {
     /// The generation that was retired.
     pub from: FeatureGroupId,
-    /// The one that became current.
+    /// The generation that became current.
     pub to: FeatureGroupId,
     /// When, in microseconds since 1970. Each switch of a feature group has a later time than the one before.
     pub at_us: i64,
@@ -181,21 +184,21 @@ impl Switch {
 pub struct Generations {
     /// The feature group.
     pub name: FullName,
-    /// The one that is served.
+    /// The generation that is served.
     pub current: Generation,
     /// Whether the restore that switched to it still has other steps to do.
     pub is_unfinished: bool,
-    /// The one that is being filled.
+    /// The generation that is being filled.
     pub staged: Option<Generation>,
     /// The one that a rollback returns to. The last switch retired it, unless that was [a retry](Self::is_retry).
     pub previous: Option<Generation>,
-    /// Oldest first.
+    /// The recent switches, oldest first.
     pub switches: Vec<Switch>,
 }
 crate::wire_struct!(Generations { name, current, is_unfinished, staged, previous, switches: list });
 
 impl Generations {
-    /// Those of a feature group that has only ever had one.
+    /// The state of a feature group that has only ever had one generation.
     pub fn new(name: FullName, id: FeatureGroupId) -> Self {
         let current = Generation::new(id, None);
         Self { name, current, is_unfinished: false, staged: None, previous: None, switches: Vec::new() }
@@ -214,7 +217,8 @@ impl Generations {
         self.is_unfinished = fill.cause == Cause::Restore;
     }
 
-    /// Whether a load repeats the last switch. A rollback must then still lead to the rows from before the first attempt.
+    /// Whether a load repeats the last switch. A rollback must then still lead to the rows from before the first
+    /// attempt.
     pub fn is_retry(&self, fill: Fill, now_us: i64) -> bool {
         fill.cause.is_load()
             && self.switches.last().is_some_and(|last| (last.fill.cause, last.fill.input) == (fill.cause, fill.input))
@@ -266,7 +270,7 @@ impl Generations {
 pub struct GenerationList {
     /// The metadata version that it reflects.
     pub version: MapVersion,
-    /// One per feature group.
+    /// One entry per feature group.
     pub groups: Vec<Generations>,
 }
 crate::wire_struct!(GenerationList { version, groups: list });
@@ -306,7 +310,7 @@ pub struct Activation {
     pub generations: Vec<(FeatureGroupId, Option<ChangePosition>)>,
     /// Annotations and grants to add to those feature groups.
     pub entries: Vec<CatalogEntry>,
-    /// Their new extensions.
+    /// The new extensions of those feature groups.
     pub extensions: ExtensionMap,
 }
 crate::wire_struct!(Activation { generations: list, entries: list, extensions });
@@ -315,9 +319,9 @@ crate::wire_struct!(Activation { generations: list, entries: list, extensions })
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hold {
-    /// Random.
+    /// A random ID of the lease's holder.
     pub holder: u64,
-    /// They replace the holder's earlier ones.
+    /// The feature groups to hold. They replace those of the holder's previous request.
     pub groups: Vec<FullName>,
 }
 crate::wire_struct!(Hold { holder, groups: list });
@@ -330,7 +334,7 @@ pub struct Fenced {
     pub index: LogIndex,
     /// The generation's rows, including expired ones.
     pub rows: u64,
-    /// When one of them last changed, if the leader knows.
+    /// When one of the rows last changed, if the leader knows.
     pub written_us: Option<i64>,
 }
 crate::wire_struct!(Fenced { index, rows, written_us });
@@ -341,7 +345,7 @@ crate::wire_struct!(Fenced { index, rows, written_us });
 pub struct RestoreCounts {
     /// Added, or merged into an existing row.
     pub written: u64,
-    /// Already there.
+    /// Already stored.
     pub unchanged: u64,
     /// Without effect, because the key has a newer write or delete.
     pub superseded: u64,

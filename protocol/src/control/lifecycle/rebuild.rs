@@ -16,7 +16,7 @@ pub const PAUSE_MARGIN_US: i64 = 2_000_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Redefinition {
-    /// Any of the feature group, its annotations and its sources.
+    /// The changed definitions among the feature group, its annotations and its sources.
     pub definitions: Vec<Definition>,
     /// Those of the sources. A source without an entry keeps its own.
     pub extensions: ExtensionMap,

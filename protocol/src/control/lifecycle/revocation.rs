@@ -9,7 +9,8 @@ use crate::model::catalog::{Definition, GrantDefinition};
 use crate::model::feature::Feature;
 use crate::model::permissions::{Access, Role};
 
-/// Records in a cluster's list. Every node holds them in memory. Further revocations take effect without a record.
+/// Maximum number of records in a cluster's list, because every node holds them in memory. Further revocations take
+/// effect without a record.
 pub const REVOCATIONS_MAX: usize = 1_000_000;
 /// The size of the records in one request or response, unless a single one is larger.
 const PAGE_BYTES: usize = 256 << 10;
@@ -240,7 +241,7 @@ impl Revocations {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Effect {
-    /// It stores those that are newer than its own.
+    /// It stores the records that are newer than its own.
     Record,
     /// It also makes those changes in its catalog, and drops the views that lose a grant.
     Apply,

@@ -52,7 +52,7 @@ pub struct Assignment {
     pub federation: u128,
     /// The cluster itself. It takes this name unless its federation has other clusters.
     pub cluster: ClusterInfo,
-    /// None may have a lower term than the known one.
+    /// The locations. None of them may have a lower term than the cluster already knows.
     pub locations: Vec<Location>,
 }
 crate::wire_struct!(Assignment { federation, cluster, locations: list });
@@ -64,11 +64,11 @@ impl Assignment {
     }
 }
 
-/// What a cluster has of a project.
+/// A cluster's copy of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProjectCopy {
-    /// Where the cluster believes it to be.
+    /// The project's location, according to this cluster.
     pub location: Location,
     /// Its feature groups. Empty in the primary, and if the caller is another cluster.
     pub groups: Vec<GroupCopy>,
@@ -109,7 +109,7 @@ impl GroupCopy {
     }
 }
 
-/// What the copy lacks.
+/// Describes the writes that the copy may lack.
 impl std::fmt::Display for GroupCopy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = &self.name;

@@ -9,11 +9,12 @@ use crate::wire::ids::{ClusterId, FeatureGroupId, MapVersion, PartitionId};
 
 pub use crate::model::location::{LocationDefinition, check_cluster_name};
 
-/// Clusters in a federation. A TLS handshake with a foreign certificate may try the CA of each.
+/// Maximum number of clusters in a federation. A TLS handshake with a foreign certificate may try the CA of each.
 pub const CLUSTERS_MAX: usize = 64;
-/// Mirrored feature groups in one cluster. Each keeps a request open, and a connection carries 256.
+/// Maximum number of mirrored feature groups in one cluster. Each keeps a request open, and a connection carries 256.
 pub const MIRRORS_MAX: usize = 200;
-/// Room for a CA rotation with large certificates. Every cluster stores the entries of all.
+/// Maximum size of a [`ClusterInfo`]. It allows a CA rotation with large certificates. Every cluster stores the entries
+/// of all.
 const CLUSTER_INFO_BYTES_MAX: usize = 32 << 10;
 
 /// The name of the change stream consumer that feeds a cluster's mirror.
@@ -24,7 +25,7 @@ pub fn mirror_consumer(cluster: &str) -> String {
 /// A project's location with the state of its moves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
-    /// Where the rows are.
+    /// The clusters that hold the rows.
     pub definition: LocationDefinition,
     /// Increases whenever the primary changes.
     pub term: u64,
@@ -42,7 +43,7 @@ impl From<LocationDefinition> for Location {
 /// One attempt to make a mirror the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Promotion {
-    /// Never reused.
+    /// The ID of the attempt, which is never reused.
     pub id: u64,
     /// The mirror.
     pub to: String,
@@ -58,7 +59,7 @@ pub struct ClusterInfo {
     pub id: ClusterId,
     /// The `HOST:PORT` seeds given when it joined.
     pub seeds: Vec<String>,
-    /// What it last reported.
+    /// The addresses and CA certificates that it last reported.
     pub contact: Contact,
 }
 crate::wire_struct!(ClusterInfo { name, id, seeds: list, contact });
@@ -93,7 +94,7 @@ crate::wire_struct!(Contact { addresses: list, authorities: list });
 pub struct FeatureSet {
     /// Every feature, including those added later.
     pub all: bool,
-    /// Otherwise these positions, ascending.
+    /// Unless `all` is set, the positions of the features in ascending order.
     pub positions: Vec<u16>,
 }
 crate::wire_struct!(FeatureSet { all, positions: list });
@@ -226,7 +227,7 @@ pub enum Step {
     RemoveKey(String),
     /// Adds or updates a cluster's entry.
     PutCluster(ClusterInfo),
-    /// Removes it.
+    /// Removes a cluster's entry.
     RemoveCluster(String),
     /// Deletes a feature group with its rows.
     Delete(Deletion),
@@ -297,7 +298,7 @@ pub struct SyncRequest {
 }
 crate::wire_struct!(SyncRequest { known, page, report });
 
-/// What a member tells its home with each request.
+/// A member's state, which it sends to its home cluster with each request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReport {
     /// The revision that it has applied.

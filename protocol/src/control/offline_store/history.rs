@@ -12,10 +12,10 @@ pub use crate::model::history_setting::{HistoryDefinition, HistorySetting, RETEN
 pub const HISTORY_CONSUMER: &str = "stoa_history";
 /// An archiver reports every few seconds. It counts as gone after this many microseconds without a report.
 pub const ARCHIVER_EXPIRY_US: i64 = 120_000_000;
-/// The length of a path or URI. With this, the status of all histories fits one frame.
+/// Maximum size of a path or URI, so that the status of all histories fits one frame.
 pub const LOCATION_BYTES_MAX: usize = 2_048;
 
-/// What an archiver says about the history of one feature group.
+/// An archiver's report on the history of one feature group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HistoryReport {
     /// The URI of the table. If it is empty, the stored location, rows and gaps are kept.

@@ -2,7 +2,8 @@
 
 use crate::model::about::FullName;
 
-/// The [`Fill::input`](crate::generation::Fill::input) of the empty generation that frees an offline-only group's memory.
+/// The [`Fill::input`](crate::generation::Fill::input) of the empty generation that frees an offline-only group's
+/// memory.
 pub const EMPTY_INPUT: u64 = u64::from_be_bytes(*b"offline\0");
 
 /// Why a feature group serves no reads.
@@ -47,7 +48,7 @@ impl Unserved {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UnservedList {
-    /// Each with its reason.
+    /// The feature groups, each with its reason.
     pub groups: Vec<(FullName, Unserved)>,
 }
 crate::wire_struct!(UnservedList { groups: list });

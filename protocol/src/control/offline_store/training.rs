@@ -4,13 +4,14 @@ use crate::control::offline_store::history::check_location;
 use crate::model::about::FullName;
 use crate::wire::codec::{DecodeError, check_name};
 
-/// Named training sets in a cluster. Every metadata snapshot contains their records.
+/// Maximum number of named training sets in a cluster. Every metadata snapshot contains their records.
 pub const TRAINING_SETS_MAX: usize = 10_000;
 /// The size of one profile.
 pub const PROFILE_BYTES_MAX: usize = 256 << 10;
 /// The size of all profiles together.
 pub const PROFILES_BYTES_MAX: usize = 64 << 20;
-/// Export records in a cluster. Beyond this, the oldest of the project with the most are discarded and counted.
+/// Maximum number of export records in a cluster. Beyond it, the project with the most records loses its oldest, and
+/// the loss is counted.
 pub const EXPORTS_MAX: usize = 10_000;
 
 /// A training set that can be reproduced.
@@ -81,7 +82,7 @@ pub struct TrainingExport {
 crate::wire_struct!(TrainingExport { view, path, training_set, entities: list, created_us, created_by });
 
 impl TrainingExport {
-    /// What identifies it.
+    /// The key that identifies this export.
     pub fn key(&self) -> ExportKey {
         (self.view.project.clone(), (self.created_by.clone(), self.path.clone()))
     }

@@ -23,7 +23,7 @@ pub(crate) enum Cells<'a> {
     Fixed(usize, &'a [u8]),
     /// One more offset than there are rows, and the bytes that they point into.
     Offsets(&'a [usize], &'a [u8]),
-    /// The same in the encoding of a batch.
+    /// Like `Offsets`, with offsets encoded as in a batch.
     EncodedOffsets(&'a [[u8; 4]], &'a [u8]),
     /// The value of every row.
     Repeated(&'a [u8]),

@@ -52,7 +52,7 @@ impl Function {
 /// A function of a key's events from `floor((now - window) / hop) * hop` on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Aggregate {
-    /// What it computes.
+    /// The aggregate function.
     pub function: Function,
     /// The position of the feature that it aggregates. Only `count` can do without.
     pub of: Option<u16>,
@@ -91,7 +91,7 @@ impl Aggregate {
         self.result_type_as(None, fields)
     }
 
-    /// The same, with errors that name the variant.
+    /// Like [`Self::result_type`], with errors that name the variant.
     pub fn result_type_as(&self, variant: Option<&super::Variant>, fields: &[Feature]) -> Result<T, DecodeError> {
         self.check_limits()?;
         let Some(field) = self.of.and_then(|at| fields.get(usize::from(at))) else {

@@ -11,9 +11,9 @@ use crate::wire::limits::TTL_US_MAX;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Options {
-    /// What identifies an event within its key.
+    /// The fields that identify an event within its key.
     pub event_id: Option<EventId>,
-    /// By ascending number of the aggregate.
+    /// The variants of aggregates, sorted by aggregate number.
     pub variants: Vec<(u16, Variant)>,
 }
 crate::wire_struct!(Options { event_id, variants: list });
@@ -35,7 +35,7 @@ crate::wire_enum!(Variant { 1 => Stddev, 2 => MostFrequent(limit), 3 => Aligned(
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EventId {
-    /// Their positions among the features.
+    /// The positions of the fields among the features.
     pub columns: Vec<u16>,
     /// The age of an event at which its ID may be forgotten, or [`LIFETIME`].
     pub horizon_us: i64,

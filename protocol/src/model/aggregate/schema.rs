@@ -8,8 +8,8 @@ use crate::wire::codec::{Reader, get_list};
 
 /// The name of the hidden last feature of a group with aggregates. No user can give a feature this name.
 ///
-/// In the definition, its default holds the encoded aggregates. In a row, it holds the key's [`State`](crate::aggregate::State).
-/// In a batch, it holds each event's [`Origin`](crate::aggregate::Origin).
+/// In the definition, its default holds the encoded aggregates. In a row, it holds the key's
+/// [`State`](crate::aggregate::State). In a batch, it holds each event's [`Origin`](crate::aggregate::Origin).
 pub const STATE_FEATURE: &str = "_aggregates";
 
 /// The last feature of a group. The features before it must end with one for each aggregate, of its result type.
@@ -54,7 +54,7 @@ impl FeatureGroup {
         encoded(&self.features).is_some()
     }
 
-    /// What identifies its events, if duplicates are ignored.
+    /// The fields that identify its events, if it ignores duplicates.
     pub fn event_id(&self) -> Option<EventId> {
         Options::of(&self.features).event_id
     }

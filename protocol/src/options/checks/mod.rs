@@ -20,7 +20,7 @@ use crate::wire::codec::{DecodeError, Wire, check_name};
 use crate::wire::tagged::Tag;
 use crate::wire::versions::QUALITY_VERSION;
 
-/// The checks of one feature group. Every load record has a result for each.
+/// Maximum number of checks of one feature group. Every load record has a result for each.
 pub const CHECKS_MAX: usize = 100;
 /// The field of a `Group` response.
 pub const GROUP_CHECKS: Tag<Checks> = Tag::new(88);
@@ -76,7 +76,7 @@ impl Check {
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Checks {
-    /// In the order of the definition.
+    /// The checks, in the order of the definition.
     pub all: Vec<Check>,
 }
 crate::wire_struct!(Checks { all: list });
@@ -93,7 +93,7 @@ impl Checks {
         self.hash(|check| !check.warns)
     }
 
-    /// The same for those that [reject rows](Check::rejects_rows).
+    /// Like [`Self::fingerprint`], but only for the checks that [reject rows](Check::rejects_rows).
     pub fn row_fingerprint(&self) -> u64 {
         self.hash(Check::rejects_rows)
     }

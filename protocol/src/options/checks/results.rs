@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::Check;
 
-/// What a [`CheckResult`] amounts to.
+/// The overall outcome of a [`CheckResult`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CheckOutcome {
@@ -38,7 +38,7 @@ pub struct CheckResult {
     pub name: String,
     /// The rows that it was evaluated for.
     pub checked: u64,
-    /// Those that failed.
+    /// The rows that failed.
     pub failed: u64,
     /// As in the [`Check`].
     pub mostly: Option<f64>,
@@ -94,7 +94,7 @@ impl fmt::Display for CheckResult {
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct CheckResults {
-    /// One for each name.
+    /// One result for each check name.
     pub all: Vec<CheckResult>,
 }
 crate::wire_struct!(CheckResults { all: list });
@@ -120,7 +120,7 @@ impl FromIterator<CheckResult> for CheckResults {
 }
 
 impl CheckResults {
-    /// Those with [`CheckOutcome::Failed`].
+    /// The results with [`CheckOutcome::Failed`].
     pub fn failed(&self) -> impl Iterator<Item = &CheckResult> {
         self.all.iter().filter(|result| result.outcome() == CheckOutcome::Failed)
     }

@@ -13,7 +13,7 @@ use crate::model::item_kind::ItemKind;
 use crate::wire::codec::{DecodeError, Reader, Wire, put_list};
 use crate::wire::versions::EXTENSIONS_VERSION;
 
-/// The encoded size of one definition's extensions. Every node keeps them in memory.
+/// Maximum encoded size of one definition's extensions. Every node keeps them in memory.
 pub const EXTENSIONS_BYTES_MAX: usize = 64 << 10;
 
 /// The extensions of one definition. Those of a newer release are kept and written back unchanged.

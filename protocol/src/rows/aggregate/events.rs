@@ -10,8 +10,8 @@ use crate::model::catalog::FeatureGroup;
 use crate::rows::batch::{ColumnValues, RowBatch, RowOp};
 use crate::wire::error::{ErrorBody, ErrorCode};
 
-/// The position of an event in an ordered stream. A key skips an event unless its offset is higher than all that the key
-/// has seen from that stream, so a writer may repeat events but must never send one ahead of an earlier one.
+/// The position of an event in an ordered stream. A key skips an event unless its offset is higher than all that the
+/// key has seen from that stream, so a writer may repeat events but must never send one ahead of an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     /// Identifies the stream.

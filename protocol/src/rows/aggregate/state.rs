@@ -255,7 +255,8 @@ impl<'a> State<'a> {
     }
 }
 
-/// The event time, the string if there is one, and its length or else the ordinal. Entries are kept in descending order.
+/// The event time, the string if there is one, and its length or else the ordinal. Entries are kept in descending
+/// order.
 type Entry<'a> = (i64, &'a [u8], i64);
 
 fn has_strings(section: &Section) -> bool {

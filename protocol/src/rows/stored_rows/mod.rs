@@ -25,7 +25,7 @@ const PLAIN: u8 = 0;
 const TOMBSTONE: u8 = 1;
 const WITH_TIMES: u8 = 2;
 
-/// What the encoding of a feature depends on.
+/// The properties of a feature that determine its stored encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredColumn {
     ty: FeatureType,

@@ -4,7 +4,8 @@ use super::{Kind, OLDEST_WORD, Operation, State};
 use crate::model::feature::Feature;
 
 impl State<'_> {
-    /// Keeps only what is needed to read the aggregates that are not dropped in `features`. Do not add events afterwards.
+    /// Keeps only what is needed to read the aggregates that are not dropped in `features`. Do not add events
+    /// afterwards.
     pub fn redact(&mut self, features: &[Feature]) {
         let layout = self.layout;
         let results = &features[usize::from(layout.feature) - layout.outputs.len()..];
