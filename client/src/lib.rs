@@ -1,8 +1,8 @@
 //! The client of Stoa. It knows keys, the partition map and deadlines.
 //!
-//! It must not know how rows are stored, what their values mean, or anything about Raft. Decisions such as which replica
-//! to ask, when to hedge and when to eject a node are made by state machines that take the time as an argument. A thin
-//! async layer around them sends the frames.
+//! It must not know how rows are stored, what their values mean, or anything about Raft. Decisions such as which
+//! replica to ask, when to hedge and when to eject a node are made by state machines that take the time as an argument.
+//! A thin async layer around them sends the frames.
 //!
 //! | Folder | Purpose | Uses | Cargo feature |
 //! |---|---|---|---|

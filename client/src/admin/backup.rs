@@ -135,7 +135,8 @@ impl<T: Transport> Client<T> {
         self.send_rows(group, rows, (Kind::Restore, Resend::Always)).await
     }
 
-    /// Replaces rows of a mirror. A request whose outcome is unknown is not repeated: it could arrive after later writes.
+    /// Replaces rows of a mirror. A request whose outcome is unknown is not repeated: it could arrive after later
+    /// writes.
     ///
     /// # Errors
     /// [`WriteError`]: rejected unless the caller is the mirror's writer. Some rows may have been written.

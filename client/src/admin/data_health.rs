@@ -24,8 +24,8 @@ impl<T: Transport> Client<T> {
         self.ask_added::<GetDataHealth>("data health request", &subject.cloned(), deadline).await
     }
 
-    /// The same from this cluster and, in a home cluster, from the members concerned. Each report comes with the name
-    /// of its cluster, which is empty for a standalone one.
+    /// Like [`Self::data_health`], from this cluster and, in a home cluster, from the members concerned. Each report
+    /// comes with the name of its cluster, which is empty for a standalone one.
     ///
     /// # Errors
     /// [`AdminError`] if this cluster fails.

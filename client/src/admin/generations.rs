@@ -1,4 +1,5 @@
-//! Replaces the rows of a feature group by filling a hidden [generation](stoa_protocol::generation) and switching to it.
+//! Replaces the rows of a feature group by filling a hidden [generation](stoa_protocol::generation) and switching to
+//! it.
 //!
 //! 1. [`Client::stage`] creates the generation. From then on, leaders copy every write to it.
 //! 2. The caller fills it.

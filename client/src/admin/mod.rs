@@ -1,7 +1,7 @@
 //! Administration of the catalog, nodes, backups, erasures and federations. It needs the Cargo feature `admin`.
 //!
-//! Each file adds the methods for one topic to `Client` or `Group`. This folder depends on `cluster` and `write`, and no
-//! other folder may use it. Workflows of several steps belong in the connector crates. Start reading at
+//! Each file adds the methods for one topic to `Client` or `Group`. This folder depends on `cluster` and `write`, and
+//! no other folder may use it. Workflows of several steps belong in the connector crates. Start reading at
 //! `definitions.rs` or `nodes.rs`.
 
 pub(crate) mod backlog;

@@ -62,7 +62,8 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// The Raft groups, including the metadata group, that do not confirm a quorum after the recovery that started `epoch`.
+    /// The Raft groups, including the metadata group, that do not confirm a quorum after the recovery that started
+    /// `epoch`.
     pub async fn groups_without_quorum(&self, epoch: u64) -> Vec<PartitionId> {
         let shared = &*self.inner.shared;
         shared.observe_version(MapVersion::of_epoch(epoch));

@@ -20,7 +20,8 @@ impl<T: Transport> Group<T> {
     /// Counts the stored rows or, given a TTL in microseconds, those that are served now and are older than that.
     ///
     /// # Errors
-    /// If the caller may neither write nor change the feature group, a partition is unavailable, or a node is too old to count.
+    /// If the caller may neither write nor change the feature group, a partition is unavailable, or a node is too old
+    /// to count.
     pub async fn count_rows(&self, ttl_us: Option<i64>) -> Result<u64, WriteError> {
         let (client, group, map) = (self.client(), self.definition(), self.client().map());
         let set = map.set(group.set).ok_or_else(|| WriteError::NoPartition {

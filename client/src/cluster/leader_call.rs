@@ -58,8 +58,8 @@ pub(crate) struct LeaderFailure {
     pub(crate) may_be_applied: bool,
 }
 
-/// Decodes a response and keeps it for the caller. The leader search takes this instead of a type parameter, so that it is
-/// not compiled again for every operation.
+/// Decodes a response and keeps it for the caller. The leader search takes this instead of a type parameter, so that it
+/// is not compiled again for every operation.
 pub(crate) type Decode<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), DecodeError> + Send);
 
 pub(crate) fn decode_into<A: Wire>(answer: &mut Option<A>) -> impl FnMut(&[u8]) -> Result<(), DecodeError> {

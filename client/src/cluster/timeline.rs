@@ -1,8 +1,8 @@
 //! Notices that the cluster was rebuilt or rolled back.
 //!
-//! Every response names its [timeline](stoa_protocol::timeline). Before the client uses one from a new timeline, it fetches
-//! the cluster's timelines. If they lack the metadata that it has seen, it replaces its map, and the handles that were
-//! opened with that metadata get `NotFound`, as if their definitions had been dropped.
+//! Every response names its [timeline](stoa_protocol::timeline). Before the client uses one from a new timeline, it
+//! fetches the cluster's timelines. If they lack the metadata that it has seen, it replaces its map, and the handles
+//! that were opened with that metadata get `NotFound`, as if their definitions had been dropped.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -79,8 +79,9 @@ impl<T: Transport> Client<T> {
         self.based_on(Basis { version: MapVersion(0), timeline: Some(self.inner.shared.timelines.current()) })
     }
 
-    /// Whether the timeline of [`Client::in_current_timeline`] has ended or, for [`Group::client`](crate::Group::client),
-    /// whether a rebuild or rollback has erased the metadata that the group was opened with.
+    /// Whether the timeline of [`Client::in_current_timeline`] has ended or, for
+    /// [`Group::client`](crate::Group::client), whether a rebuild or rollback has erased the metadata that the group
+    /// was opened with.
     pub fn is_outdated(&self) -> bool {
         self.inner.shared.is_outdated()
     }
@@ -157,7 +158,8 @@ impl<T: Transport> Shared<T> {
         if is_new()
             && let Err(error) = self.fetch_timelines(from, limit).await
         {
-            // A new client's first request may have revoked its key. Without a leap, the response still fits its map.
+            // A new client's first request may have revoked its key. Without a version jump, the response still fits
+            // its map.
             let seen = self.newest_seen();
             if self.timelines.current() != TimelineId::NONE
                 || is_version_jump(seen, version)
@@ -179,7 +181,8 @@ impl<T: Transport> Shared<T> {
         }
     }
 
-    /// Evaluates `status_in` on the known timelines. Unless the verdict is `Kept`, it fetches them again and repeats that.
+    /// Evaluates `status_in` on the known timelines. Unless the verdict is `Kept`, it fetches them again and repeats
+    /// that.
     pub(crate) async fn position_status(&self, status_in: impl Fn(&Timelines) -> Verdict) -> Verdict {
         if status_in(&self.timelines.all()) == Verdict::Kept {
             return Verdict::Kept;

@@ -1,4 +1,5 @@
-//! The queues and permits that all writers of a client share. `write/coalesce.rs` and `write/buffered_writer.rs` use them.
+//! The queues and permits that all writers of a client share. `write/coalesce.rs` and `write/buffered_writer.rs` use
+//! them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};

@@ -1,5 +1,5 @@
-//! Hidden features. A view is read and its expressions are evaluated with a plan that has all stored columns. The caller
-//! and the finished answer get a copy of that plan without the hidden ones, so no accessor can return them.
+//! Hidden features. A view is read and its expressions are evaluated with a plan that has all stored columns. The
+//! caller and the finished answer get a copy of that plan without the hidden ones, so no accessor can return them.
 
 use std::sync::Arc;
 

@@ -57,8 +57,8 @@ impl Rows {
         Ok(())
     }
 
-    /// As [`Rows::push`], with `None` for an unknown key, such as the customer ID of a guest. The feature groups that need
-    /// that key are `NotFound` in this row, and the others are read.
+    /// As [`Rows::push`], with `None` for an unknown key, such as the customer ID of a guest. The feature groups that
+    /// need that key are `NotFound` in this row, and the others are read.
     #[inline]
     pub fn push_nullable(&mut self, values: &[Option<KeyValue>]) -> Result<(), RowsError> {
         self.check_room(values.len())?;

@@ -214,7 +214,7 @@ impl Split {
         }
     }
 
-    /// The partition of a key of a section.
+    /// The partition of a key of a sub-request.
     pub(crate) fn partition_of(&self, plan: &ViewPlan, sub_request: usize, key: usize) -> PartitionId {
         let found = self.set_of(plan, sub_request).and_then(|set| set.partition_of(self.keys(sub_request)[key].hash));
         found.map_or(self.sections[sub_request].partition, |found| found.id)
@@ -255,7 +255,7 @@ impl Split {
         of_rows.map(|(chunk, at)| map((first + chunk as usize, at as usize))).collect()
     }
 
-    /// The keys that a section asks for.
+    /// The keys that a sub-request asks for.
     pub fn keys_of(&self, _plan: &ViewPlan, sub_request: usize) -> impl ExactSizeIterator<Item = &[u8]> {
         self.keys(sub_request).iter().map(|key| &self.bytes[key.bytes()])
     }
@@ -371,7 +371,7 @@ fn unchained(plan: &ViewPlan) -> Result<&ViewPlan, ReadError> {
     Ok(plan)
 }
 
-/// The most keys of an entity that one section may have.
+/// The most keys of an entity that one sub-request may have.
 #[inline]
 fn keys_max(plan: &ViewPlan, entity: usize) -> usize {
     let row_bytes = plan.groups_of(entity).map(|(_, group)| group.response_bytes_per_row).max().unwrap_or(1);

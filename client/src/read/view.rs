@@ -398,7 +398,7 @@ impl<T: Transport> View<T> {
         machine
     }
 
-    /// Requests the sections from number `first` on.
+    /// Sends the sub-requests from index `first` on.
     #[inline]
     fn start(&self, machine: &mut MultiGet, first: usize, read: &Read<'_>, slot: Option<QuotaSlot>, now: BootTime) {
         let shared = &*self.inner.shared;

@@ -16,8 +16,8 @@ use crate::error::{AdminError, admin_error, check_deadline};
 
 impl<T: Transport> Client<T> {
     /// Makes each node retain up to `hold_bytes` (at most 1 GiB) of the logs of a feature group's partitions, until the
-    /// consumer [acknowledges](Self::acknowledge_changes) them. For a consumer that is already registered, it changes the
-    /// limit.
+    /// consumer [acknowledges](Self::acknowledge_changes) them. For a consumer that is already registered, it changes
+    /// the limit.
     ///
     /// # Errors
     /// [`AdminError`]: rejected without permission to consume the change stream, if the name belongs to another caller,

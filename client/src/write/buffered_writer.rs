@@ -1,4 +1,5 @@
-//! Writes batches in the background, with a queue for each partition, so that a slow partition delays only its own keys.
+//! Writes batches in the background, with a queue for each partition, so that a slow partition delays only its own
+//! keys.
 
 pub(crate) mod queues;
 

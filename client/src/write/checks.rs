@@ -68,7 +68,8 @@ impl<T: Transport> Group<T> {
         None
     }
 
-    /// Tells the cluster about failed checks whose rows no leader has seen, so that it can alert. Errors are only logged.
+    /// Tells the cluster about failed checks whose rows no leader has seen, so that it can alert. Errors are only
+    /// logged.
     pub async fn report_checks(&self, results: &CheckResults) {
         let failed = CheckResults::from_iter(results.failed().cloned());
         if failed.all.is_empty() {

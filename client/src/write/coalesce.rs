@@ -1,7 +1,7 @@
 //! Combines the small batches of concurrent calls into one request per partition.
 //!
 //! A batch is sent at once if no other batch of its kind is in flight. Otherwise it joins a queue, and the first caller
-//! to get a turn sends the whole queue. Batches in a writer session are never combined.
+//! to get the permit sends the whole queue. Batches in a writer session are never combined.
 
 use std::time::Duration;
 

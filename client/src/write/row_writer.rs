@@ -37,7 +37,8 @@ pub struct BufferOptions {
     pub linger: Duration,
     /// Writes wait while the unacknowledged rows have this size. The default is 32 MiB.
     pub bytes_max: usize,
-    /// How long a request is retried: 30 s by default, up to 60 s. Waiting in the buffer or for a rate quota does not count.
+    /// How long a request is retried: 30 s by default, up to 60 s. Waiting in the buffer or for a rate quota does not
+    /// count.
     pub deadline: Duration,
 }
 
@@ -80,9 +81,10 @@ pub struct FailedRows {
 
 /// Collects single rows and deletes, and writes them in the background. Tasks and threads can share it.
 ///
-/// A row is durable only once [`flush`](Self::flush) or [`close`](Self::close) has succeeded. Each key ends up as if its rows
-/// had been written one by one, and aggregates count each event once. A cancelled call has added all of its rows or none.
-/// A dropped writer still sends its rows while the runtime lasts, and logs an error for those that it loses.
+/// A row is durable only once [`flush`](Self::flush) or [`close`](Self::close) has succeeded. Each key ends up as if
+/// its rows had been written one by one, and aggregates count each event once. A cancelled call has added all of its
+/// rows or none. A dropped writer still sends its rows while the runtime lasts, and logs an error for those that it
+/// loses.
 pub struct RowWriter<T: Transport> {
     shared: Arc<Shared<T>>,
     /// The positions of its features, ascending.
@@ -138,7 +140,8 @@ impl<T: Transport> RowWriter<T> {
         Ok(())
     }
 
-    /// Adds a row with any features, given by their positions in the feature group. Returns false if the buffer is full.
+    /// Adds a row with any features, given by their positions in the feature group. Returns false if the buffer is
+    /// full.
     ///
     /// # Errors
     /// As for [`write`](Self::write).
@@ -181,7 +184,7 @@ impl<T: Transport> RowWriter<T> {
         self.shared.wait(|buffer| buffer.outcome(&flush)).await
     }
 
-    /// Refuses further rows, and flushes.
+    /// Rejects further rows, and flushes.
     ///
     /// # Errors
     /// As for [`flush`](Self::flush).
@@ -232,7 +235,7 @@ impl<T: Transport> RowWriter<T> {
             let columns = features_of.map(|feature| feature.name.clone()).collect();
             return Err(RowsError::Count { row: 0, given: values.len(), columns });
         }
-        // Checks need values of the right types. Others are refused when the row is encoded.
+        // Checks need values of the right types. Others are rejected when the row is encoded.
         let mut encoded = Vec::new();
         if checker.is_empty() || features_of.zip(values).any(|(of, value)| value.encode(of.ty, &mut encoded).is_err()) {
             return Ok(());

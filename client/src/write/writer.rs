@@ -138,8 +138,8 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`WriteError`]. [`WriteError::may_have_happened`] says whether the batch may have been applied. If the partition
-    /// [is retired](Self::is_retired), [`GroupWriter::write_batch`](crate::GroupWriter::write_batch) finds the partitions
-    /// that now own its keys.
+    /// [is retired](Self::is_retired), [`GroupWriter::write_batch`](crate::GroupWriter::write_batch) finds the
+    /// partitions that now own its keys.
     pub async fn write(
         &self,
         partition: PartitionId,

@@ -12,7 +12,7 @@ use crate::support::{Cluster, Mood};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// Nodes that decline mixed sections.
+/// Nodes that decline multi-partition sub-requests.
 const DECLINING: [&[u64]; 5] = [&[], &[1], &[2], &[2, 3], &[1, 2, 3]];
 
 /// The client is in the zone of node 1, which is 60 entries behind.

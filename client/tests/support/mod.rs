@@ -79,7 +79,7 @@ pub struct State {
     pub event_times: BTreeSet<i64>,
     /// Whether its release predates [`Kind::NewestSession`].
     pub is_early: bool,
-    /// Nodes that decline mixed sections.
+    /// Nodes that decline multi-partition sub-requests.
     pub declining: BTreeSet<u64>,
     /// The number of sub-requests in each read that was served.
     pub sections: Vec<usize>,

@@ -18,13 +18,13 @@ impl MultiGet {
         self.sub_requests.extend(sub_requests.map(SubRequest::new));
     }
 
-    /// The response to a section, if it has arrived.
+    /// The response to a sub-request, if it has arrived.
     #[inline]
     pub(crate) fn answer(&self, sub_request: usize) -> Option<&SectionRows> {
         if let State::Answered(rows) = &self.sub_requests.get(sub_request)?.state { Some(rows) } else { None }
     }
 
-    /// The sections that still wait for a response.
+    /// The sub-requests that still wait for a response.
     pub(crate) fn open_sub_requests(&self) -> impl Iterator<Item = usize> {
         (0..self.sub_requests.len()).filter(|at| matches!(self.sub_requests[*at].state, State::Open))
     }

@@ -1,7 +1,7 @@
 //! Looks for a fresher replica after one has reported that it lags.
 //!
-//! The nearest replica is asked first even when it is known to lag. That costs a round trip within the zone, but every read
-//! holds a fallback before it depends on another zone, and the first read after recovery is local again.
+//! The nearest replica is asked first even when it is known to lag. That costs a round trip within the zone, but every
+//! read holds a fallback before it depends on another zone, and the first read after recovery is local again.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -15,8 +15,8 @@ use stoa_protocol::row_block::SectionRows;
 
 use super::{MultiGet, ReadContext, Reason, SUB_REQUEST_ATTEMPTS_MAX, State, SubRequest};
 
-/// The longest search, however long the deadline: enough for a handshake with each of the other replicas. Large reads get
-/// more, in proportion to the time that the stale answer took.
+/// The longest search, however long the deadline: enough for a handshake with each of the other replicas. Large reads
+/// get more, in proportion to the time that the stale response took.
 const SEARCH_MAX: Duration = Duration::from_millis(250);
 
 /// A search ends at least this long before the deadline, because timers fire late.
@@ -50,7 +50,7 @@ impl MultiGet {
         self.reports_lag = true;
     }
 
-    /// Takes an answer from a lagging replica, or one that competes with such an answer.
+    /// Takes a response from a lagging replica, or one that competes with such a response.
     #[cold]
     pub(super) fn compare_answer(
         &mut self,
@@ -105,7 +105,7 @@ impl MultiGet {
         }
     }
 
-    /// Lets the parts of a mixed section continue its search, if it has one.
+    /// Lets the parts of a multi-partition sub-request continue its search, if it has one.
     pub(super) fn share_search(&mut self, parent: usize, parts: Range<usize>) {
         let Some(until) = self.sub_requests[parent].search.as_ref().map(|search| search.until) else { return };
         for part in self.sub_requests[parts].iter_mut().filter(|part| part.search.is_none()) {
@@ -141,7 +141,7 @@ impl MultiGet {
         }
     }
 
-    /// Ends the search of a section that is still open.
+    /// Ends the search of a sub-request that is still open.
     pub(super) fn fall_back(&mut self, at: usize, now: BootTime, context: &mut ReadContext<'_>) {
         if matches!(self.sub_requests[at].state, State::Open) {
             self.use_fallback(at, now, context);
@@ -157,8 +157,8 @@ impl MultiGet {
     }
 }
 
-/// Compares two answers to a section by applied log entries; ages are only upper bounds. `None` if they come from different
-/// logs, as after a split.
+/// Compares two responses to a sub-request by applied log entries; ages are only upper bounds. `None` if they come from
+/// different logs, as after a split.
 fn compare_positions(one: &SectionRows, other: &SectionRows, is_own: impl Fn(&Reach) -> bool) -> Option<Ordering> {
     let logs = |rows: &SectionRows| BTreeSet::from_iter(rows.reaches().filter(&is_own).map(Reach::partition));
     let same_logs = one.head.incarnation == other.head.incarnation && logs(one) == logs(other);

@@ -1,4 +1,4 @@
-//! Packs the sections that were assigned to nodes into requests.
+//! Packs the sub-requests that were assigned to nodes into requests.
 
 use stoa_env::BootTime;
 use stoa_protocol::NodeId;
@@ -15,7 +15,7 @@ impl MultiGet {
     pub(super) fn flush(&mut self, now: BootTime, context: &mut ReadContext<'_>) {
         while let Some(((node, reason), mut sub_requests)) = self.assigned.pop() {
             if reason != Reason::First {
-                // A section may have fallen back to a stale answer since it was assigned.
+                // A sub-request may have fallen back to a stale answer since it was assigned.
                 sub_requests.retain(|at| matches!(self.sub_requests[*at as usize].state, State::Open));
             }
             let mut rest = &sub_requests[..];
@@ -27,7 +27,7 @@ impl MultiGet {
         }
     }
 
-    /// How many of the sections one request can carry; at least one.
+    /// How many of the sub-requests one request can carry; at least one.
     fn fitting(&self, sub_requests: &[u32]) -> usize {
         let (mut request, mut answer) = (0, 0);
         let fits = |at: &&u32| {

@@ -1,4 +1,4 @@
-//! How long a read pauses when all replicas of a section have failed.
+//! How long a read pauses when all replicas of a sub-request have failed.
 
 use std::time::Duration;
 

@@ -1,13 +1,14 @@
-//! Adds sections to a read for entities whose keys can be null, or come from links.
+//! Adds sub-requests to a read for entities whose keys can be null, or come from links.
 //!
 //! All rounds of a chained read share one [`Split`] and one [`MultiGet`], so no response is copied or merged.
 //!
 //! 1. [`Deferred::start`] validates the caller's keys and adds the entities that need no link.
-//! 2. [`Deferred::advance`] derives keys from the responses so far, and adds sections for those that are new.
-//! 3. [`Deferred::finish`] points the rows without a key at placeholder sections.
+//! 2. [`Deferred::advance`] derives keys from the responses so far, and adds sub-requests for the new ones.
+//! 3. [`Deferred::finish`] points the rows without a key at placeholder sub-requests.
 //!
-//! A deferred entity's sections are not contiguous. Each chunk has one section per group, side by side: `place_of_key`
-//! holds the first of them and `first_section` the group's offset, so [`Split::place`] needs no special case.
+//! A deferred entity's sub-requests are not contiguous. Each chunk has one sub-request per group, side by side:
+//! `place_of_key` holds the first of them and `first_section` the group's offset, so [`Split::place`] needs no special
+//! case.
 
 use std::sync::{Arc, LazyLock};
 use std::task::{Poll, ready};
@@ -91,7 +92,7 @@ impl<'a> Deferred<'a> {
         Ok(Self { source, routes, entities, batch_until })
     }
 
-    /// Returns the first round, in mixed sections if `multi_partition` has the routes.
+    /// Returns the first round, in multi-partition sub-requests if `multi_partition` has the routes.
     pub fn start(&mut self, multi_partition: Option<&Routes>) -> Result<Split, ReadError> {
         let Source { plan, rows, at_least, .. } = self.source;
         let deferred = Few::from_iter(self.entities.iter().map(|entity| entity.group.entity));
@@ -117,7 +118,7 @@ impl<'a> Deferred<'a> {
         Ok(split)
     }
 
-    /// Appends the sections that can be requested now, if any.
+    /// Appends the sub-requests that can be requested now, if any.
     pub fn advance(&mut self, split: &mut Split, machine: &MultiGet, now: BootTime) {
         let has_links = |sub_request: usize| self.source.plan.groups[split.sections[sub_request].group].has_links;
         if now < self.batch_until && machine.open_sub_requests().any(has_links) {
@@ -252,14 +253,15 @@ impl Entity<'_> {
         (FIRST_KEY + number, is_new)
     }
 
-    /// Appends sections for the keys that have none yet.
+    /// Appends sub-requests for the keys that have none yet.
     fn add_sub_requests(&self, source: &Source<'_>, split: &mut Split, routes: &Routes) {
         let (plan, entity) = (source.plan, self.group.entity);
         let keys = &self.keys[split.entities[entity].place_of_key.len() - FIRST_KEY as usize..];
         if keys.is_empty() {
             return;
         }
-        // Once a node has declined mixed sections, none may follow: a request has sections of only one kind.
+        // Once a node has declined multi-partition sub-requests, none may follow: a request has sub-requests of only
+        // one kind.
         let multi_partition = (split.multi_partition.is_some() && split.divided.is_empty()).then_some(routes);
         let parts = Parts::of(plan, &plan.entities[entity], routes.map(), multi_partition)
             .expect("`start` has checked the map");
@@ -327,7 +329,7 @@ fn encode_value(ty: KeyType, value: &KeyValue, out: &mut Vec<u8>) -> Option<()> 
     encode_key(&[ty], std::slice::from_ref(value), out).ok()
 }
 
-/// A section with one row that is not found. It has no columns, because readers check the status first.
+/// A sub-request with one row that is not found. It has no columns, because readers check the status first.
 fn missing_row(group: &GroupPlan) -> SectionRows {
     static ROW: LazyLock<SectionRows> = LazyLock::new(|| {
         let (layout, mut answer) = (BlockLayout::packed(std::iter::empty()), AnswerWriter::new(1));

@@ -30,7 +30,7 @@ struct MergedSubRequest {
 }
 
 impl Split {
-    /// `None` if no two of these sections can be merged.
+    /// `None` if no two of these sub-requests can be merged.
     #[inline]
     pub(crate) fn merge(&self, originals: &[u32]) -> Option<Box<Merged>> {
         let has_several_per_group = self.sections.len() > self.first_section.len();
@@ -65,7 +65,7 @@ impl Merged {
         self.sub_requests.len()
     }
 
-    /// Like [`Split::put_request`], for the sections that were merged.
+    /// Like [`Split::put_request`], for the sub-requests that were merged.
     pub fn put_request(&self, split: &Split, plan: &ViewPlan, level: ReadLevel, originals: &[u32], out: &mut Vec<u8>) {
         let members = |number: usize| {
             originals.iter().zip(&self.places).filter(move |(_, place)| place.0 == number).map(|(at, _)| *at as usize)

@@ -16,10 +16,11 @@ pub(super) struct Restart {
 }
 
 impl<T: Transport> Client<T> {
-    /// Whether a rebuild or rollback has erased a stored position. `start` is any current position of its feature group.
+    /// Whether a rebuild or rollback has erased a stored position. `start` is any current position of its feature
+    /// group.
     ///
     /// # Errors
-    /// [`ChangesError::Unavailable`] while too few replicas have started to tell.
+    /// [`ChangesError::Unavailable`] while too few replicas have started to decide that.
     pub async fn has_lost(&self, given: &ChangePosition, start: &ChangePosition) -> Result<bool, ChangesError> {
         let shared = &self.inner.shared;
         let was_recovered = given.set_incarnation() < start.set_incarnation() && given.group == start.group;
@@ -62,7 +63,7 @@ impl<T: Transport> Changes<T> {
         self.position.timeline() == self.client.inner.shared.timelines.current()
     }
 
-    /// Returns false while the cluster cannot tell yet what has become of the position.
+    /// Returns false while the cluster cannot decide yet whether the position was lost.
     pub(super) async fn enter_timeline(&mut self) -> Result<bool, ChangesError> {
         let shared = self.client.inner.shared.clone();
         let (timeline, position) = (shared.timelines.current(), &self.position);

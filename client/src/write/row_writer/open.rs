@@ -53,7 +53,8 @@ impl Open {
         let after = self.last.get(&tie).copied();
         let features = if row.values.is_some() { row.features } else { &[] };
         let bytes = row.key.len() + row.values.into_iter().flatten().map(value_bytes).sum::<usize>();
-        // Deletes have batches of their own, which a full memory quota still admits, unless they must follow another row.
+        // Deletes have batches of their own, which a full memory quota still admits, unless they must follow another
+        // row.
         let fits = |at: &usize| {
             let (batch, fits_any) = (&self.batches[*at], row.values.is_none() && after.is_some());
             (fits_any || batch.features().eq(features.iter().copied())) && !batch.is_full(bytes)
