@@ -54,25 +54,18 @@ mod stream;
 mod write;
 
 #[cfg(feature = "admin")]
-pub use admin::definitions::CONFIRM_LIMIT;
-#[cfg(feature = "admin")]
-pub use admin::drops;
-#[cfg(feature = "admin")]
-pub use admin::drops::Droppable;
-#[cfg(feature = "admin")]
-pub use admin::forget::{ErasedGroup, Forgotten};
-#[cfg(feature = "admin")]
-pub use admin::gather::Gathered;
-#[cfg(feature = "admin")]
-pub use admin::generations::FencedGeneration;
-#[cfg(feature = "admin")]
-pub use admin::loads::RunningLoad;
-#[cfg(feature = "admin")]
-pub use admin::project_memory::ClusterMemory;
-#[cfg(feature = "admin")]
-pub use admin::sample::Sample;
-#[cfg(feature = "admin")]
-pub use admin::statistics::Statistics;
+pub use admin::{
+    definitions::CONFIRM_LIMIT,
+    drops,
+    drops::Droppable,
+    forget::{ErasedGroup, Forgotten},
+    gather::Gathered,
+    generations::FencedGeneration,
+    loads::RunningLoad,
+    project_memory::ClusterMemory,
+    sample::Sample,
+    statistics::Statistics,
+};
 pub use cluster::client::Client;
 pub use cluster::connect::{credentials, credentials_or_ca};
 pub use cluster::shared::{READS_MAX, WRITES_MAX};
@@ -96,17 +89,17 @@ pub use stoa_protocol::change_position::ChangePosition;
 pub use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel};
 pub use stoa_protocol::scan::{ScanCursor, ScanPage};
 #[cfg(feature = "stream")]
-pub use stream::changes::{After, Change, Changes, ChangesError};
-#[cfg(feature = "stream")]
-pub use stream::chunks::{Chunk, ChunkBuilder};
-#[cfg(feature = "stream")]
-pub use stream::erasure_filter::ErasureFilter;
-#[cfg(feature = "stream")]
-pub use stream::history::{HistoryError, HistoryReader};
-#[cfg(feature = "stream")]
-pub use stream::scan::{Scan, ScanError};
-#[cfg(feature = "stream")]
-pub use stream::{arrow, changes, chunks, history, scan};
+pub use stream::{
+    arrow, changes,
+    changes::{After, Change, Changes, ChangesError},
+    chunks,
+    chunks::{Chunk, ChunkBuilder},
+    erasure_filter::ErasureFilter,
+    history,
+    history::{HistoryError, HistoryReader},
+    scan,
+    scan::{Scan, ScanError},
+};
 pub use write::buffered_writer::{BufferStatus, BufferedWriter};
 pub use write::group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
 pub use write::row_writer::{BufferError, BufferOptions, FailedRows, RowWriter};

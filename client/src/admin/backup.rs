@@ -25,6 +25,7 @@ use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup};
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::leader_call::{Resend, ask_metadata_leader};
 use crate::cluster::older_nodes::or_empty;
+use crate::cluster::routes::partition_set;
 use crate::error::{AdminError, WriteError, admin_error};
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -164,10 +165,7 @@ impl<T: Transport> Client<T> {
         let shared = &self.inner.shared;
         let route = |rows: &StoredRows| {
             let routes = shared.routes();
-            let set = routes.map().set(group.set).ok_or_else(|| WriteError::NoPartition {
-                what: format!("no partition set {}", group.set),
-                map_version: routes.map().version.0,
-            })?;
+            let set = partition_set(routes.map(), group.set)?;
             requests(group, set, rows).map_err(WriteError::Name)
         };
         let send = |(request, is_counted): (RestoreRows, bool)| async move {

@@ -15,9 +15,8 @@ use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchR
 
 use crate::admin::gather::Gathered;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::ask_metadata_leader;
 use crate::cluster::older_nodes::upgrade_needed;
-use crate::error::{AdminError, CallError, admin_error, check_deadline};
+use crate::error::{AdminError, CallError, admin_error};
 
 /// A deadline for [`Client::unconfirmed_nodes`] that is enough to find the metadata leader and wait for a node that is
 /// down.
@@ -69,15 +68,9 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected with [`ErrorCode::Conflict`](stoa_protocol::ErrorCode::Conflict) after a concurrent
     /// change to the same definitions, or if something to be removed is still in use.
     pub async fn change(&self, request: &ChangeRequest, deadline: Duration) -> Result<ChangeAnswer, AdminError> {
-        check_deadline(deadline)?;
-        let shared = &*self.inner.shared;
-        let started = shared.now();
-        let result = ask_metadata_leader(shared, Kind::Change, request, started.plus(deadline)).await;
-        let answer: ChangeAnswer = result
-            .map_err(|failure| {
-                admin_error("catalog update", failure.last, shared.now().since(started), failure.attempts)
-            })
-            .map_err(upgrade_needed)?;
+        let started = self.inner.shared.now();
+        let answer =
+            self.ask_metadata("catalog update", Kind::Change, request, deadline).await.map_err(upgrade_needed)?;
         self.finish_change(request, answer, started.plus(deadline)).await;
         Ok(answer)
     }
@@ -143,13 +136,7 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected unless the caller owns the project.
     pub async fn keys(&self, request: &KeysRequest) -> Result<KeysAnswer, AdminError> {
-        let shared = &*self.inner.shared;
-        let started = shared.now();
-        let end = started.plus(OPEN_DEADLINE);
-        let result = ask_metadata_leader(shared, Kind::Keys, request, end).await;
-        result.map_err(|failure| {
-            admin_error("API key request", failure.last, shared.now().since(started), failure.attempts)
-        })
+        self.ask_metadata("API key request", Kind::Keys, request, OPEN_DEADLINE).await
     }
 
     async fn ask_catalog<R: Wire, A: Wire + Send>(
@@ -168,17 +155,11 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`].
     pub async fn apply(&self, definitions: Vec<Definition>, deadline: Duration) -> Result<ApplyAnswer, AdminError> {
-        check_deadline(deadline)?;
-        let shared = &*self.inner.shared;
-        let started = shared.now();
-        let request = ApplyRequest { definitions };
-        let result = ask_metadata_leader(shared, Kind::Apply, &request, started.plus(deadline)).await;
-        let answer: ApplyAnswer = result.map_err(|failure| {
-            let waited = shared.now().since(started);
-            upgrade_needed(admin_error("definition request", failure.last, waited, failure.attempts))
-        })?;
+        let result =
+            self.ask_metadata("definition request", Kind::Apply, &ApplyRequest { definitions }, deadline).await;
+        let answer: ApplyAnswer = result.map_err(upgrade_needed)?;
         // The caller's next request may need the map that includes these definitions.
-        shared.observe_version(answer.version);
+        self.inner.shared.observe_version(answer.version);
         Ok(answer)
     }
 

@@ -27,6 +27,7 @@ use stoa_protocol::{
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::leader_call::Resend;
 use crate::cluster::older_nodes::{or_empty, upgrade_needed};
+use crate::cluster::routes::partition_set;
 use crate::error::{AdminError, WriteError, admin_error};
 use crate::write::writer::is_sealed;
 
@@ -270,10 +271,7 @@ impl<T: Transport> Purge<'_, T> {
         loop {
             // After a split or merge, the map has new partitions in place of those that failed.
             let map = self.client.map();
-            let set = map.set(group.set).ok_or_else(|| WriteError::NoPartition {
-                what: format!("no partition set {}", group.set),
-                map_version: map.version.0,
-            })?;
+            let set = partition_set(&map, group.set)?;
             let mut work = self.work(group, set);
             work.retain(|partition, _| !erased.partitions.contains(partition));
             let purges = stream::iter(work).map(|(partition, rows)| self.partition(kind, group, partition, rows));

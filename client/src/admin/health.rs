@@ -12,7 +12,7 @@ use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{NodeId, Wire};
 
 use crate::cluster::client::{Client, NODE_LIMIT, nodes_by_preference};
-use crate::cluster::leader_call::{ASSESSMENT_LIMIT, ask_metadata_leader};
+use crate::cluster::leader_call::ASSESSMENT_LIMIT;
 use crate::error::{AdminError, admin_error, check_deadline};
 
 const PING_LIMIT: Duration = Duration::from_secs(1);
@@ -110,13 +110,8 @@ impl<T: Transport> Client<T> {
         request: &impl Wire,
         deadline: Duration,
     ) -> Result<(), AdminError> {
-        check_deadline(deadline)?;
-        let shared = &*self.inner.shared;
-        let started = shared.now();
-        let result = ask_metadata_leader(shared, kind, request, started.plus(deadline)).await;
-        let VersionAnswer { version } =
-            result.map_err(|failure| admin_error(what, failure.last, shared.now().since(started), failure.attempts))?;
-        shared.observe_version(version);
+        let VersionAnswer { version } = self.ask_metadata(what, kind, request, deadline).await?;
+        self.inner.shared.observe_version(version);
         Ok(())
     }
 }

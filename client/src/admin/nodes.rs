@@ -14,7 +14,6 @@ use stoa_protocol::traffic::TrafficAnswer;
 use stoa_protocol::{NodeId, PartitionId, Wire};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::leader_call::ask_metadata_leader;
 use crate::error::{AdminError, CallError, admin_error, check_deadline};
 
 impl<T: Transport> Client<T> {
@@ -56,14 +55,8 @@ impl<T: Transport> Client<T> {
         request: PlacementRequest,
         deadline: Duration,
     ) -> Result<PlacementAnswer, AdminError> {
-        check_deadline(deadline)?;
-        let shared = &*self.inner.shared;
-        let started = shared.now();
-        let end = started.plus(deadline);
-        let result = ask_metadata_leader(shared, Kind::Placement, &request, end).await;
-        let answer: PlacementAnswer =
-            result.map_err(|failure| admin_error(what, failure.last, shared.now().since(started), failure.attempts))?;
-        shared.observe_version(answer.version);
+        let answer: PlacementAnswer = self.ask_metadata(what, Kind::Placement, &request, deadline).await?;
+        self.inner.shared.observe_version(answer.version);
         Ok(answer)
     }
 

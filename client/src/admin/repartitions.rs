@@ -8,8 +8,7 @@ use stoa_protocol::repartition::{Repartition, RepartitionRequest, RepartitionsAn
 use stoa_protocol::{PartitionId, PartitionSetId};
 
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::ask_metadata_leader;
-use crate::error::{AdminError, admin_error, check_deadline, local_error};
+use crate::error::{AdminError, admin_error, local_error};
 
 impl<T: Transport> Client<T> {
     /// Splits a partition in two. It returns once the metadata group has committed the split, which then runs in the
@@ -56,13 +55,8 @@ impl<T: Transport> Client<T> {
         asked: RepartitionRequest,
         deadline: Duration,
     ) -> Result<Vec<Repartition>, AdminError> {
-        check_deadline(deadline)?;
-        let shared = &*self.inner.shared;
-        let started = shared.now();
-        let result = ask_metadata_leader(shared, Kind::Repartition, &asked, started.plus(deadline)).await;
-        let answer: RepartitionsAnswer =
-            result.map_err(|failure| admin_error(what, failure.last, shared.now().since(started), failure.attempts))?;
-        shared.observe_version(answer.version);
+        let answer: RepartitionsAnswer = self.ask_metadata(what, Kind::Repartition, &asked, deadline).await?;
+        self.inner.shared.observe_version(answer.version);
         Ok(answer.repartitions)
     }
 }

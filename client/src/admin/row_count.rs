@@ -9,6 +9,7 @@ use stoa_protocol::row_count::{CountPage, CountRequest};
 
 use crate::cluster::client::Client;
 use crate::cluster::leader_call::Resend;
+use crate::cluster::routes::partition_set;
 use crate::error::WriteError;
 use crate::write::writer::Group;
 
@@ -24,10 +25,7 @@ impl<T: Transport> Group<T> {
     /// to count.
     pub async fn count_rows(&self, ttl_us: Option<i64>) -> Result<u64, WriteError> {
         let (client, group, map) = (self.client(), self.definition(), self.client().map());
-        let set = map.set(group.set).ok_or_else(|| WriteError::NoPartition {
-            what: format!("no partition set {}", group.set),
-            map_version: map.version.0,
-        })?;
+        let set = partition_set(&map, group.set)?;
         let requests = Vec::from_iter(set.partitions.iter().map(|of| CountRequest::new(of.id, group.id, ttl_us)));
         let counts = stream::iter(requests).map(|request| count_partition(client, request));
         let counts: Vec<u64> = counts.buffer_unordered(CONCURRENT_PARTITIONS_MAX).try_collect().await?;

@@ -9,6 +9,7 @@ use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMarks};
 use stoa_protocol::{PartitionId, RowBatch};
 
 use crate::cluster::leader_call::{Resend, as_query_error};
+use crate::cluster::routes::partition_set;
 use crate::error::WriteError;
 use crate::write::writer::Group;
 
@@ -22,10 +23,8 @@ impl<T: Transport> Group<T> {
     /// # Errors
     /// If the caller may not write the feature group, a partition is unavailable, or a node is too old.
     pub async fn stream_marks(&self) -> Result<StreamMarks, WriteError> {
-        let (map, set) = (self.client().map(), self.definition().set);
-        let missing =
-            || WriteError::NoPartition { what: format!("no partition set {set}"), map_version: map.version.0 };
-        let partitions = Vec::from_iter(map.set(set).ok_or_else(missing)?.partitions.iter().map(|of| of.id));
+        let map = self.client().map();
+        let partitions = Vec::from_iter(partition_set(&map, self.definition().set)?.partitions.iter().map(|of| of.id));
         let mut found =
             stream::iter(partitions).map(|id| self.marks_of(id)).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
         let mut all = StreamMarks::new();

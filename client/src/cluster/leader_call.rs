@@ -23,9 +23,9 @@ use crate::cluster::retry::Backoff;
 use crate::cluster::shared::{Shared, WRITES_MAX};
 use crate::error::{CallError, WriteError, local_error};
 
-/// How long a responsive leader gets before a request is sent again.
+/// How long a responsive leader gets for a slow administrative request before it is sent again.
 pub(crate) const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
-/// How long one node gets for an assessment. It may have to wait for silent nodes twice.
+/// How long one node gets to assess the cluster's health. It may have to wait for silent nodes twice.
 pub(crate) const ASSESSMENT_LIMIT: Duration = Duration::from_secs(4);
 
 /// How long a node with a pending request may leave a ping and everything else unanswered. It is about as long as its
@@ -244,17 +244,8 @@ async fn search_leader<T: Transport>(
         }
         let sent = shared.now();
         let others = shared.gauges.writes.now().saturating_sub(1) as u32;
-        let default_limit = match kind {
-            AnyKind::Base(Kind::Write) => shared.write_timeout.limit(others, sent),
-            AnyKind::Base(Kind::Lifecycle) => ASSESSMENT_LIMIT,
-            AnyKind::Base(Kind::Restore | Kind::Backup | Kind::Erase | Kind::Purge) => ATTEMPT_LIMIT,
-            AnyKind::Added(AddedKind::BackupExtended | AddedKind::FederateExtended) => ATTEMPT_LIMIT,
-            AnyKind::Base(Kind::Federate | Kind::Sync | Kind::Fence) => ATTEMPT_LIMIT,
-            AnyKind::Added(AddedKind::Failover) => ATTEMPT_LIMIT,
-            AnyKind::Added(AddedKind::ChangeGeneration | AddedKind::FenceGeneration) => ATTEMPT_LIMIT,
-            _ if resend == Resend::AfterLongTimeout => LONG_ATTEMPT_LIMIT,
-            _ => NODE_LIMIT,
-        };
+        let default_limit =
+            if kind == Kind::Write { shared.write_timeout.limit(others, sent) } else { attempt_limit(kind, resend) };
         // Half of the time is kept for a new leader, in case this one is cut off from its followers.
         let left = deadline.since(sent);
         let limit = min_limit.max(default_limit.min(left / 2)).min(left);
@@ -336,6 +327,19 @@ async fn search_leader<T: Transport>(
     }
     let last = last.or(probe_error).unwrap_or_else(|| no_leader(partition));
     Err(LeaderFailure { last, attempts: backoff.attempts(), may_be_applied })
+}
+
+/// The timeout of a first attempt at anything but a write.
+fn attempt_limit(kind: AnyKind, resend: Resend) -> Duration {
+    match kind {
+        AnyKind::Base(Kind::Lifecycle) => ASSESSMENT_LIMIT,
+        AnyKind::Base(Kind::Restore | Kind::Backup | Kind::Erase | Kind::Purge)
+        | AnyKind::Base(Kind::Federate | Kind::Sync | Kind::Fence)
+        | AnyKind::Added(AddedKind::BackupExtended | AddedKind::FederateExtended | AddedKind::Failover)
+        | AnyKind::Added(AddedKind::ChangeGeneration | AddedKind::FenceGeneration) => ATTEMPT_LIMIT,
+        _ if resend == Resend::AfterLongTimeout => LONG_ATTEMPT_LIMIT,
+        _ => NODE_LIMIT,
+    }
 }
 
 /// Pings a node that is ejected and has not responded recently, and fails if the ping gets no response. Other errors

@@ -7,6 +7,8 @@ use stoa_env::Peer;
 use stoa_protocol::map::{PartitionSet, find_partition};
 use stoa_protocol::{ClusterMap, NodeId, PartitionId, PartitionSetId, Position};
 
+use crate::error::WriteError;
+
 /// A replica to ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Route {
@@ -130,6 +132,12 @@ impl Routes {
     pub fn peer(&self, node: NodeId) -> Option<Peer> {
         self.map.node(node).map(|info| Peer { addr: info.addr, node: Some(node.0) })
     }
+}
+
+/// The partition set that a write needs.
+pub(crate) fn partition_set(map: &ClusterMap, id: PartitionSetId) -> Result<&PartitionSet, WriteError> {
+    let missing = || WriteError::NoPartition { what: format!("no partition set {id}"), map_version: map.version.0 };
+    map.set(id).ok_or_else(missing)
 }
 
 #[cfg(test)]
