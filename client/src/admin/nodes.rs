@@ -29,7 +29,7 @@ impl<T: Transport> Client<T> {
         asked: ReplaceReplica,
         deadline: Duration,
     ) -> Result<PlacementAnswer, AdminError> {
-        self.place("replica replacement", PlacementRequest::Replica(asked), deadline).await
+        self.change_placement("replica replacement", PlacementRequest::Replica(asked), deadline).await
     }
 
     /// Discards a node's data. All of its replicas are rebuilt when the node next starts with a new data directory.
@@ -38,7 +38,7 @@ impl<T: Transport> Client<T> {
     /// [`AdminError`]: rejected if the node does not exist, it already has another data directory, or the replicas that
     /// were lost with another node have not been rebuilt yet.
     pub async fn replace_node(&self, asked: ReplaceNode, deadline: Duration) -> Result<PlacementAnswer, AdminError> {
-        self.place("replacement of the node's replicas", PlacementRequest::Node(asked), deadline).await
+        self.change_placement("replacement of the node's replicas", PlacementRequest::Node(asked), deadline).await
     }
 
     /// Aborts a move that has not started to change the voters.
@@ -46,10 +46,10 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected if the move does not exist or can no longer be aborted.
     pub async fn abort_move(&self, asked: AbortMove, deadline: Duration) -> Result<PlacementAnswer, AdminError> {
-        self.place("request to abort the move", PlacementRequest::Abort(asked), deadline).await
+        self.change_placement("request to abort the move", PlacementRequest::Abort(asked), deadline).await
     }
 
-    async fn place(
+    async fn change_placement(
         &self,
         what: &'static str,
         request: PlacementRequest,

@@ -93,10 +93,10 @@ impl<T: Transport> Client<T> {
         bounds: Bounds,
     ) -> Result<Self, ConnectError> {
         let seeds = seeds.into_iter().map(Address::from).collect();
-        Self::of(transport, seeds, zone, caller, clock, entropy, bounds).await
+        Self::from_seeds(transport, seeds, zone, caller, clock, entropy, bounds).await
     }
 
-    pub(crate) async fn of(
+    pub(crate) async fn from_seeds(
         transport: T,
         seeds: Vec<Address>,
         zone: &str,

@@ -134,7 +134,7 @@ impl Client<QuicTransport> {
         let transport = QuicTransport::client_only(credentials, options)
             .map_err(|error| ConnectError::Local { reason: error.to_string() })?;
         let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));
-        Self::of(transport, seeds, zone, caller, clock, entropy, bounds).await
+        Self::from_seeds(transport, seeds, zone, caller, clock, entropy, bounds).await
     }
 }
 

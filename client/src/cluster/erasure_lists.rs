@@ -29,7 +29,7 @@ pub(crate) struct Records {
 impl<T: Transport> Client<T> {
     pub(crate) async fn erasure_lists(&self) -> Result<ListsAnswer, AdminError> {
         let seen = self.catalog_version();
-        or_none(self.fetch(Kind::ErasureLists, &Empty).await, seen)
+        lists_or_empty(self.fetch(Kind::ErasureLists, &Empty).await, seen)
     }
 
     /// Fetches the records that have changed since the last call.
@@ -56,7 +56,10 @@ impl<T: Transport> Client<T> {
 }
 
 /// Treats an unsupported request as an empty list. Such a node keeps the cluster below the version that has erasures.
-pub(crate) fn or_none(answer: Result<ListsAnswer, CallError>, version: MapVersion) -> Result<ListsAnswer, AdminError> {
+pub(crate) fn lists_or_empty(
+    answer: Result<ListsAnswer, CallError>,
+    version: MapVersion,
+) -> Result<ListsAnswer, AdminError> {
     match answer {
         Err(error) if error.refusal().is_some_and(|body| body.code == ErrorCode::BadRequest) => {
             Ok(ListsAnswer { version, lists: Vec::new() })

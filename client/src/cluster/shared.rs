@@ -23,7 +23,7 @@ use crate::cluster::locate::Clusters;
 use crate::cluster::peers::{PeerFailure, Peers};
 use crate::cluster::retry::CALL_ATTEMPTS_MAX;
 use crate::cluster::routes::Routes;
-use crate::cluster::timeline::{Basis, KnownTimelines, is_version_jump};
+use crate::cluster::timeline::{HandleScope, KnownTimelines, is_version_jump};
 use crate::cluster::write_queues::{CoalescingQueues, Permits};
 use crate::cluster::write_timeout::WriteTimeout;
 use crate::cluster::zone::CallerZone;
@@ -61,7 +61,7 @@ pub struct ReadContext<'a> {
 pub(crate) struct Shared<T> {
     pub(crate) caller: watch::Sender<Caller>,
     pub(crate) queues: Arc<CoalescingQueues>,
-    pub(crate) basis: Basis,
+    pub(crate) scope: HandleScope,
     pub(crate) mark: Option<WriteMark>,
     common: Arc<Common<T>>,
 }
@@ -184,18 +184,18 @@ impl<T: Transport> Shared<T> {
             entropy,
             salt,
         };
-        Self { caller, queues: Arc::default(), basis: Basis::default(), mark: None, common: Arc::new(common) }
+        Self { caller, queues: Arc::default(), scope: HandleScope::default(), mark: None, common: Arc::new(common) }
     }
 
     pub(crate) fn on_behalf(&self, caller: watch::Sender<Caller>) -> Self {
-        Self { caller, queues: Arc::default(), basis: Basis::default(), mark: None, common: self.common.clone() }
+        Self { caller, queues: Arc::default(), scope: HandleScope::default(), mark: None, common: self.common.clone() }
     }
 
-    pub(crate) fn based_on(&self, basis: Basis) -> Self {
+    pub(crate) fn with_scope(&self, scope: HandleScope) -> Self {
         Self {
             caller: self.caller.clone(),
             queues: self.queues.clone(),
-            basis,
+            scope,
             mark: self.mark,
             common: self.common.clone(),
         }
@@ -300,7 +300,7 @@ impl<T: Transport> Shared<T> {
         let params = RequestParams { kind, request_id, cluster: self.cluster, map_version: known, remaining };
         // An outdated read is sent all the same, because its response shows when to look the name up again.
         if kind != Kind::Read {
-            self.check_basis(to, kind)?;
+            self.check_scope(to, kind)?;
         }
         let mut timeline = self.timelines.current();
         let result = exchange(&self.transport, to, params, body, limit, &mut timeline).await;
@@ -320,7 +320,7 @@ impl<T: Transport> Shared<T> {
             self.observe_version(seen);
         }
         if kind == Kind::Read {
-            self.check_basis(to, kind)?;
+            self.check_scope(to, kind)?;
         }
         result.map(|(header, body)| (header.map_version, body))
     }

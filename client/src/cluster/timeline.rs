@@ -63,7 +63,7 @@ impl KnownTimelines {
 
 /// What the requests of a handle depend on.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Basis {
+pub(crate) struct HandleScope {
     /// The metadata that its definition came from.
     version: MapVersion,
     /// The only timeline in which it sends requests.
@@ -76,7 +76,7 @@ impl<T: Transport> Client<T> {
     /// checkpoint in memory: when it [is outdated](Self::is_outdated), call this again and reload the checkpoint.
     #[must_use]
     pub fn in_current_timeline(&self) -> Self {
-        self.based_on(Basis { version: MapVersion(0), timeline: Some(self.inner.shared.timelines.current()) })
+        self.with_scope(HandleScope { version: MapVersion(0), timeline: Some(self.inner.shared.timelines.current()) })
     }
 
     /// Whether the timeline of [`Client::in_current_timeline`] has ended or, for
@@ -93,12 +93,12 @@ impl<T: Transport> Client<T> {
 
     /// The client for a handle whose definition has just been fetched.
     pub(crate) fn for_handle(&self) -> Self {
-        self.based_on(Basis { version: self.inner.shared.newest_seen(), ..self.inner.shared.basis })
+        self.with_scope(HandleScope { version: self.inner.shared.newest_seen(), ..self.inner.shared.scope })
     }
 
-    fn based_on(&self, basis: Basis) -> Self {
+    fn with_scope(&self, scope: HandleScope) -> Self {
         let Inner { shared, tasks, origin } = &*self.inner;
-        let shared = Arc::new(shared.based_on(basis));
+        let shared = Arc::new(shared.with_scope(scope));
         Self { inner: Arc::new(Inner { shared, tasks: tasks.clone(), origin: origin.clone() }) }
     }
 }
@@ -118,17 +118,17 @@ impl<T: Transport> Shared<T> {
 
     #[inline]
     pub(crate) fn is_outdated(&self) -> bool {
-        self.has_left_timeline() || self.is_rolled_back(self.basis.version)
+        self.has_left_timeline() || self.is_rolled_back(self.scope.version)
     }
 
     #[inline]
     fn has_left_timeline(&self) -> bool {
-        self.basis.timeline.is_some_and(|timeline| timeline != self.timelines.current())
+        self.scope.timeline.is_some_and(|timeline| timeline != self.timelines.current())
     }
 
     /// Fails if a request of this kind depends on something that is gone.
     #[inline]
-    pub(crate) fn check_basis(&self, to: Peer, kind: AnyKind) -> Result<(), CallError> {
+    pub(crate) fn check_scope(&self, to: Peer, kind: AnyKind) -> Result<(), CallError> {
         let uses_definition = matches!(kind, AnyKind::Base(Kind::Read | Kind::Write | Kind::Fates));
         match self.is_outdated() && (uses_definition || self.has_left_timeline()) {
             true => Err(outdated(to)),

@@ -143,16 +143,16 @@ impl Split {
     /// Splits `rows` by the partitions of `map`. `at_least` asks each partition for its part of the position.
     /// Null keys and chained lookups are errors here: only [`View::get`](crate::View::get) reads them.
     pub fn new(plan: &ViewPlan, rows: &Rows, map: &ClusterMap, at_least: Option<&Position>) -> Result<Self, ReadError> {
-        Self::by(unchained(plan)?, rows, (map, None), at_least, &[])
+        Self::build(unchained(plan)?, rows, (map, None), at_least, &[])
     }
 
     /// Splits `rows` into multi-partition sub-requests.
     pub fn multi_partition(plan: &ViewPlan, rows: &Rows, routes: &Routes) -> Result<Self, ReadError> {
-        Self::by(unchained(plan)?, rows, (routes.map(), Some(routes)), None, &[])
+        Self::build(unchained(plan)?, rows, (routes.map(), Some(routes)), None, &[])
     }
 
     /// Leaves the `deferred` entities empty.
-    pub(crate) fn by(
+    pub(crate) fn build(
         plan: &ViewPlan,
         rows: &Rows,
         (map, multi_partition): (&ClusterMap, Option<&Routes>),
@@ -175,8 +175,10 @@ impl Split {
             }
             let keys_max = keys_max(plan, at);
             let (key_of_row, keys) = number_keys((plan, entity), (rows, &columns), &mut split.bytes)?;
-            let slots =
-                EntitySlots { key_of_row, ..in_parts(keys, Parts::of(plan, entity, map, multi_partition)?, keys_max) };
+            let slots = EntitySlots {
+                key_of_row,
+                ..assign_to_parts(keys, Parts::of(plan, entity, map, multi_partition)?, keys_max)
+            };
             split.entities.push(slots);
             for (group, _) in plan.groups_of(at) {
                 split.first_section[group] = split.sections.len() as u32;
@@ -193,7 +195,7 @@ impl Split {
         let slots = self.entities[slots].chunks[chunk].divided.unwrap_or_else(|| {
             let set = self.set_of(plan, sub_request).expect("it is mixed, and was made by that set");
             let keys = self.keys(sub_request).iter().zip(0..).map(|(key, number)| Key { number, ..*key });
-            let parts = in_parts(keys.collect(), Parts { set, replica_sets: None }, usize::MAX);
+            let parts = assign_to_parts(keys.collect(), Parts { set, replica_sets: None }, usize::MAX);
             self.entities[slots].chunks[chunk].divided = Some(self.entities.len());
             self.entities.push(parts);
             self.entities.len() - 1
@@ -487,18 +489,18 @@ fn number_by(
 }
 
 /// Assigns keys to their partitions or replica sets, and divides them into chunks.
-fn in_parts(mut keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
+fn assign_to_parts(mut keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
     let key_bytes = keys.iter().map(|key| (key.end - key.start) as usize).sum();
     if parts.count() == 1 && (1..=keys_max).contains(&keys.len()) && key_bytes <= SUB_REQUEST_KEY_BYTES_MAX {
         let chunks = smallvec![Chunk { partition: parts.partition(0), keys: 0..keys.len(), key_bytes, divided: None }];
         return EntitySlots { keys, chunks, ..EntitySlots::default() };
     }
     keys.iter_mut().for_each(|key| key.part = parts.of_hash(key.hash));
-    in_chunks(by_part(keys, parts.count()), parts, keys_max)
+    cut_into_chunks(sort_by_part(keys, parts.count()), parts, keys_max)
 }
 
 /// Sorts keys by part, with a counting sort unless there are far fewer keys than parts.
-fn by_part(mut keys: Vec<Key>, parts: usize) -> Vec<Key> {
+fn sort_by_part(mut keys: Vec<Key>, parts: usize) -> Vec<Key> {
     if keys.len() * 16 <= parts.max(16) {
         keys.sort_by_key(|key| key.part);
         return keys;
@@ -516,7 +518,7 @@ fn by_part(mut keys: Vec<Key>, parts: usize) -> Vec<Key> {
 }
 
 /// Divides sorted keys wherever the part changes or a sub-request is full.
-fn in_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
+fn cut_into_chunks(keys: Vec<Key>, parts: Parts<'_>, keys_max: usize) -> EntitySlots {
     let (mut place_of_key, mut chunks, mut start) = (Few::from_elem((0, 0), keys.len()), SmallVec::new(), 0);
     while let Some(first) = keys.get(start) {
         let (mut count, mut key_bytes) = (0, 0);

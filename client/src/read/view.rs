@@ -315,7 +315,7 @@ impl<T: Transport> View<T> {
                 self.first_round(rows, &mut read)?
             } else {
                 let by = (&**read.routes.map(), gate.map(|_| &*read.routes));
-                Split::by(&self.plan, rows, by, options.at_least.as_ref(), &[])?
+                Split::build(&self.plan, rows, by, options.at_least.as_ref(), &[])?
             };
             let now = shared.now();
             machine = self.machine(&split, &read, slot, now);

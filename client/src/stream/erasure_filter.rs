@@ -8,7 +8,7 @@ use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::{FeatureGroup, MapVersion, RowBatch, RowOp};
 
 use crate::cluster::client::Client;
-use crate::cluster::erasure_lists::{Records, or_none};
+use crate::cluster::erasure_lists::{Records, lists_or_empty};
 use crate::error::AdminError;
 
 /// Removes erased events from the batches of one feature group.
@@ -28,7 +28,7 @@ impl ErasureFilter {
     pub async fn refresh<T: Transport>(&mut self, client: &Client<T>) -> Result<(), AdminError> {
         if !client.inner.shared.reflects(self.version, client.catalog_version()) {
             let seen = client.catalog_version();
-            let lists = or_none(client.fetch_as_seen(Kind::ErasureLists, &Empty).await, seen)?;
+            let lists = lists_or_empty(client.fetch_as_seen(Kind::ErasureLists, &Empty).await, seen)?;
             *self = client.filter_of(&self.group, lists).await?;
         }
         Ok(())

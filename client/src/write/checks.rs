@@ -30,7 +30,7 @@ impl<T: Transport> Group<T> {
     #[must_use]
     pub fn marked(mut self, mark: WriteMark) -> Self {
         let Inner { shared, tasks, origin } = &*self.client.inner;
-        let mut shared = shared.based_on(shared.basis);
+        let mut shared = shared.with_scope(shared.scope);
         // Its batches must not share a request with unmarked ones.
         (shared.mark, shared.queues) = (Some(mark), Arc::default());
         self.client =

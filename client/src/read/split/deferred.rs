@@ -22,7 +22,7 @@ use stoa_protocol::read::{RowStatus, SectionHead, SectionResult};
 use stoa_protocol::row_block::{AnswerWriter, BlockLayout, SectionRows, parse_answer};
 use stoa_protocol::{KeyType, KeyValue, LogIndex, PartitionId, Position};
 
-use super::{Chunk, EntitySlots, Few, Key, Parts, Split, in_parts, keys_max};
+use super::{Chunk, EntitySlots, Few, Key, Parts, Split, assign_to_parts, keys_max};
 use crate::cluster::routes::Routes;
 use crate::error::{ReadError, RowsError, check_key_bytes, key_error};
 use crate::read::distinct::Distinct;
@@ -41,7 +41,7 @@ const FIRST_KEY: u32 = 3;
 /// The sub-request index of the three special key numbers, until the read ends.
 const NO_SUB_REQUEST: u32 = 1 << 31;
 
-/// The entities of one read that [`Split::by`] leaves out.
+/// The entities of one read that [`Split::build`] leaves out.
 pub(crate) struct Deferred<'a> {
     source: Source<'a>,
     /// Every round is split by the same map. If that makes a round ask for a replaced partition, the read restarts.
@@ -96,7 +96,7 @@ impl<'a> Deferred<'a> {
     pub fn start(&mut self, multi_partition: Option<&Routes>) -> Result<Split, ReadError> {
         let Source { plan, rows, at_least, .. } = self.source;
         let deferred = Few::from_iter(self.entities.iter().map(|entity| entity.group.entity));
-        let mut split = Split::by(plan, rows, (self.routes.map(), multi_partition), at_least, &deferred)?;
+        let mut split = Split::build(plan, rows, (self.routes.map(), multi_partition), at_least, &deferred)?;
         for entity in &mut self.entities {
             let at = entity.group.entity;
             Parts::of(plan, &plan.entities[at], self.routes.map(), None)?;
@@ -266,7 +266,7 @@ impl Entity<'_> {
         let parts = Parts::of(plan, &plan.entities[entity], routes.map(), multi_partition)
             .expect("`start` has checked the map");
         let renumbered = keys.iter().zip(0..).map(|(key, number)| Key { number, ..*key });
-        let slots = in_parts(renumbered.collect(), parts, keys_max(plan, entity));
+        let slots = assign_to_parts(renumbered.collect(), parts, keys_max(plan, entity));
 
         let (first, groups) = (split.sections.len(), plan.groups_of(entity).count());
         let places = (0..keys.len() as u32).map(|key| slots.place(key));

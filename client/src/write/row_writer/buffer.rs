@@ -8,7 +8,7 @@ use stoa_protocol::checks::CheckResults;
 use stoa_protocol::{FeatureGroup, PartitionId, RowBatch};
 
 use super::delivery::is_about_rows;
-use super::open::{Open, Row};
+use super::open::{OpenBatches, Row};
 use super::{BufferError, BufferOptions, FailedRows};
 use crate::error::{RowsError, WriteError};
 use crate::write::buffered_writer::queues::{Queues, Request};
@@ -23,7 +23,7 @@ pub(super) struct Buffer {
     /// The results for rejected rows that the cluster has not been told about.
     pub failed_checks: CheckResults,
     options: BufferOptions,
-    open: BTreeMap<PartitionId, Open>,
+    open: BTreeMap<PartitionId, OpenBatches>,
     open_bytes: usize,
     queues: Queues,
     /// When each request started.
@@ -85,7 +85,7 @@ impl Buffer {
     /// Returns whether [`Self::start`] or [`Self::wake_at`] may have changed.
     pub fn add(&mut self, group: &FeatureGroup, row: &Row<'_>, now: impl Fn() -> BootTime) -> Result<bool, RowsError> {
         let partition = self.queues.partition_of(row.key);
-        let open = self.open.entry(partition).or_insert_with(|| Open::new(group, now()));
+        let open = self.open.entry(partition).or_insert_with(|| OpenBatches::new(group, now()));
         let before = open.bytes;
         open.add(group, row)?;
         self.open_bytes += open.bytes - before;

@@ -16,7 +16,7 @@ use crate::write::group_writer::{invalid_value, value_bytes};
 
 /// The most open batches, because each new row searches them linearly.
 const BATCHES_MAX: usize = 64;
-/// The approximate memory of an entry in [`Open::last`].
+/// The approximate memory of an entry in [`OpenBatches::last`].
 const ENTRY_BYTES: usize = 48;
 
 pub(super) struct Row<'a> {
@@ -28,7 +28,7 @@ pub(super) struct Row<'a> {
     pub values: Option<&'a [Value]>,
 }
 
-pub(super) struct Open {
+pub(super) struct OpenBatches {
     pub since: BootTime,
     pub bytes: usize,
     batches: Vec<RowBatchBuilder>,
@@ -38,7 +38,7 @@ pub(super) struct Open {
     has_event_id: bool,
 }
 
-impl Open {
+impl OpenBatches {
     pub fn new(group: &FeatureGroup, since: BootTime) -> Self {
         Self { since, bytes: 0, batches: Vec::new(), last: BTreeMap::new(), has_event_id: group.has_event_id() }
     }
