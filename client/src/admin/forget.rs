@@ -272,7 +272,7 @@ impl<T: Transport> Purge<'_, T> {
             // After a split or merge, the map has new partitions in place of those that failed.
             let map = self.client.map();
             let set = partition_set(&map, group.set)?;
-            let mut work = self.work(group, set);
+            let mut work = purge_work(self.list, self.erased_us, self.keys, group, set);
             work.retain(|partition, _| !erased.partitions.contains(partition));
             let purges = stream::iter(work).map(|(partition, rows)| self.partition(kind, group, partition, rows));
             let mut failure = None;
@@ -294,38 +294,6 @@ impl<T: Transport> Purge<'_, T> {
             shared.want_map(MapVersion(map.version.0 + 1));
             stoa_env::sleep(RETRY_PAUSE).await;
         }
-    }
-
-    /// The partitions that can hold the keys. Where a row's key has other columns too, they are scanned.
-    fn work(&self, group: &FeatureGroup, set: &PartitionSet) -> BTreeMap<PartitionId, Vec<PurgeRows>> {
-        let (types, positions) =
-            (group.entity.key_types(), self.list.scope.positions(&group.entity).unwrap_or_default());
-        let known: Vec<usize> = (0..types.len()).map_while(|at| positions.iter().position(|of| *of == at)).collect();
-        let (scan, partition_by) = (|| vec![PurgeRows::Scan(0)], usize::from(group.entity.partition_by));
-        if known.len() < partition_by || self.erased_us == ALL_ERASURES {
-            return set.partitions.iter().map(|partition| (partition.id, scan())).collect();
-        }
-        let mut prefixes = BTreeMap::<_, Vec<Vec<u8>>>::new();
-        for key in self.keys {
-            let (values, mut bytes) = (Vec::from_iter(known.iter().map(|at| key[*at].clone())), Vec::new());
-            // An integer that does not fit this group's column has no rows.
-            if encode_key(&types[..known.len()], &values, &mut bytes).is_ok() {
-                let hash = partition_hash(key_prefix(&types, &bytes, partition_by).unwrap_or(&bytes));
-                set.partition_of(hash)
-                    .into_iter()
-                    .for_each(|of| prefixes.entry(of.id).or_default().push(bytes.clone()));
-            }
-        }
-        let block = |keys: &[Vec<u8>]| {
-            let mut block = KeyBlock::new();
-            keys.iter().for_each(|key| block.push(key));
-            PurgeRows::Keys(block)
-        };
-        let rows = |keys: Vec<Vec<u8>>| match known.len() == types.len() {
-            true => keys.chunks(PURGE_KEYS_MAX).map(block).collect(),
-            false => scan(),
-        };
-        prefixes.into_iter().map(|(partition, keys)| (partition, rows(keys))).collect()
     }
 
     async fn partition(
@@ -350,4 +318,39 @@ impl<T: Transport> Purge<'_, T> {
         }
         (partition, total, Ok(()))
     }
+}
+
+/// The partitions that can hold the keys. Where a row's key has other columns too, they are scanned.
+fn purge_work(
+    list: &ListId,
+    erased_us: i64,
+    keys: &[Vec<KeyValue>],
+    group: &FeatureGroup,
+    set: &PartitionSet,
+) -> BTreeMap<PartitionId, Vec<PurgeRows>> {
+    let (types, positions) = (group.entity.key_types(), list.scope.positions(&group.entity).unwrap_or_default());
+    let known: Vec<usize> = (0..types.len()).map_while(|at| positions.iter().position(|of| *of == at)).collect();
+    let (scan, partition_by) = (|| vec![PurgeRows::Scan(0)], usize::from(group.entity.partition_by));
+    if known.len() < partition_by || erased_us == ALL_ERASURES {
+        return set.partitions.iter().map(|partition| (partition.id, scan())).collect();
+    }
+    let mut prefixes = BTreeMap::<_, Vec<Vec<u8>>>::new();
+    for key in keys {
+        let (values, mut bytes) = (Vec::from_iter(known.iter().map(|at| key[*at].clone())), Vec::new());
+        // An integer that does not fit this group's column has no rows.
+        if encode_key(&types[..known.len()], &values, &mut bytes).is_ok() {
+            let hash = partition_hash(key_prefix(&types, &bytes, partition_by).unwrap_or(&bytes));
+            set.partition_of(hash).into_iter().for_each(|of| prefixes.entry(of.id).or_default().push(bytes.clone()));
+        }
+    }
+    let block = |keys: &[Vec<u8>]| {
+        let mut block = KeyBlock::new();
+        keys.iter().for_each(|key| block.push(key));
+        PurgeRows::Keys(block)
+    };
+    let rows = |keys: Vec<Vec<u8>>| match known.len() == types.len() {
+        true => keys.chunks(PURGE_KEYS_MAX).map(block).collect(),
+        false => scan(),
+    };
+    prefixes.into_iter().map(|(partition, keys)| (partition, rows(keys))).collect()
 }

@@ -18,20 +18,7 @@ use crate::error::CallError;
 impl<T: Transport> Client<T> {
     /// A message for the user if the caller named a zone that has no replica. It is also logged on connecting.
     pub fn zone_warning(&self) -> Option<String> {
-        let (CallerZone { given, resolved }, map) = (&self.inner.shared.zone, self.map());
-        let replicas = map.partitions_in_use().flat_map(|partition| &partition.replicas).chain(&map.root);
-        let zones: BTreeSet<&str> =
-            replicas.filter_map(|of| map.node(of.node)).map(|node| node.zone.as_str()).collect();
-        if given.is_empty() || zones.contains(resolved.as_str()) {
-            return None;
-        }
-        let zones = Vec::from_iter(zones).join(", ");
-        Some(match has_zone(&map, resolved) {
-            true => format!("no replica is in zone {given:?}, so reads cross zones; replicas are in {zones}"),
-            false => format!(
-                "no node is in zone {given:?}, so reads may cross zones; use one of {zones}, or set STOA_ZONE_ALIASES on the nodes"
-            ),
-        })
+        self.inner.shared.zone.warning(&self.map())
     }
 }
 
@@ -43,6 +30,23 @@ pub(crate) struct CallerZone {
 }
 
 impl CallerZone {
+    fn warning(&self, map: &ClusterMap) -> Option<String> {
+        let Self { given, resolved } = self;
+        let replicas = map.partitions_in_use().flat_map(|partition| &partition.replicas).chain(&map.root);
+        let zones: BTreeSet<&str> =
+            replicas.filter_map(|of| map.node(of.node)).map(|node| node.zone.as_str()).collect();
+        if given.is_empty() || zones.contains(resolved.as_str()) {
+            return None;
+        }
+        let zones = Vec::from_iter(zones).join(", ");
+        Some(match has_zone(map, resolved) {
+            true => format!("no replica is in zone {given:?}, so reads cross zones; replicas are in {zones}"),
+            false => format!(
+                "no node is in zone {given:?}, so reads may cross zones; use one of {zones}, or set STOA_ZONE_ALIASES on the nodes"
+            ),
+        })
+    }
+
     /// Asks `seed` for its aliases only if the map lacks the zone.
     pub(crate) async fn resolve<T: Transport>(
         given: &str,

@@ -10,9 +10,10 @@ use stoa_protocol::fate::{FatesAnswer, FatesRequest, KeyFate};
 use stoa_protocol::key::{KeyBlock, encode_key, key_prefix, partition_hash};
 use stoa_protocol::limits::READ_ROWS_MAX;
 use stoa_protocol::message::Kind;
-use stoa_protocol::{ErrorClass, KeyValue, PartitionId};
+use stoa_protocol::{ClusterMap, ErrorClass, FeatureGroup, KeyValue, PartitionId};
 
 use crate::cluster::leader_call::{Resend, as_query_error};
+use crate::cluster::routes::partition_set;
 use crate::error::{RowsError, WriteError, check_key_bytes, key_error};
 use crate::write::group_writer::PARTITIONS_IN_FLIGHT_MAX;
 use crate::write::writer::Group;
@@ -76,7 +77,7 @@ impl<T: Transport> Group<T> {
     }
 
     async fn ask_key_statuses(&self, keys: &[Vec<u8>], deadline: Duration) -> Result<Vec<KeyFate>, WriteError> {
-        let parts = self.parts(keys)?;
+        let parts = divide_keys(self.definition(), &self.client.map(), keys)?;
         let group = self.definition().id;
         let asked = parts.into_iter().map(|(partition, Part { indexes, keys, .. })| async move {
             let request = FatesRequest { partition, group, keys };
@@ -94,29 +95,32 @@ impl<T: Transport> Group<T> {
         }
         Ok(statuses)
     }
+}
 
-    /// Divides the keys by partition, into parts that fit one request.
-    fn parts(&self, keys: &[Vec<u8>]) -> Result<Vec<(PartitionId, Part)>, WriteError> {
-        let (group, map) = (self.definition(), self.client.map());
-        let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };
-        let set = map.set(group.set).ok_or_else(|| missing(format!("no partition set {}", group.set)))?;
-        let types = group.entity.key_types();
-        let mut parts = Vec::new();
-        let mut open: BTreeMap<PartitionId, Part> = BTreeMap::new();
-        for (index, key) in keys.iter().enumerate() {
-            let prefix = key_prefix(&types, key, usize::from(group.entity.partition_by));
-            let prefix = prefix.map_err(|error| key_error(index, &group.entity.keys[0], error))?;
-            let partition = set.partition_of(partition_hash(prefix));
-            let partition = partition.ok_or_else(|| missing(format!("partition set {} is empty", set.name)))?.id;
-            let part = open.entry(partition).or_insert_with(Part::new);
-            if part.indexes.len() == READ_ROWS_MAX || part.bytes + key.len() > REQUEST_KEY_BYTES_MAX {
-                parts.push((partition, std::mem::replace(part, Part::new())));
-            }
-            part.indexes.push(index);
-            part.keys.push(key);
-            part.bytes += key.len();
+/// Divides the keys by partition, into parts that fit one request.
+fn divide_keys(
+    group: &FeatureGroup,
+    map: &ClusterMap,
+    keys: &[Vec<u8>],
+) -> Result<Vec<(PartitionId, Part)>, WriteError> {
+    let missing = |what: String| WriteError::NoPartition { what, map_version: map.version.0 };
+    let set = partition_set(map, group.set)?;
+    let types = group.entity.key_types();
+    let mut parts = Vec::new();
+    let mut open: BTreeMap<PartitionId, Part> = BTreeMap::new();
+    for (index, key) in keys.iter().enumerate() {
+        let prefix = key_prefix(&types, key, usize::from(group.entity.partition_by));
+        let prefix = prefix.map_err(|error| key_error(index, &group.entity.keys[0], error))?;
+        let partition = set.partition_of(partition_hash(prefix));
+        let partition = partition.ok_or_else(|| missing(format!("partition set {} is empty", set.name)))?.id;
+        let part = open.entry(partition).or_insert_with(Part::new);
+        if part.indexes.len() == READ_ROWS_MAX || part.bytes + key.len() > REQUEST_KEY_BYTES_MAX {
+            parts.push((partition, std::mem::replace(part, Part::new())));
         }
-        parts.extend(open);
-        Ok(parts)
+        part.indexes.push(index);
+        part.keys.push(key);
+        part.bytes += key.len();
     }
+    parts.extend(open);
+    Ok(parts)
 }

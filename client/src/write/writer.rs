@@ -89,7 +89,7 @@ impl<T: Transport> Group<T> {
     }
 
     /// Opens the feature group that has this name now. Writes that cannot follow the name fail with
-    /// [`ErrorCode::NotFound`](stoa_protocol::ErrorCode::NotFound); reopen it then, and create new writers.
+    /// [`ErrorCode::NotFound`]; reopen it then, and create new writers.
     ///
     /// # Errors
     /// As for [`Client::group`].
