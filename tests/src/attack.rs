@@ -1,4 +1,5 @@
-//! Whoever has a right certificate and means no good, and whoever has none: connections past the client's manners.
+//! Sends malformed and abusive traffic to one node of a test cluster, with and without a valid certificate. It uses
+//! QUIC directly, because the client library would refuse to send it.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -19,22 +20,22 @@ use stoa_protocol::{ClusterId, MapVersion};
 
 /// The ALPN protocol of clients.
 const CLIENT_PROTOCOL: &[u8] = b"stoa/1/client";
-/// The name of a client's certificate.
+/// The principal whose client certificate the attacker uses.
 const PRINCIPAL: &str = "app";
-/// Streams that one connection of a client may have.
+/// The number of concurrent streams that a node allows per client connection.
 const STREAMS: usize = 256;
-/// Bytes of a request that is much too large.
+/// The size of a request that is far over the limit.
 const MUCH: usize = 20 << 20;
-/// Bytes of a request that must have one of the few places for large ones.
+/// The size of a request that needs one of the node's few slots for large requests.
 const LARGE: usize = 1 << 20;
-/// Large requests at a time.
+/// The number of concurrent large requests.
 const LARGE_STREAMS: usize = 200;
-/// Between two small steps of an attacker, so that the processor is not what is attacked.
+/// The pause between small requests, so that the test exercises memory limits and not the CPU.
 const PAUSE: Duration = Duration::from_millis(2);
-/// Between two large ones.
+/// The pause between rounds of many or large requests.
 const LONG_PAUSE: Duration = Duration::from_millis(100);
 
-/// An attacker of one node.
+/// A misbehaving peer of one node.
 #[derive(Clone)]
 pub struct Attacker {
     endpoint: Endpoint,
@@ -44,7 +45,7 @@ pub struct Attacker {
 }
 
 impl Attacker {
-    /// With the certificate of the cluster's application.
+    /// Creates an attacker that has the certificate of the cluster's `app` client.
     pub fn of(cluster: &LocalCluster, id: ClusterId, node: u64) -> anyhow::Result<Self> {
         let file = |name: &str| cluster.certs().join(name);
         let mut roots = rustls::RootCertStore::empty();
@@ -62,7 +63,7 @@ impl Attacker {
         tls.alpn_protocols = vec![CLIENT_PROTOCOL.to_vec()];
         let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
         let mut transport = TransportConfig::default();
-        // It takes almost nothing of an answer unless it reads.
+        // With this tiny window, the node cannot send a response unless the attacker reads it.
         transport.stream_receive_window(VarInt::from_u32(64));
         transport.keep_alive_interval(Some(Duration::from_secs(1)));
         config.transport_config(Arc::new(transport));
@@ -71,7 +72,7 @@ impl Attacker {
         Ok(Self { endpoint, target: cluster.addr(node)?, cluster: id, strikes: Arc::default() })
     }
 
-    /// How often it has struck.
+    /// The number of requests or datagrams sent so far.
     pub fn strikes(&self) -> u64 {
         self.strikes.load(Ordering::Relaxed)
     }
@@ -84,31 +85,31 @@ impl Attacker {
         Ok(self.endpoint.connect(self.target, ANY_NODE_NAME)?.await?)
     }
 
-    /// Datagrams that are nothing, and datagrams that look like the beginning of a connection.
+    /// Sends random datagrams, half of which look like the start of a QUIC handshake.
     pub async fn datagrams(self) -> anyhow::Result<()> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         loop {
             let mut bytes = random(1 + below(1_500));
             if below(2) == 0 {
-                // QUIC's long header of an Initial packet, version 1, connection ids of 8 bytes.
+                // The long header of a QUIC Initial packet: version 1, with connection IDs of 8 bytes.
                 bytes.resize(1_200, 0);
                 bytes[..6].copy_from_slice(&[0xc3, 0, 0, 0, 1, 8]);
                 bytes[14] = 8;
             }
-            // A full buffer loses it, which is as good.
+            // It does not matter if a full buffer drops the datagram.
             let _lost = socket.send_to(&bytes, self.target);
             self.struck();
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Whole requests that are not what they say.
+    /// Sends complete but malformed requests.
     pub async fn frames(self) -> anyhow::Result<()> {
         loop {
             let connection = self.connect().await?;
             while connection.close_reason().is_none() {
                 let (mut send, mut recv) = connection.open_bi().await?;
-                // What becomes of it is the node's affair; that there is an end to it is what counts.
+                // Any response or reset is acceptable, as long as the stream ends.
                 if send.write_all(&self.frame()).await.is_ok() && send.finish().is_ok() {
                     let _answer_or_none = recv.read_to_end(MUCH).await;
                 }
@@ -119,7 +120,7 @@ impl Attacker {
     }
 
     fn frame(&self) -> Vec<u8> {
-        // Among the bodies are lists of 2^32 - 1 items.
+        // Half of the bodies start with list lengths of 2^32 - 1.
         let mut body = random(below(600));
         if below(2) == 0 {
             body.splice(..0, [0xff; 12]);
@@ -134,7 +135,7 @@ impl Attacker {
         let mut frame = encode_frame(&header, &body).to_vec();
         match below(4) {
             0 => random(below(2_000)),
-            // The length says 2^32 - 1, and the header's checksum agrees.
+            // A body length of 2^32 - 1, with a valid header checksum.
             1 => {
                 frame[8..12].copy_from_slice(&[0xff; 4]);
                 let crc = crc32fast::hash(&frame[..FRAME_HEADER_BYTES - 4]);
@@ -149,7 +150,7 @@ impl Attacker {
         }
     }
 
-    /// As many requests as a connection may have, each byte by byte, none ever whole.
+    /// Opens as many streams as allowed, and sends one byte at a time on each without completing a request.
     pub async fn byte_by_byte(self) -> anyhow::Result<()> {
         loop {
             let connection = self.connect().await?;
@@ -174,7 +175,7 @@ impl Attacker {
         }
     }
 
-    /// As many requests as a connection may have, whose answers it never reads.
+    /// Sends as many requests as allowed, and never reads the responses.
     pub async fn unread(self) -> anyhow::Result<()> {
         let header = FrameHeader {
             kind: Kind::Map as u16,
@@ -183,7 +184,7 @@ impl Attacker {
             map_version: MapVersion(0),
             remaining_us: 1_000_000,
         };
-        // Nobody's project, nobody's principal.
+        // An empty project and an empty principal.
         let frame = encode_frame(&header, &[0; 16]);
         loop {
             let connection = self.connect().await?;
@@ -202,7 +203,7 @@ impl Attacker {
         }
     }
 
-    /// Large requests, as many as there may be streams, and one far over the limit; none is ever whole.
+    /// Starts many large requests and one that is far over the limit, and completes none.
     pub async fn much(self) -> anyhow::Result<()> {
         let piece = random(64 << 10);
         loop {
@@ -216,7 +217,7 @@ impl Attacker {
                     while sent < bytes && send.write_all(&piece).await.is_ok() {
                         sent += piece.len();
                     }
-                    // Held, until the node has had enough of it.
+                    // Keep the stream open until the node resets it.
                     let _reset = recv.read_to_end(MUCH).await;
                 });
             }
@@ -238,7 +239,7 @@ fn random(bytes: usize) -> Vec<u8> {
     out
 }
 
-/// The memory that a process has, in bytes.
+/// The resident memory of a process, in bytes.
 pub fn memory(process: u32) -> anyhow::Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("/proc tells no VmRSS")?;

@@ -1,4 +1,4 @@
-//! The command line against a cluster.
+//! Runs the CLI against a cluster.
 
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -9,10 +9,10 @@ use tokio::process::{Child, Command};
 
 use crate::wait::LIMIT;
 
-/// What a command left behind.
+/// The result of a command that has exited.
 #[derive(Debug)]
 pub struct Finished {
-    /// Its exit status; `None` if a signal ended it.
+    /// The exit status, or `None` if a signal killed the command.
     pub code: Option<i32>,
     /// Its standard output.
     pub out: String,
@@ -21,7 +21,7 @@ pub struct Finished {
 }
 
 impl Finished {
-    /// Itself if it succeeded.
+    /// Returns an error with the command's output unless its exit status is 0.
     pub fn succeeded(self) -> anyhow::Result<Self> {
         ensure!(self.code == Some(0), "it ended with {:?}\n{}\n{}", self.code, self.out, self.err);
         Ok(self)
@@ -38,8 +38,7 @@ impl Finished {
     }
 }
 
-/// A command of the program under test, with the cluster's addresses and certificates, in a zone. It dies with its
-/// handle.
+/// A CLI command that connects to the cluster from `zone`. Dropping its handle kills the process.
 pub fn command(cluster: &LocalCluster, zone: &str, args: &[&str]) -> Command {
     let seeds: Vec<String> = cluster.seeds().iter().map(ToString::to_string).collect();
     let mut command = Command::new(&cluster.options().program);
@@ -56,12 +55,12 @@ pub fn command(cluster: &LocalCluster, zone: &str, args: &[&str]) -> Command {
     command
 }
 
-/// Runs a command to its end.
+/// Runs the CLI in zone `a` and waits for it to exit.
 pub async fn run(cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<Finished> {
     finish(command(cluster, "a", args)).await.with_context(|| format!("stoa {}", args.join(" ")))
 }
 
-/// Runs a command to its end.
+/// Runs a command and waits up to [`LIMIT`] for it to exit.
 pub async fn finish(command: Command) -> anyhow::Result<Finished> {
     finish_within(command, LIMIT).await
 }

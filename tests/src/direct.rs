@@ -1,4 +1,4 @@
-//! One request to one node, past the client's search for a better one: what that node itself says.
+//! Sends requests to one chosen node, without the client's routing and retries, to observe that node's own response.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use stoa_protocol::{ClusterId, ErrorBody, ErrorCode, FeatureGroup, LogIndex, Map
 
 use crate::items::{FIRST_EVENT_US, batch, key};
 
-/// A way to one node.
+/// A client of a single node.
 #[derive(Clone)]
 pub struct Direct {
     transport: QuicTransport,
@@ -24,22 +24,22 @@ pub struct Direct {
     cluster: ClusterId,
 }
 
-/// Why there was no answer.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectError {
-    /// The node refused.
+    /// The node responded with an error.
     #[error("refused: {0}")]
     Refused(ErrorBody),
-    /// Nothing came.
+    /// No response arrived.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// What came is no answer.
+    /// The request could not be built, or the response was not valid for it.
     #[error("no answer to the request: {0}")]
     Unfit(String),
 }
 
 impl DirectError {
-    /// Whether the node has promised that the write did not and will not happen.
+    /// Whether this error guarantees that the write was not applied and never will be.
     pub fn excludes_it(&self) -> bool {
         use ErrorCode::{DeadlineExceeded, Halted, LogFailed, OutcomeUnknown};
         match self {
@@ -52,7 +52,7 @@ impl DirectError {
     }
 }
 
-/// The certificates of the cluster's application.
+/// The credentials of the cluster's `app` client.
 pub fn credentials(cluster: &LocalCluster) -> anyhow::Result<Credentials> {
     let file = |name: &str| cluster.certs().join(name);
     let (ca, cert, key) = (file("ca.pem"), file("client-app.pem"), file("client-app.key"));
@@ -60,7 +60,7 @@ pub fn credentials(cluster: &LocalCluster) -> anyhow::Result<Credentials> {
 }
 
 impl Direct {
-    /// To a node, over a connection of its own.
+    /// Creates a client of `node` that has its own connection.
     pub fn to(cluster: &LocalCluster, client: &Client<QuicTransport>, node: u64) -> anyhow::Result<Self> {
         let transport = QuicTransport::client_only(credentials(cluster)?, QuicOptions::default())?;
         let peer = Peer { addr: cluster.addr(node)?, node: Some(node) };
@@ -92,7 +92,7 @@ impl Direct {
         Ok(body)
     }
 
-    /// Asks this node to write one item for the `units`-th time.
+    /// Sends this node the `units`-th write of an item.
     pub async fn write(
         &self,
         group: &FeatureGroup,
@@ -106,7 +106,7 @@ impl Direct {
         self.call(Kind::Write, &request, limit).await
     }
 
-    /// Asks this node how often an item was written; 0 if it has no row.
+    /// Reads from this node how many times an item was written. Returns 0 if it has no row.
     pub async fn read(
         &self,
         group: &FeatureGroup,
@@ -132,7 +132,7 @@ impl Direct {
         }
     }
 
-    /// Makes sure that there is a connection.
+    /// Waits until the connection is established.
     pub async fn connect(&self) -> anyhow::Result<()> {
         let ping = encode_frame(
             &FrameHeader {

@@ -1,4 +1,5 @@
-//! Disks that hang: a file system of its own in a file, which the kernel freezes. Whoever writes to it waits, and cannot be killed.
+//! A disk that can hang: a file system on a loop device, which the kernel freezes. A process that writes to it blocks
+//! and cannot be killed.
 //!
 //! Needs root, loop devices, `mkfs.ext4` and `fsfreeze`.
 
@@ -7,15 +8,15 @@ use std::path::{Path, PathBuf};
 
 use crate::small_disk::system;
 
-/// Room for the log's reserve of 80 MiB, some log, and what the file system itself needs.
+/// Enough for the WAL's reserve of 80 MiB, some log segments and the file system's own data.
 const MIB: u64 = 256;
 
-/// A mounted disk; it goes with this value, thawed.
+/// A mounted disk. It is unfrozen and unmounted on drop.
 pub struct FreezingDisk {
     dir: PathBuf,
 }
 
-/// Why no disk can be frozen here, if so.
+/// Why this machine cannot freeze a file system, or `None` if it can.
 pub fn impossible() -> Option<String> {
     let probe = tempfile::tempdir().ok()?;
     let frozen = FreezingDisk::mount(&probe.path().join("disk")).and_then(|disk| disk.freeze());
@@ -23,7 +24,7 @@ pub fn impossible() -> Option<String> {
 }
 
 impl FreezingDisk {
-    /// Mounts one; its file lies beside `dir`.
+    /// Mounts a new disk at `dir`. Its image file is created beside `dir`.
     pub fn mount(dir: &Path) -> anyhow::Result<Self> {
         let image = dir.with_extension("image");
         std::fs::create_dir_all(dir)?;
@@ -33,12 +34,12 @@ impl FreezingDisk {
         Ok(Self { dir: dir.to_owned() })
     }
 
-    /// From now on nothing that is written comes back.
+    /// Makes all writes block.
     pub fn freeze(&self) -> anyhow::Result<()> {
         system("fsfreeze", &[OsStr::new("--freeze"), self.dir.as_os_str()])
     }
 
-    /// All that was written comes back.
+    /// Lets the blocked writes finish.
     pub fn thaw(&self) -> anyhow::Result<()> {
         system("fsfreeze", &[OsStr::new("--unfreeze"), self.dir.as_os_str()])
     }
@@ -46,9 +47,9 @@ impl FreezingDisk {
 
 impl Drop for FreezingDisk {
     fn drop(&mut self) {
-        // An error says that it was not frozen.
+        // This fails if the disk is not frozen.
         let _not_frozen = self.thaw();
-        // Lazily: a process may still have files open here, and ends with the test.
+        // Unmount lazily, because a node may have open files here until the test kills it.
         if let Err(error) = system("umount", &["--lazy".as_ref(), self.dir.as_os_str()]) {
             eprintln!("{} could not be unmounted: {error:#}", self.dir.display());
         }

@@ -1,5 +1,5 @@
-//! Rows of the group `shop/item_stock@1` (`catalog/items.yaml`): each says in words which item it is of and how often it
-//! was written, so that a lost, invented or mixed row shows.
+//! Test rows for the feature group `shop/item_stock@1` (`catalog/items.yaml`). Each row repeats its key and its write
+//! count (`units`) in a string, so a read can detect a lost, invented or torn row.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,28 +19,28 @@ use stoa_protocol::{PartitionId, Position, RowBatchBuilder, Value};
 use crate::repository;
 use crate::wait::{LIMIT, until};
 
-/// The group.
+/// The feature group.
 pub const GROUP: &str = "shop/item_stock@1";
-/// The view of it.
+/// The view of the feature group.
 pub const VIEW: &str = "shop/item@1";
-/// The event time of a row that was written for the first time, microseconds since 1970; later ones come after it.
+/// The base event time, in microseconds since 1970. The `units`-th write of an item is `units` microseconds later.
 pub const FIRST_EVENT_US: i64 = 1_700_000_000_000_000;
-/// Rows of one read at most.
+/// The maximum number of rows per read.
 const READ_ROWS: usize = 1_000;
-/// How long one read may take: a leader may have to be elected meanwhile.
+/// The deadline of a read. It leaves time for an election.
 const READ_DEADLINE: Duration = Duration::from_secs(20);
 
-/// The catalog.
+/// The path of the definitions.
 pub fn catalog() -> PathBuf {
     repository("tests/catalog/items.yaml")
 }
 
-/// What an item's row says when it was written for the `units`-th time.
+/// The `note` of an item after its `units`-th write.
 pub fn note(item: i64, units: i64) -> String {
     format!("item {item} was written {units} times")
 }
 
-/// Has the cluster take the catalog, and waits until every node knows it.
+/// Applies the definitions, and waits until every node has them.
 pub async fn define(client: &Client<QuicTransport>) -> anyhow::Result<()> {
     let taken = client.apply(load_definitions(&catalog())?, LIMIT).await?;
     until("a catalog known everywhere", async || {
@@ -53,13 +53,13 @@ pub async fn define(client: &Client<QuicTransport>) -> anyhow::Result<()> {
     .await
 }
 
-/// A writer of the group.
+/// A writer of the feature group that resends a batch if its response is lost.
 pub async fn writer(client: &Client<QuicTransport>) -> anyhow::Result<GroupWriter<QuicTransport>> {
     let options = WriterOptions { deadline: LIMIT, on_lost_answer: OnLostAnswer::Resend, ..WriterOptions::default() };
     Ok(client.group(GROUP).await?.writer(&["units", "note"], options)?)
 }
 
-/// The rows of items that are written for the `units`-th time.
+/// The rows for the `units`-th write of these items.
 pub fn rows(items: impl IntoIterator<Item = i64>, units: i64) -> Vec<WriteRow> {
     let row = |item: i64| WriteRow {
         key: vec![item.into()],
@@ -70,7 +70,7 @@ pub fn rows(items: impl IntoIterator<Item = i64>, units: i64) -> Vec<WriteRow> {
     items.into_iter().map(row).collect()
 }
 
-/// The position of a write, all of whose batches must have been acknowledged.
+/// The position of a write. Fails unless all its batches were acknowledged.
 pub fn position(client: &Client<QuicTransport>, results: &[BatchResult]) -> anyhow::Result<Position> {
     let map = client.map();
     let mut position = Position::new();
@@ -84,8 +84,8 @@ pub fn position(client: &Client<QuicTransport>, results: &[BatchResult]) -> anyh
     Ok(position)
 }
 
-/// How often each item was written, 0 for one that has no row. An error if a value was unavailable, or a row is not what
-/// it says of itself.
+/// Reads how many times each item was written, or 0 if it has no row. Fails if a value is unavailable, or if a row's
+/// note does not match its key and units.
 pub async fn read(
     client: &Client<QuicTransport>,
     items: &[i64],
@@ -133,7 +133,7 @@ pub fn partition_of(client: &Client<QuicTransport>, group: &FeatureGroup, item: 
     Ok(partition.id)
 }
 
-/// The bytes of a batch with one item, written for the `units`-th time.
+/// An encoded batch with the `units`-th write of one item.
 pub fn batch(group: &FeatureGroup, item: i64, units: i64) -> anyhow::Result<Vec<u8>> {
     let mut columns = Vec::new();
     for (name, value) in [("units", Value::Int(units)), ("note", Value::String(note(item, units)))] {
@@ -147,7 +147,7 @@ pub fn batch(group: &FeatureGroup, item: i64, units: i64) -> anyhow::Result<Vec<
     Ok(builder.finish().context("the batch has a row")?.bytes().to_vec())
 }
 
-/// The key of an item, as its row has it.
+/// The encoded key of an item.
 pub fn key(group: &FeatureGroup, item: i64) -> anyhow::Result<Vec<u8>> {
     let mut key = Vec::new();
     encode_key(&group.entity.key_types(), &[item.into()], &mut key)?;

@@ -1,4 +1,4 @@
-//! What was asked for and what was promised: writers that keep a book, and the judgement of what is read afterwards.
+//! Background writers that record what was sent and acknowledged, and checks of reads against that record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,12 +13,12 @@ use crate::items::{define, read, rows, writer};
 use crate::replicas::{self, equal_digests, serves};
 use crate::wait::until;
 
-/// Items that each writer writes again and again, all in one call.
+/// Each writer repeatedly writes this many items, all in one call.
 pub const ITEMS_PER_WRITER: i64 = 16;
-/// Items after the written ones that a judgement reads too: nobody may have invented them.
+/// Checks also read this many items that were never written, and expect no rows.
 const UNWRITTEN: i64 = 50;
 
-/// The book. For each item: how often it was sent, and the highest number that was acknowledged.
+/// For each item, the highest write count that was sent and the highest that was acknowledged.
 #[derive(Default)]
 pub struct Ledger(Mutex<Book>);
 
@@ -26,9 +26,9 @@ pub struct Ledger(Mutex<Book>);
 struct Book {
     attempted: BTreeMap<i64, i64>,
     acknowledged: BTreeMap<i64, i64>,
-    /// Acknowledged batches of each partition.
+    /// The number of acknowledged batches per partition.
     batches: BTreeMap<PartitionId, u64>,
-    /// The last batch that was not acknowledged, and why.
+    /// The error of the last batch that failed.
     last_failure: String,
 }
 
@@ -37,7 +37,8 @@ impl Ledger {
         self.0.lock().expect("nobody panics while holding the book")
     }
 
-    /// A client in each zone, the catalog, and a writer for each client, until every partition has acknowledged so many batches.
+    /// Connects a client in each zone, applies the definitions and starts a writer per client. Returns once every
+    /// partition has acknowledged `batches` batches.
     pub async fn begin(
         cluster: &LocalCluster,
         batches: u64,
@@ -53,7 +54,7 @@ impl Ledger {
         Ok((clients, ledger, writers))
     }
 
-    /// One writer for each client; each has items of its own, the same at every call. They write until their group is
+    /// Starts one writer per client, each with its own fixed range of items. They run until the returned task group is
     /// dropped or aborted.
     pub fn start_writers(self: &Arc<Self>, clients: &[Client<QuicTransport>]) -> TaskGroup {
         let tasks = TaskGroup::new();
@@ -63,31 +64,31 @@ impl Ledger {
         tasks
     }
 
-    /// An item is sent for the `units`-th time.
+    /// Records that the `units`-th write of an item is being sent.
     pub fn attempt(&self, item: i64, units: i64) {
         let mut book = self.open();
         let attempted = book.attempted.entry(item).or_default();
         *attempted = units.max(*attempted);
     }
 
-    /// It was acknowledged.
+    /// Records that the `units`-th write of an item was acknowledged.
     pub fn acknowledge(&self, item: i64, units: i64) {
         let mut book = self.open();
         let acknowledged = book.acknowledged.entry(item).or_default();
         *acknowledged = units.max(*acknowledged);
     }
 
-    /// It was refused for good: it must never show.
+    /// Records that an item's only write was definitely rejected, so no read may return it.
     pub fn exclude(&self, item: i64) {
         self.open().attempted.insert(item, 0);
     }
 
-    /// Acknowledged batches of all partitions.
+    /// The total number of acknowledged batches.
     pub fn batches(&self) -> u64 {
         self.open().batches.values().sum()
     }
 
-    /// Waits until every partition has acknowledged so many batches more.
+    /// Waits until every partition has acknowledged `more` further batches.
     pub async fn progress(&self, partitions: &BTreeSet<PartitionId>, more: u64) -> anyhow::Result<()> {
         let before = self.open().batches.clone();
         until("acknowledged batches in every partition", async || {
@@ -104,8 +105,8 @@ impl Ledger {
         .await
     }
 
-    /// Waits until what is read of all items that were ever sent, and of some that were not, is no older than what has been
-    /// acknowledged by now. Nothing may be newer than what was sent, at any time.
+    /// Waits until reads return every write that was acknowledged before this call. Fails at once if a read returns a
+    /// write that was never sent.
     pub async fn check(&self, client: &Client<QuicTransport>, what: &str) -> anyhow::Result<()> {
         let promised = self.open().acknowledged.clone();
         let mut invented = None;
@@ -135,7 +136,8 @@ impl Ledger {
         .await
     }
 
-    /// The first whole answer must already be right: for nodes that have all just started, and know that they lag.
+    /// Like [`Self::check`], but the first complete response must be correct. After a restart of all nodes, replicas
+    /// know that they lag and must not serve old rows.
     pub async fn check_first(&self, client: &Client<QuicTransport>, what: &str) -> anyhow::Result<()> {
         let promised = self.open().acknowledged.clone();
         let found = until("a whole answer", async || self.read_all(client).await).await?;
@@ -143,7 +145,7 @@ impl Ledger {
         self.invented(&found).map_or(Ok(()), |invented| bail!("{what}: {invented}"))
     }
 
-    /// All items that were ever sent, and some that were not.
+    /// Reads all items that were ever sent, and some that were not.
     pub async fn read_all(&self, client: &Client<QuicTransport>) -> anyhow::Result<BTreeMap<i64, i64>> {
         let sent: Vec<i64> = self.open().attempted.keys().copied().collect();
         let last = sent.last().copied().context("nothing was sent: there is nothing to judge")?;
@@ -151,7 +153,7 @@ impl Ledger {
         read(client, &items, None).await
     }
 
-    /// An item that says more than was ever sent, if there is one.
+    /// Describes an item whose write count is higher than any that was sent, if there is one.
     pub fn invented(&self, found: &BTreeMap<i64, i64>) -> Option<String> {
         let book = self.open();
         let sent = |item| book.attempted.get(item).copied().unwrap_or(0);
@@ -159,8 +161,8 @@ impl Ledger {
         Some(format!("item {item} was sent {} times, and says {found}", sent(item)))
     }
 
-    /// The whole judgement, after all writers have ended and all nodes are back: all nodes serve, all replicas are equal,
-    /// what each zone reads is right, and no row is there that nobody sent.
+    /// The final check, after all writers have stopped and all nodes are running again. Every node must serve, all
+    /// replicas must be equal, every zone must read the acknowledged writes, and no row may exist that was not sent.
     pub async fn judge(&self, cluster: &LocalCluster) -> anyhow::Result<()> {
         let mut clients = Vec::new();
         for zone in ZONES {
@@ -176,7 +178,7 @@ impl Ledger {
             (book.acknowledged.len() as u64, possible as u64)
         };
         ensure!((acknowledged..=attempted).contains(&rows), "{rows} rows, and {acknowledged} to {attempted} are right");
-        // All replicas are equal, and each zone reads its own: no answer may lag any more.
+        // All replicas are equal now, so no zone may return an old row.
         for (client, zone) in clients.iter().zip(ZONES) {
             self.check_first(client, &format!("zone {zone}, in the end")).await?;
         }
@@ -184,7 +186,7 @@ impl Ledger {
     }
 }
 
-/// No item may be older than what was promised.
+/// Fails if an item is older than its last acknowledged write.
 fn older(found: &BTreeMap<i64, i64>, promised: &BTreeMap<i64, i64>) -> anyhow::Result<()> {
     ensure!(!promised.is_empty(), "nothing was acknowledged: there is nothing to judge");
     for (item, promised) in promised {

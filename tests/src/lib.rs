@@ -1,26 +1,11 @@
-//! End to end: real processes, sockets, certificates and files. Each file under `tests/` is a scenario, and a module of
-//! `tests/main.rs`; this library has what they share.
+//! The harness of the end-to-end tests, which use real processes, sockets, certificates and files. The scenarios are in
+//! `tests/tests`.
 //!
-//! It must never know how the product does something, only what a user sees: the command line, the client, the files.
-//! Nothing here waits for a time; everything polls a condition, with a limit that a busy machine does not reach.
+//! The harness sees only what a user sees: the CLI, the client and the files. It must not depend on the product's
+//! internals. Tests poll for conditions instead of sleeping, with time limits that a busy machine does not reach.
 //!
-//! | file | what |
-//! |---|---|
-//! | `attack.rs` | connections that mean no good |
-//! | `command.rs` | the command line against a cluster |
-//! | `direct.rs` | one request to one node, past the client |
-//! | `federation.rs` | several clusters under one catalog |
-//! | `freezing_disk.rs` | disks that hang |
-//! | `items.rs` | rows that say of themselves what they are |
-//! | `ledger.rs` | writers, what they were promised, and the judgement |
-//! | `operator.rs` | health checks, drains and removals |
-//! | `replicas.rs` | digests, leaders, files: what a cluster holds |
-//! | `s3.rs` | an S3 server on loopback |
-//! | `small_disk.rs` | disks that a test can fill |
-//! | `stored.rs` | all rows of a feature group, for comparisons |
-//! | `traffic.rs` | steady, verified reads and writes |
-//! | `wait.rs` | polling |
-//! | `zones.rs` | zones as network namespaces, and cuts between them |
+//! Start with [`start`], [`items`] for test data and [`command`] for the CLI. [`ledger`] and [`traffic`] generate
+//! verified load. [`small_disk`], [`freezing_disk`], [`zones`] and [`attack`] inject faults.
 
 pub mod attack;
 pub mod command;
@@ -46,7 +31,8 @@ use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 
 use wait::LIMIT;
 
-/// Three nodes in three zones, formed. Few partitions: a busy machine has to carry them all.
+/// Starts three nodes in three zones, and waits for the latest cluster version. Use few partitions, because several
+/// clusters share the machine.
 pub async fn start(name: &str, program: &str, partitions: u64) -> anyhow::Result<LocalCluster> {
     let options = LocalClusterOptions { partitions, ..LocalClusterOptions::new(name, program) };
     let cluster = LocalCluster::start(options, LIMIT).await?;
@@ -55,7 +41,7 @@ pub async fn start(name: &str, program: &str, partitions: u64) -> anyhow::Result
     Ok(cluster)
 }
 
-/// A file of the repository.
+/// The absolute form of a path relative to the repository's root.
 pub fn repository(path: &str) -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).join(path)
 }

@@ -1,4 +1,4 @@
-//! What a cluster holds: digests of all replicas, leaders, files.
+//! Inspects a cluster's replicas: their digests, leaders and files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,12 +14,12 @@ use stoa_protocol::{FeatureGroupId, NodeId, PartitionId};
 
 use crate::wait::until;
 
-/// Under this number a replica gives the digest of all that is not rows.
+/// The ID under which a replica reports the digest of its state other than rows.
 const STATE_DIGEST_ID: FeatureGroupId = FeatureGroupId(0);
-/// How long one node may take to answer.
+/// The time limit for one node's response.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
-/// What every replica of a partition holds: the digest of each group, and the number of rows.
+/// For each partition, the digest of each feature group and the number of rows.
 pub type Digests = BTreeMap<PartitionId, (Vec<(FeatureGroupId, u128)>, u64)>;
 
 /// The partitions that the cluster has in use.
@@ -27,20 +27,20 @@ pub fn partitions(client: &Client<QuicTransport>) -> BTreeSet<PartitionId> {
     client.map().partitions_in_use().map(|partition| partition.id).collect()
 }
 
-/// What the digests say of rows alone: without writer sessions, definitions and partition time.
+/// The digests of the rows alone, without writer sessions, definitions and partition time.
 pub fn of_rows(digests: &Digests) -> Digests {
     let mut rows = digests.clone();
     rows.values_mut().for_each(|(groups, _)| groups.retain(|(id, _)| *id != STATE_DIGEST_ID));
     rows
 }
 
-/// Waits until all replicas of every partition have equal digests at equal places of their logs.
+/// Waits until all replicas of every partition have equal digests at the same log index.
 pub async fn equal_digests(client: &Client<QuicTransport>) -> anyhow::Result<Digests> {
     let all: BTreeSet<NodeId> = client.map().nodes.iter().map(|node| node.id).collect();
     equal_digests_of(client, &all).await
 }
 
-/// The same, of the replicas on some nodes.
+/// [`equal_digests`] for the replicas on these nodes only.
 pub async fn equal_digests_of(client: &Client<QuicTransport>, nodes: &BTreeSet<NodeId>) -> anyhow::Result<Digests> {
     let mut out = Digests::new();
     for partition in partitions(client) {
@@ -71,12 +71,12 @@ async fn equal(
     first.map(|(_, digest)| digest).context("no replica was asked")
 }
 
-/// Rows of all partitions.
+/// The total number of rows.
 pub fn rows(digests: &Digests) -> u64 {
     digests.values().map(|(_, rows)| rows).sum()
 }
 
-/// The node that leads a partition by its own account, with the highest term.
+/// Waits for a leader of the partition. If several nodes claim to lead it, returns the one with the highest term.
 pub async fn leader(client: &Client<QuicTransport>, partition: PartitionId) -> anyhow::Result<u64> {
     until("a leader", async || {
         let mut found: Option<(u64, NodeId)> = None;
@@ -90,7 +90,7 @@ pub async fn leader(client: &Client<QuicTransport>, partition: PartitionId) -> a
     .await
 }
 
-/// The highest term of each partition, of all nodes.
+/// The highest term of each partition on any node.
 pub async fn terms(client: &Client<QuicTransport>) -> anyhow::Result<BTreeMap<PartitionId, u64>> {
     let mut terms = BTreeMap::new();
     for node in &client.map().nodes {
@@ -102,7 +102,7 @@ pub async fn terms(client: &Client<QuicTransport>) -> anyhow::Result<BTreeMap<Pa
     Ok(terms)
 }
 
-/// Waits until a node serves all its replicas: one of each partition, and of the root group.
+/// Waits until a node serves a replica of every partition and of the metadata group.
 pub async fn serves(cluster: &LocalCluster, client: &Client<QuicTransport>, node: u64) -> anyhow::Result<()> {
     let addr = cluster.addr(node)?;
     let wanted = partitions(client).len() + 1;
@@ -116,8 +116,8 @@ pub async fn serves(cluster: &LocalCluster, client: &Client<QuicTransport>, node
     .await
 }
 
-/// Waits until every node knows that the cluster is at the version that this program speaks: a cluster begins at the first
-/// one, and is raised once all nodes have joined.
+/// Waits until every node is at the latest cluster version. A new cluster starts at the first version, and is upgraded
+/// once all nodes have joined.
 pub async fn raised(client: &Client<QuicTransport>) -> anyhow::Result<()> {
     until("a cluster at this program's version", async || {
         for node in client.map().nodes.iter().map(|node| node.id) {
@@ -129,7 +129,7 @@ pub async fn raised(client: &Client<QuicTransport>) -> anyhow::Result<()> {
     .await
 }
 
-/// The paths of all files in the data directories of all nodes, but for those that nodes which run write now and then.
+/// The files in all data directories, except those that a running node creates periodically.
 pub fn files(cluster: &LocalCluster) -> anyhow::Result<BTreeSet<PathBuf>> {
     let mut out = BTreeSet::new();
     for node in cluster.nodes() {
@@ -141,7 +141,7 @@ pub fn files(cluster: &LocalCluster) -> anyhow::Result<BTreeSet<PathBuf>> {
     Ok(out)
 }
 
-/// The paths of all files in a directory and those below it; none if there is no such directory.
+/// The files in a directory and its subdirectories. Empty if the directory does not exist.
 pub fn files_in(dir: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
     let mut out = BTreeSet::new();
     if !dir.exists() {

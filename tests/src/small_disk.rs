@@ -1,4 +1,4 @@
-//! Small disks: a file system in memory, mounted where a node has its data, which a test can fill and empty.
+//! A disk that a test can fill: a small tmpfs, mounted as a node's data directory.
 //!
 //! Needs root.
 
@@ -9,24 +9,24 @@ use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 
-/// What fills a disk.
+/// The name of the file that fills the disk.
 const FILLER: &str = "filler";
-/// Bytes of the filler that are written at once.
+/// The size of each write to that file, in bytes.
 const PIECE: usize = 4 << 10;
 
-/// A mounted disk; it goes with this value.
+/// A mounted disk. It is unmounted on drop.
 pub struct SmallDisk {
     dir: PathBuf,
 }
 
-/// Why no disk can be mounted here, if so.
+/// Why this machine cannot mount a file system, or `None` if it can.
 pub fn impossible() -> Option<String> {
     let probe = tempfile::tempdir().ok()?;
     SmallDisk::mount(probe.path(), 1).err().map(|error| format!("no file system can be mounted: {error:#}"))
 }
 
 impl SmallDisk {
-    /// Mounts one.
+    /// Mounts a new disk of `mib` MiB at `dir`.
     pub fn mount(dir: &Path, mib: u32) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let size = format!("size={mib}m");
@@ -35,7 +35,7 @@ impl SmallDisk {
         Ok(Self { dir: dir.to_owned() })
     }
 
-    /// Takes all that is free.
+    /// Uses up all free space.
     pub fn fill(&self) -> anyhow::Result<()> {
         let mut file = std::fs::File::options().create(true).append(true).open(self.dir.join(FILLER))?;
         let piece = [b'x'; PIECE];
@@ -48,7 +48,7 @@ impl SmallDisk {
         }
     }
 
-    /// Gives back what was taken.
+    /// Frees the space that [`Self::fill`] used.
     pub fn empty(&self) -> anyhow::Result<()> {
         Ok(std::fs::remove_file(self.dir.join(FILLER))?)
     }
@@ -56,14 +56,14 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a process may still have files open here, and ends with the test.
+        // Unmount lazily, because a node may have open files here until the test kills it.
         if let Err(error) = system("umount", &["--lazy".as_ref(), self.dir.as_os_str()]) {
             eprintln!("{} could not be unmounted: {error:#}", self.dir.display());
         }
     }
 }
 
-/// Runs a command of the system; an error has what it said.
+/// Runs a system command. If it fails, the error contains its standard error.
 pub(crate) fn system(program: &str, args: &[&OsStr]) -> anyhow::Result<()> {
     let output = Command::new(program).args(args).output().with_context(|| format!("running {program}"))?;
     ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr).trim());

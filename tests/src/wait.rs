@@ -1,16 +1,16 @@
-//! Polling.
+//! Polling for conditions.
 
 use std::time::Duration;
 
 use stoa_env::{Clock, RealClock};
 
-/// How long anything may take that has to happen at some time. A busy machine needs a tenth of it.
+/// The time limit for anything that must happen eventually. A busy machine needs about a tenth of it.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// Polls within a time limit, at most: one every 50 ms for [`LIMIT`].
+/// The maximum number of polls within a time limit. For [`LIMIT`], that is one every 50 ms.
 const POLLS: u32 = 1_200;
 
-/// Looks again until it succeeds; the last failure, if it has not within [`LIMIT`].
+/// Repeats `check` until it succeeds. After [`LIMIT`], returns its last error.
 pub async fn until<T>(what: &str, look: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     until_within(what, LIMIT, look).await
 }

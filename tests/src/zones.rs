@@ -1,6 +1,5 @@
-//! Zones as network namespaces: one for the processes of each zone and one for clients, all joined by a router, in which
-//! the way from one zone to another can be cut, in one direction alone too. A packet on a way that is cut vanishes
-//! silently, as in a network.
+//! Network partitions between zones. Each zone and the clients have their own network namespace, connected by a router
+//! namespace. The router can silently drop the packets from one zone to another, in one or both directions.
 //!
 //! Needs root and `ip` (iproute2). Nothing outside the namespaces is touched.
 
@@ -13,18 +12,18 @@ use anyhow::{Context, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use stoa::local_cluster::{Place, ZONES};
 
-/// What all names of namespaces begin with; the number of the process that made them follows.
+/// The prefix of all namespace names. It is followed by the ID of the process that created them.
 const PREFIX: &str = "stoa-test-";
-/// The namespace of the test's own clients is none of a zone.
+/// The namespace of the test's clients, which belongs to no zone.
 const CLIENTS: &str = "clients";
 const ROUTER: &str = "router";
 
-/// The namespaces; they go with this value.
+/// The namespaces of one test. They are removed on drop.
 pub struct ZoneNetwork {
     prefix: String,
 }
 
-/// Why there can be no namespaces here, if so.
+/// Why this machine cannot create network namespaces, or `None` if it can.
 pub fn impossible() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("network namespaces need root".into());
@@ -43,7 +42,7 @@ fn ip(args: &[&str]) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The number of a zone's network.
+/// The third octet of a namespace's subnet.
 fn number(space: &str) -> u8 {
     ZONES.iter().position(|zone| *zone == space).map_or(100, |at| at as u8 + 1)
 }
@@ -53,12 +52,12 @@ fn address(space: &str) -> Ipv4Addr {
 }
 
 impl ZoneNetwork {
-    /// Makes the namespaces and the ways between them.
+    /// Creates the namespaces and the links between them.
     pub fn new() -> anyhow::Result<Self> {
         sweep()?;
         let network = Self { prefix: format!("{PREFIX}{}-", std::process::id()) };
         network.add(ROUTER)?;
-        // In the namespace of whoever reads it, as all below net.
+        // Settings under /proc/sys/net belong to the namespace of the process that writes them.
         let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
         ip(&["netns", "exec", &network.name(ROUTER), "sh", "-c", forward])?;
         for space in ZONES.into_iter().chain([CLIENTS]) {
@@ -76,7 +75,7 @@ impl ZoneNetwork {
         ip(&["-n", &self.name(space), "link", "set", "lo", "up"]).map(drop)
     }
 
-    /// A namespace with a pair of devices between it and the router.
+    /// Creates a namespace and links it to the router with a veth pair.
     fn join(&self, space: &str) -> anyhow::Result<()> {
         self.add(space)?;
         let (here, router, device) = (self.name(space), self.name(ROUTER), format!("to-{space}"));
@@ -91,7 +90,7 @@ impl ZoneNetwork {
         ip(&["-n", &here, "route", "add", "default", "via", &gateway]).map(drop)
     }
 
-    /// Where the nodes of each zone run.
+    /// The address and launch command of each zone's nodes.
     pub fn places(&self) -> BTreeMap<String, Place> {
         let place = |zone: &str| {
             let launch = ["ip", "netns", "exec", &self.name(zone)].map(str::to_owned).to_vec();
@@ -100,26 +99,26 @@ impl ZoneNetwork {
         ZONES.into_iter().map(place).collect()
     }
 
-    /// Takes the calling thread into the namespace of clients, from which all zones can be reached whatever is cut.
+    /// Moves the calling thread into the clients' namespace, which can always reach every zone.
     pub fn enter(&self) -> anyhow::Result<()> {
         let file = std::fs::File::open(format!("/run/netns/{}", self.name(CLIENTS)))?;
         Ok(move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
 
-    /// Lets nothing more through from one zone to another.
+    /// Drops all packets from one zone to another.
     pub fn cut_way(&self, from: &str, to: &str) -> anyhow::Result<()> {
         let (from, to) = (address(from).to_string(), address(to).to_string());
         ip(&["-n", &self.name(ROUTER), "rule", "add", "from", &from, "to", &to, "priority", "100", "blackhole"])
             .map(drop)
     }
 
-    /// Lets nothing more through between two zones.
+    /// Drops all packets between two zones, in both directions.
     pub fn cut(&self, one: &str, other: &str) -> anyhow::Result<()> {
         self.cut_way(one, other)?;
         self.cut_way(other, one)
     }
 
-    /// Ends all cuts.
+    /// Restores all links.
     pub fn heal(&self) -> anyhow::Result<()> {
         let router = self.name(ROUTER);
         while ip(&["-n", &router, "rule", "show", "priority", "100"])?.contains("blackhole") {
@@ -137,7 +136,7 @@ impl Drop for ZoneNetwork {
     }
 }
 
-/// Removes what tests left behind whose processes are gone.
+/// Removes the namespaces of test processes that no longer exist.
 fn sweep() -> anyhow::Result<()> {
     remove(|name| {
         let maker = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());

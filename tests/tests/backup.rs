@@ -209,7 +209,7 @@ async fn a_restore_takes_only_what_is_selected_and_overwrites_only_when_told_to(
     let both = get(&target, "lab/both@1", 1).await?;
     ensure!(both.contains("31") && both.contains("71"), "{both}");
 
-    // Back into the original, which has moved on.
+    // Restore into the original cluster, which has newer writes.
     load(&source, "lab/trial@1", "id,at,score\n1,1700000200,81\n2,1700000200,82\n").await?;
     restore(&source, "--group lab/trial@1 --merge").await?;
     ensure!(get(&source, "lab/both@1", 1).await?.contains("81"));
@@ -336,7 +336,7 @@ async fn every_kept_backup_restores_its_own_state_and_pruning_frees_the_rest() -
         ensure!(stored(&client, GROUP).await? == states[number - 1], "backup {number}");
     }
 
-    // The cluster now lacks rows that the newest backup has. They must not come back.
+    // The cluster now lacks rows that the newest backup has. A further backup and restore must not bring them back.
     let last = stoa(&cluster, "backup dest --keep 1 --json").await?.json()?;
     stoa(&cluster, "restore dest --overwrite").await?;
     ensure!(stored(&client, GROUP).await? == states[1]);
@@ -346,7 +346,7 @@ async fn every_kept_backup_restores_its_own_state_and_pruning_frees_the_rest() -
     let listed = stoa(&cluster, "backup list dest --json").await?.json()?;
     ensure!(listed["backups"].as_array().map(Vec::len) == Some(1) && listed["backups"][0]["backup"] == 6, "{listed}");
 
-    // Nor does an emptied cluster push out the good backups.
+    // A backup of an emptied cluster must not cause the good backups to be pruned.
     stoa(&cluster, "drop view shop/item@1").await?;
     stoa(&cluster, &format!("drop group {GROUP}")).await?;
     define(&client).await?;

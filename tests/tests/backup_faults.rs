@@ -1,5 +1,5 @@
-//! The command, a node or the storage is killed at a random moment of a backup, ten times each. Whatever then looks
-//! complete must restore every acknowledged write.
+//! The command, a node or the storage is killed at a random point of a backup, ten times each. Any backup that is then
+//! listed as complete must restore every acknowledged write.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -96,7 +96,7 @@ async fn kill_during_backups(mut scene: Scene, victim: Victim) -> anyhow::Result
         scene.write((round..ITEMS).step_by(3), round + 2).await?;
         let before = scene.complete().await?;
         let mut child = scene.start_backup().await?;
-        // One moment in each tenth of a backup.
+        // Each round picks a point in another tenth of the backup's duration.
         let random = f64::from(crc32fast::hash(format!("{victim:?} {round}").as_bytes())) / f64::from(u32::MAX);
         tokio::time::sleep(usual.mul_f64((round as f64 + random) / KILLS as f64)).await;
         let node = round as u64 % 3 + 1;

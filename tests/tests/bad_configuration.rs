@@ -1,5 +1,5 @@
-//! Nodes whose configuration cannot be right: each ends by itself, names the thing, says what would be right, and changes
-//! neither the cluster nor the data directory that it was pointed at.
+//! A node with an invalid configuration exits, names the problem and explains the fix. It changes neither the cluster
+//! nor its data directory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,10 +18,10 @@ use stoa_tests::wait::LIMIT;
 use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
-/// The node that is stopped, and whose configuration is then spoilt in many ways.
+/// The node that is stopped and then started with each invalid configuration.
 const STOPPED: u64 = 3;
 
-/// A change of a good configuration, and what the node must say.
+/// Replacements in a valid configuration, and the strings that the node's error must contain.
 struct Case {
     changes: Vec<(String, String)>,
     says: Vec<String>,
@@ -89,7 +89,7 @@ fn cases(cluster: &LocalCluster, good: &str) -> anyhow::Result<Vec<Case>> {
     let (addr, taken) = (cluster.addr(STOPPED)?.to_string(), cluster.addr(1)?.to_string());
     let foreign = cluster.dir().join("foreign");
     ensure_local(&foreign, Some(STOPPED), &[], RealClock.wall())?;
-    // The line of the cluster's name and id.
+    // The first line has the cluster's name and ID.
     let line = good.lines().next().context("the configuration has a first line")?;
     let id = line.split('"').nth(1).context("the id stands in quotes")?;
     let other = "0123456789abcdef0123456789abcdef";

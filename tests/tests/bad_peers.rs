@@ -1,6 +1,5 @@
-//! A node is sent garbage, and is held up by whoever can hold it up: datagrams that are nothing, frames that lie, requests
-//! byte by byte, answers that nobody reads, requests without an end. It serves the others all the while, and its memory
-//! stays within a bound.
+//! A node receives random datagrams, malformed frames, requests sent byte by byte, requests whose responses are never
+//! read, and requests that never end. It keeps serving other clients, and its memory stays bounded.
 
 use std::sync::Arc;
 
@@ -17,16 +16,16 @@ use stoa_tests::wait::until;
 use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
-/// The node, and the zone whose clients it serves first.
+/// The attacked node and its zone.
 const ATTACKED: (u64, &str) = (3, ZONES[2]);
 /// Batches that every partition acknowledges in each stage.
 const BATCHES: u64 = 10;
-/// What every attacker must have done, so that the test says something.
+/// Every attacker must make this many attempts, or the test proves nothing.
 const STRIKES: u64 = 16;
-/// Memory that all attackers together may cost: a connection may hold 64 KiB and a window of 256 KiB for each of its
-/// streams, a few large requests, and what the allocator keeps.
+/// The memory that all attackers together may cost, in bytes. It allows 64 KiB and a window of 256 KiB per stream, a
+/// few large requests, and what the allocator retains.
 const MEMORY: u64 = 192 << 20;
-/// How often the others are looked at while the attacks go on.
+/// How many times the normal client's reads and writes are checked during the attack.
 const LOOKS: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +47,7 @@ async fn bad_peers_cost_a_node_a_bounded_memory_and_nobody_else_an_answer() -> a
             let attacker = Attacker::of(&cluster, client.map().cluster, ATTACKED.0)?;
             attackers.push((name, attacker.clone()));
             attacks.spawn(name, async move {
-                // A connection that is closed under it is a success of the node's; it comes again.
+                // The node is allowed to close the connection. The attacker then reconnects.
                 loop {
                     let attacker = attacker.clone();
                     let _closed = match name {

@@ -1,5 +1,5 @@
-//! Requests that cannot be right: each is refused with the name of the thing, what is wrong with it and what would be
-//! right, and changes nothing in any replica, catalog or data directory.
+//! An invalid request is rejected with an error that names the problem and explains the fix. It changes no replica,
+//! catalog or data directory.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
 
-/// A command and what its message must say.
+/// A command, and the strings that its error must contain.
 struct Case {
     args: Vec<String>,
     says: &'static [&'static str],
@@ -32,7 +32,7 @@ fn case(args: &[&str], says: &'static [&'static str]) -> Case {
     Case { args: args.iter().map(|arg| (*arg).to_owned()).collect(), says }
 }
 
-/// All that must stay as it is.
+/// The state that no invalid request may change.
 #[derive(Debug, PartialEq)]
 struct State {
     digests: Digests,
@@ -43,7 +43,7 @@ struct State {
 impl State {
     async fn of(cluster: &LocalCluster, client: &Client<QuicTransport>) -> anyhow::Result<Self> {
         let digests = equal_digests(client).await?;
-        // The version rises with every definition; the map's own changes are over once the cluster is formed.
+        // Every definition increases the map version, and nothing else does once the cluster has formed.
         let catalog = run(cluster, &["status", "--json"]).await?.json()?["map_version"].to_string();
         Ok(Self { digests, catalog, files: files(cluster)? })
     }
@@ -91,7 +91,7 @@ async fn bad_requests_are_refused_by_name_and_change_nothing() -> anyhow::Result
         }
     }
     ensure!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
-    // A project that stood before a mistake, in the same file: it was not taken either.
+    // The invalid files defined this project before their mistake. It must not have been applied.
     let half = dir.join("half.yaml");
     std::fs::write(&half, "kind: project\nname: half\n")?;
     let applied = run(&cluster, &["apply", "-f", half.to_str().context("the path is UTF-8")?]).await?.succeeded()?;
@@ -132,7 +132,7 @@ fn loads(dir: &Path) -> anyhow::Result<Vec<Case>> {
     let whole = std::fs::read(&households)?;
     let cut = file("cut.parquet", &whole[..whole.len() / 2])?;
     let mut rotten = whole.clone();
-    // In the pages of the first column, which every load reads: the key.
+    // Corrupt the pages of the first column. It is the key, so every load reads it.
     rotten[100..1_100].fill(0xa5);
     let rotten = file("rotten.parquet", &rotten)?;
     let good = file("good.csv", b"item_id,event_time,units\n1,2023-11-14T22:13:20Z,1\n")?;
@@ -217,7 +217,7 @@ fn applies(dir: &Path) -> anyhow::Result<Vec<Case>> {
     ])
 }
 
-/// Whoever is not of the cluster.
+/// Commands with missing or foreign certificates.
 fn connections(dir: &Path) -> anyhow::Result<Vec<Case>> {
     let foreign = dir.join("foreign");
     ensure_local(&foreign, None, &["admin"], RealClock.wall())?;

@@ -1,5 +1,5 @@
-//! Nobody reads what a node says: its standard error is a pipe that has been full since before it started. It serves, and
-//! it ends when it is asked to.
+//! A node's standard error is a pipe that is already full when the node starts. The node still serves, and exits when
+//! it is asked to.
 
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -17,9 +17,9 @@ use stoa_tests::wait::LIMIT;
 use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
-/// The zone whose node is not read, and the node.
+/// The zone and ID of the node whose standard error is blocked.
 const UNREAD: (&str, u64) = (ZONES[2], 3);
-/// Batches that every partition must take.
+/// The number of batches that every partition must acknowledge.
 const BATCHES: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,7 +27,7 @@ async fn a_node_whose_standard_error_nobody_reads_serves_and_ends() -> anyhow::R
     let dir = tempfile::tempdir()?;
     let pipe = dir.path().join("unread");
     let _full = full_pipe(&pipe)?;
-    // It says all that it can say, so that no part of it gets by without a word.
+    // Log at the highest level, so that every component tries to write to the pipe.
     let path = pipe.to_str().context("the path is UTF-8")?;
     let script = format!("STOA_LOG=trace exec \"$@\" 2>'{path}'");
     let launch = ["sh", "-c", &script, "sh"].map(str::to_owned).to_vec();
@@ -40,7 +40,7 @@ async fn a_node_whose_standard_error_nobody_reads_serves_and_ends() -> anyhow::R
     let client = cluster.client(UNREAD.0).await?;
     define(&client).await?;
     serves(&cluster, &client, UNREAD.1).await?;
-    // With one of the others gone, nothing is acknowledged without it.
+    // With another node down, every quorum needs the blocked node.
     cluster.kill(&[1]).await?;
     let ledger = Arc::new(Ledger::default());
     let writers = ledger.start_writers(std::slice::from_ref(&client));
@@ -53,13 +53,13 @@ async fn a_node_whose_standard_error_nobody_reads_serves_and_ends() -> anyhow::R
     Ok(())
 }
 
-/// A named pipe without room for one byte more, for as long as the file is held.
+/// Creates a named pipe that stays completely full while the returned file is open.
 fn full_pipe(path: &Path) -> anyhow::Result<std::fs::File> {
     mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
     let mut options = std::fs::File::options();
     let mut pipe = options.read(true).write(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)?;
     loop {
-        // One by one: a larger piece may not fit where a smaller one would.
+        // Write single bytes, because a larger write can fail while some space is left.
         match pipe.write(b"x") {
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(pipe),

@@ -1,4 +1,5 @@
-//! A follower gets every batch once, whichever nodes die; is told what it has missed; and gets nothing that it may not read.
+//! A change stream consumer gets every batch once despite node failures, is told about gaps, and gets nothing that it
+//! may not read.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,11 @@ use stoa_tests::wait::{LIMIT, until};
 use crate::PROGRAM;
 
 type Client = stoa_client::Client<QuicTransport>;
-/// Batches by their places.
+/// Batches by partition and log index.
 type Written = BTreeMap<(PartitionId, LogIndex), RowBatch>;
 
 const FOLLOWER: &str = "history";
-/// Batches that are more than a log keeps by itself.
+/// More batches than the log retains without a registered consumer.
 const MANY: usize = 100;
 
 pub async fn start(name: &str, partitions: u64) -> anyhow::Result<(LocalCluster, Client)> {
@@ -33,7 +34,7 @@ pub async fn start(name: &str, partitions: u64) -> anyhow::Result<(LocalCluster,
     Ok((cluster, client))
 }
 
-/// Writes large batches in a session, and leaves entries between them that were not applied.
+/// Writes large batches in a session. Between them, it creates duplicate and rejected log entries.
 struct Writer {
     client: Client,
     group: FeatureGroup,
@@ -73,7 +74,7 @@ impl Writer {
     }
 }
 
-/// The stream must give these batches, each partition's in their order, and nothing between them.
+/// Checks that the stream returns exactly these batches, in order within each partition.
 async fn gives(changes: &mut Changes<QuicTransport>, mut written: Written) -> anyhow::Result<()> {
     while !written.is_empty() {
         let (partition, batch) = match changes.next(LIMIT).await? {
@@ -124,7 +125,8 @@ async fn every_batch_comes_once_through_the_death_of_a_leader_and_a_restart_of_a
     Ok(())
 }
 
-/// Waits until a stream from the start has a gap up to `least` or further, and all behind it; the gap's last index.
+/// Waits until a stream from the start reports a gap up to at least `least`, followed by all later batches. Returns the
+/// gap's last index.
 async fn gap(client: &Client, written: &Written, least: LogIndex) -> anyhow::Result<LogIndex> {
     until("a gap", async || {
         let mut changes = client.changes(GROUP, After::Start).await?;
@@ -143,12 +145,12 @@ async fn what_is_released_or_beyond_the_size_goes_and_is_told_as_a_gap() -> anyh
     let written = Writer::open(&client).await?.write(MANY).await?;
     let mut changes = client.changes(GROUP, After::Start).await?;
     gives(&mut changes, written.clone().into_iter().take(10).collect()).await?;
-    // By a client that has given up on no node.
+    // Use a new client, which does not avoid any node yet.
     cluster.client(ZONES[0]).await?.release_changes(FOLLOWER, changes.position(), LIMIT).await?;
     let released = changes.position().ranges[0].index;
     ensure!(gap(&client, &written, released).await? == released);
 
-    // Room for 80 entries, and not for 81.
+    // This retention limit holds 80 entries, but not 81.
     client.register_follower(GROUP, FOLLOWER, 4_040_000, LIMIT).await?;
     let beyond = LogIndex(released.0 + 1);
     let last = gap(&client, &written, beyond).await?;
@@ -239,7 +241,7 @@ async fn changes_have_the_rights_the_quota_and_the_audit_of_reads() -> anyhow::R
     Ok(())
 }
 
-/// How many requests were refused for a quota.
+/// The number of requests that were rejected because of a quota.
 pub async fn over_quota(client: &Client) -> anyhow::Result<u64> {
     let mut refused = 0;
     for node in &client.map().nodes {

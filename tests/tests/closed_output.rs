@@ -1,4 +1,4 @@
-//! Nobody reads what a command prints (`stoa status | head -1`): it ends in order, and does not panic.
+//! A command whose standard output is closed, as in `stoa status | head -1`, exits normally and does not panic.
 
 use std::process::Stdio;
 
@@ -45,7 +45,7 @@ async fn a_command_whose_output_nobody_reads_ends_in_order() -> anyhow::Result<(
             drop(reader);
             let mut command = command(&cluster, ZONES[0], args);
             command.stdout(Stdio::from(writer));
-            // Not `output`, which would read after all.
+            // `Command::output` would replace the closed pipe with one that is read.
             let output = tokio::time::timeout(LIMIT, command.spawn()?.wait_with_output()).await??;
             let said = String::from_utf8_lossy(&output.stderr);
             ensure!(output.status.code() == Some(0) && said.is_empty(), "stoa {args:?}: {}: {said}", output.status);

@@ -1,4 +1,4 @@
-//! The command line against a real cluster: what a user does by hand, and what a load promises.
+//! The basic CLI workflow against a real cluster, and the guarantees of `stoa load`.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ async fn a_catalog_is_applied_files_are_loaded_and_features_read() -> anyhow::Re
     apply_twice(&cluster).await?;
     let rows = load_parquet(&cluster).await?;
     load_products(&cluster).await?;
-    // A read takes what its zone has; so it waits until all have the same.
+    // Reads are served by the local zone, so wait until all replicas are equal.
     equal_digests(&cluster.client(ZONES[0]).await?).await?;
     read_as_json(&cluster).await?;
     read_as_table(&cluster).await?;
@@ -37,14 +37,15 @@ async fn apply_twice(cluster: &LocalCluster) -> anyhow::Result<()> {
     let catalog = repository("examples/demo/shop.yaml");
     let apply = ["apply", "-f", text(&catalog)];
     let first = run(cluster, &apply).await?.succeeded()?;
-    // How many were new is told of the last attempt alone, and a slow answer makes the client ask again.
+    // Do not check the number of new definitions. It describes only the last attempt, and a slow response causes a
+    // retry.
     ensure!(first.out.contains(" unchanged; catalog version "), "{}", first.out);
     let second = run(cluster, &apply).await?.succeeded()?;
     ensure!(second.out.starts_with("0 defined, "), "{}", second.out);
     Ok(())
 }
 
-/// Loads a file of the demo; the number of its rows.
+/// Loads a file of the demo, and returns its number of rows.
 async fn load_parquet(cluster: &LocalCluster) -> anyhow::Result<u64> {
     let file = repository("examples/demo/data/household_activity.parquet");
     let loaded = run(cluster, &["load", HOUSEHOLDS, text(&file), "--json"]).await?.succeeded()?.json()?;
@@ -53,7 +54,7 @@ async fn load_parquet(cluster: &LocalCluster) -> anyhow::Result<u64> {
     Ok(rows)
 }
 
-/// Two products, with a quoted text, a comma in it, and a value that is missing.
+/// Loads two products. One has a quoted string with a comma, and the other a missing value.
 async fn load_products(cluster: &LocalCluster) -> anyhow::Result<()> {
     let lines = "product_id,department,brand\n1001,\"MEAT, \"\"FRESH\"\"\",National\n1002,GROCERY,\n";
     let file = write(cluster, "products.csv", lines)?;
@@ -90,7 +91,7 @@ async fn read_as_json(cluster: &LocalCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What the file says of household 1: its integers and texts.
+/// The integer and string features of household 1, as read from the file.
 async fn household_one(cluster: &LocalCluster) -> anyhow::Result<Vec<(String, Value)>> {
     let client = cluster.client(ZONES[0]).await?;
     let group = client.group(HOUSEHOLDS).await?;
@@ -211,7 +212,7 @@ async fn an_interrupted_load_goes_on_and_a_repeated_one_changes_nothing() -> any
     Ok(())
 }
 
-/// Rows that the first node has in all its replicas.
+/// The number of rows in all replicas of the first node.
 async fn rows_now(client: &Client<QuicTransport>) -> anyhow::Result<u64> {
     let node = client.map().nodes[0].id;
     Ok(client.status(node, stoa_tests::wait::LIMIT).await?.replicas.iter().map(|replica| replica.rows).sum())
@@ -263,7 +264,7 @@ async fn bad_rows_abort_a_load_or_are_skipped() -> anyhow::Result<()> {
     for reason in reasons {
         ensure!(skipped.out.contains(reason), "{reason:?} is missing:\n{}", skipped.out);
     }
-    // A read takes what its zone has; so it waits until all have the same.
+    // Reads are served by the local zone, so wait until all replicas are equal.
     ensure!(replicas::rows(&equal_digests(&client).await?) == 3, "other rows than the good ones are there");
     let found = items::read(&client, &[1, 2, 3, 5, 6, 7], None).await?;
     let right = found.values().eq(&[1, 0, 1, 0, 0, 1]);

@@ -1,5 +1,5 @@
-//! A node that leads is killed and started again, over and over, each time in another moment of its start, under writes.
-//! Nothing that was acknowledged is lost, its files do not pile up, and the others are not drawn into elections.
+//! Under writes, a leader's node is killed and restarted repeatedly, at different stages of its startup. No
+//! acknowledged write is lost, its files do not accumulate, and it does not trigger elections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -18,13 +18,13 @@ use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
 const ROUNDS: usize = 20;
-/// Batches that every partition acknowledges before and after.
+/// The number of batches that every partition acknowledges before and after the crashes.
 const BATCHES: u64 = 10;
-/// Files that a node may have more after the loop than before it: without the care of the log it would be six.
+/// How many files the node may gain. It would gain six if the WAL did not clean up after the crashes.
 const MORE_FILES: usize = 3;
-/// Bytes that it may have more than the one of the others that has most, which took the same writes in one life.
+/// How many more bytes it may use than the largest other node, which received the same writes without crashing.
 const MORE_BYTES: u64 = 16 << 20;
-/// Elections of each partition: the first kill costs one, and so may a restart on a machine that is busy.
+/// The allowed number of elections per partition. The first kill causes one, and so can a restart on a busy machine.
 const MORE_TERMS: u64 = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,7 +73,7 @@ async fn a_node_that_crashes_over_and_over_leaves_no_trail() -> anyhow::Result<(
     Ok(())
 }
 
-/// Waits for a moment of the start: none at all, its first word, its first file, or that it serves.
+/// Waits for a stage of startup: 0 is immediately, 1 the first log line, 2 the first change of files, and 3 serving.
 async fn reach(
     cluster: &mut LocalCluster,
     node: u64,

@@ -1,7 +1,8 @@
-//! Zones are cut from each other, in network namespaces: one zone from both others, in both directions or in one, and two
-//! zones from each other while the third reaches both. Whoever is in the minority acknowledges nothing, the majority takes
-//! writes, leaders stay where they can, and after the end of each cut all replicas are equal.
-//! Every cut is reported, and readers in an isolated zone get fresh rows from the other zones.
+//! Network partitions between zones: one zone is isolated in both directions or in one, or two zones are disconnected
+//! while the third reaches both.
+//!
+//! The minority acknowledges nothing, the majority accepts writes, leaders stay where they can, and all replicas are
+//! equal afterwards. Every fault is reported, and readers in an isolated zone get fresh rows from the other zones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,18 +27,18 @@ use crate::faults::{self, ApiKey};
 const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
 const BATCHES: u64 = 5;
-/// Batches during which the leaders must stay, while two zones do not see each other: many times an election's wait.
+/// Leaders must be stable for this many batches while two zones are disconnected. That takes many election timeouts.
 const CALM_BATCHES: u64 = 500;
-/// How far terms may rise meanwhile: a busy machine may lose a leader once.
+/// How far terms may rise in that time. A busy machine may lose a leader once.
 const CALM_TERMS: u64 = 2;
-/// Items that are written to the cut leader; those of the writers lie below.
+/// The first item that is written directly to the isolated leader. The background writers use lower ones.
 const FIRST_DIRECT: i64 = 1_000;
-/// Writes to the cut leader.
+/// The number of writes to the isolated leader.
 const DIRECT: usize = 5;
-/// How long the cut leader is waited for.
+/// The deadline of each of those writes.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What all stages need.
+/// The state that all stages share.
 struct Stage {
     network: ZoneNetwork,
     cluster: LocalCluster,
@@ -54,7 +55,8 @@ fn zones_are_cut_from_each_other_and_joined_again() -> anyhow::Result<()> {
     }
     let network = ZoneNetwork::new()?;
     network.enter()?;
-    // One thread: a namespace is a thread's own, and sockets belong to that of the thread that makes them.
+    // Use one thread, because network namespaces are per thread, and a socket belongs to that of the thread that
+    // creates it.
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(all(network))
 }
 
@@ -91,7 +93,7 @@ impl Stage {
         self.ledger.progress(&partitions(&self.client), batches).await
     }
 
-    /// The zone of a leader is cut from both others.
+    /// Isolates the zone of a leader from both other zones.
     async fn one_zone_is_cut(
         &mut self,
         how: &str,
@@ -107,7 +109,7 @@ impl Stage {
             cut(&self.network, &zone, other)?;
         }
         println!("zone {zone}, whose node leads partition {partition}, is cut {how}");
-        // The leader can be reached, and reaches no quorum.
+        // Clients can reach the leader, but it cannot reach a quorum.
         for _ in 0..DIRECT {
             let item = self.item_of(partition)?;
             self.ledger.attempt(item, 1);
@@ -140,11 +142,11 @@ impl Stage {
         self.progress(BATCHES).await
     }
 
-    /// The first and the last zone are cut from each other; the one between them sees both.
+    /// Disconnects the first zone from the last. The middle one still reaches both.
     async fn two_zones_do_not_see_each_other(&self) -> anyhow::Result<()> {
         self.network.cut(ZONES[0], ZONES[2])?;
         self.progress(BATCHES).await?;
-        // Leaders that were lost by the cut have been elected anew by now.
+        // Any elections that the fault caused have finished by now.
         let before = terms(&self.client).await?;
         self.progress(CALM_BATCHES).await?;
         let after = terms(&self.client).await?;
@@ -170,7 +172,7 @@ impl Stage {
         self.heal().await
     }
 
-    /// A new item of a partition.
+    /// An unused item that belongs to this partition.
     fn item_of(&mut self, partition: PartitionId) -> anyhow::Result<i64> {
         loop {
             self.next_item += 1;

@@ -1,6 +1,6 @@
-//! Files of a node's data directory are damaged while it is stopped: single bits flipped, ends cut off, emptied, removed.
-//! It starts and has what it had, or it says by name which file is damaged and serves nothing from it; it never goes on
-//! as if all were well with less than it had. The two others have every acknowledged row all the while.
+//! Files of a stopped node are corrupted, truncated, emptied or removed. The node then either starts with all its data,
+//! or names the damaged file and serves nothing from it. It never silently continues with less data. The other two
+//! nodes serve every acknowledged row throughout.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,29 +19,29 @@ use stoa_tests::wait::{LIMIT, until};
 use crate::PROGRAM;
 
 const PARTITIONS: u64 = 2;
-/// Small segments and a small log: so there are several segments, and snapshots, after some MiB.
-/// What is damaged stays so.
+/// A small log, so that a few MiB of writes create several segments and snapshots. Automatic rebuilds are off, so that
+/// damage is not repaired.
 const CONFIG: &str = "threads: 1\nlog: {segment_mib: 1, live_mib_max: 8}\nrebuild_after_s: 0\n";
-/// Items, written all at once: some 200 KiB each time.
+/// The items of each write, about 200 KiB in total.
 const ITEMS: std::ops::Range<i64> = 0..2_000;
-/// Segments of the log that there must be.
+/// The number of WAL segments to wait for.
 const SEGMENTS: usize = 3;
-/// How often they are written at the most.
+/// The maximum number of writes.
 const UNITS_MAX: i64 = 500;
 /// The node whose files are damaged.
 const NODE: u64 = 3;
-/// How long it may take to say how it is.
+/// The time limit of a status request.
 const STATUS_LIMIT: Duration = Duration::from_secs(5);
 
-/// What a leader says of a replica that lacks what it has acknowledged.
+/// What a leader logs about a replica that has lost entries that it had acknowledged.
 const LACKS: &str = "which it has acknowledged";
 
-/// What happens to a file.
+/// A way to damage a file.
 #[derive(Debug, Clone, Copy)]
 enum Damage {
-    /// One bit, at so many thousandths of its length.
+    /// Flips one bit at this position, in thousandths of the file's length.
     Flip(usize),
-    /// It keeps so many thousandths of its length.
+    /// Truncates the file to this many thousandths of its length.
     Cut(usize),
     Remove,
 }
@@ -61,17 +61,17 @@ impl Damage {
     }
 }
 
-/// Looks at a node that catches up, after which what its leader has said of it counts: some seconds.
+/// A replica gets this many polls (a few seconds) to catch up before its leader's log message is taken as final.
 const CATCHING_UP_LOOKS: u32 = 60;
 
-/// How a node came out of a start.
+/// The state of the node after a start.
 #[derive(Debug)]
 enum Outcome {
-    /// It serves all that it had.
+    /// It serves all the data that it had.
     Whole,
-    /// It ended, or some of its replicas are out; this is what it said.
+    /// It exited, or some of its replicas have failed. Holds the messages.
     Refused(String),
-    /// Some of its replicas lack what they have acknowledged, and their leader has said so.
+    /// Some replicas have lost entries that they had acknowledged, and their leader has logged that.
     Behind,
 }
 
@@ -90,7 +90,7 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
         units = write_enough(&cluster, &client, units).await?;
         let before = equal_digests(&client).await?;
         ensure!(cluster.terminate(NODE, LIMIT).await?.success(), "{}", cluster.last_words());
-        // Segments whose entries are in snapshots go at any time, and the last one alone would be the whole log.
+        // Segments that snapshots cover can be deleted at any time, and the test needs more than one.
         if named(&cluster.data_dir(NODE), is_segment)?.len() > 1 {
             break before;
         }
@@ -107,16 +107,16 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
         forget_sightings(&mut cluster, &client).await?;
         damage.strike(&dir.join(&file))?;
         let name = match damage {
-            // What is missing in a log shows at another place of it, or only to the leader.
+            // Missing log data is detected in another segment, or only by the leader, so the file is not named.
             Damage::Cut(_) | Damage::Remove if what.ends_with("segment") => "replace this replica".to_owned(),
             _ => file.file_name().and_then(|name| name.to_str()).context("the name is UTF-8")?.to_owned(),
         };
         match start(&mut cluster, &client, &before).await {
-            // A snapshot that is damaged is named, whatever else is wrong.
+            // A damaged snapshot must always be named.
             Ok(Outcome::Behind) if file.starts_with("snapshots") => {
                 failures.push(format!("{what}, {damage:?}: {name} is not named, and a replica is behind"));
             }
-            // The copy may be older than what the node has acknowledged in one of its lives since.
+            // The copy can lack entries that the node acknowledged in an earlier case.
             Ok(outcome @ (Outcome::Whole | Outcome::Behind)) => println!("{what}, {damage:?}: {outcome:?}"),
             Ok(Outcome::Refused(said)) if said.contains(&name) => {
                 println!("{what}, {damage:?}: {}", said.lines().next().unwrap_or_default());
@@ -148,8 +148,8 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
     }
 }
 
-/// The same copy of the data directory is started many times here, and the others remember how far its log has reached since,
-/// in memory and in a file. They start anew without that.
+/// Resets disk rollback detection. The test starts the same copy of the data directory many times, and the other nodes
+/// remember how far its log has reached, in memory and in a file. This restarts them without that file.
 async fn forget_sightings(cluster: &mut LocalCluster, client: &Client<QuicTransport>) -> anyhow::Result<()> {
     let others: Vec<u64> = cluster.nodes().into_iter().filter(|node| *node != NODE).collect();
     cluster.kill(&others).await?;
@@ -169,7 +169,7 @@ async fn forget_sightings(cluster: &mut LocalCluster, client: &Client<QuicTransp
     .await
 }
 
-/// Writes all items again and again, until there are snapshots, and several segments after them; how often in all.
+/// Rewrites all items until there are snapshots and several later segments. Returns the total number of writes.
 async fn write_enough(cluster: &LocalCluster, client: &Client<QuicTransport>, before: i64) -> anyhow::Result<i64> {
     let writer = writer(client).await?;
     let mut units = before;
@@ -187,7 +187,7 @@ async fn write_enough(cluster: &LocalCluster, client: &Client<QuicTransport>, be
     Ok(units)
 }
 
-/// Files whose path below `dir` is as wanted.
+/// The files whose path relative to `dir` matches.
 fn named(dir: &Path, wanted: impl Fn(&str) -> bool) -> anyhow::Result<Vec<PathBuf>> {
     let mut out = Vec::new();
     for path in files_in(dir)? {
@@ -235,7 +235,7 @@ fn cases(dir: &Path) -> anyhow::Result<Vec<(&'static str, PathBuf, Damage)>> {
     Ok(cases)
 }
 
-/// Starts the node and waits until it is clear what became of it.
+/// Starts the node and waits for the outcome.
 async fn start(
     cluster: &mut LocalCluster,
     client: &Client<QuicTransport>,
@@ -256,9 +256,9 @@ async fn start(
         let status = client.status_at(addr, STATUS_LIMIT).await?;
         ensure!(status.replicas.len() == wanted, "{} replicas of {wanted}", status.replicas.len());
         let passing: Vec<_> = status.replicas.iter().filter(|replica| replica.trouble == "catching up").collect();
-        // Who has lost the end of its log, which looks like a crash in the middle of writing, cannot know. Its leader can,
-        // and feeds it no more: it does not come to serve. A leader says so once in its term, maybe long ago, so that all
-        // others are given time to catch up first.
+        // A node that has lost the end of its log cannot detect that, because it looks like a crash during a write. Its
+        // leader can, and stops replicating to it, so it never serves. The leader logs this once per term, possibly in
+        // an earlier case, so all other replicas first get time to catch up.
         looks += 1;
         ensure!(passing.is_empty() || (looks > CATCHING_UP_LOOKS && !lacks(cluster)?.is_empty()), "{passing:?}");
         Ok(Some(status))
@@ -279,7 +279,7 @@ async fn start(
     Ok(Outcome::Whole)
 }
 
-/// What all nodes have said since then.
+/// What all nodes have logged since their logs had these lengths.
 fn said_since(cluster: &LocalCluster, before: &[(u64, usize)]) -> anyhow::Result<String> {
     let mut said = String::new();
     for (node, before) in before {
@@ -288,8 +288,8 @@ fn said_since(cluster: &LocalCluster, before: &[(u64, usize)]) -> anyhow::Result
     Ok(said)
 }
 
-/// What leaders have ever said of replicas that lack what they have acknowledged: they say it once a term, so that a case
-/// may have it from an earlier one.
+/// All messages of leaders about replicas that lost acknowledged entries. They are logged once per term, so one from an
+/// earlier case also counts.
 fn lacks(cluster: &LocalCluster) -> anyhow::Result<String> {
     let said = said_since(cluster, &cluster.nodes().into_iter().map(|node| (node, 0)).collect::<Vec<_>>())?;
     Ok(said.lines().filter(|line| line.contains(LACKS)).collect::<Vec<_>>().join("\n"))
@@ -300,8 +300,7 @@ fn trouble(status: &NodeStatus) -> Vec<String> {
     out.map(|replica| format!("{}: {}", replica.partition, replica.trouble)).collect()
 }
 
-/// Every acknowledged row is there, from every zone, whatever the damaged node does; the two others are as they were, and
-/// in health.
+/// Checks that every zone reads every acknowledged row, and that the other two nodes are unchanged and healthy.
 async fn others_have_all(
     cluster: &LocalCluster,
     client: &Client<QuicTransport>,
@@ -310,7 +309,7 @@ async fn others_have_all(
 ) -> anyhow::Result<()> {
     let others: BTreeSet<NodeId> = cluster.nodes().into_iter().filter(|node| *node != NODE).map(NodeId).collect();
     ensure!(equal_digests_of(client, &others).await? == *before, "the others have changed");
-    // Leaders that were lost with the damaged node are elected anew, and say so meanwhile; a halt stays.
+    // Replicas report a problem while they elect a new leader, which passes. A halted replica does not recover.
     until("the others in health", async || {
         for node in &others {
             let trouble = trouble(&client.status(*node, STATUS_LIMIT).await?);
@@ -329,7 +328,7 @@ async fn others_have_all(
     Ok(())
 }
 
-/// Copies a directory, but not the log's reserve, which holds nothing and is made anew.
+/// Copies a data directory without the WAL's reserve file, which holds no data and is recreated.
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     for path in files_in(from)? {
         let below = path.strip_prefix(from)?;

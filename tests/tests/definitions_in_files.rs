@@ -1,5 +1,5 @@
-//! A team keeps its definitions in files: what would change is shown, all of it comes at once, and what was written out changes nothing.
-//! What they define is found by words and followed from source to model.
+//! Definitions in files: `plan` shows the changes, `apply` is atomic, and applying an export changes nothing. `search`
+//! finds the definitions, and `lineage` traces them from source to model.
 
 use std::path::Path;
 
@@ -55,7 +55,7 @@ async fn definitions_are_planned_applied_exported_found_and_followed() -> anyhow
     ensure!(applied.out.starts_with("4 defined, 0 unchanged; catalog version "), "{}", applied.out);
     expect(&cluster, &["plan", "defined", "--check"], 0).await?;
 
-    // What was written out is what there is.
+    // The export matches the catalog.
     expect(&cluster, &["export", "written"], 0).await?;
     let written = std::fs::read_to_string(cluster.dir().join("written/shop/groups/baskets@1.yaml"))?;
     ensure!(written.contains("owner: team-checkout\n"), "{written}");
@@ -63,7 +63,7 @@ async fn definitions_are_planned_applied_exported_found_and_followed() -> anyhow
     let again = expect(&cluster, &["apply", "written", "--delete", "--json"], 0).await?.json()?;
     ensure!(again["defined"] == 0 && again["deleted"] == 0 && again["unchanged"] == 4, "{again}");
 
-    // A change is shown line by line; what is in no file goes if that is asked for, and if nobody reads it.
+    // A change is shown line by line. `--delete` removes definitions that no file has, unless something reads them.
     put("shop/baskets.yaml", &GROUP.replace("tags: [web]\n", "tags: [web, basket]\n"))?;
     let planned = expect(&cluster, &["plan", "defined"], 0).await?;
     ensure!(

@@ -1,5 +1,6 @@
-//! A node whose data directory was emptied has forgotten what it promised: it must not come back as itself, and says so.
-//! It is rebuilt automatically while the other replicas are healthy, or by one command if that is turned off.
+//! A node whose data directory was emptied has lost its votes and acknowledged entries, so it must not rejoin with its
+//! old replicas, and it reports that. It is rebuilt automatically while the other replicas are healthy, or by one
+//! command if that is turned off.
 
 use anyhow::ensure;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
@@ -29,7 +30,7 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         batch.result?;
     }
     let mut before = equal_digests(&client).await?;
-    // Any of them: the one that forms the cluster, and the two others.
+    // Test the node that formed the cluster, and both others.
     for (place, node) in cluster.nodes().into_iter().enumerate() {
         let (kept, dir) = (cluster.dir().join("kept"), cluster.data_dir(node));
         cluster.kill(&[node]).await?;
@@ -48,7 +49,7 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         let others = cluster.nodes().into_iter().filter(|other| *other != node).map(NodeId).collect();
         ensure!(equal_digests_of(&client, &others).await? == before, "the others have changed");
         if place == 0 {
-            // With its data it may come back.
+            // It may rejoin if it gets its data back.
             cluster.kill(&[node]).await?;
             std::fs::remove_dir_all(&dir)?;
             std::fs::rename(&kept, &dir)?;
@@ -69,7 +70,7 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
     }
     let found = read(&client, &ITEMS.collect::<Vec<_>>(), None).await?;
     ensure!(found.values().all(|units| *units == 1), "{found:?}");
-    // A replica of a partition on its own node, and requests that cannot be carried out.
+    // Rebuild a single replica on its current node, and then send invalid requests.
     let done = run(&cluster, &["replica", "replace", "--partition", "3", "--node", "1", "--wait", "50"]).await?;
     ensure!(done.succeeded()?.out.contains("done"));
     for (args, words) in [

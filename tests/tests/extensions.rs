@@ -1,4 +1,4 @@
-//! One extension of definitions on its whole path: files, backups, restarts and a federation.
+//! An extension field of definitions survives files, backups, restarts and a federation.
 
 use anyhow::ensure;
 use stoa::definitions::load_files_extended;

@@ -1,4 +1,4 @@
-//! Nodes that may open few files at once, as where a service has the limit of a shell: they write logs and snapshots, and start again.
+//! Nodes with a low limit on open files can write logs and snapshots, and restart.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -12,7 +12,7 @@ use stoa_tests::wait::{LIMIT, until};
 use crate::PROGRAM;
 
 const PARTITIONS: u64 = 16;
-/// A tenth of what Linux gives a process unless told otherwise.
+/// A tenth of Linux's default limit.
 const FILES: &str = "--nofile=100:100";
 const ITEMS: std::ops::Range<i64> = 0..2_000;
 

@@ -1,6 +1,8 @@
-//! Disks are full. A node whose disk is full hands over what it leads, and every partition takes writes as before. When all
-//! are full, writes are refused by name and reads go on; when there is room again, writes are taken without a restart.
-//! A full node is reported as unhealthy, loses its readers, and still applies revocations.
+//! Full disks. A node with a full disk transfers its leaderships, and every partition keeps accepting writes. The node
+//! is reported as unhealthy, loses its readers, and still applies revocations.
+//!
+//! When all disks are full, writes fail with `DiskFull` and reads continue. Once there is free space, writes resume
+//! without a restart.
 
 use std::time::Duration;
 
@@ -19,13 +21,13 @@ use crate::PROGRAM;
 use crate::faults::{self, ApiKey};
 
 const PARTITIONS: u64 = 4;
-/// Room for the log's reserve of 80 MiB, and a little log.
+/// Enough for the WAL's reserve of 80 MiB and a short log.
 const DISK_MIB: u32 = 128;
 /// Batches that every partition acknowledges in each stage.
 const BATCHES: u64 = 5;
-/// An item of the full node's partition is looked for from here; those of the writers lie below.
+/// The search for an item of the full node's partition starts here. The background writers use lower items.
 const FIRST_DIRECT: i64 = 1_000;
-/// How long the full node may think about a write.
+/// The deadline of a write that is sent directly to a full node.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,7 +38,7 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     let mut options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("full_disk", PROGRAM) };
     options.config += faults::HTTP;
     let mut cluster = LocalCluster::prepare(options)?;
-    // All of them: which one will lead is not known yet.
+    // Every node gets a small disk, because the leader is not known yet.
     let disks = cluster.nodes().into_iter().map(|node| SmallDisk::mount(&cluster.data_dir(node), DISK_MIB));
     let disks = disks.collect::<anyhow::Result<Vec<_>>>()?;
     cluster.start_all(LIMIT).await?;
@@ -51,7 +53,7 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
         item += 1;
     }
 
-    // One is full, and hands over what it leads: every partition takes writes.
+    // One disk is full. Its node transfers its leaderships, and every partition accepts writes.
     let full = leader(&clients[0], partition).await?;
     disks[at(&cluster, full)?].fill()?;
     until("another leader", async || {
@@ -68,7 +70,7 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     key.delete(&cluster).await?;
     key.rejected_by(&cluster, full).await?;
 
-    // All are full: nothing is taken, and whoever leads says why.
+    // All disks are full. No write is accepted, and the leader reports why.
     for node in cluster.nodes().into_iter().filter(|node| *node != full) {
         disks[at(&cluster, node)?].fill()?;
     }

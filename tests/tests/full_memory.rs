@@ -1,5 +1,5 @@
-//! One node has used up its memory. Rows for its partitions are refused by name, whoever leads them; reads and deletes go on, and what
-//! was deleted is room for other rows.
+//! One node reaches its memory limit. New rows for its partitions fail with `MemoryFull`, whichever node leads them.
+//! Reads and deletes continue, and deletes free memory for new rows.
 
 use std::time::Duration;
 
@@ -20,21 +20,21 @@ use crate::faults::{self, ApiKey};
 const PARTITIONS: u64 = 2;
 /// The node with little memory.
 const SMALL: u64 = 2;
-/// What it may have beyond what it has by itself.
+/// The node's limit is this much above its memory use when empty.
 const ROOM_MIB: u64 = 48;
-/// The least that a configuration may say.
+/// The lowest limit that the configuration accepts.
 const BUDGET_MIB_MIN: u64 = 64;
-/// Items of one write, with so many bytes each.
+/// The number of items per write, and the size of each.
 const ITEMS: i64 = 16;
 const NOTE_BYTES: usize = 60_000;
-/// Writes that would need several times the room.
+/// This many writes would need several times the free memory.
 const WRITES_MAX: i64 = 400;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyhow::Result<()> {
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
-        // What was applied leaves the memory soon.
+        // A small log, so that applied entries are soon freed.
         config: "threads: 1\nlog: {segment_mib: 4, live_mib_max: 256, replay_mib_max: 8}\n".to_owned() + faults::HTTP,
         ..LocalClusterOptions::new("full_memory", PROGRAM)
     };
@@ -101,7 +101,7 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
     Ok(())
 }
 
-/// What a node's process has.
+/// The memory statistics of a node's process.
 async fn process(cluster: &LocalCluster, node: u64) -> anyhow::Result<serde_json::Value> {
     until("what a process has", async || {
         let status = run(cluster, &["status", "--json"]).await?.json()?;
@@ -113,7 +113,7 @@ async fn process(cluster: &LocalCluster, node: u64) -> anyhow::Result<serde_json
     .await
 }
 
-/// Writes or deletes some items; why it was refused, if it was.
+/// Writes or deletes some items. Returns the error if that was rejected.
 async fn write(writer: &GroupWriter<QuicTransport>, number: i64, there: bool) -> anyhow::Result<Option<String>> {
     let rows: Vec<WriteRow> = (number * ITEMS..(number + 1) * ITEMS)
         .map(|item| WriteRow {

@@ -1,6 +1,6 @@
-//! The disk of a node that leads hangs: nothing that is written to it comes back. Every partition takes writes as before, reads go on
-//! everywhere, and when the disk is back, so is the node. Its leaders go to the others meanwhile, and come back by themselves.
-//! The node is reported as unhealthy, loses its readers, and still applies revocations.
+//! The disk of a leader hangs, so that no write to it completes. Leadership moves to other nodes, every partition keeps
+//! accepting writes, and reads continue. The node is reported as unhealthy, loses its readers, and still applies
+//! revocations. When the disk recovers, so does the node, and leaders are rebalanced.
 
 use anyhow::{Context, bail, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
@@ -28,7 +28,7 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
         LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("hanging_disk", PROGRAM) };
     options.config += faults::HTTP;
     let mut cluster = LocalCluster::prepare(options)?;
-    // All of them: which one will lead is not known yet.
+    // Every node gets such a disk, because the leader is not known yet.
     let nodes = cluster.nodes();
     let disks = nodes.iter().map(|node| FreezingDisk::mount(&cluster.data_dir(*node)));
     let disks = disks.collect::<anyhow::Result<Vec<_>>>()?;
@@ -59,7 +59,8 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     };
     until("the node leads nothing", none).await?;
     ensure!(cluster.log(leads)?.contains("the disk is unresponsive"), "it has not given them up by itself");
-    // A new client asks the first replica of the map first, and has no other chance if that swallows the batch.
+    // A new client starts with the first replica in the map. It does not resend, so the write fails if that replica
+    // accepts the batch and never responds.
     let new = cluster.client("a").await?;
     let group = new.group(GROUP).await?;
     let once = group.writer(&[], WriterOptions { deadline: LIMIT / 4, ..WriterOptions::default() })?;

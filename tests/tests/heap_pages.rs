@@ -1,4 +1,4 @@
-//! The heap of a node lies in small pages while the node is small, and in huge ones once it is large.
+//! A node's heap uses small pages while it is small, and huge pages once it has grown.
 
 use anyhow::{Context, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
@@ -9,7 +9,7 @@ use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
 
-/// Writes of a megabyte each, at the most: the rows alone make a node large before that.
+/// The maximum number of writes, of 1 MB each. The rows alone pass the threshold for huge pages before that.
 const WRITES: i64 = 320;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,7 +39,7 @@ async fn a_node_asks_for_huge_pages_only_when_it_has_grown() -> anyhow::Result<(
     Ok(())
 }
 
-/// The heap is the one mapping of a GiB.
+/// Whether the heap, which is the only mapping of 1 GiB, has this `VmFlags` entry.
 fn heap_has_flag(process: u32, flag: &str) -> anyhow::Result<bool> {
     let maps = std::fs::read_to_string(format!("/proc/{process}/smaps"))?;
     let mut lines = maps.lines().skip_while(|line| !line.split_ascii_whitespace().eq(["Size:", "1048576", "kB"]));

@@ -1,4 +1,4 @@
-//! The HTTP port: its main job with nothing but cargo, and the tests in `tests/http`, which use it as other languages and a browser do.
+//! The HTTP API: a basic test that needs only Cargo, and a runner for the suite in `tests/http`.
 
 use std::process::Command;
 

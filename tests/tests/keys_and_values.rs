@@ -1,4 +1,4 @@
-//! Values as people write them, on their way out and as keys on their way in; rows that are deleted; the list of the catalog.
+//! The CLI prints values and parses keys in their human-readable form. Also covers `delete`, `list` and `drop`.
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
@@ -84,7 +84,7 @@ async fn table_shows_them(cluster: &LocalCluster) -> anyhow::Result<()> {
         let cells: Vec<&str> = line(feature).split(['│', '┆']).map(str::trim).collect();
         ensure!(cells.contains(&john) && cells.contains(&ann), "{feature} should show {john} and {ann}:\n{table}");
     }
-    // The same rows: a column that is named again, and a day by its number, as it was always taken, or by its digits.
+    // The same keys in other forms: a repeated column, and a date as days since 1970 or as YYYYMMDD.
     for day in ["day=20788", "day=20261201"] {
         let again = ["get", "crm/all@1", "name=\"Smith, John\"", "name=Ann", day];
         ensure!(run(cluster, &again).await?.succeeded()?.out == table, "the same keys in other words: {day}");

@@ -1,5 +1,5 @@
-//! The node that leads a partition is killed: writes go on in every partition, reads in every zone, and when the node is
-//! back, all replicas are equal.
+//! The leader of a partition is killed. Writes continue in every partition and reads in every zone. After the node
+//! restarts, all replicas are equal.
 
 use anyhow::ensure;
 use stoa::local_cluster::ZONES;
@@ -41,7 +41,7 @@ async fn the_leader_of_a_partition_is_killed_and_comes_back() -> anyhow::Result<
     everybody_reads(&clients, 3, &written).await
 }
 
-/// Writes every item; each partition must have taken its part.
+/// Writes every item, and checks that the write reached every partition.
 async fn write_all(client: &Client<QuicTransport>, units: i64) -> anyhow::Result<Position> {
     let results = writer(client).await?.write_rows(&rows(ITEMS, units)).await?;
     let written = position(client, &results)?;
@@ -50,7 +50,7 @@ async fn write_all(client: &Client<QuicTransport>, units: i64) -> anyhow::Result
     Ok(written)
 }
 
-/// A client of every zone must find what was written, its own zone's node lost or not.
+/// Checks that a client in each zone reads the write, even if its zone's node is down.
 async fn everybody_reads(clients: &[Client<QuicTransport>], units: i64, written: &Position) -> anyhow::Result<()> {
     let items: Vec<i64> = ITEMS.collect();
     for (client, zone) in clients.iter().zip(ZONES) {

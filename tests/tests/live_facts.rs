@@ -1,4 +1,5 @@
-//! Beside a definition stand its rows, their age and their nulls, and who still reads it: for each as much as that one may know.
+//! `stoa describe` shows a definition's row count, freshness, null shares and readers, as far as the caller may see
+//! them.
 
 use anyhow::ensure;
 use serde_json::json;

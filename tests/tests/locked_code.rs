@@ -1,4 +1,4 @@
-//! A node keeps the code that it has run in memory.
+//! A node locks its code in memory.
 
 use crate::PROGRAM;
 
@@ -14,7 +14,7 @@ async fn a_node_locks_its_code_in_memory_and_not_the_heaps_of_its_threads() -> a
     if log.contains("cannot lock the binary in memory") {
         return stoa_tests::unsupported("this container lets root lock little memory");
     }
-    // Each mapping begins with its addresses, and ends with its flags.
+    // Each mapping starts with a line of addresses and ends with a line of flags.
     let (mut locked, mut lines) = (Vec::new(), maps.lines());
     while let Some(mapping) = lines.next() {
         let flags = lines.find(|line| line.starts_with("VmFlags:")).unwrap_or_default();
@@ -22,7 +22,8 @@ async fn a_node_locks_its_code_in_memory_and_not_the_heaps_of_its_threads() -> a
     }
     let is_code = |mapping: &&str| mapping.contains(" r-xp ") && mapping.contains("stoa-under-test");
     anyhow::ensure!(locked.iter().any(is_code), "{locked:#?}");
-    // The heap of a thread ends at a multiple of 64 MiB, with what it has not used yet. The guard of the stack for signals is one page.
+    // A thread's malloc arena ends at a multiple of 64 MiB, with its unused part inaccessible. That tells it from the
+    // guard of a signal stack, which is one page.
     let is_reserved = |mapping: &&str| mapping.contains("000000 ---p 00000000 00:00 ");
     anyhow::ensure!(!locked.iter().any(is_reserved), "{locked:#?}");
     anyhow::ensure!(locked.iter().all(|mapping| mapping.contains(" /")), "files alone: {locked:#?}");

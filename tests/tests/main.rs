@@ -1,5 +1,7 @@
-//! All scenarios as one program, so that they run side by side: most of them wait for elections and time limits, and cargo runs the
-//! programs of tests one after the other. A scenario therefore changes nothing that belongs to the whole process.
+//! The end-to-end scenarios, in one folder per subject. The harness is in `tests/src`.
+//!
+//! They are linked into one binary so that they run in parallel: most of them wait for elections and timeouts, and
+//! Cargo runs test binaries one at a time. A scenario must therefore not change process-wide state.
 
 mod backup;
 mod backup_faults;
@@ -63,7 +65,7 @@ mod two_teams;
 mod without_certificate;
 mod wrong_clocks;
 
-/// The program under test.
+/// The binary under test.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_stoa-under-test");
 
 #[test]

@@ -23,7 +23,7 @@ use crate::federation::{BOTH, fails};
 
 const MIRRORED: &str = "cluster: home, mirrors: [ranking]";
 
-/// A home with project shop and some rows, and a cluster that has not joined yet.
+/// Starts a home cluster with project `shop` and some rows, and a cluster that has not joined yet.
 async fn clusters() -> anyhow::Result<(LocalCluster, LocalCluster, Client)> {
     let (home, ranking) = tokio::try_join!(start("home", PROGRAM, 2), start("ranking", PROGRAM, 3))?;
     apply(&home, &[project("shop", "")]).await?;

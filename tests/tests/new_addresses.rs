@@ -1,5 +1,5 @@
-//! Nodes come back under other addresses, as pods do: one with what was that of another node, then all of them. They and a client that
-//! knows names find each other again.
+//! Nodes restart with other addresses, as pods do. First two nodes swap addresses, and then all three change. The
+//! nodes, and a client that uses DNS names, find each other again.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Resul
     let mut cluster = start("new_addresses", PROGRAM, PARTITIONS).await?;
     let nodes = cluster.nodes();
     let before = nodes.iter().map(|node| Ok(cluster.addr(*node)?.port())).collect::<anyhow::Result<Vec<u16>>>()?;
-    // From now on they call each other by name.
+    // From their next start, the nodes use DNS names for each other.
     let by_name = |text: &str| text.replace("addr: \"127.0.0.1:", "addr: \"localhost:");
     for node in &nodes {
         change(cluster.config(*node)?, by_name)?;
@@ -36,7 +36,7 @@ async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Resul
     define(&client).await?;
     write(&client, 1).await?;
 
-    // Two of them change places, and the third hears of it from nobody but them.
+    // Two nodes swap addresses. The third can learn that only from them.
     stop(&mut cluster, &nodes[1..]).await?;
     let swap = |text: &str| {
         let (second, third) = (before[1].to_string(), before[2].to_string());
@@ -49,12 +49,12 @@ async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Resul
     knows(&client, &[before[0], before[2], before[1]]).await?;
     write(&client, 2).await?;
 
-    // The one whose configuration has the others in each other's place starts again: they are of its cluster all the same.
+    // Restart the node whose configuration still has the old addresses. It must accept the swapped nodes as its peers.
     stop(&mut cluster, &nodes[..1]).await?;
     cluster.start_node(nodes[0])?;
     serves(&cluster, &client, nodes[0]).await?;
 
-    // All of them have new addresses; the client is told of one by the name that it knows.
+    // All nodes get new addresses. One of the client's seeds still leads to a node.
     stop(&mut cluster, &nodes).await?;
     let free = [Port::free()?, Port::free()?];
     let after = [(before[0], before[1]), (before[2], free[0].number()), (before[1], free[1].number())];
@@ -68,7 +68,7 @@ async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Resul
             .enumerate()
             .fold(marked, |text, (at, (_, new))| text.replace(&format!("PORT{at}\""), &format!("{new}\"")))
     };
-    // The first node has the configuration of the start, in which the other two have not changed places.
+    // The first node still has the original configuration, so give it the swapped addresses first.
     let first = std::fs::read_to_string(cluster.config(nodes[1])?)?;
     let root = first[first.find("root:").context("a root group")?..].to_owned();
     change(cluster.config(nodes[0])?, |text| text[..text.find("root:").unwrap_or(0)].to_owned() + &root)?;
@@ -102,10 +102,10 @@ async fn write(client: &Client<QuicTransport>, units: i64) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Waits until the client's map has the nodes at these ports.
+/// Waits until the client's map has these ports for the nodes.
 async fn knows(client: &Client<QuicTransport>, ports: &[u16]) -> anyhow::Result<()> {
     until("a map with the new addresses", async || {
-        // A client hears of what is new by its calls.
+        // A client learns of a newer map from the responses to its requests.
         let _ = read(client, &[0], None).await;
         let map = client.map();
         let found: Vec<u16> = map.nodes.iter().map(|node| node.addr.port()).collect();

@@ -1,4 +1,4 @@
-//! A command sees what the commands before it have done, whichever node it asks, and with a zone lost as well.
+//! A command sees the effects of all earlier commands, whichever node it contacts, even with a zone down.
 
 use anyhow::ensure;
 use serde_json::Value;
@@ -8,9 +8,9 @@ use stoa_tests::start;
 
 use crate::PROGRAM;
 
-/// More than the nodes learn in the moment between two commands.
+/// So many partitions that a new definition cannot reach all of them between two commands.
 const PARTITIONS: u64 = 16;
-/// Groups that are defined, loaded and read one after the other, by way of each node.
+/// The number of feature groups that are defined, loaded and read through each node.
 const ROUNDS: usize = 4;
 
 const FIRST: &str = "
@@ -35,7 +35,7 @@ async fn what_was_defined_is_loaded_in_the_next_line_and_read_in_the_one_after()
             define_load_and_read(&cluster, &by, &format!("g{round}_{node}")).await?;
         }
     }
-    // The zone of the commands is the one that is lost, and so may be what led.
+    // Kill the commands' own zone, which may also hold leaders.
     cluster.kill_zone(ZONES[0]).await?;
     let seeds: Vec<String> = cluster.seeds().iter().map(ToString::to_string).collect();
     let by = By { seeds: seeds.join(","), zone: ZONES[0] };
@@ -45,7 +45,7 @@ async fn what_was_defined_is_loaded_in_the_next_line_and_read_in_the_one_after()
     Ok(())
 }
 
-/// Whom commands ask first.
+/// The seeds and the zone that commands connect with.
 struct By {
     seeds: String,
     zone: &'static str,
@@ -59,7 +59,7 @@ impl By {
         ended.succeeded().map_err(|error| error.context(format!("stoa {} by way of {}", args.join(" "), self.seeds)))
     }
 
-    /// What a view has of user 1: the status and the value of a feature.
+    /// Reads the status and value of a feature for user 1.
     async fn get(&self, cluster: &LocalCluster, view: &str, feature: &str) -> anyhow::Result<(Value, Value)> {
         let answer =
             self.stoa(cluster, &["get", view, "user_id=1", "--json", "--deadline-ms", "60000"]).await?.json()?;
@@ -89,7 +89,7 @@ async fn define_load_and_read(cluster: &LocalCluster, by: &By, name: &str) -> an
     let found = by.get(cluster, &full, "clicks").await?;
     ensure!(found == ("Present".into(), 10.into()), "{name}: {found:?}");
 
-    // The schema grows, and the next file has the new column.
+    // Add a feature, and load it right away.
     let grown = group("{name: clicks, type: Int64}, {name: likes, type: Int64}");
     write("group.yaml", &format!("{grown}---\n{}", view(2, "likes")))?;
     write("likes.csv", "user_id,likes\n1,11\n")?;

@@ -1,4 +1,4 @@
-//! Files as users bring them: read as their users say, and looked at before with `--dry-run`.
+//! `stoa load` parses a user's files as its options specify, and `--dry-run` previews the result.
 
 use anyhow::{Context, ensure};
 use serde_json::json;
@@ -42,11 +42,11 @@ features:
   - {group: crm/orders@1, feature: city}
 ";
 
-/// Of a spreadsheet, whose dates may be read either way, and whose third row has no number.
+/// A spreadsheet export with ambiguous dates, and with text instead of a number in the third row.
 const ORDERS: &[u8] =
     b"Customers of March;;;;\r\nKunde;Ordered At;Revenue;Born;City\r\n1;2024-03-02;1.234,5;03/04/1980;K\xf6ln\r\n\
 2;2024-03-02;0,5;05/06/1981;\r\n3;2024-03-02;many;;\r\n";
-/// What has to be said of it.
+/// The options that this file needs.
 const SAID: [&str; 4] = ["--map", "Kunde=customer_id", "--dates", "day-first"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

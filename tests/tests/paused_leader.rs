@@ -1,6 +1,6 @@
-//! A node that leads partitions stands still for longer than its lease, as on a stolen processor or in a suspended machine,
-//! with requests in its socket. Others take over, and writers go on. When it goes on, it believes itself the leader for an
-//! instant: what it answers must be right all the same, linearizable reads above all.
+//! A leader is paused for longer than its lease, as by CPU steal or a suspended machine, while requests queue in its
+//! socket. Other nodes take over, and writes continue. When it resumes, it briefly believes that it still leads. Its
+//! responses must still be correct, especially to linearizable reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
 const ROUNDS: i64 = 3;
-/// Batches that every partition acknowledges while its leader stands still: more than one, so that the new leader works.
+/// Batches that every partition acknowledges during the pause. Several show that the new leader works.
 const BATCHES: u64 = 3;
-/// How long a whole cluster stands still: several times longer than its leases, and than what a connection waits for an answer.
+/// How long the whole cluster is paused. This is several times longer than leases and connection timeouts.
 const STANDSTILL: Duration = Duration::from_secs(8);
-/// Requests that wait in the paused node's socket. One packet each, and far less than a socket's buffer.
+/// The number of requests queued in the paused node's socket. Each is one packet, so they easily fit its buffer.
 const QUEUED: i64 = 24;
-/// Items of the requests that are queued begin here; those of the writers lie below.
+/// The first item of the queued requests. The background writers use lower ones.
 const FIRST_QUEUED: i64 = 1_000;
-/// How long a queued request waits for its answer.
+/// The deadline of a queued request.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -49,7 +49,7 @@ async fn a_leader_that_stood_still_for_longer_than_its_lease_answers_nothing_wro
         let queued = queue(&direct, &group, partition, &items, &ledger);
         ledger.progress(&partitions(&clients[0]), BATCHES).await?;
         write(&clients[0], &ledger, read, 2).await?;
-        // Whoever asks from now on must see what has just been acknowledged, elsewhere.
+        // Any read that starts now must see the write that the new leader has just acknowledged.
         let asked = ask(&direct, &group, partition, read);
         cluster.resume(paused)?;
         for (level, outcome) in settle(asked).await? {
@@ -70,7 +70,7 @@ async fn a_leader_that_stood_still_for_longer_than_its_lease_answers_nothing_wro
     ledger.judge(&cluster).await
 }
 
-/// All nodes stand still at once, as on a machine that was suspended with a whole cluster on it.
+/// All nodes are paused together, as when the machine that hosts a whole cluster is suspended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_stood_still_goes_on() -> anyhow::Result<()> {
     let cluster = start("paused_cluster", PROGRAM, PARTITIONS).await?;
@@ -88,7 +88,7 @@ async fn a_cluster_that_stood_still_goes_on() -> anyhow::Result<()> {
     ledger.judge(&cluster).await
 }
 
-/// New items of a partition.
+/// Unused items that belong to this partition.
 fn items_of(
     client: &Client<QuicTransport>,
     group: &FeatureGroup,
@@ -106,7 +106,7 @@ fn items_of(
     Ok(items)
 }
 
-/// What became of an answer, for people.
+/// A short description of a request's outcome.
 fn what(outcome: &Result<(), DirectError>) -> String {
     match outcome {
         Ok(()) => "answered".to_owned(),
@@ -117,7 +117,7 @@ fn what(outcome: &Result<(), DirectError>) -> String {
     }
 }
 
-/// Writes an item by the client's ways, until it is acknowledged.
+/// Writes an item through the normal client, which retries until it is acknowledged.
 async fn write(client: &Client<QuicTransport>, ledger: &Ledger, item: i64, units: i64) -> anyhow::Result<()> {
     ledger.attempt(item, units);
     for batch in writer(client).await?.write_rows(&rows([item], units)).await? {
@@ -129,7 +129,7 @@ async fn write(client: &Client<QuicTransport>, ledger: &Ledger, item: i64, units
 
 type Queued<K, A> = JoinSet<(K, Result<A, DirectError>)>;
 
-/// Sends linearizable reads to a node that cannot answer.
+/// Sends linearizable reads to the paused node.
 fn ask(direct: &Direct, group: &FeatureGroup, partition: PartitionId, item: i64) -> Queued<(ConfirmBy, i64), i64> {
     let mut asked = JoinSet::new();
     for number in 0..QUEUED {
@@ -143,7 +143,7 @@ fn ask(direct: &Direct, group: &FeatureGroup, partition: PartitionId, item: i64)
     asked
 }
 
-/// Sends writes to a node that cannot answer.
+/// Sends writes to the paused node.
 fn queue(
     direct: &Direct,
     group: &FeatureGroup,
@@ -174,7 +174,7 @@ async fn settle<K: Ord + Send + 'static, A: Send + 'static>(
     Ok(out)
 }
 
-/// What was acknowledged must be there in the end, and what was refused for sure must not.
+/// Records an outcome. An acknowledged write must be readable at the end, and a definitely rejected one must not be.
 fn note(ledger: &Ledger, item: i64, outcome: &Result<(), DirectError>) {
     match outcome {
         Ok(()) => ledger.acknowledge(item, 1),

@@ -1,4 +1,4 @@
-//! A critical project has nodes of its own: no other rows lie there, and it is served when all shared nodes are gone.
+//! A project in a node pool has those nodes to itself, and is still served when all shared nodes are down.
 
 use anyhow::ensure;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
@@ -29,7 +29,7 @@ const CATALOG: &str = "
  features: [{group: shop/profile@1, feature: age}, {group: lab/trial@1, feature: score}]}
 ";
 
-/// Nodes 1 to 3 are shared, 4 to 6 of the pool.
+/// Starts the shared nodes 1 to 3 and the pool's nodes 4 to 6.
 async fn start() -> anyhow::Result<LocalCluster> {
     let options = LocalClusterOptions::new("pools", PROGRAM);
     let mut cluster = LocalCluster::prepare(LocalClusterOptions { partitions: 4, nodes_per_zone: 2, ..options })?;
@@ -55,7 +55,7 @@ async fn load(cluster: &LocalCluster, group: &str, rows: &str) -> anyhow::Result
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_project_in_a_pool_has_its_nodes_for_itself_and_outlives_the_shared_ones() -> anyhow::Result<()> {
     let mut cluster = start().await?;
-    // Its map is older than the pool's partitions.
+    // This client's map predates the pool's partitions.
     let client = cluster.client("a").await?;
     std::fs::write(cluster.dir().join("catalog.yaml"), CATALOG)?;
     run(&cluster, &["apply", "catalog.yaml"]).await?.succeeded()?;

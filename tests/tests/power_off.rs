@@ -1,5 +1,5 @@
-//! The power goes in all zones at once, in the middle of writing: every acknowledged row is there afterwards, none is
-//! there that nobody wrote, and all replicas are equal.
+//! All nodes are killed together during writes. Afterwards, every acknowledged row exists, no row exists that was never
+//! sent, and all replicas are equal.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
 const WRITERS: usize = 6;
-/// Batches acknowledged before the power goes.
+/// The number of batches that are acknowledged before each kill.
 const BATCHES: u64 = 60;
 const ROUNDS: u64 = 2;
 

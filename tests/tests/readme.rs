@@ -1,4 +1,4 @@
-//! What the quickstart shows is what happens: its commands run as they stand, its example compiles, and both read the same.
+//! The quickstart's commands and examples work as shown, and the manual's links lead to existing files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use tokio::process::{Child, Command};
 
 use crate::PROGRAM;
 
-/// The blocks of code of a page, by their language.
+/// The code blocks of a page, by language.
 fn blocks(page: &str) -> BTreeMap<&str, Vec<&str>> {
     let mut blocks: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    // Between the marks stand, in turn, text and a block that begins with its language.
+    // Text and code alternate between the fences, and each code block starts with its language.
     for block in page.split("```").skip(1).step_by(2) {
         let (language, code) = block.split_once('\n').unwrap_or((block, ""));
         blocks.entry(language).or_default().push(code);
@@ -23,12 +23,12 @@ fn blocks(page: &str) -> BTreeMap<&str, Vec<&str>> {
     blocks
 }
 
-/// A shell in a directory, where `stoa` is the program under test.
+/// A shell in `dir`, where `stoa` is the binary under test.
 fn shell(dir: &Path, script: &str) -> anyhow::Result<Command> {
     let path = std::env::var("PATH").context("there is a PATH")?;
     let mut command = Command::new("sh");
     command.args(["-ec", script]).current_dir(dir).env("PATH", format!("{}:{path}", dir.join("bin").display()));
-    // What the machine's owner has set is not what a reader has.
+    // A reader of the quickstart has not set these variables.
     for name in ["STOA_SEEDS", "STOA_CERTS", "STOA_ZONE", "STOA_PROJECT"] {
         command.env_remove(name);
     }
@@ -36,7 +36,7 @@ fn shell(dir: &Path, script: &str) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Starts `stoa dev` and waits until it says what to type next.
+/// Starts `stoa dev` and waits until it prints its instructions.
 async fn dev(dir: &Path, options: &str) -> anyhow::Result<Child> {
     let out = dir.join("out");
     let mut command = shell(dir, &format!("exec stoa dev {options}"))?;
@@ -50,7 +50,7 @@ async fn dev(dir: &Path, options: &str) -> anyhow::Result<Child> {
     Ok(child)
 }
 
-/// Ends it as Ctrl-C does.
+/// Stops `stoa dev` as Ctrl-C does.
 async fn interrupt(mut child: Child) -> anyhow::Result<()> {
     let id = child.id().and_then(|id| rustix::process::Pid::from_raw(id as i32)).context("it runs")?;
     rustix::process::kill_process(id, rustix::process::Signal::INT)?;
@@ -61,7 +61,7 @@ async fn interrupt(mut child: Child) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
-    // Its example reads from the port where a first cluster is.
+    // The examples connect to the default ports.
     if [7001, 7002, 7003].into_iter().any(|port| std::net::UdpSocket::bind(("127.0.0.1", port)).is_err()) {
         return stoa_tests::unsupported("another program has a port from 7001 to 7003");
     }
@@ -89,7 +89,7 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
     let examples = Path::new(PROGRAM).with_file_name("examples");
     match examples.join("first_read").is_file() {
         true => {
-            // They read what the nearest replica has, within 50 ms.
+            // The examples use local reads with a deadline of 50 ms, so they can fail or lag at first.
             until("the examples' answers", async || {
                 for (example, said) in [("first_read", "price 0: 39.90"), ("read_and_write", "units_28d 0: 413")] {
                     let command = examples.join(example).display().to_string();
@@ -103,7 +103,7 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
         false => skip("the examples are only built by `cargo test --workspace`")?,
     }
 
-    // Ctrl-C keeps the data, --fresh does not.
+    // Ctrl-C keeps the data, and `--fresh` deletes it.
     interrupt(started).await?;
     let started = dev(dir.path(), "").await?;
     let get = "stoa get shop/rank@1 product_id=2";

@@ -1,6 +1,6 @@
-//! Files as pandas, polars, DuckDB, pyarrow and PySpark write them, by default and with their usual options, hold the values that
-//! went into them. `tests/writers/write_files.py` writes them; it needs a Python with those packages, named by
-//! `STOA_TEST_PYTHON`.
+//! Files written by pandas, polars, DuckDB, pyarrow and PySpark, with their default and common options, load with the
+//! original values. `tests/writers/write_files.py` writes them. `STOA_TEST_PYTHON` must name a Python that has those
+//! packages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,7 +13,7 @@ use stoa_tests::{repository, skip};
 /// As in write_files.py.
 const ROWS: i64 = 300;
 const SECOND: i64 = 1_000_000;
-/// 2026-01-01T00:00:00Z, and its day.
+/// 2026-01-01T00:00:00Z in microseconds, and in days, since 1970.
 const BEGIN: i64 = 1_767_225_600 * SECOND;
 const BEGIN_DAY: i32 = 20_454;
 const NOW: i64 = BEGIN + 400 * 24 * 3_600 * SECOND;
@@ -53,7 +53,7 @@ fn values(i: i64) -> Vec<Value> {
     ]
 }
 
-/// The rows of a file or folder, each against what was written.
+/// Checks each row of a file or directory against the values that were written.
 fn check(path: &Path, group: &FeatureGroup) -> anyhow::Result<()> {
     let options = LoadOptions { unknown_columns: stoa::load::UnknownColumns::Ignore, ..LoadOptions::new(NOW) };
     let source = SourceFile::open(path, group, options)?;

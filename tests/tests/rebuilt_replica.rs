@@ -1,4 +1,4 @@
-//! Snapshots of a node are damaged: its replicas say so once, and are built anew from the others without anybody's command.
+//! A node's snapshots are corrupted. Its replicas report that once, and are rebuilt automatically from the other nodes.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -15,13 +15,13 @@ use stoa_tests::wait::{LIMIT, until};
 use crate::PROGRAM;
 
 const PARTITIONS: u64 = 2;
-/// Snapshots come soon, and replicas that are out stay so for long enough to see what they say.
+/// Snapshots are taken early, and the rebuild waits long enough for repeated log messages to show.
 const CONFIG: &str = "threads: 1\nlog: {segment_mib: 1, live_mib_max: 8}\nrebuild_after_s: 5\n";
 const ITEMS: std::ops::Range<i64> = 0..2_000;
 const NODE: u64 = 3;
-/// What the node says of a replica that it has built anew.
+/// What the node logs when it rebuilds a replica.
 const ANEW: &str = "rebuilding a failed replica";
-/// Lines of warnings and errors until then, for each partition: that it is damaged, that it is out, that it is built anew.
+/// The allowed warnings and errors per partition until then. They report the damage, the failure and the rebuild.
 const LINES_MAX: usize = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,8 +72,8 @@ async fn a_damaged_replica_says_so_once_and_is_built_anew() -> anyhow::Result<()
     Ok(())
 }
 
-/// The chunks of the node's whole snapshots, for each partition that has one. One in the making is no snapshot yet: a start removes it.
-/// A chunk that a later snapshot has kept has two names, and counts once: a bit that flips twice is whole.
+/// The chunk files of the node's complete snapshots, by partition and inode. Unfinished snapshots are skipped, because
+/// startup removes them. A chunk that two snapshots share is listed once, because flipping a bit twice would repair it.
 fn chunks(cluster: &LocalCluster) -> anyhow::Result<BTreeMap<PathBuf, BTreeMap<u64, PathBuf>>> {
     let mut found: BTreeMap<PathBuf, BTreeMap<u64, PathBuf>> = BTreeMap::new();
     let snapshots = cluster.data_dir(NODE).join("snapshots");
@@ -87,7 +87,7 @@ fn chunks(cluster: &LocalCluster) -> anyhow::Result<BTreeMap<PathBuf, BTreeMap<u
     Ok(found)
 }
 
-/// The partition, the snapshot and the file.
+/// Splits a path into the partition, the snapshot and the file name.
 fn parts(path: &Path) -> Option<[String; 3]> {
     let parts: Vec<String> = path.iter().map(|part| part.to_string_lossy().into_owned()).collect();
     parts.try_into().ok()

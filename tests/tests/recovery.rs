@@ -152,7 +152,7 @@ async fn old_nodes_stay_out(
     });
     ensure!(!served.await?, "an old node served a request");
 
-    // From here on, no survivor can tell them.
+    // Pause the survivors, so that the old nodes cannot learn of the recovery from them.
     survivors.into_iter().try_for_each(|node| cluster.pause(node))?;
     for node in [1, 2] {
         exits_fenced(cluster, node, "empty its data directory").await?;

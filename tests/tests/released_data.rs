@@ -1,4 +1,4 @@
-//! Data directories of released programs open whole, and their clusters go on from there.
+//! Data directories and backups of earlier releases open with all their data, and their clusters keep working.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -22,19 +22,19 @@ use tokio::process::{Child, Command};
 
 use crate::PROGRAM;
 
-/// Where the nodes of these clusters have always been. No other test uses these addresses.
+/// The node addresses that the fixtures record. No other test uses them.
 const NODES: [&str; 4] = ["127.9.9.1:7100", "127.9.9.2:7100", "127.9.9.3:7100", "127.9.9.4:7100"];
 static ADDRESSES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-/// Rows that were written, and how many of the first of them were written again.
+/// The number of rows that were written. The first `REWRITTEN` of them were written twice.
 const OFFERS: i64 = 2_400;
 const AGAIN: i64 = 200;
-/// Rows of one read.
+/// The number of rows per read.
 const READ_ROWS: i64 = 400;
-/// 2024-01-01 as a day, and 2026-01-01 in microseconds.
+/// 2024-01-01 in days, and 2026-01-01 in microseconds, since 1970.
 const FIRST_DAY: i32 = 19_723;
 const FIRST_MOMENT: i64 = 20_454 * DAY_US;
 
-/// What an offer was written with; `tests/fixtures/README.md` says the same in words.
+/// The values of an offer in the fixtures.
 fn offer(id: i64) -> Vec<Value> {
     let round = if id < AGAIN { 2 } else { 1 };
     let title = format!("Hemd {id} {}", "ü".repeat(150));
@@ -89,7 +89,7 @@ async fn read(client: &Client<QuicTransport>, ids: std::ops::Range<i64>) -> anyh
     Ok((0..answer.rows()).map(|row| answer.columns().map(|column| column.to_value(row)).collect()).collect())
 }
 
-/// Runs a command line, which must end with this code and these words.
+/// Runs a command line, and checks its exit status and that its output contains `wanted`.
 async fn says(dir: &Path, line: &str, code: i32, wanted: &str) -> anyhow::Result<()> {
     let mut command = Command::new(PROGRAM);
     command.args(line.split(' ')).current_dir(dir).env("STOA_SEEDS", NODES[0]).env("STOA_CERTS", "certs");
@@ -98,7 +98,7 @@ async fn says(dir: &Path, line: &str, code: i32, wanted: &str) -> anyhow::Result
     Ok(())
 }
 
-/// Opens the directories of a release, and then checks `more` of them.
+/// Starts the cluster of a fixture, checks its offers, writes to them, and then runs the checks in `more`.
 async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let _addresses = ADDRESSES.lock().await;
     let dir = tempfile::tempdir()?;
@@ -120,7 +120,7 @@ async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()
             ensure!(found == offer(id), "offer {id} was {:?}, and reads {found:?}", offer(id));
         }
     }
-    // All are of this program, so the cluster goes on in its formats.
+    // All nodes run the current binary, so the cluster upgrades to its formats.
     raised(&client).await?;
     let writer = client.group("shop/offers@1").await?.writer(&["sold"], WriterOptions::default())?;
     let sold = |id: i64| WriteRow {
@@ -188,7 +188,7 @@ async fn directories_of_4b9ec45_open_whole() -> anyhow::Result<()> {
 async fn directories_of_1c229f5_open_with_rights_keys_audit_and_the_times_of_values() -> anyhow::Result<()> {
     let more = async |dir: &Path| {
         std::fs::copy(repository("tests/fixtures/1c229f5.yaml"), dir.join("crm.yaml"))?;
-        // Newer than the age that stands, and older than its row.
+        // This event is newer than the stored age, but older than the newest value of its row.
         std::fs::write(dir.join("late.csv"), "member_id,at,age\n1,1767225700,815\n")?;
         for (line, code, wanted) in [
             ("plan --check crm.yaml", 0, ""),
@@ -251,7 +251,7 @@ async fn directories_of_version_9_open_with_moved_metadata_and_drained_and_remov
         let expected = [(1, Drained, false), (2, Active, true), (3, Active, true), (4, Active, true)];
         ensure!(nodes.eq(expected) && health.paused, "{health:?}");
 
-        // Everything moves back to the node that gave it up.
+        // Move all replicas back to the drained node.
         says(dir, "placement resume", 0, "").await?;
         says(dir, "node undrain 1", 0, "").await?;
         until("a drained node", async || says(dir, "node drain 4 --wait 50", 0, "").await).await?;
@@ -299,7 +299,7 @@ async fn has_the_records_of_version_12(client: &Client<QuicTransport>) -> anyhow
     let exports = client.training_exports(LIMIT).await?.exports;
     ensure!(exports.iter().map(|of| &of.path).eq(["/data/march.parquet", "/data/unnamed.parquet"]), "{exports:?}");
 
-    // Visitor 1 was erased, so an event from before that stays out.
+    // Visitor 1 was erased, so an event from before the erasure is ignored.
     let writer = client.group("crm/visits@1").await?.writer(&["pages"], WriterOptions::default())?;
     let pages = |id: i64| WriteRow {
         key: vec![id.into()],

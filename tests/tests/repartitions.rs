@@ -1,4 +1,5 @@
-//! Partitions split and merge under reads, writes, a load and a follower of changes, also while a node dies; and by themselves.
+//! Partitions split and merge, on request and automatically. Reads, writes, loads and change streams continue, even if
+//! a node is killed.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use crate::PROGRAM;
 
 type Client = stoa_client::Client<QuicTransport>;
 
-/// Items that are written again and again, and others that a file has.
+/// The number of items that are written repeatedly, and the range of those that are loaded from a file.
 const ITEMS: i64 = 300;
 const LOADED: std::ops::Range<i64> = 1_000..31_000;
 
@@ -49,7 +50,8 @@ pub async fn change(cluster: &LocalCluster, what: &str, partition: PartitionId) 
     Ok(())
 }
 
-/// Writes all items in a session, and reads them elsewhere at its position, until it is told to stop; how often it has written them.
+/// Until `stop` is set, writes all items in a session and reads them through another client at the write's position.
+/// Returns the number of writes.
 async fn traffic(writing: &Client, reading: &Client, stop: &Cell<bool>) -> anyhow::Result<i64> {
     let options = WriterOptions { deadline: LIMIT, session: Some(25), ..WriterOptions::default() };
     let (writer, items) = (writing.group(GROUP).await?.writer(&["units", "note"], options)?, Vec::from_iter(0..ITEMS));
@@ -64,7 +66,7 @@ async fn traffic(writing: &Client, reading: &Client, stop: &Cell<bool>) -> anyho
     Ok(units)
 }
 
-/// Every write of every item must come once, in order.
+/// Checks that the change stream has every write of every item exactly once, in order.
 async fn follows(client: &Client, kept: &[u8], units: i64) -> anyhow::Result<()> {
     let mut changes = client.changes(GROUP, After::Position(ChangePosition::from_bytes(kept)?)).await?;
     let (mut seen, mut left) = (BTreeMap::new(), ITEMS * units);
@@ -102,7 +104,7 @@ async fn no_read_fails_and_no_write_is_lost_or_doubled_while_partitions_split_an
         let dies = leader(&client, first).await?;
         let merge = client.merge(first, LIMIT).await?;
         cluster.kill(&[dies]).await?;
-        // Its leader may die at the seal, and it be given up.
+        // The merge is aborted if its leader dies while sealing, so it is requested again.
         until("the merge", async || {
             ensure!(client.merge(first, LIMIT).await?.has_switched(), "{merge:?}");
             Ok(())
@@ -136,7 +138,7 @@ async fn partitions_merge_while_they_are_empty_and_split_under_a_load() -> anyho
     until("one partition", async || count(|count| count == 1).await).await?;
     let mut file = "item_id,event_time,units,note\n".to_owned();
     for units in 1..=2 {
-        // Equal event times: the later line must stand.
+        // The event times are equal, so the later line must win.
         LOADED
             .into_iter()
             .try_for_each(|item| writeln!(file, "{item},2026-01-01T00:00:00Z,{units},{}", note(item, units)))?;

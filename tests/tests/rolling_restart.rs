@@ -1,5 +1,5 @@
-//! One node after the other is stopped in order and started again, under writes and under reads in every zone: no write
-//! and no read fails, and every read finds what was acknowledged before it.
+//! Each node in turn is shut down gracefully and restarted, under writes and under reads in every zone. No request
+//! fails, and every read at a position sees the writes up to it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,20 +19,20 @@ use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
 const ITEMS: std::ops::Range<i64> = 0..100;
-/// Reads of every zone, and writes, that must have ended before the next step.
+/// The number of requests that each stream must complete before the next step.
 const ENDED_PER_STEP: u64 = 10;
 
-/// One stream of reads or writes, each after the one before.
+/// A sequence of reads or writes, with one request in flight.
 struct Stream {
     name: String,
     ended: Arc<AtomicU64>,
     task: JoinHandle<Option<anyhow::Result<()>>>,
 }
 
-/// What all streams share.
+/// The state that all streams share.
 #[derive(Default)]
 struct Shared {
-    /// How often all items were written, and the position of the last write.
+    /// The number of acknowledged writes of all items, and the position of the last one.
     acknowledged: Mutex<(i64, Position)>,
     stop: AtomicBool,
 }
@@ -93,7 +93,7 @@ async fn write_on(client: Client<QuicTransport>, shared: Arc<Shared>, ended: Arc
     Ok(())
 }
 
-/// Reads that ask for what was acknowledged, and reads that take what their zone has, in turn.
+/// Alternates between reads at the last acknowledged position and local reads.
 async fn read_on(client: Client<QuicTransport>, shared: Arc<Shared>, ended: Arc<AtomicU64>) -> anyhow::Result<()> {
     let items: Vec<i64> = ITEMS.collect();
     while !shared.stop.load(Ordering::Relaxed) {
@@ -108,7 +108,7 @@ async fn read_on(client: Client<QuicTransport>, shared: Arc<Shared>, ended: Arc<
     Ok(())
 }
 
-/// Waits until every stream has gone on; one that failed says why.
+/// Waits until every stream has made progress, or returns the error of one that has failed.
 async fn progress(streams: &mut [Stream]) -> anyhow::Result<()> {
     for Stream { name, ended, task } in streams {
         let before = ended.load(Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! People come in by tokens, whose issuer changes its keys and is down at times.
+//! Users authenticate with OIDC tokens, while the issuer rotates its keys or is down.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -30,7 +30,8 @@ fn fixture() -> anyhow::Result<Value> {
     Ok(serde_json::from_str(include_str!("../fixtures/tokens.json"))?)
 }
 
-/// Serves a file by HTTPS, under a certificate that is written to `ca`; hangs up while there is no file. Gives the port.
+/// Serves a file over HTTPS with a certificate that is written to `ca`, and returns the port. It closes connections
+/// while the file is missing.
 fn serve(file: PathBuf, ca: &Path) -> anyhow::Result<u16> {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(ca, made.cert.pem())?;
@@ -49,7 +50,7 @@ fn serve(file: PathBuf, ca: &Path) -> anyhow::Result<u16> {
     Ok(port)
 }
 
-/// The program with the administrator's certificate, and a token.
+/// Runs the CLI with the administrator's certificate and a token.
 async fn with_token(cluster: &LocalCluster, name: &str, args: &[&str]) -> anyhow::Result<Finished> {
     run(cluster, &[args, &["--token", fixture()?["tokens"][name].as_str().context("a token")?]].concat()).await
 }
@@ -66,7 +67,7 @@ async fn refused(cluster: &LocalCluster, token: &str, args: &[&str], why: &str) 
     Ok(())
 }
 
-/// A cluster that finds the keys of `file` where `source` says, and has followed a change of them.
+/// Starts a cluster that gets the keys in `file` through the OIDC settings in `source`, and checks a key rotation.
 async fn follows_keys(source: &str, file: &Path) -> anyhow::Result<LocalCluster> {
     std::fs::write(file, fixture()?["keys"].to_string())?;
     let mut options = LocalClusterOptions { partitions: 2, ..LocalClusterOptions::new("tokens", PROGRAM) };

@@ -1,5 +1,5 @@
-//! Two of three nodes are killed: no write is acknowledged any more, each ends by itself within its deadline and says that
-//! there is no quorum, reads go on from the node that is left, and when the others are back, writes go on by themselves.
+//! Two of three nodes are killed. No write is acknowledged: each fails within its deadline, and the leader reports the
+//! lost quorum. The remaining node still serves reads, and writes resume when the others return.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::PROGRAM;
 
 const PARTITIONS: u64 = 4;
 const ITEMS: std::ops::Range<i64> = 0..100;
-/// The deadline of writes that cannot be taken.
+/// The deadline of writes that must fail.
 const DEADLINE: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,13 +27,13 @@ async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_go_on() -> any
     let admin = cluster.client(ZONES[0]).await?;
     define(&admin).await?;
     let written = position(&admin, &writer(&admin).await?.write_rows(&rows(ITEMS, 1)).await?)?;
-    // All have all, and a leader has told them so: from now on any node can answer for itself.
+    // Once every replica has the rows and knows that they are committed, any node can serve them alone.
     equal_digests(&admin).await?;
     for node in cluster.nodes() {
         serves(&cluster, &admin, node).await?;
     }
 
-    // The one that is left leads a partition, and must notice that it does no more.
+    // Keep a leader alive. It must notice that it has lost its quorum.
     let partition = partitions(&admin).pop_first().context("a cluster has a partition")?;
     let left = leader(&admin, partition).await?;
     let client = cluster.client(cluster.zone(left)?).await?;
@@ -66,7 +66,7 @@ async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_go_on() -> any
         }
     })
     .await?;
-    // Of the rows of the second writing none may show: without a quorum nothing is committed.
+    // Nothing is committed without a quorum, so the second write must not be visible.
     everything_is_read(&client, None, 1).await?;
     everything_is_read(&client, Some(&written), 1).await?;
 

@@ -1,5 +1,5 @@
-//! A rolling upgrade from the program that was released first, which `STOA_TEST_RELEASED` names, to this one: nodes of both apply
-//! the same log and hold the same, and what writers of some features of a row may rely on begins when all nodes speak it.
+//! A rolling upgrade from the first release, which `STOA_TEST_RELEASED` names. Nodes of both releases apply the same
+//! log to the same state. Per-value event times, which partial writes rely on, take effect once all nodes support them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -44,12 +44,12 @@ features:
   - {group: shop/visits@1, feature: clicks}
   - {group: shop/visits@1, feature: city}
 ";
-/// Visitors of one round of writes.
+/// The number of visitors per round of writes.
 const VISITORS: i64 = 40;
-/// An event time, microseconds since 1970; others are so many seconds later.
+/// The base event time, in microseconds since 1970.
 const FIRST_EVENT: i64 = 1_700_000_000_000_000;
 
-/// Writes one feature of some visitors, of an event so many seconds after the first.
+/// Writes one feature of some visitors, with an event time `seconds` after the base.
 async fn write(
     client: &Client<QuicTransport>,
     visitors: std::ops::Range<i64>,
@@ -70,8 +70,8 @@ async fn write(
     Ok(())
 }
 
-/// Two writers of one feature each, whose events come in the order of their times for the first half of the visitors, and the
-/// other way round for the others.
+/// Writes two features separately. They arrive in event time order for the first half of the visitors, and in reverse
+/// order for the rest.
 async fn write_round(client: &Client<QuicTransport>, round: i64) -> anyhow::Result<std::ops::Range<i64>> {
     let visitors = round * VISITORS..(round + 1) * VISITORS;
     let half = visitors.start + VISITORS / 2;
@@ -83,7 +83,7 @@ async fn write_round(client: &Client<QuicTransport>, round: i64) -> anyhow::Resu
     Ok(visitors)
 }
 
-/// What the view shows of visitors, of the newest that there is.
+/// Reads the latest features of these visitors.
 async fn read(client: &Client<QuicTransport>, visitors: std::ops::Range<i64>) -> anyhow::Result<Vec<[Value; 2]>> {
     let view = client.view("shop/visits@1").await?;
     let mut rows = Rows::new(&["visitor_id"]);
@@ -117,7 +117,7 @@ async fn nodes_of_two_programs_hold_the_same_until_all_are_of_the_new_one() -> a
         equal_digests(&client).await.with_context(|| format!("with node {node} of the new program"))?;
     }
     raised(&client).await?;
-    // Whichever of two writers comes first: both features are there.
+    // Both features are now kept, whichever write arrives first.
     round += 1;
     let last = write_and_read(&client, round).await?;
     let whole = [Value::Int(round), Value::String(format!("city {round}"))];

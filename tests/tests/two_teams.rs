@@ -1,4 +1,5 @@
-//! Two teams share a feature, a third one sees nothing of it, and what is taken away is refused everywhere within seconds, under load.
+//! Access control between projects. Two teams share a feature that a third cannot see, and a revoked permission is
+//! refused on every node within seconds, under load.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use stoa_tests::start;
 
 use crate::PROGRAM;
 
-/// What a right that was taken away may still be good for.
+/// How long a revoked permission may still work.
 const TAKEN_MAX: Duration = Duration::from_secs(5);
 
 const CATALOG: &str = "kind: project
@@ -51,7 +52,7 @@ entities: [customer]
 features: [{group: crm/profile@1, feature: age}]
 ";
 
-/// The program as a principal.
+/// Runs the CLI as the principal `who`.
 async fn stoa(cluster: &LocalCluster, who: &str, args: &[&str]) -> anyhow::Result<Finished> {
     let mut command = command(cluster, ZONES[0], args);
     command.env("STOA_PRINCIPAL", who);
@@ -108,7 +109,7 @@ async fn a_granted_feature_is_read_a_foreign_one_is_not_and_a_right_ends_within_
     audit(&cluster).await
 }
 
-/// What was done and refused is told, and nobody changes that unseen.
+/// The audit log records changes and denials, and `audit verify` detects tampering.
 async fn audit(cluster: &LocalCluster) -> anyhow::Result<()> {
     forbidden(cluster, "crm_owner", &["audit", "export"]).await?;
     let told = stoa(cluster, "admin", &["audit", "export"]).await?.succeeded()?.out;
@@ -160,7 +161,7 @@ entities: [customer]
 features: [{group: lab/trial@1, feature: score}]
 ";
 
-/// A project that asks for more than its quota waits, and cannot raise it. Others get their answers.
+/// A project that exceeds its quota is throttled and cannot raise the quota. Other projects are not affected.
 async fn quotas(cluster: &LocalCluster) -> anyhow::Result<()> {
     std::fs::write(cluster.dir().join("lab.yaml"), LAB)?;
     stoa(cluster, "admin", &["certificate", "lab"]).await?.succeeded()?;
@@ -197,7 +198,7 @@ async fn quotas(cluster: &LocalCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A key has the rights of its role in its project until it ends.
+/// An API key has the permissions of its role in its project until it is deleted.
 async fn keys(cluster: &LocalCluster) -> anyhow::Result<()> {
     let create = ["key", "create", "model", "--project", "shop", "--role", "reader"];
     forbidden(cluster, "ranker", &create).await?;
@@ -220,7 +221,7 @@ async fn keys(cluster: &LocalCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The ranker reads at all nodes, and is taken its right.
+/// Revokes the ranker's permission while it reads from all nodes.
 async fn revoke(cluster: &LocalCluster) -> anyhow::Result<()> {
     let mut readers = JoinSet::new();
     for (seed, zone) in cluster.seeds().iter().zip(ZONES) {
@@ -242,7 +243,7 @@ async fn revoke(cluster: &LocalCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How many reads there were until one was refused.
+/// Returns the number of reads before the first denial.
 async fn read_until_refused(client: Client<QuicTransport>) -> anyhow::Result<u32> {
     let view = client.view("shop/rank@1").await?;
     let mut rows = Rows::new(&["customer_id"]);

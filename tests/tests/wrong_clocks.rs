@@ -1,4 +1,4 @@
-//! Calendars that differ, and one that jumps: events of today are taken whoever leads, and no row expires before its time.
+//! The nodes' wall clocks differ, and one jumps. Any leader accepts current events, and no row expires early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
 
-/// Enough that each node leads some.
+/// Enough partitions for each node to lead some.
 const PARTITIONS: u64 = 8;
 const ITEMS: std::ops::Range<i64> = 0..200;
-/// Rounds of writes, all but two of them while a calendar is a day ahead.
+/// The number of writes. During all but two of them, one clock is a day ahead.
 const ROUNDS: i64 = 60;
 
 const HOUR_S: i64 = 3_600;
@@ -57,7 +57,7 @@ async fn calendars_that_differ_and_jump_refuse_nothing_and_expire_nothing() -> a
         let clock = format!("STOA_TEST_CLOCK={}", file(zone).display());
         places.insert(zone.to_owned(), Place { launch: vec!["env".to_owned(), clock], ..Place::default() });
     }
-    // From the first row on, one of them is two hours behind.
+    // One clock is two hours behind from the start.
     set(ZONES[0], -2 * HOUR_S)?;
     let options =
         LocalClusterOptions { partitions: PARTITIONS, places, ..LocalClusterOptions::new("wrong_clocks", PROGRAM) };
@@ -68,7 +68,7 @@ async fn calendars_that_differ_and_jump_refuse_nothing_and_expire_nothing() -> a
     write(&client, 1).await?;
     all_are_there(&client, 1).await?;
 
-    // One jumps a day ahead, and back.
+    // Another clock jumps a day ahead, and later back.
     set(ZONES[2], 24 * HOUR_S)?;
     for times in 2..ROUNDS {
         write(&client, times).await?;
@@ -81,7 +81,7 @@ async fn calendars_that_differ_and_jump_refuse_nothing_and_expire_nothing() -> a
     Ok(())
 }
 
-/// Writes all items with the time of now.
+/// Writes all items with the current time.
 async fn write(client: &Client<QuicTransport>, times: i64) -> anyhow::Result<()> {
     let options = WriterOptions { deadline: LIMIT, on_lost_answer: OnLostAnswer::Resend, ..WriterOptions::default() };
     let writer = client.group("shop/seen@1").await?.writer(&["times"], options)?;
@@ -97,7 +97,7 @@ async fn write(client: &Client<QuicTransport>, times: i64) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Reads all items in each zone's nearest replica, until it has what was written last.
+/// Waits until a local read returns the last write of all items.
 async fn all_are_there(client: &Client<QuicTransport>, times: i64) -> anyhow::Result<()> {
     let view = client.view("shop/seen@1").await?;
     let mut rows = Rows::new(&["item_id"]);

@@ -1,7 +1,7 @@
-//! The `stoa` program, as the end-to-end tests start it: the same entry point, built as one of their own programs.
+//! The `stoa` binary that the end-to-end tests start. It has the same entry point as the released one.
 //!
-//! `STOA_TEST_CLOCK` names a file with the seconds by which the calendar of a node is wrong. The file is read again and again, so that a test
-//! can have the calendar jump.
+//! `STOA_TEST_CLOCK` names a file with an offset in seconds, which a node adds to its wall clock. The file is polled,
+//! so a test can make the clock jump.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,10 +13,10 @@ use clap::Parser;
 use stoa::cli::NodeCommand;
 use stoa_env::{BootTime, Clock, RealClock, WallTime};
 
-/// Between two looks at the file.
+/// How often the offset file is read.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// The machine's clock, but for its calendar.
+/// The real clock, with an offset in microseconds added to the wall time.
 struct WrongCalendar(AtomicI64);
 
 impl Clock for WrongCalendar {
