@@ -9,7 +9,7 @@ export CI=true PATH="$PATH:/usr/sbin:/sbin" CARGO_TARGET_DIR=$PWD/target
 export STOA_TEST_PYTHON=$PWD/target/python/bin/python STOA_TEST_HOPSWORKS_PYTHON=$PWD/target/hopsworks/bin/python
 
 # The tests of `cargo test --workspace` that need builds of earlier releases. `.ci/full upgrades` runs them.
-upgrade_tests=(upgraded_from_33688c3 upgraded_from_636266f1 two_programs:: the_program_that_was_released_first)
+upgrade_tests=(upgraded_from_33688c3 upgraded_from_636266f1 two_programs:: the_cli_of_the_first_release)
 # Its slowest tests. `.ci/full rust` runs them.
 slow_tests=(
   # Simulations with many seeds. The `simulator` job of `.ci/run` samples faults and scenarios, but not federation.

@@ -25,9 +25,9 @@ const PRINCIPAL: &str = "app";
 /// The number of concurrent streams that a node allows per client connection.
 const STREAMS: usize = 256;
 /// The size of a request that is far over the limit.
-const MUCH: usize = 20 << 20;
+const OVERSIZED_BYTES: usize = 20 << 20;
 /// The size of a request that needs one of the node's few slots for large requests.
-const LARGE: usize = 1 << 20;
+const LARGE_BYTES: usize = 1 << 20;
 /// The number of concurrent large requests.
 const LARGE_STREAMS: usize = 200;
 /// The pause between small requests, so that the test exercises memory limits and not the CPU.
@@ -41,7 +41,7 @@ pub struct Attacker {
     endpoint: Endpoint,
     target: SocketAddr,
     cluster: ClusterId,
-    strikes: Arc<AtomicU64>,
+    attempts: Arc<AtomicU64>,
 }
 
 impl Attacker {
@@ -49,8 +49,8 @@ impl Attacker {
     pub fn of(cluster: &LocalCluster, id: ClusterId, node: u64) -> anyhow::Result<Self> {
         let file = |name: &str| cluster.certs().join(name);
         let mut roots = rustls::RootCertStore::empty();
-        for authority in CertificateDer::pem_file_iter(file("ca.pem"))? {
-            roots.add(authority?)?;
+        for ca in CertificateDer::pem_file_iter(file("ca.pem"))? {
+            roots.add(ca?)?;
         }
         let chain =
             CertificateDer::pem_file_iter(file(&format!("client-{PRINCIPAL}.pem")))?.collect::<Result<_, _>>()?;
@@ -69,16 +69,16 @@ impl Attacker {
         config.transport_config(Arc::new(transport));
         let mut endpoint = Endpoint::client((Ipv4Addr::LOCALHOST, 0).into())?;
         endpoint.set_default_client_config(config);
-        Ok(Self { endpoint, target: cluster.addr(node)?, cluster: id, strikes: Arc::default() })
+        Ok(Self { endpoint, target: cluster.addr(node)?, cluster: id, attempts: Arc::default() })
     }
 
     /// The number of requests or datagrams sent so far.
-    pub fn strikes(&self) -> u64 {
-        self.strikes.load(Ordering::Relaxed)
+    pub fn attempts(&self) -> u64 {
+        self.attempts.load(Ordering::Relaxed)
     }
 
-    fn struck(&self) {
-        self.strikes.fetch_add(1, Ordering::Relaxed);
+    fn count_attempt(&self) {
+        self.attempts.fetch_add(1, Ordering::Relaxed);
     }
 
     async fn connect(&self) -> anyhow::Result<Connection> {
@@ -98,7 +98,7 @@ impl Attacker {
             }
             // It does not matter if a full buffer drops the datagram.
             let _lost = socket.send_to(&bytes, self.target);
-            self.struck();
+            self.count_attempt();
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -111,9 +111,9 @@ impl Attacker {
                 let (mut send, mut recv) = connection.open_bi().await?;
                 // Any response or reset is acceptable, as long as the stream ends.
                 if send.write_all(&self.frame()).await.is_ok() && send.finish().is_ok() {
-                    let _answer_or_none = recv.read_to_end(MUCH).await;
+                    let _answer_or_none = recv.read_to_end(OVERSIZED_BYTES).await;
                 }
-                self.struck();
+                self.count_attempt();
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -167,7 +167,7 @@ impl Attacker {
                     if send.write_all(b"S").await.is_ok() {
                         kept.push((send, recv));
                     }
-                    self.struck();
+                    self.count_attempt();
                 }
                 streams = kept;
                 tokio::time::sleep(LONG_PAUSE).await;
@@ -176,7 +176,7 @@ impl Attacker {
     }
 
     /// Sends as many requests as allowed, and never reads the responses.
-    pub async fn unread(self) -> anyhow::Result<()> {
+    pub async fn unread_responses(self) -> anyhow::Result<()> {
         let header = FrameHeader {
             kind: Kind::Map as u16,
             request_id: 1,
@@ -198,31 +198,31 @@ impl Attacker {
                     let _already_reset = send.finish();
                 }
                 held.push((send, recv));
-                self.struck();
+                self.count_attempt();
             }
         }
     }
 
     /// Starts many large requests and one that is far over the limit, and completes none.
-    pub async fn much(self) -> anyhow::Result<()> {
+    pub async fn oversized(self) -> anyhow::Result<()> {
         let piece = random(64 << 10);
         loop {
             let connection = self.connect().await?;
             let mut streams = JoinSet::new();
             for number in 0..LARGE_STREAMS {
                 let (mut send, mut recv) = connection.open_bi().await?;
-                let (piece, bytes) = (piece.clone(), if number == 0 { MUCH } else { LARGE });
+                let (piece, bytes) = (piece.clone(), if number == 0 { OVERSIZED_BYTES } else { LARGE_BYTES });
                 streams.spawn(async move {
                     let mut sent = 0;
                     while sent < bytes && send.write_all(&piece).await.is_ok() {
                         sent += piece.len();
                     }
                     // Keep the stream open until the node resets it.
-                    let _reset = recv.read_to_end(MUCH).await;
+                    let _reset = recv.read_to_end(OVERSIZED_BYTES).await;
                 });
             }
             while streams.join_next().await.is_some() {
-                self.struck();
+                self.count_attempt();
             }
             tokio::time::sleep(LONG_PAUSE).await;
         }
@@ -240,7 +240,7 @@ fn random(bytes: usize) -> Vec<u8> {
 }
 
 /// The resident memory of a process, in bytes.
-pub fn memory(process: u32) -> anyhow::Result<u64> {
+pub fn resident_bytes(process: u32) -> anyhow::Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("/proc tells no VmRSS")?;
     let kib: u64 = line.trim().trim_end_matches("kB").trim().parse()?;

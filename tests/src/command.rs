@@ -28,7 +28,7 @@ impl Finished {
     }
 
     /// Whether its standard output or standard error contains this text.
-    pub fn says(&self, text: &str) -> bool {
+    pub fn printed(&self, text: &str) -> bool {
         self.out.contains(text) || self.err.contains(text)
     }
 

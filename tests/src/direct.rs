@@ -18,7 +18,7 @@ use crate::items::{FIRST_EVENT_US, batch, key};
 
 /// A client of a single node.
 #[derive(Clone)]
-pub struct Direct {
+pub struct DirectClient {
     transport: QuicTransport,
     peer: Peer,
     cluster: ClusterId,
@@ -35,19 +35,19 @@ pub enum DirectError {
     Transport(#[from] TransportError),
     /// The request could not be built, or the response was not valid for it.
     #[error("no answer to the request: {0}")]
-    Unfit(String),
+    Invalid(String),
 }
 
 impl DirectError {
     /// Whether this error guarantees that the write was not applied and never will be.
-    pub fn excludes_it(&self) -> bool {
+    pub fn rules_out_write(&self) -> bool {
         use ErrorCode::{DeadlineExceeded, Halted, LogFailed, OutcomeUnknown};
         match self {
             Self::Refused(error) => !matches!(error.code, OutcomeUnknown | DeadlineExceeded | Halted | LogFailed),
             Self::Transport(
                 TransportError::NotSent { .. } | TransportError::Untrusted { .. } | TransportError::NoRoom { .. },
             ) => true,
-            Self::Transport(_) | Self::Unfit(_) => false,
+            Self::Transport(_) | Self::Invalid(_) => false,
         }
     }
 }
@@ -59,7 +59,7 @@ pub fn credentials(cluster: &LocalCluster) -> anyhow::Result<Credentials> {
     Ok(Credentials::from_pem_files(&ca, &cert, &key, RealClock.wall())?)
 }
 
-impl Direct {
+impl DirectClient {
     /// Creates a client of `node` that has its own connection.
     pub fn to(cluster: &LocalCluster, client: &Client<QuicTransport>, node: u64) -> anyhow::Result<Self> {
         let transport = QuicTransport::client_only(credentials(cluster)?, QuicOptions::default())?;
@@ -70,7 +70,7 @@ impl Direct {
     /// Sends a request of any kind.
     pub async fn call<A: Wire>(&self, kind: Kind, request: &impl Wire, limit: Duration) -> Result<A, DirectError> {
         let body = self.call_for_bytes(kind, request, limit).await?;
-        A::from_bytes(&body).map_err(|error| DirectError::Unfit(error.to_string()))
+        A::from_bytes(&body).map_err(|error| DirectError::Invalid(error.to_string()))
     }
 
     async fn call_for_bytes(&self, kind: Kind, request: &impl Wire, limit: Duration) -> Result<Bytes, DirectError> {
@@ -83,10 +83,10 @@ impl Direct {
         };
         let frame = encode_frame(&header, &encode_request(&Caller::default(), request));
         let answer = self.transport.call(self.peer, Channel::Client, frame, limit).await?;
-        let unfit = |why: String| DirectError::Unfit(why);
-        let (header, body) = decode_frame(&answer).map_err(|error| unfit(error.to_string()))?;
+        let invalid = |why: String| DirectError::Invalid(why);
+        let (header, body) = decode_frame(&answer).map_err(|error| invalid(error.to_string()))?;
         if header.kind == KIND_ERROR {
-            let error = ErrorBody::from_bytes(&body).map_err(|error| unfit(error.to_string()))?;
+            let error = ErrorBody::from_bytes(&body).map_err(|error| invalid(error.to_string()))?;
             return Err(DirectError::Refused(error));
         }
         Ok(body)
@@ -101,7 +101,7 @@ impl Direct {
         units: i64,
         limit: Duration,
     ) -> Result<WriteAnswer, DirectError> {
-        let batch = batch(group, item, units).map_err(|error| DirectError::Unfit(format!("{error:#}")))?;
+        let batch = batch(group, item, units).map_err(|error| DirectError::Invalid(format!("{error:#}")))?;
         let request = WriteRequest { partition, step: None, batch };
         self.call(Kind::Write, &request, limit).await
     }
@@ -115,20 +115,20 @@ impl Direct {
         level: ReadLevel,
         limit: Duration,
     ) -> Result<i64, DirectError> {
-        let unfit = |why: &str| DirectError::Unfit(why.to_owned());
+        let invalid = |why: &str| DirectError::Invalid(why.to_owned());
         let mut keys = KeyBlock::new();
-        keys.push(&key(group, item).map_err(|error| unfit(&error.to_string()))?);
+        keys.push(&key(group, item).map_err(|error| invalid(&error.to_string()))?);
         let features = group.feature("units").into_iter().collect();
         let projection = Projection { group: group.id, schema_version: group.schema_version, features };
         let section = ReadSection { partition, at_least: LogIndex(0), projection: 0, first_key: 0, keys: 1 };
         let request = ReadRequest { level, projections: vec![projection], keys, sections: vec![section] };
         let answer = self.call_for_bytes(Kind::Read, &request, limit).await?;
-        let answer = parse_answer(answer).map_err(|error| unfit(&error.to_string()))?.pop();
-        let rows = answer.ok_or_else(|| unfit("no section"))?.map_err(DirectError::Refused)?;
+        let answer = parse_answer(answer).map_err(|error| invalid(&error.to_string()))?.pop();
+        let rows = answer.ok_or_else(|| invalid("no section"))?.map_err(DirectError::Refused)?;
         match (rows.rows() == 1).then(|| rows.status(0)) {
             Some(RowStatus::Found) => Ok(rows.event_time(0) - FIRST_EVENT_US),
             Some(RowStatus::NotFound) => Ok(0),
-            _ => Err(unfit("a row that cannot be")),
+            _ => Err(invalid("a row that cannot be")),
         }
     }
 

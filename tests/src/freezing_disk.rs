@@ -17,7 +17,7 @@ pub struct FreezingDisk {
 }
 
 /// Why this machine cannot freeze a file system, or `None` if it can.
-pub fn impossible() -> Option<String> {
+pub fn unavailable_reason() -> Option<String> {
     let probe = tempfile::tempdir().ok()?;
     let frozen = FreezingDisk::mount(&probe.path().join("disk")).and_then(|disk| disk.freeze());
     frozen.err().map(|error| format!("no file system can be frozen: {error:#}"))
@@ -40,7 +40,7 @@ impl FreezingDisk {
     }
 
     /// Lets the blocked writes finish.
-    pub fn thaw(&self) -> anyhow::Result<()> {
+    pub fn unfreeze(&self) -> anyhow::Result<()> {
         system("fsfreeze", &[OsStr::new("--unfreeze"), self.dir.as_os_str()])
     }
 }
@@ -48,7 +48,7 @@ impl FreezingDisk {
 impl Drop for FreezingDisk {
     fn drop(&mut self) {
         // This fails if the disk is not frozen.
-        let _not_frozen = self.thaw();
+        let _not_frozen = self.unfreeze();
         // Unmount lazily, because a node may have open files here until the test kills it.
         if let Err(error) = system("umount", &["--lazy".as_ref(), self.dir.as_os_str()]) {
             eprintln!("{} could not be unmounted: {error:#}", self.dir.display());

@@ -4,7 +4,7 @@
 //! The harness sees only what a user sees: the CLI, the client and the files. It must not depend on the product's
 //! internals. Tests poll for conditions instead of sleeping, with time limits that a busy machine does not reach.
 //!
-//! Start with [`start`], [`items`] for test data and [`command`] for the CLI. [`ledger`] and [`traffic`] generate
+//! Start with [`start`], [`items`] for test data and [`command`] for the CLI. [`write_tracker`] and [`traffic`] generate
 //! verified load. [`small_disk`], [`freezing_disk`], [`zones`] and [`attack`] inject faults.
 
 pub mod attack;
@@ -13,7 +13,6 @@ pub mod direct;
 pub mod federation;
 pub mod freezing_disk;
 pub mod items;
-pub mod ledger;
 pub mod operator;
 pub mod replicas;
 pub mod s3;
@@ -22,6 +21,7 @@ pub mod source_reports;
 pub mod stored;
 pub mod traffic;
 pub mod wait;
+pub mod write_tracker;
 pub mod zones;
 
 use std::io::Write;
@@ -37,7 +37,7 @@ pub async fn start(name: &str, program: &str, partitions: u64) -> anyhow::Result
     let options = LocalClusterOptions { partitions, ..LocalClusterOptions::new(name, program) };
     let cluster = LocalCluster::start(options, LIMIT).await?;
     // At the first cluster version, definitions reach partitions in the background and change their digests.
-    replicas::raised(&cluster.client("a").await?).await?;
+    replicas::at_latest_version(&cluster.client("a").await?).await?;
     Ok(cluster)
 }
 

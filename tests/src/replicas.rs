@@ -17,7 +17,7 @@ use crate::wait::until;
 /// The ID under which a replica reports the digest of its state other than rows.
 const STATE_DIGEST_ID: FeatureGroupId = FeatureGroupId(0);
 /// The time limit for one node's response.
-const ANSWER_LIMIT: Duration = Duration::from_secs(5);
+const RESPONSE_LIMIT: Duration = Duration::from_secs(5);
 
 /// For each partition, the digest of each feature group and the number of rows.
 pub type Digests = BTreeMap<PartitionId, (Vec<(FeatureGroupId, u128)>, u64)>;
@@ -28,7 +28,7 @@ pub fn partitions(client: &Client<QuicTransport>) -> BTreeSet<PartitionId> {
 }
 
 /// The digests of the rows alone, without writer sessions, definitions and partition time.
-pub fn of_rows(digests: &Digests) -> Digests {
+pub fn row_digests(digests: &Digests) -> Digests {
     let mut rows = digests.clone();
     rows.values_mut().for_each(|(groups, _)| groups.retain(|(id, _)| *id != STATE_DIGEST_ID));
     rows
@@ -59,12 +59,15 @@ async fn equal(
     let replicas = map.partition(partition).context("the map has lost a partition")?.replicas.clone();
     let mut first: Option<(NodeId, DigestAnswer)> = None;
     for replica in replicas.iter().filter(|replica| nodes.contains(&replica.node)) {
-        let digest = client.digest(replica.node, partition, ANSWER_LIMIT).await?;
+        let digest = client.digest(replica.node, partition, RESPONSE_LIMIT).await?;
         match &first {
             None => first = Some((replica.node, digest)),
             Some((node, other)) => {
-                let there = replica.node;
-                ensure!(*other == digest, "partition {partition}: node {node} has {other:?}, node {there} {digest:?}");
+                let other_node = replica.node;
+                ensure!(
+                    *other == digest,
+                    "partition {partition}: node {node} has {other:?}, node {other_node} {digest:?}"
+                );
             }
         }
     }
@@ -81,7 +84,7 @@ pub async fn leader(client: &Client<QuicTransport>, partition: PartitionId) -> a
     until("a leader", async || {
         let mut found: Option<(u64, NodeId)> = None;
         for node in &client.map().nodes {
-            let Ok(status) = client.status(node.id, ANSWER_LIMIT).await else { continue };
+            let Ok(status) = client.status(node.id, RESPONSE_LIMIT).await else { continue };
             let led = status.replicas.iter().find(|r| r.partition == partition && r.leader == Some(node.id));
             found = found.max(led.map(|replica| (replica.term, node.id)));
         }
@@ -94,7 +97,7 @@ pub async fn leader(client: &Client<QuicTransport>, partition: PartitionId) -> a
 pub async fn terms(client: &Client<QuicTransport>) -> anyhow::Result<BTreeMap<PartitionId, u64>> {
     let mut terms = BTreeMap::new();
     for node in &client.map().nodes {
-        for replica in client.status(node.id, ANSWER_LIMIT).await?.replicas {
+        for replica in client.status(node.id, RESPONSE_LIMIT).await?.replicas {
             let term = terms.entry(replica.partition).or_insert(0);
             *term = replica.term.max(*term);
         }
@@ -103,13 +106,13 @@ pub async fn terms(client: &Client<QuicTransport>) -> anyhow::Result<BTreeMap<Pa
 }
 
 /// Waits until a node serves a replica of every partition and of the metadata group.
-pub async fn serves(cluster: &LocalCluster, client: &Client<QuicTransport>, node: u64) -> anyhow::Result<()> {
+pub async fn serving(cluster: &LocalCluster, client: &Client<QuicTransport>, node: u64) -> anyhow::Result<()> {
     let addr = cluster.addr(node)?;
     let wanted = partitions(client).len() + 1;
     until("a node that serves", async || {
-        let status = client.status_at(addr, ANSWER_LIMIT).await?;
-        let trouble: Vec<_> = status.replicas.iter().filter(|replica| !replica.trouble.is_empty()).collect();
-        ensure!(trouble.is_empty(), "replicas of node {node} do not serve: {trouble:?}");
+        let status = client.status_at(addr, RESPONSE_LIMIT).await?;
+        let unhealthy: Vec<_> = status.replicas.iter().filter(|replica| !replica.trouble.is_empty()).collect();
+        ensure!(unhealthy.is_empty(), "replicas of node {node} do not serve: {unhealthy:?}");
         ensure!(status.replicas.len() == wanted, "node {node} has {} replicas of {wanted}", status.replicas.len());
         Ok(())
     })
@@ -118,10 +121,10 @@ pub async fn serves(cluster: &LocalCluster, client: &Client<QuicTransport>, node
 
 /// Waits until every node is at the latest cluster version. A new cluster starts at the first version, and is upgraded
 /// once all nodes have joined.
-pub async fn raised(client: &Client<QuicTransport>) -> anyhow::Result<()> {
-    until("a cluster at this program's version", async || {
+pub async fn at_latest_version(client: &Client<QuicTransport>) -> anyhow::Result<()> {
+    until("a cluster at the latest version", async || {
         for node in client.map().nodes.iter().map(|node| node.id) {
-            let at = client.status(node, ANSWER_LIMIT).await?.cluster_version;
+            let at = client.status(node, RESPONSE_LIMIT).await?.cluster_version;
             ensure!(at == CLUSTER_VERSION, "node {node} is at cluster version {at}, not {CLUSTER_VERSION}");
         }
         Ok(())
@@ -133,10 +136,10 @@ pub async fn raised(client: &Client<QuicTransport>) -> anyhow::Result<()> {
 pub fn files(cluster: &LocalCluster) -> anyhow::Result<BTreeSet<PathBuf>> {
     let mut out = BTreeSet::new();
     for node in cluster.nodes() {
-        let lasts = |path: &PathBuf| {
+        let is_stable = |path: &PathBuf| {
             path.file_name().is_none_or(|name| name != "witness") && path.extension().is_none_or(|end| end != "new")
         };
-        out.extend(files_in(&cluster.data_dir(node))?.into_iter().filter(lasts));
+        out.extend(files_in(&cluster.data_dir(node))?.into_iter().filter(is_stable));
     }
     Ok(out)
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, bail, ensure};
 /// The name of the file that fills the disk.
 const FILLER: &str = "filler";
 /// The size of each write to that file, in bytes.
-const PIECE: usize = 4 << 10;
+const WRITE_BYTES: usize = 4 << 10;
 
 /// A mounted disk. It is unmounted on drop.
 pub struct SmallDisk {
@@ -20,7 +20,7 @@ pub struct SmallDisk {
 }
 
 /// Why this machine cannot mount a file system, or `None` if it can.
-pub fn impossible() -> Option<String> {
+pub fn unavailable_reason() -> Option<String> {
     let probe = tempfile::tempdir().ok()?;
     SmallDisk::mount(probe.path(), 1).err().map(|error| format!("no file system can be mounted: {error:#}"))
 }
@@ -30,15 +30,15 @@ impl SmallDisk {
     pub fn mount(dir: &Path, mib: u32) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let size = format!("size={mib}m");
-        let how = ["-t", "tmpfs", "-o", &size, "stoa-test"].map(OsStr::new);
-        system("mount", &[&how[..], &[dir.as_os_str()]].concat())?;
+        let options = ["-t", "tmpfs", "-o", &size, "stoa-test"].map(OsStr::new);
+        system("mount", &[&options[..], &[dir.as_os_str()]].concat())?;
         Ok(Self { dir: dir.to_owned() })
     }
 
     /// Uses up all free space.
     pub fn fill(&self) -> anyhow::Result<()> {
         let mut file = std::fs::File::options().create(true).append(true).open(self.dir.join(FILLER))?;
-        let piece = [b'x'; PIECE];
+        let piece = [b'x'; WRITE_BYTES];
         loop {
             match file.write_all(&piece) {
                 Ok(()) => {}

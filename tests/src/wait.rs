@@ -11,19 +11,19 @@ pub const LIMIT: Duration = Duration::from_secs(60);
 const POLLS: u32 = 1_200;
 
 /// Repeats `check` until it succeeds. After [`LIMIT`], returns its last error.
-pub async fn until<T>(what: &str, look: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    until_within(what, LIMIT, look).await
+pub async fn until<T>(what: &str, check: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    until_within(what, LIMIT, check).await
 }
 
 /// [`until`] with another time limit.
 pub async fn until_within<T>(
     what: &str,
     limit: Duration,
-    mut look: impl AsyncFnMut() -> anyhow::Result<T>,
+    mut check: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let start = RealClock.boot();
     loop {
-        match look().await {
+        match check().await {
             Ok(found) => return Ok(found),
             Err(error) if RealClock.boot().since(start) > limit => {
                 return Err(error.context(format!("{what}: not within {limit:?}")));

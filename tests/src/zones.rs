@@ -24,7 +24,7 @@ pub struct ZoneNetwork {
 }
 
 /// Why this machine cannot create network namespaces, or `None` if it can.
-pub fn impossible() -> Option<String> {
+pub fn unavailable_reason() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("network namespaces need root".into());
     }
@@ -37,52 +37,52 @@ pub fn impossible() -> Option<String> {
 
 fn ip(args: &[&str]) -> anyhow::Result<String> {
     let output = Command::new("ip").args(args).output().context("running ip; it is in the package iproute2")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "ip {}: {}", args.join(" "), said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "ip {}: {}", args.join(" "), stderr.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// The third octet of a namespace's subnet.
-fn number(space: &str) -> u8 {
-    ZONES.iter().position(|zone| *zone == space).map_or(100, |at| at as u8 + 1)
+fn number(area: &str) -> u8 {
+    ZONES.iter().position(|zone| *zone == area).map_or(100, |at| at as u8 + 1)
 }
 
-fn address(space: &str) -> Ipv4Addr {
-    Ipv4Addr::new(10, 77, number(space), 2)
+fn address(area: &str) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, number(area), 2)
 }
 
 impl ZoneNetwork {
     /// Creates the namespaces and the links between them.
     pub fn new() -> anyhow::Result<Self> {
-        sweep()?;
+        remove_stale()?;
         let network = Self { prefix: format!("{PREFIX}{}-", std::process::id()) };
         network.add(ROUTER)?;
         // Settings under /proc/sys/net belong to the namespace of the process that writes them.
         let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
         ip(&["netns", "exec", &network.name(ROUTER), "sh", "-c", forward])?;
-        for space in ZONES.into_iter().chain([CLIENTS]) {
-            network.join(space).with_context(|| format!("the network of {space}"))?;
+        for area in ZONES.into_iter().chain([CLIENTS]) {
+            network.join(area).with_context(|| format!("the network of {area}"))?;
         }
         Ok(network)
     }
 
-    fn name(&self, space: &str) -> String {
-        format!("{}{space}", self.prefix)
+    fn name(&self, area: &str) -> String {
+        format!("{}{area}", self.prefix)
     }
 
-    fn add(&self, space: &str) -> anyhow::Result<()> {
-        ip(&["netns", "add", &self.name(space)])?;
-        ip(&["-n", &self.name(space), "link", "set", "lo", "up"]).map(drop)
+    fn add(&self, area: &str) -> anyhow::Result<()> {
+        ip(&["netns", "add", &self.name(area)])?;
+        ip(&["-n", &self.name(area), "link", "set", "lo", "up"]).map(drop)
     }
 
     /// Creates a namespace and links it to the router with a veth pair.
-    fn join(&self, space: &str) -> anyhow::Result<()> {
-        self.add(space)?;
-        let (here, router, device) = (self.name(space), self.name(ROUTER), format!("to-{space}"));
+    fn join(&self, area: &str) -> anyhow::Result<()> {
+        self.add(area)?;
+        let (here, router, device) = (self.name(area), self.name(ROUTER), format!("to-{area}"));
         ip(&["-n", &here, "link", "add", "way", "type", "veth", "peer", "name", &device, "netns", &router])?;
-        let gateway = Ipv4Addr::new(10, 77, number(space), 1).to_string();
+        let gateway = Ipv4Addr::new(10, 77, number(area), 1).to_string();
         for (namespace, device, address) in
-            [(&here, "way", address(space).to_string()), (&router, device.as_str(), gateway.clone())]
+            [(&here, "way", address(area).to_string()), (&router, device.as_str(), gateway.clone())]
         {
             ip(&["-n", namespace, "addr", "add", &format!("{address}/24"), "dev", device])?;
             ip(&["-n", namespace, "link", "set", device, "up"])?;
@@ -106,16 +106,16 @@ impl ZoneNetwork {
     }
 
     /// Drops all packets from one zone to another.
-    pub fn cut_way(&self, from: &str, to: &str) -> anyhow::Result<()> {
+    pub fn block(&self, from: &str, to: &str) -> anyhow::Result<()> {
         let (from, to) = (address(from).to_string(), address(to).to_string());
         ip(&["-n", &self.name(ROUTER), "rule", "add", "from", &from, "to", &to, "priority", "100", "blackhole"])
             .map(drop)
     }
 
     /// Drops all packets between two zones, in both directions.
-    pub fn cut(&self, one: &str, other: &str) -> anyhow::Result<()> {
-        self.cut_way(one, other)?;
-        self.cut_way(other, one)
+    pub fn disconnect(&self, one: &str, other: &str) -> anyhow::Result<()> {
+        self.block(one, other)?;
+        self.block(other, one)
     }
 
     /// Restores all links.
@@ -137,10 +137,10 @@ impl Drop for ZoneNetwork {
 }
 
 /// Removes the namespaces of test processes that no longer exist.
-fn sweep() -> anyhow::Result<()> {
+fn remove_stale() -> anyhow::Result<()> {
     remove(|name| {
-        let maker = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
-        maker.is_some_and(|id| !std::path::Path::new("/proc").join(id).exists())
+        let creator = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
+        creator.is_some_and(|id| !std::path::Path::new("/proc").join(id).exists())
     })
 }
 

@@ -11,7 +11,7 @@ use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_tests::command::{Finished, command, finish, run, wait_for};
 use stoa_tests::items::{GROUP, define, position, read, rows, writer};
-use stoa_tests::replicas::{equal_digests, files_in, partitions, raised};
+use stoa_tests::replicas::{at_latest_version, equal_digests, files_in, partitions};
 use stoa_tests::repository;
 use stoa_tests::s3::S3;
 use stoa_tests::stored::{administrator, ensure_same, stored};
@@ -26,7 +26,7 @@ async fn ready(name: &str, partitions: u64) -> anyhow::Result<LocalCluster> {
     let mut options = LocalClusterOptions { partitions, ..LocalClusterOptions::new(name, PROGRAM) };
     options.config += "http: {listen: \"127.0.0.1:0\"}\n";
     let cluster = LocalCluster::start(options, LIMIT).await?;
-    raised(&cluster.client("a").await?).await?;
+    at_latest_version(&cluster.client("a").await?).await?;
     Ok(cluster)
 }
 
@@ -35,16 +35,16 @@ async fn stoa(cluster: &LocalCluster, line: &str) -> anyhow::Result<Finished> {
 }
 
 async fn fails(cluster: &LocalCluster, line: &str, why: &str) -> anyhow::Result<()> {
-    let ended = run(cluster, &line.split(' ').collect::<Vec<_>>()).await?;
-    ensure!(ended.code == Some(1) && ended.says(why), "{line} should fail with {why:?}: {ended:?}");
+    let finished = run(cluster, &line.split(' ').collect::<Vec<_>>()).await?;
+    ensure!(finished.code == Some(1) && finished.printed(why), "{line} should fail with {why:?}: {finished:?}");
     Ok(())
 }
 
 async fn load(cluster: &LocalCluster, group: &str, csv: &str) -> anyhow::Result<()> {
     std::fs::write(cluster.dir().join("rows.csv"), csv)?;
     // Status 4 means that no row is readable, as after a delete.
-    let ended = run(cluster, &["load", group, "rows.csv"]).await?;
-    ensure!(matches!(ended.code, Some(0 | 4)), "{ended:?}");
+    let finished = run(cluster, &["load", group, "rows.csv"]).await?;
+    ensure!(matches!(finished.code, Some(0 | 4)), "{finished:?}");
     Ok(())
 }
 
@@ -104,7 +104,7 @@ async fn a_backup_during_writes_and_a_split_restores_into_a_larger_cluster() -> 
     // The backup is suspended in mid-scan until the split is done.
     let mut backup = on_s3(&source, &["backup", "--max-rate", "1"]).spawn()?;
     until("a scan", async || {
-        ensure!(run(&source, &["audit", "export"]).await?.says("\"backup\""));
+        ensure!(run(&source, &["audit", "export"]).await?.printed("\"backup\""));
         Ok(())
     })
     .await?;
@@ -132,7 +132,7 @@ async fn a_backup_during_writes_and_a_split_restores_into_a_larger_cluster() -> 
     let target =
         LocalCluster::start(LocalClusterOptions { partitions: 5, nodes_per_zone: 2, ..options }, LIMIT).await?;
     let restored = target.client("b").await?;
-    raised(&restored).await?;
+    at_latest_version(&restored).await?;
     finish(on_s3(&target, &["restore"])).await?.succeeded()?;
     equal_digests(&restored).await?;
     for (item, found) in read(&restored, &(0..ITEMS).collect::<Vec<_>>(), None).await? {
@@ -162,7 +162,9 @@ async fn a_restored_cluster_has_the_same_catalog_and_access_and_treats_later_eve
     fails(&target, "describe crm/profile@1", "crm").await?;
     stoa(&target, &format!("restore {dest}")).await?;
     stoa(&target, &format!("plan --check {}", text(&source.dir().join("catalog.yaml")))).await?;
-    ensure!(stoa(&target, &format!("get crm/member@1 id=1 --deadline-ms 20000 --api-key {key}")).await?.says("Oslo"));
+    ensure!(
+        stoa(&target, &format!("get crm/member@1 id=1 --deadline-ms 20000 --api-key {key}")).await?.printed("Oslo")
+    );
     fails(&target, "get crm/member@1 id=1 --principal app", "Forbidden").await?;
     let (one, other) = (admin(&source).await?, admin(&target).await?);
     ensure_same(&one, &other, PROFILE).await?;
@@ -308,7 +310,7 @@ async fn a_damaged_or_missing_file_or_a_wrong_key_is_named_before_anything_is_wr
     // The next backup does not depend on a damaged file.
     std::fs::write(files.iter().find(|file| text(file).ends_with(".rows")).context("no rows")?, "damaged")?;
     fails(&source, &format!("backup prune {at} --keep 1"), "nothing was deleted").await?;
-    ensure!(stoa(&source, &format!("backup {at}")).await?.says("is damaged"));
+    ensure!(stoa(&source, &format!("backup {at}")).await?.printed("is damaged"));
     stoa(&target, &format!("restore {at}")).await?;
     let clients = (admin(&source).await?, admin(&target).await?);
     ensure_same(&clients.0, &clients.1, PROFILE).await

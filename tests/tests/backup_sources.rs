@@ -11,7 +11,7 @@ use stoa_protocol::source::StartPosition::{self, Earliest, Latest};
 use stoa_protocol::source_status::{ReportKind, SourceAction, SourceControl, SourceReport, WorkerReport};
 use stoa_tests::command::{Finished, command, run, wait_for};
 use stoa_tests::items::{GROUP, define, position, rows, writer};
-use stoa_tests::replicas::{files_in, raised};
+use stoa_tests::replicas::{at_latest_version, files_in};
 use stoa_tests::source_reports::{define_source, report, status};
 use stoa_tests::stored::{ensure_same, stored};
 use stoa_tests::wait::{LIMIT, until};
@@ -20,26 +20,26 @@ use tokio::process::Command;
 
 use crate::PROGRAM;
 
-struct Scene {
+struct Setup {
     cluster: LocalCluster,
     client: Client<QuicTransport>,
 }
 
-impl Scene {
+impl Setup {
     async fn empty(name: &str) -> anyhow::Result<Self> {
         let cluster = start(name, PROGRAM, 1).await?;
         let client = cluster.client("a").await?;
-        raised(&client).await?;
+        at_latest_version(&client).await?;
         Ok(Self { cluster, client })
     }
 
     /// The source `stock` starts at `latest`, and has written 100 rows.
     async fn filled(name: &str) -> anyhow::Result<Self> {
-        let scene = Self::empty(name).await?;
-        define(&scene.client).await?;
-        define_source(&scene.cluster, "stock", "stock", "latest").await?;
-        position(&scene.client, &writer(&scene.client).await?.write_rows(&rows(0..100, 1)).await?)?;
-        report(&scene.client, "stock", &[60, 40]).await.map(|()| scene)
+        let setup = Self::empty(name).await?;
+        define(&setup.client).await?;
+        define_source(&setup.cluster, "stock", "stock", "latest").await?;
+        position(&setup.client, &writer(&setup.client).await?.write_rows(&rows(0..100, 1)).await?)?;
+        report(&setup.client, "stock", &[60, 40]).await.map(|()| setup)
     }
 
     async fn stoa(&self, line: &str) -> anyhow::Result<Finished> {
@@ -77,7 +77,7 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_has_the_checkpoints_from_before_its_scan() -> anyhow::Result<()> {
-    let (source, target) = tokio::try_join!(Scene::filled("sources_scan"), Scene::empty("sources_scan_target"))?;
+    let (source, target) = tokio::try_join!(Setup::filled("sources_scan"), Setup::empty("sources_scan_target"))?;
     for name in ["rewound", "paused"] {
         define_source(&source.cluster, name, name, "latest").await?;
         report(&source.client, name, &[5]).await?;
@@ -98,7 +98,7 @@ async fn a_backup_has_the_checkpoints_from_before_its_scan() -> anyhow::Result<(
     }
     std::fs::rename(moved, pipe)?;
     drop(opened);
-    ensure!(wait_for(backup).await?.succeeded()?.says("shop/rewound was rewound or changed during the backup"));
+    ensure!(wait_for(backup).await?.succeeded()?.printed("shop/rewound was rewound or changed during the backup"));
 
     let done = target.stoa(&format!("restore {} --json", source.cluster.dir().join("dest").display())).await?.json()?;
     target.expect_checkpoints("stock", &[70, 50]).await?;
@@ -121,67 +121,67 @@ async fn a_backup_has_the_checkpoints_from_before_its_scan() -> anyhow::Result<(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_into_a_running_cluster_moves_sources_back_and_never_forward() -> anyhow::Result<()> {
-    let scene = Scene::filled("sources_overwrite").await?;
-    define_source(&scene.cluster, "moved", "first", "earliest").await?;
-    report(&scene.client, "moved", &[5]).await?;
-    scene.stoa("backup dest").await?;
-    define_source(&scene.cluster, "moved", "second", "earliest").await?;
-    define_source(&scene.cluster, "newer", "newer", "latest").await?;
-    scene.control("stock", SourceAction::Rewind(Earliest)).await?;
+    let setup = Setup::filled("sources_overwrite").await?;
+    define_source(&setup.cluster, "moved", "first", "earliest").await?;
+    report(&setup.client, "moved", &[5]).await?;
+    setup.stoa("backup dest").await?;
+    define_source(&setup.cluster, "moved", "second", "earliest").await?;
+    define_source(&setup.cluster, "newer", "newer", "latest").await?;
+    setup.control("stock", SourceAction::Rewind(Earliest)).await?;
     for (name, offsets) in [("stock", &[10, 90][..]), ("moved", &[8]), ("newer", &[9])] {
-        report(&scene.client, name, offsets).await?;
+        report(&setup.client, name, offsets).await?;
     }
 
-    scene.stoa("restore dest --overwrite --dry-run").await?;
-    scene.expect_checkpoints("stock", &[10, 90]).await?;
-    ensure!(scene.stoa("restore dest --merge").await?.says("shop/newer keeps its position"));
-    scene.expect_checkpoints("stock", &[10, 40]).await?;
-    scene.expect_checkpoints("moved", &[8]).await?;
-    scene.expect_checkpoints("newer", &[9]).await?;
+    setup.stoa("restore dest --overwrite --dry-run").await?;
+    setup.expect_checkpoints("stock", &[10, 90]).await?;
+    ensure!(setup.stoa("restore dest --merge").await?.printed("shop/newer keeps its position"));
+    setup.expect_checkpoints("stock", &[10, 40]).await?;
+    setup.expect_checkpoints("moved", &[8]).await?;
+    setup.expect_checkpoints("newer", &[9]).await?;
 
     // The checkpoints of another topic do not apply.
-    let epoch = status(&scene.client, "stock").await?.epoch;
-    scene.control("stock", SourceAction::Pause).await?;
-    let done = scene.stoa(&format!("restore dest --overwrite --group {GROUP}")).await?;
-    ensure!(done.says("shop/stock replays from the backup's checkpoints. It is paused"), "{done:?}");
-    scene.expect_checkpoints("stock", &[60, 40]).await?;
-    scene.expect_start("moved", Earliest).await?;
-    scene.expect_start("newer", Earliest).await?;
-    let stock = status(&scene.client, "stock").await?;
+    let epoch = status(&setup.client, "stock").await?.epoch;
+    setup.control("stock", SourceAction::Pause).await?;
+    let done = setup.stoa(&format!("restore dest --overwrite --group {GROUP}")).await?;
+    ensure!(done.printed("shop/stock replays from the backup's checkpoints. It is paused"), "{done:?}");
+    setup.expect_checkpoints("stock", &[60, 40]).await?;
+    setup.expect_start("moved", Earliest).await?;
+    setup.expect_start("newer", Earliest).await?;
+    let stock = status(&setup.client, "stock").await?;
     ensure!(stock.epoch != epoch && stock.paused, "{stock:?}");
 
-    scene.stoa("restore dest --overwrite").await?;
-    ensure!(status(&scene.client, "moved").await?.definition.topic == "first");
-    scene.expect_checkpoints("moved", &[5]).await
+    setup.stoa("restore dest --overwrite").await?;
+    ensure!(status(&setup.client, "moved").await?.definition.topic == "first");
+    setup.expect_checkpoints("moved", &[5]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_checkpoints_of_a_stopped_source_are_not_trusted() -> anyhow::Result<()> {
-    let scene = Scene::filled("sources_stopped").await?;
-    let (epoch, problem) = (status(&scene.client, "stock").await?.epoch, Some("rows were lost".to_owned()));
+    let setup = Setup::filled("sources_stopped").await?;
+    let (epoch, problem) = (status(&setup.client, "stock").await?.epoch, Some("rows were lost".to_owned()));
     let sources = vec![SourceReport { epoch, kind: ReportKind::Stop, partitions: Vec::new(), problem }];
-    scene.client.report_sources(&WorkerReport { worker: "worker".into(), sources }, LIMIT).await?;
-    ensure!(scene.stoa("backup dest").await?.says("shop/stock is stopped"));
-    scene.stoa("restore dest --overwrite").await?;
-    scene.expect_start("stock", Earliest).await
+    setup.client.report_sources(&WorkerReport { worker: "worker".into(), sources }, LIMIT).await?;
+    ensure!(setup.stoa("backup dest").await?.printed("shop/stock is stopped"));
+    setup.stoa("restore dest --overwrite").await?;
+    setup.expect_start("stock", Earliest).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sources_stay_paused_until_an_interrupted_restore_is_finished() -> anyhow::Result<()> {
-    let scene = Scene::filled("sources_interrupted").await?;
-    define_source(&scene.cluster, "dropped", "dropped", "latest").await?;
-    report(&scene.client, "dropped", &[5]).await?;
-    scene.stoa("backup dest").await?;
-    report(&scene.client, "stock", &[90, 80]).await?;
-    scene.stoa("drop source shop/dropped").await?;
+    let setup = Setup::filled("sources_interrupted").await?;
+    define_source(&setup.cluster, "dropped", "dropped", "latest").await?;
+    report(&setup.client, "dropped", &[5]).await?;
+    setup.stoa("backup dest").await?;
+    report(&setup.client, "stock", &[90, 80]).await?;
+    setup.stoa("drop source shop/dropped").await?;
 
     // The verification reads the file once. The restore then blocks on the second read.
-    let (pipe, moved) = scene.block_rows().await?;
+    let (pipe, moved) = setup.block_rows().await?;
     let _feeder = Command::new("cp").args([&moved, &pipe]).kill_on_drop(true).spawn()?;
-    let mut restore = command(&scene.cluster, "a", &["restore", "dest", "--overwrite", "--in-place"]).spawn()?;
+    let mut restore = command(&setup.cluster, "a", &["restore", "dest", "--overwrite", "--in-place"]).spawn()?;
     until("paused sources", async || {
         for name in ["dropped", "stock"] {
-            let source = status(&scene.client, name).await?;
+            let source = status(&setup.client, name).await?;
             let is_held = source.paused && matches!(source.start, StartPosition::Time(_));
             ensure!(is_held && source.partitions.is_empty() && source.definition.start == Latest, "{source:?}");
         }
@@ -191,25 +191,25 @@ async fn sources_stay_paused_until_an_interrupted_restore_is_finished() -> anyho
     restore.kill().await?;
     std::fs::rename(moved, pipe)?;
 
-    ensure!(!scene.stoa("restore dest").await?.says("paused"));
+    ensure!(!setup.stoa("restore dest").await?.printed("paused"));
     for (name, offsets) in [("stock", &[60, 40][..]), ("dropped", &[5])] {
-        scene.expect_checkpoints(name, offsets).await?;
-        ensure!(!status(&scene.client, name).await?.paused);
+        setup.expect_checkpoints(name, offsets).await?;
+        ensure!(!status(&setup.client, name).await?.paused);
     }
-    ensure!(stored(&scene.client, GROUP).await?.len() == 100);
+    ensure!(stored(&setup.client, GROUP).await?.len() == 100);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_2_restores_one_group_with_its_sources() -> anyhow::Result<()> {
-    let scene = Scene::empty("sources_fixture").await?;
+    let setup = Setup::empty("sources_fixture").await?;
     let file = std::fs::File::open(repository("tests/fixtures/backup-2.tar.zst"))?;
-    tar::Archive::new(zstd::Decoder::new(file)?).unpack(scene.cluster.dir())?;
-    scene.stoa(&format!("restore backup-2 --group {GROUP}")).await?;
-    scene.expect_checkpoints("stock", &[70, 50]).await?;
-    scene.expect_start("rewound", Earliest).await?;
-    let (stock, paused) = (status(&scene.client, "stock").await?, status(&scene.client, "paused").await?);
+    tar::Archive::new(zstd::Decoder::new(file)?).unpack(setup.cluster.dir())?;
+    setup.stoa(&format!("restore backup-2 --group {GROUP}")).await?;
+    setup.expect_checkpoints("stock", &[70, 50]).await?;
+    setup.expect_start("rewound", Earliest).await?;
+    let (stock, paused) = (status(&setup.client, "stock").await?, status(&setup.client, "paused").await?);
     ensure!(stock.partitions[0].progress.checkpoint.last_record == Some((69, 42)) && stock.dead_letters() == 12);
-    ensure!(paused.paused && stored(&scene.client, GROUP).await?.len() == 100);
+    ensure!(paused.paused && stored(&setup.client, GROUP).await?.len() == 100);
     Ok(())
 }

@@ -24,16 +24,16 @@ const STOPPED: u64 = 3;
 /// Replacements in a valid configuration, and the strings that the node's error must contain.
 struct Case {
     changes: Vec<(String, String)>,
-    says: Vec<String>,
+    expected: Vec<String>,
 }
 
-fn case(changes: &[(&str, &str)], says: &[&str]) -> Case {
+fn case(changes: &[(&str, &str)], expected: &[&str]) -> Case {
     let changes = changes.iter().map(|(old, new)| ((*old).to_owned(), (*new).to_owned())).collect();
-    Case { changes, says: says.iter().map(|part| (*part).to_owned()).collect() }
+    Case { changes, expected: expected.iter().map(|part| (*part).to_owned()).collect() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_bad_configuration_ends_by_itself_and_changes_nothing() -> anyhow::Result<()> {
+async fn a_node_with_a_bad_configuration_exits_and_changes_nothing() -> anyhow::Result<()> {
     let mut cluster = start("bad_configuration", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ZONES[0]).await?;
     define(&client).await?;
@@ -47,7 +47,7 @@ async fn a_node_with_a_bad_configuration_ends_by_itself_and_changes_nothing() ->
 
     let good = std::fs::read_to_string(cluster.config(STOPPED)?)?;
     let mut failures = Vec::new();
-    for (at, Case { changes, says }) in cases(&cluster, &good)?.into_iter().enumerate() {
+    for (at, Case { changes, expected }) in cases(&cluster, &good)?.into_iter().enumerate() {
         let mut text = good.clone();
         for (old, new) in &changes {
             ensure!(text.contains(old), "{old:?} is not in the configuration:\n{good}");
@@ -67,7 +67,7 @@ async fn a_node_with_a_bad_configuration_ends_by_itself_and_changes_nothing() ->
         if finished.code.is_none_or(|code| code == 0) || finished.err.contains("panicked") {
             failures.push(format!("{named}: ended with {:?}: {}", finished.code, finished.err));
         }
-        let missing: Vec<_> = says.iter().filter(|part| !finished.err.contains(*part)).collect();
+        let missing: Vec<_> = expected.iter().filter(|part| !finished.err.contains(*part)).collect();
         if !missing.is_empty() {
             failures.push(format!("{named}: {missing:?} is missing in: {}", finished.err));
         }
@@ -137,7 +137,7 @@ fn cases(cluster: &LocalCluster, good: &str) -> anyhow::Result<Vec<Case>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_process_of_a_node_ends_before_it_touches_a_file() -> anyhow::Result<()> {
+async fn a_second_process_of_a_node_exits_before_it_touches_a_file() -> anyhow::Result<()> {
     let cluster = start("second_process", PROGRAM, 1).await?;
     let client = cluster.client(ZONES[0]).await?;
     let (before, names) = (equal_digests(&client).await?, files(&cluster)?);

@@ -13,9 +13,9 @@ use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::catalog::{Definition, ProjectDefinition};
 use stoa_protocol::message::{ApplyRequest, Empty, Kind};
 use stoa_tests::command::{finish, run};
-use stoa_tests::direct::{Direct, DirectError};
+use stoa_tests::direct::{DirectClient, DirectError};
 use stoa_tests::items::{define, rows, writer};
-use stoa_tests::replicas::{Digests, equal_digests, files, raised};
+use stoa_tests::replicas::{Digests, at_latest_version, equal_digests, files};
 use stoa_tests::{repository, start};
 
 use crate::PROGRAM;
@@ -25,11 +25,11 @@ const PARTITIONS: u64 = 4;
 /// A command, and the strings that its error must contain.
 struct Case {
     args: Vec<String>,
-    says: &'static [&'static str],
+    expected: &'static [&'static str],
 }
 
-fn case(args: &[&str], says: &'static [&'static str]) -> Case {
-    Case { args: args.iter().map(|arg| (*arg).to_owned()).collect(), says }
+fn case(args: &[&str], expected: &'static [&'static str]) -> Case {
+    Case { args: args.iter().map(|arg| (*arg).to_owned()).collect(), expected }
 }
 
 /// The state that no invalid request may change.
@@ -59,12 +59,12 @@ async fn bad_requests_are_refused_by_name_and_change_nothing() -> anyhow::Result
     }
     let dir = cluster.dir().join("bad");
     std::fs::create_dir(&dir)?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     // A node creates its audit log when it is first asked for a change, whether or not it leads.
     let project = Definition::Project(ProjectDefinition { name: "not a name".into(), description: String::new() });
     let request = ApplyRequest { definitions: vec![project] };
     for node in 1..=3 {
-        let direct = Direct::to(&cluster, &client, node)?;
+        let direct = DirectClient::to(&cluster, &client, node)?;
         let refused = direct.call::<Empty>(Kind::Apply, &request, Duration::from_secs(30)).await;
         ensure!(matches!(refused, Err(DirectError::Refused(_))), "{refused:?}");
     }
@@ -72,14 +72,14 @@ async fn bad_requests_are_refused_by_name_and_change_nothing() -> anyhow::Result
     ensure!(audited >= 3, "{:?}", files(&cluster));
     let before = State::of(&cluster, &client).await?;
     let mut failures = Vec::new();
-    for Case { args, says } in [gets(), loads(&dir)?, applies(&dir)?, connections(&dir)?].into_iter().flatten() {
+    for Case { args, expected } in [gets(), loads(&dir)?, applies(&dir)?, connections(&dir)?].into_iter().flatten() {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let finished = run(&cluster, &args).await?;
         let named = format!("stoa {:.200}", args.join(" "));
         if finished.code.is_none_or(|code| code == 0) || finished.err.contains("panicked") {
             failures.push(format!("{named}: ended with {:?}: {}", finished.code, finished.err));
         }
-        let missing: Vec<_> = says.iter().filter(|part| !finished.err.contains(**part)).collect();
+        let missing: Vec<_> = expected.iter().filter(|part| !finished.err.contains(**part)).collect();
         if !missing.is_empty() {
             failures.push(format!("{named}: {missing:?} is missing in: {}", finished.err));
         }
@@ -95,8 +95,8 @@ async fn bad_requests_are_refused_by_name_and_change_nothing() -> anyhow::Result
     let half = dir.join("half.yaml");
     std::fs::write(&half, "kind: project\nname: half\n")?;
     let applied = run(&cluster, &["apply", "-f", half.to_str().context("the path is UTF-8")?]).await?.succeeded()?;
-    let told = format!("{}{}", applied.out, applied.err);
-    ensure!(told.contains("1 defined, 0 unchanged"), "the project half was there already: {told}");
+    let output = format!("{}{}", applied.out, applied.err);
+    ensure!(output.contains("1 defined, 0 unchanged"), "the project half was there already: {output}");
     Ok(())
 }
 
@@ -129,12 +129,12 @@ fn loads(dir: &Path) -> anyhow::Result<Vec<Case>> {
     };
     let demo = |name: &str| repository("examples/demo/data").join(name).display().to_string();
     let (households, profiles) = (demo("household_activity.parquet"), demo("household_profile.parquet"));
-    let whole = std::fs::read(&households)?;
-    let cut = file("cut.parquet", &whole[..whole.len() / 2])?;
-    let mut rotten = whole.clone();
+    let intact = std::fs::read(&households)?;
+    let truncated = file("cut.parquet", &intact[..intact.len() / 2])?;
+    let mut corrupt = intact.clone();
     // Corrupt the pages of the first column. It is the key, so every load reads it.
-    rotten[100..1_100].fill(0xa5);
-    let rotten = file("rotten.parquet", &rotten)?;
+    corrupt[100..1_100].fill(0xa5);
+    let corrupt = file("rotten.parquet", &corrupt)?;
     let good = file("good.csv", b"item_id,event_time,units\n1,2023-11-14T22:13:20Z,1\n")?;
     let colour = file("colour.csv", b"item_id,event_time,units,colour\n1,2023-11-14T22:13:20Z,1,red\n")?;
     let keyless = file("keyless.csv", b"id,event_time,units\n1,2023-11-14T22:13:20Z,1\n")?;
@@ -170,11 +170,11 @@ fn loads(dir: &Path) -> anyhow::Result<Vec<Case>> {
             &["rows are invalid", "no rows were written"],
         ),
         case(
-            &["load", "shop/household_spend@1", &cut, "--ignore-unknown"],
+            &["load", "shop/household_spend@1", &truncated, "--ignore-unknown"],
             &["cut.parquet", "truncated or invalid Parquet file"],
         ),
         case(
-            &["load", "shop/household_spend@1", &rotten, "--ignore-unknown"],
+            &["load", "shop/household_spend@1", &corrupt, "--ignore-unknown"],
             &["rotten.parquet", "truncated or invalid Parquet file"],
         ),
     ])
@@ -230,7 +230,7 @@ fn connections(dir: &Path) -> anyhow::Result<Vec<Case>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_is_not_there_is_named() -> anyhow::Result<()> {
+async fn an_unreachable_cluster_is_named_in_the_error() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let certs = dir.path().join("certs");
     ensure_local(&certs, None, &["admin"], RealClock.wall())?;

@@ -10,9 +10,9 @@ use anyhow::{Context, bail, ensure};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
 use stoa_tests::items::define;
-use stoa_tests::ledger::Ledger;
-use stoa_tests::replicas::{partitions, serves};
+use stoa_tests::replicas::{partitions, serving};
 use stoa_tests::wait::LIMIT;
+use stoa_tests::write_tracker::WriteTracker;
 
 use crate::PROGRAM;
 
@@ -23,7 +23,7 @@ const UNREAD: (&str, u64) = (ZONES[2], 3);
 const BATCHES: u64 = 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_standard_error_nobody_reads_serves_and_ends() -> anyhow::Result<()> {
+async fn a_node_with_blocked_standard_error_serves_and_exits() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let pipe = dir.path().join("unread");
     let _full = full_pipe(&pipe)?;
@@ -39,15 +39,15 @@ async fn a_node_whose_standard_error_nobody_reads_serves_and_ends() -> anyhow::R
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let client = cluster.client(UNREAD.0).await?;
     define(&client).await?;
-    serves(&cluster, &client, UNREAD.1).await?;
+    serving(&cluster, &client, UNREAD.1).await?;
     // With another node down, every quorum needs the blocked node.
     cluster.kill(&[1]).await?;
-    let ledger = Arc::new(Ledger::default());
-    let writers = ledger.start_writers(std::slice::from_ref(&client));
-    ledger.progress(&partitions(&client), BATCHES).await?;
+    let tracker = Arc::new(WriteTracker::default());
+    let writers = tracker.start_writers(std::slice::from_ref(&client));
+    tracker.wait_for_batches(&partitions(&client), BATCHES).await?;
     writers.abort_all();
     cluster.start_node(1)?;
-    ledger.judge(&cluster).await?;
+    tracker.verify(&cluster).await?;
     let status = cluster.terminate(UNREAD.1, LIMIT).await?;
     ensure!(status.success(), "it was asked to end, and ended with {status}");
     Ok(())

@@ -12,7 +12,7 @@ use stoa_protocol::message::SessionStep;
 use stoa_protocol::{FeatureGroup, LogIndex, PartitionId, RowBatch, RowBatchBuilder, Value, Wire};
 use stoa_tests::command::{command, finish};
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, define, key, partition_of};
-use stoa_tests::replicas::{equal_digests, files_in, leader, partitions, raised};
+use stoa_tests::replicas::{at_latest_version, equal_digests, files_in, leader, partitions};
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
@@ -21,7 +21,7 @@ type Client = stoa_client::Client<QuicTransport>;
 /// Batches by partition and log index.
 type Written = BTreeMap<(PartitionId, LogIndex), RowBatch>;
 
-const FOLLOWER: &str = "history";
+const CONSUMER: &str = "history";
 /// More batches than the log retains without a registered consumer.
 const MANY: usize = 100;
 
@@ -30,7 +30,7 @@ pub async fn start(name: &str, partitions: u64) -> anyhow::Result<(LocalCluster,
     let config = "log: {replay_mib_max: 1}\n".into();
     let cluster = LocalCluster::start(LocalClusterOptions { partitions, config, ..options }, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     Ok((cluster, client))
 }
 
@@ -75,14 +75,14 @@ impl Writer {
 }
 
 /// Checks that the stream returns exactly these batches, in order within each partition.
-async fn gives(changes: &mut Changes<QuicTransport>, mut written: Written) -> anyhow::Result<()> {
+async fn expect_batches(changes: &mut Changes<QuicTransport>, mut written: Written) -> anyhow::Result<()> {
     while !written.is_empty() {
         let (partition, batch) = match changes.next(LIMIT).await? {
             Some(Change::Batch { partition, batch }) => (partition, batch),
             other => bail!("{other:?}, and {:?} have not come", written.keys()),
         };
-        let due = written.keys().find(|(of, _)| *of == partition).copied();
-        ensure!(due == Some((partition, batch.index)), "{} came, and due was {due:?}", batch.index);
+        let expected = written.keys().find(|(of, _)| *of == partition).copied();
+        ensure!(expected == Some((partition, batch.index)), "{} came, and due was {expected:?}", batch.index);
         ensure!(written.remove(&(partition, batch.index)).is_some_and(|rows| rows.bytes() == batch.rows.bytes()));
     }
     Ok(())
@@ -92,15 +92,15 @@ async fn gives(changes: &mut Changes<QuicTransport>, mut written: Written) -> an
 async fn every_batch_comes_once_through_the_death_of_a_leader_and_a_restart_of_all() -> anyhow::Result<()> {
     let (mut cluster, client) = start("changes_once", 2).await?;
     define(&client).await?;
-    client.register_follower(GROUP, FOLLOWER, 64 << 20, LIMIT).await?;
+    client.register_follower(GROUP, CONSUMER, 64 << 20, LIMIT).await?;
     let mut writer = Writer::open(&client).await?;
     let killed = leader(&client, partitions(&client).pop_first().context("a partition")?).await?;
     let mut changes = cluster.client(cluster.zone(killed)?).await?.changes(GROUP, After::Now).await?;
-    gives(&mut changes, writer.write(5).await?).await?;
+    expect_batches(&mut changes, writer.write(5).await?).await?;
     cluster.kill(&[killed]).await?;
-    gives(&mut changes, writer.write(5).await?).await?;
+    expect_batches(&mut changes, writer.write(5).await?).await?;
     let kept = changes.position().to_bytes();
-    client.release_changes(FOLLOWER, changes.position(), LIMIT / 20).await?;
+    client.release_changes(CONSUMER, changes.position(), LIMIT / 20).await?;
 
     cluster.start_node(killed)?;
     equal_digests(&client).await?;
@@ -118,7 +118,7 @@ async fn every_batch_comes_once_through_the_death_of_a_leader_and_a_restart_of_a
     written.extend(writer.write(5).await?);
     for zone in ZONES {
         let after = After::Position(ChangePosition::from_bytes(&kept)?);
-        gives(&mut cluster.client(zone).await?.changes(GROUP, after).await?, written.clone()).await?;
+        expect_batches(&mut cluster.client(zone).await?.changes(GROUP, after).await?, written.clone()).await?;
     }
     let foreign = writer.client.changes("shop/person_visits@1", After::Position(changes.position().clone())).await;
     ensure!(matches!(foreign, Err(ChangesError::Position(_))));
@@ -132,30 +132,30 @@ async fn gap(client: &Client, written: &Written, least: LogIndex) -> anyhow::Res
         let mut changes = client.changes(GROUP, After::Start).await?;
         let Some(Change::Gap { partition, first, last }) = changes.next(LIMIT).await? else { bail!("there is none") };
         ensure!(first == LogIndex(1) && last >= least, "{first} to {last}");
-        gives(&mut changes, written.clone().split_off(&(partition, LogIndex(last.0 + 1)))).await.map(|()| last)
+        expect_batches(&mut changes, written.clone().split_off(&(partition, LogIndex(last.0 + 1)))).await.map(|()| last)
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_released_or_beyond_the_size_goes_and_is_told_as_a_gap() -> anyhow::Result<()> {
+async fn acknowledged_or_excess_changes_are_compacted_and_reported_as_a_gap() -> anyhow::Result<()> {
     let (cluster, client) = start("changes_gap", 1).await?;
     define(&client).await?;
-    client.register_follower(GROUP, FOLLOWER, 64 << 20, LIMIT).await?;
+    client.register_follower(GROUP, CONSUMER, 64 << 20, LIMIT).await?;
     let written = Writer::open(&client).await?.write(MANY).await?;
     let mut changes = client.changes(GROUP, After::Start).await?;
-    gives(&mut changes, written.clone().into_iter().take(10).collect()).await?;
+    expect_batches(&mut changes, written.clone().into_iter().take(10).collect()).await?;
     // Use a new client, which does not avoid any node yet.
-    cluster.client(ZONES[0]).await?.release_changes(FOLLOWER, changes.position(), LIMIT).await?;
+    cluster.client(ZONES[0]).await?.release_changes(CONSUMER, changes.position(), LIMIT).await?;
     let released = changes.position().ranges[0].index;
     ensure!(gap(&client, &written, released).await? == released);
 
     // This retention limit holds 80 entries, but not 81.
-    client.register_follower(GROUP, FOLLOWER, 4_040_000, LIMIT).await?;
+    client.register_follower(GROUP, CONSUMER, 4_040_000, LIMIT).await?;
     let beyond = LogIndex(released.0 + 1);
     let last = gap(&client, &written, beyond).await?;
     ensure!(written.keys().next_back().is_some_and(|(_, end)| end.0 - last.0 >= 80), "{last}");
-    client.remove_follower(GROUP, FOLLOWER, LIMIT).await?;
+    client.remove_follower(GROUP, CONSUMER, LIMIT).await?;
     ensure!(client.followers(GROUP).await?.is_empty());
     gap(&client, &written, LogIndex(last.0 + 1)).await.map(drop)
 }
@@ -196,45 +196,45 @@ pub fn is_refused<V, E: ToString>(result: Result<V, E>, words: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_have_the_rights_the_quota_and_the_audit_of_reads() -> anyhow::Result<()> {
+async fn changes_have_the_permissions_quota_and_audit_of_reads() -> anyhow::Result<()> {
     let (cluster, owner) = start("changes_rights", 1).await?;
     let admin = client_of(&cluster, "admin").await?;
     admin.apply(parse_definitions("closed", CLOSED)?, LIMIT).await?;
     let written = Writer::open(&owner).await?.write(3).await?;
     let (plain, anna) = (client_of(&cluster, "plain").await?, client_of(&cluster, "anna").await?);
     ensure!(is_refused(plain.changes(GROUP, After::Start).await?.next(LIMIT).await, "personal"));
-    ensure!(is_refused(plain.register_follower(GROUP, FOLLOWER, 1, LIMIT).await, "personal"));
+    ensure!(is_refused(plain.register_follower(GROUP, CONSUMER, 1, LIMIT).await, "personal"));
     ensure!(is_refused(admin.changes(GROUP, After::Now).await, "consume the change stream"));
 
-    anna.register_follower(GROUP, FOLLOWER, 1, LIMIT).await?;
+    anna.register_follower(GROUP, CONSUMER, 1, LIMIT).await?;
     ensure!(is_refused(
-        anna.register_follower(GROUP, FOLLOWER, u64::MAX, LIMIT).await,
+        anna.register_follower(GROUP, CONSUMER, u64::MAX, LIMIT).await,
         "retention limit must be between 1 and"
     ));
     let mut changes = anna.changes(GROUP, After::Start).await?;
-    gives(&mut changes, written.clone()).await?;
+    expect_batches(&mut changes, written.clone()).await?;
     let bert = client_of(&cluster, "bert").await?;
-    ensure!(is_refused(bert.remove_follower(GROUP, FOLLOWER, LIMIT).await, "belongs to anna"));
-    ensure!(is_refused(bert.release_changes(FOLLOWER, changes.position(), LIMIT).await, "belongs to anna"));
+    ensure!(is_refused(bert.remove_follower(GROUP, CONSUMER, LIMIT).await, "belongs to anna"));
+    ensure!(is_refused(bert.release_changes(CONSUMER, changes.position(), LIMIT).await, "belongs to anna"));
     let before = over_quota(&admin).await?;
-    until("a follower that waits for its quota", async || {
-        gives(&mut bert.changes(GROUP, After::Start).await?, written.clone()).await?;
+    until("a consumer that waits for its quota", async || {
+        expect_batches(&mut bert.changes(GROUP, After::Start).await?, written.clone()).await?;
         (over_quota(&admin).await? > before).then_some(()).context("none was refused")
     })
     .await?;
     until("records", async || {
-        let told = administer(&cluster, &["audit", "export"]).await?;
+        let records = administer(&cluster, &["audit", "export"]).await?;
         let has = |who, what| {
-            told.lines().any(|line| {
+            records.lines().any(|line| {
                 line.contains(&format!("\"who\":\"{who}\"")) && line.contains(&format!("\"what\":\"{what}\""))
             })
         };
-        (has("anna", "read") && has("anna", "follower") && has("plain", "refused")).then_some(()).context(told)
+        (has("anna", "read") && has("anna", "follower") && has("plain", "refused")).then_some(()).context(records)
     })
     .await?;
 
     admin.apply(parse_definitions("closed", &CLOSED.replace("personal: [anna, ", "personal: ["))?, LIMIT).await?;
-    ensure!(is_refused(changes.next(LIMIT).await, "personal"), "an open stream ends with its right");
+    ensure!(is_refused(changes.next(LIMIT).await, "personal"), "an open stream ends with its permission");
     let mut changes = bert.changes(GROUP, After::Position(changes.position().clone())).await?;
     owner.drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
     ensure!(is_refused(changes.next(LIMIT).await, "dropped"));

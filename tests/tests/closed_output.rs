@@ -7,7 +7,7 @@ use stoa::local_cluster::ZONES;
 use stoa_tests::command::command;
 use stoa_tests::items::{VIEW, catalog, define};
 use stoa_tests::operator::healthy;
-use stoa_tests::replicas::serves;
+use stoa_tests::replicas::serving;
 use stoa_tests::start;
 use stoa_tests::wait::LIMIT;
 
@@ -16,12 +16,12 @@ use crate::PROGRAM;
 const PARTITIONS: u64 = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_whose_output_nobody_reads_ends_in_order() -> anyhow::Result<()> {
+async fn a_command_with_closed_output_exits_normally() -> anyhow::Result<()> {
     let cluster = start("closed_output", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ZONES[0]).await?;
     define(&client).await?;
     for node in cluster.nodes() {
-        serves(&cluster, &client, node).await?;
+        serving(&cluster, &client, node).await?;
     }
     healthy(&cluster).await?;
     let file = cluster.dir().join("items.csv");
@@ -47,8 +47,8 @@ async fn a_command_whose_output_nobody_reads_ends_in_order() -> anyhow::Result<(
             command.stdout(Stdio::from(writer));
             // `Command::output` would replace the closed pipe with one that is read.
             let output = tokio::time::timeout(LIMIT, command.spawn()?.wait_with_output()).await??;
-            let said = String::from_utf8_lossy(&output.stderr);
-            ensure!(output.status.code() == Some(0) && said.is_empty(), "stoa {args:?}: {}: {said}", output.status);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.code() == Some(0) && stderr.is_empty(), "stoa {args:?}: {}: {stderr}", output.status);
             Ok(())
         })
         .await?;

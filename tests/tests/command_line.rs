@@ -11,7 +11,7 @@ use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_tests::command::{command, run};
 use stoa_tests::items::{self, GROUP, define, note};
-use stoa_tests::replicas::{self, equal_digests, of_rows};
+use stoa_tests::replicas::{self, equal_digests, row_digests};
 use stoa_tests::wait::until;
 use stoa_tests::{repository, start};
 
@@ -72,20 +72,20 @@ async fn read_as_json(cluster: &LocalCluster) -> anyhow::Result<()> {
         ensure!(answer["complete"] == true, "{answer}");
         let rows = answer["rows"].as_array().context("rows are a list")?;
         ensure!(rows.len() == 3 && rows[1]["keys"]["product_id"] == 1002, "{answer}");
-        let says = |row: usize, feature: &str, status: &str, value: Value| {
+        let expect = |row: usize, feature: &str, status: &str, value: Value| {
             let found = &rows[row]["features"][feature];
             ensure!(found["status"] == status && found["value"] == value, "row {row}, {feature}: {found}");
             Ok(())
         };
-        says(0, "department", "Present", "MEAT, \"FRESH\"".into())?;
-        says(1, "department", "Present", "GROCERY".into())?;
-        says(0, "brand", "Present", "National".into())?;
-        says(1, "brand", "Null", Value::Null)?;
-        says(0, "manufacturer_id", "Null", Value::Null)?;
-        says(2, "department", "NotFound", Value::Null)?;
-        says(0, "product_units_7d", "NotFound", Value::Null)?;
+        expect(0, "department", "Present", "MEAT, \"FRESH\"".into())?;
+        expect(1, "department", "Present", "GROCERY".into())?;
+        expect(0, "brand", "Present", "National".into())?;
+        expect(1, "brand", "Null", Value::Null)?;
+        expect(0, "manufacturer_id", "Null", Value::Null)?;
+        expect(2, "department", "NotFound", Value::Null)?;
+        expect(0, "product_units_7d", "NotFound", Value::Null)?;
         for (feature, value) in household_one(cluster).await? {
-            says(2, &format!("household_{feature}"), if value.is_null() { "Null" } else { "Present" }, value)?;
+            expect(2, &format!("household_{feature}"), if value.is_null() { "Null" } else { "Present" }, value)?;
         }
     }
     Ok(())
@@ -135,7 +135,7 @@ async fn read_as_table(cluster: &LocalCluster) -> anyhow::Result<()> {
 }
 
 async fn show_status(cluster: &LocalCluster, rows: u64) -> anyhow::Result<()> {
-    until("a status without trouble", async || {
+    until("a healthy status", async || {
         let status = run(cluster, &["status", "--json", "--wait", "50"]).await?.succeeded()?.json()?;
         let nodes = status["nodes"].as_array().context("nodes are a list")?;
         ensure!(nodes.len() == ZONES.len(), "{status}");
@@ -168,7 +168,7 @@ async fn show_status(cluster: &LocalCluster, rows: u64) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_interrupted_load_goes_on_and_a_repeated_one_changes_nothing() -> anyhow::Result<()> {
+async fn an_interrupted_load_resumes_and_a_repeated_one_changes_nothing() -> anyhow::Result<()> {
     const ROWS: i64 = 40_000;
     let cluster = start("load_resumed", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ZONES[0]).await?;
@@ -195,20 +195,20 @@ async fn an_interrupted_load_goes_on_and_a_repeated_one_changes_nothing() -> any
     ensure!(resumed["rows_acknowledged"] == ROWS && resumed["rows_older"] == 0, "{resumed}");
     let before = batches(&resumed, "batches_before");
     ensure!(0 < before && before < batches(&resumed, "batches"), "it did not go on where it was: {resumed}");
-    let whole = equal_digests(&client).await?;
-    ensure!(replicas::rows(&whole) == ROWS as u64, "{whole:?}");
+    let complete = equal_digests(&client).await?;
+    ensure!(replicas::rows(&complete) == ROWS as u64, "{complete:?}");
     let all: Vec<i64> = (0..ROWS).collect();
     let found = items::read(&client, &all, None).await?;
     ensure!(found.values().all(|units| *units == 1), "rows are missing");
 
     let repeated = run(&cluster, &load).await?.succeeded()?.json()?;
     ensure!(batches(&repeated, "batches_before") == batches(&repeated, "batches"), "{repeated}");
-    ensure!(equal_digests(&client).await? == whole, "the same load has changed something");
+    ensure!(equal_digests(&client).await? == complete, "the same load has changed something");
     let renamed = ["load", GROUP, text(&file), "--name", "again", "--json"];
     let renamed = run(&cluster, &renamed).await?.succeeded()?.json()?;
     ensure!(batches(&renamed, "batches_before") == 0 && renamed["rows_acknowledged"] == ROWS, "{renamed}");
     let renamed = equal_digests(&client).await?;
-    ensure!(of_rows(&renamed) == of_rows(&whole), "the same rows under another name have changed a row");
+    ensure!(row_digests(&renamed) == row_digests(&complete), "the same rows under another name have changed a row");
     Ok(())
 }
 

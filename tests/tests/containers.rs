@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, Place, ZONES};
 use stoa_tests::items::define;
-use stoa_tests::replicas::serves;
+use stoa_tests::replicas::serving;
 use stoa_tests::wait::{LIMIT, until};
 use tempfile::TempDir;
 
@@ -98,7 +98,7 @@ async fn a_node_registers_again_when_its_stale_dns_record_is_corrected() -> anyh
     }
     let client = cluster.client(ZONES[0]).await?;
     define(&client).await?;
-    serves(&cluster, &client, 1).await?;
+    serving(&cluster, &client, 1).await?;
     cluster.stop().await;
     Ok(())
 }

@@ -14,12 +14,12 @@ use stoa_env::QuicTransport;
 use stoa_protocol::health::Cause;
 use stoa_protocol::{FeatureGroup, PartitionId};
 use stoa_tests::command::run;
-use stoa_tests::direct::Direct;
+use stoa_tests::direct::DirectClient;
 use stoa_tests::items::{GROUP, define, partition_of};
-use stoa_tests::ledger::Ledger;
-use stoa_tests::replicas::{leader, partitions, serves, terms};
+use stoa_tests::replicas::{leader, partitions, serving, terms};
 use stoa_tests::wait::{LIMIT, until};
-use stoa_tests::zones::{ZoneNetwork, impossible};
+use stoa_tests::write_tracker::WriteTracker;
+use stoa_tests::zones::{ZoneNetwork, unavailable_reason};
 
 use crate::PROGRAM;
 use crate::faults::{self, ApiKey};
@@ -28,15 +28,15 @@ const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
 const BATCHES: u64 = 5;
 /// Leaders must be stable for this many batches while two zones are disconnected. That takes many election timeouts.
-const CALM_BATCHES: u64 = 500;
+const STABLE_BATCHES: u64 = 500;
 /// How far terms may rise in that time. A busy machine may lose a leader once.
-const CALM_TERMS: u64 = 2;
+const ELECTIONS_MAX: u64 = 2;
 /// The first item that is written directly to the isolated leader. The background writers use lower ones.
 const FIRST_DIRECT: i64 = 1_000;
 /// The number of writes to the isolated leader.
-const DIRECT: usize = 5;
+const DIRECT_WRITES: usize = 5;
 /// The deadline of each of those writes.
-const PATIENCE: Duration = Duration::from_secs(2);
+const DEADLINE: Duration = Duration::from_secs(2);
 
 /// The state that all stages share.
 struct Stage {
@@ -44,13 +44,13 @@ struct Stage {
     cluster: LocalCluster,
     client: Client<QuicTransport>,
     group: FeatureGroup,
-    ledger: Arc<Ledger>,
+    tracker: Arc<WriteTracker>,
     next_item: i64,
 }
 
 #[test]
-fn zones_are_cut_from_each_other_and_joined_again() -> anyhow::Result<()> {
-    if let Some(why) = impossible() {
+fn the_majority_stays_available_through_network_partitions() -> anyhow::Result<()> {
+    if let Some(why) = unavailable_reason() {
         return stoa_tests::skip_setup(&["ip"], &why);
     }
     let network = ZoneNetwork::new()?;
@@ -74,48 +74,48 @@ async fn all(network: ZoneNetwork) -> anyhow::Result<()> {
         clients.push(cluster.client(zone).await?);
     }
     define(&clients[0]).await?;
-    let ledger = Arc::new(Ledger::default());
-    let writers = ledger.start_writers(&clients);
+    let tracker = Arc::new(WriteTracker::default());
+    let writers = tracker.start_writers(&clients);
     let client = clients.swap_remove(0);
     let group = client.group(GROUP).await?.definition().clone();
-    let mut stage = Stage { network, cluster, client, group, ledger, next_item: FIRST_DIRECT };
+    let mut stage = Stage { network, cluster, client, group, tracker, next_item: FIRST_DIRECT };
     stage.progress(BATCHES).await?;
-    stage.one_zone_is_cut("in both directions", |network, zone, other| network.cut(zone, other)).await?;
-    stage.one_zone_is_cut("outward", |network, zone, other| network.cut_way(zone, other)).await?;
-    stage.one_zone_is_cut("inward", |network, zone, other| network.cut_way(other, zone)).await?;
-    stage.two_zones_do_not_see_each_other().await?;
+    stage.isolate_one_zone("in both directions", |network, zone, other| network.disconnect(zone, other)).await?;
+    stage.isolate_one_zone("outward", |network, zone, other| network.block(zone, other)).await?;
+    stage.isolate_one_zone("inward", |network, zone, other| network.block(other, zone)).await?;
+    stage.disconnect_two_zones().await?;
     writers.abort_all();
-    stage.ledger.judge(&stage.cluster).await
+    stage.tracker.verify(&stage.cluster).await
 }
 
 impl Stage {
     async fn progress(&self, batches: u64) -> anyhow::Result<()> {
-        self.ledger.progress(&partitions(&self.client), batches).await
+        self.tracker.wait_for_batches(&partitions(&self.client), batches).await
     }
 
     /// Isolates the zone of a leader from both other zones.
-    async fn one_zone_is_cut(
+    async fn isolate_one_zone(
         &mut self,
         how: &str,
-        cut: impl Fn(&ZoneNetwork, &str, &str) -> anyhow::Result<()>,
+        fault: impl Fn(&ZoneNetwork, &str, &str) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let key = ApiKey::create(&self.cluster, "app").await?;
         let partition = partitions(&self.client).pop_first().context("a cluster has a partition")?;
         let node = leader(&self.client, partition).await?;
         let zone = self.cluster.zone(node)?.to_owned();
-        let direct = Direct::to(&self.cluster, &self.client, node)?;
+        let direct = DirectClient::to(&self.cluster, &self.client, node)?;
         direct.connect().await?;
         for other in ZONES.into_iter().filter(|other| *other != zone) {
-            cut(&self.network, &zone, other)?;
+            fault(&self.network, &zone, other)?;
         }
         println!("zone {zone}, whose node leads partition {partition}, is cut {how}");
         // Clients can reach the leader, but it cannot reach a quorum.
-        for _ in 0..DIRECT {
+        for _ in 0..DIRECT_WRITES {
             let item = self.item_of(partition)?;
-            self.ledger.attempt(item, 1);
-            match direct.write(&self.group, partition, item, 1, PATIENCE).await {
+            self.tracker.attempt(item, 1);
+            match direct.write(&self.group, partition, item, 1, DEADLINE).await {
                 Ok(answer) => bail!("node {node} is alone and acknowledges item {item}: {answer:?}"),
-                Err(error) if error.excludes_it() => self.ledger.exclude(item),
+                Err(error) if error.rules_out_write() => self.tracker.exclude(item),
                 Err(_) => {}
             }
         }
@@ -126,9 +126,9 @@ impl Stage {
         faults::only_it_can_stop(&self.cluster, node).await?;
         // It may be the only node that the clients in its zone can reach.
         faults::readiness(&self.cluster, node, 200, "").await?;
-        self.ledger.check_fresh(&self.cluster.client(&zone).await?).await?;
+        self.tracker.check_fresh(&self.cluster.client(&zone).await?).await?;
         let deleted = key.delete(&self.cluster).await?;
-        ensure!(deleted.says(&format!("node {node}")), "node {node} is isolated and is not named: {deleted:?}");
+        ensure!(deleted.printed(&format!("node {node}")), "node {node} is isolated and is not named: {deleted:?}");
         self.heal().await?;
         key.rejected_by(&self.cluster, node).await
     }
@@ -136,30 +136,30 @@ impl Stage {
     async fn heal(&self) -> anyhow::Result<()> {
         self.network.heal()?;
         for node in self.cluster.nodes() {
-            serves(&self.cluster, &self.client, node).await?;
+            serving(&self.cluster, &self.client, node).await?;
         }
         faults::recovered(&self.cluster).await?;
         self.progress(BATCHES).await
     }
 
     /// Disconnects the first zone from the last. The middle one still reaches both.
-    async fn two_zones_do_not_see_each_other(&self) -> anyhow::Result<()> {
-        self.network.cut(ZONES[0], ZONES[2])?;
+    async fn disconnect_two_zones(&self) -> anyhow::Result<()> {
+        self.network.disconnect(ZONES[0], ZONES[2])?;
         self.progress(BATCHES).await?;
         // Any elections that the fault caused have finished by now.
         let before = terms(&self.client).await?;
-        self.progress(CALM_BATCHES).await?;
+        self.progress(STABLE_BATCHES).await?;
         let after = terms(&self.client).await?;
-        println!("terms before and after {CALM_BATCHES} batches with two zones cut: {before:?} {after:?}");
+        println!("terms before and after {STABLE_BATCHES} batches with two zones cut: {before:?} {after:?}");
         for (partition, term) in &after {
-            let risen = term - before.get(partition).copied().unwrap_or(0);
-            ensure!(risen <= CALM_TERMS, "partition {partition}: its term has risen by {risen}");
+            let increase = term - before.get(partition).copied().unwrap_or(0);
+            ensure!(increase <= ELECTIONS_MAX, "partition {partition}: its term has risen by {increase}");
         }
         // Every quorum now depends on the node in the middle.
         until("a reported cut", async || {
             let status = run(&self.cluster, &["status"]).await?;
             ensure!(
-                status.code == Some(1) && (status.says("cannot reach") || status.says("unreachable")),
+                status.code == Some(1) && (status.printed("cannot reach") || status.printed("unreachable")),
                 "{status:?}"
             );
             Ok(())
@@ -167,7 +167,7 @@ impl Stage {
         .await?;
         faults::cannot_stop(&self.cluster, 2, "no quorum").await?;
         for zone in ZONES {
-            self.ledger.check_fresh(&self.cluster.client(zone).await?).await?;
+            self.tracker.check_fresh(&self.cluster.client(zone).await?).await?;
         }
         self.heal().await
     }

@@ -34,7 +34,7 @@ const NODE: u64 = 3;
 const STATUS_LIMIT: Duration = Duration::from_secs(5);
 
 /// What a leader logs about a replica that has lost entries that it had acknowledged.
-const LACKS: &str = "which it has acknowledged";
+const LOST_ENTRIES: &str = "which it has acknowledged";
 
 /// A way to damage a file.
 #[derive(Debug, Clone, Copy)]
@@ -42,19 +42,19 @@ enum Damage {
     /// Flips one bit at this position, in thousandths of the file's length.
     Flip(usize),
     /// Truncates the file to this many thousandths of its length.
-    Cut(usize),
+    Truncate(usize),
     Remove,
 }
 
 impl Damage {
-    fn strike(self, path: &Path) -> anyhow::Result<()> {
+    fn apply(self, path: &Path) -> anyhow::Result<()> {
         let mut bytes = std::fs::read(path)?;
         match self {
             Self::Flip(at) => {
                 let at = (bytes.len() - 1) * at / 1_000;
                 bytes[at] ^= 1 << (at % 8);
             }
-            Self::Cut(at) => bytes.truncate(bytes.len() * at / 1_000),
+            Self::Truncate(at) => bytes.truncate(bytes.len() * at / 1_000),
             Self::Remove => return Ok(std::fs::remove_file(path)?),
         }
         Ok(std::fs::write(path, bytes)?)
@@ -62,13 +62,13 @@ impl Damage {
 }
 
 /// A replica gets this many polls (a few seconds) to catch up before its leader's log message is taken as final.
-const CATCHING_UP_LOOKS: u32 = 60;
+const CATCH_UP_POLLS: u32 = 60;
 
 /// The state of the node after a start.
 #[derive(Debug)]
 enum Outcome {
     /// It serves all the data that it had.
-    Whole,
+    Intact,
     /// It exited, or some of its replicas have failed. Holds the messages.
     Refused(String),
     /// Some replicas have lost entries that they had acknowledged, and their leader has logged that.
@@ -76,7 +76,7 @@ enum Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyhow::Result<()> {
+async fn a_node_with_a_damaged_file_keeps_its_data_or_names_the_file() -> anyhow::Result<()> {
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         config: CONFIG.to_owned(),
@@ -91,7 +91,7 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
         let before = equal_digests(&client).await?;
         ensure!(cluster.terminate(NODE, LIMIT).await?.success(), "{}", cluster.last_words());
         // Segments that snapshots cover can be deleted at any time, and the test needs more than one.
-        if named(&cluster.data_dir(NODE), is_segment)?.len() > 1 {
+        if files_matching(&cluster.data_dir(NODE), is_segment)?.len() > 1 {
             break before;
         }
         ensure!(units < UNITS_MAX, "written {units} times, and the log has one segment each time");
@@ -104,11 +104,11 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
     for (what, file, damage) in cases(&dir)? {
         std::fs::remove_dir_all(&dir)?;
         copy(&kept, &dir)?;
-        forget_sightings(&mut cluster, &client).await?;
-        damage.strike(&dir.join(&file))?;
+        reset_rollback_detection(&mut cluster, &client).await?;
+        damage.apply(&dir.join(&file))?;
         let name = match damage {
             // Missing log data is detected in another segment, or only by the leader, so the file is not named.
-            Damage::Cut(_) | Damage::Remove if what.ends_with("segment") => "replace this replica".to_owned(),
+            Damage::Truncate(_) | Damage::Remove if what.ends_with("segment") => "replace this replica".to_owned(),
             _ => file.file_name().and_then(|name| name.to_str()).context("the name is UTF-8")?.to_owned(),
         };
         match start(&mut cluster, &client, &before).await {
@@ -117,11 +117,11 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
                 failures.push(format!("{what}, {damage:?}: {name} is not named, and a replica is behind"));
             }
             // The copy can lack entries that the node acknowledged in an earlier case.
-            Ok(outcome @ (Outcome::Whole | Outcome::Behind)) => println!("{what}, {damage:?}: {outcome:?}"),
-            Ok(Outcome::Refused(said)) if said.contains(&name) => {
-                println!("{what}, {damage:?}: {}", said.lines().next().unwrap_or_default());
+            Ok(outcome @ (Outcome::Intact | Outcome::Behind)) => println!("{what}, {damage:?}: {outcome:?}"),
+            Ok(Outcome::Refused(log)) if log.contains(&name) => {
+                println!("{what}, {damage:?}: {}", log.lines().next().unwrap_or_default());
             }
-            Ok(Outcome::Refused(said)) => failures.push(format!("{what}, {damage:?}: {name} is not named in: {said}")),
+            Ok(Outcome::Refused(log)) => failures.push(format!("{what}, {damage:?}: {name} is not named in: {log}")),
             Err(error) => failures.push(format!("{what}, {damage:?}: {error:#}")),
         }
         others_have_all(&cluster, &client, &before, units).await.with_context(|| format!("{what}, {damage:?}"))?;
@@ -135,22 +135,22 @@ async fn a_node_with_a_damaged_file_has_what_it_had_or_names_the_file() -> anyho
     std::fs::remove_dir_all(&dir)?;
     copy(&kept, &dir)?;
     let old = start(&mut cluster, &client, &before).await?;
-    let said = "is an outdated copy";
-    ensure!(matches!(&old, Outcome::Refused(why) if why.contains(said)), "an old copy is taken: {old:?}");
+    let expected = "is an outdated copy";
+    ensure!(matches!(&old, Outcome::Refused(why) if why.contains(expected)), "an old copy is taken: {old:?}");
     cluster.kill(&[NODE]).await?;
 
     std::fs::remove_dir_all(&dir)?;
     copy(&kept, &dir)?;
-    forget_sightings(&mut cluster, &client).await?;
+    reset_rollback_detection(&mut cluster, &client).await?;
     match start(&mut cluster, &client, &before).await? {
-        Outcome::Refused(said) => bail!("the whole files do not hold what they held: {said}"),
-        Outcome::Whole | Outcome::Behind => Ok(()),
+        Outcome::Refused(log) => bail!("the intact files are refused: {log}"),
+        Outcome::Intact | Outcome::Behind => Ok(()),
     }
 }
 
 /// Resets disk rollback detection. The test starts the same copy of the data directory many times, and the other nodes
 /// remember how far its log has reached, in memory and in a file. This restarts them without that file.
-async fn forget_sightings(cluster: &mut LocalCluster, client: &Client<QuicTransport>) -> anyhow::Result<()> {
+async fn reset_rollback_detection(cluster: &mut LocalCluster, client: &Client<QuicTransport>) -> anyhow::Result<()> {
     let others: Vec<u64> = cluster.nodes().into_iter().filter(|node| *node != NODE).collect();
     cluster.kill(&others).await?;
     for node in &others {
@@ -159,10 +159,10 @@ async fn forget_sightings(cluster: &mut LocalCluster, client: &Client<QuicTransp
             _ => cluster.start_node(*node)?,
         }
     }
-    until("the others in health", async || {
+    until("healthy other nodes", async || {
         for node in &others {
-            let trouble = trouble(&client.status(NodeId(*node), STATUS_LIMIT).await?);
-            ensure!(trouble.is_empty(), "node {node}: {trouble:?}");
+            let problems = problems(&client.status(NodeId(*node), STATUS_LIMIT).await?);
+            ensure!(problems.is_empty(), "node {node}: {problems:?}");
         }
         Ok(())
     })
@@ -177,8 +177,8 @@ async fn write_enough(cluster: &LocalCluster, client: &Client<QuicTransport>, be
         units += 1;
         position(client, &writer.write_rows(&rows(ITEMS, units)).await?)?;
         let dir = cluster.data_dir(NODE);
-        let snapshots = named(&dir, |path| path.ends_with("/manifest"))?.len() as u64;
-        let segments = named(&dir, is_segment)?.len();
+        let snapshots = files_matching(&dir, |path| path.ends_with("/manifest"))?.len() as u64;
+        let segments = files_matching(&dir, is_segment)?.len();
         let enough = snapshots >= PARTITIONS && segments >= SEGMENTS;
         ensure!(enough, "written {units} times: {snapshots} snapshots, {segments} segments");
         Ok(())
@@ -188,7 +188,7 @@ async fn write_enough(cluster: &LocalCluster, client: &Client<QuicTransport>, be
 }
 
 /// The files whose path relative to `dir` matches.
-fn named(dir: &Path, wanted: impl Fn(&str) -> bool) -> anyhow::Result<Vec<PathBuf>> {
+fn files_matching(dir: &Path, wanted: impl Fn(&str) -> bool) -> anyhow::Result<Vec<PathBuf>> {
     let mut out = Vec::new();
     for path in files_in(dir)? {
         let below = path.strip_prefix(dir)?;
@@ -205,14 +205,18 @@ fn is_segment(path: &str) -> bool {
 
 fn cases(dir: &Path) -> anyhow::Result<Vec<(&'static str, PathBuf, Damage)>> {
     let first = |what: &str, files: Vec<PathBuf>| files.first().cloned().with_context(|| format!("there is no {what}"));
-    let segments = named(dir, is_segment)?;
+    let segments = files_matching(dir, is_segment)?;
     let (oldest, newest) = (first("segment", segments.clone())?, segments.last().cloned().context("no segment")?);
-    let manifest = first("manifest", named(dir, |path| path.ends_with("/manifest"))?)?;
-    let chunk = first("chunk", named(dir, |path| path.ends_with(".chunk"))?)?;
+    let manifest = first("manifest", files_matching(dir, |path| path.ends_with("/manifest"))?)?;
+    let chunk = first("chunk", files_matching(dir, |path| path.ends_with(".chunk"))?)?;
     let mut cases = Vec::new();
     for (what, file, damages) in [
-        ("identity", PathBuf::from("identity"), [Damage::Flip(500), Damage::Cut(500), Damage::Cut(0)].as_slice()),
-        ("the oldest segment", oldest, &[Damage::Flip(500), Damage::Cut(500), Damage::Remove]),
+        (
+            "identity",
+            PathBuf::from("identity"),
+            [Damage::Flip(500), Damage::Truncate(500), Damage::Truncate(0)].as_slice(),
+        ),
+        ("the oldest segment", oldest, &[Damage::Flip(500), Damage::Truncate(500), Damage::Remove]),
         (
             "the newest segment",
             newest,
@@ -220,15 +224,15 @@ fn cases(dir: &Path) -> anyhow::Result<Vec<(&'static str, PathBuf, Damage)>> {
                 Damage::Flip(0),
                 Damage::Flip(500),
                 Damage::Flip(1_000),
-                Damage::Cut(990),
-                Damage::Cut(500),
-                Damage::Cut(0),
+                Damage::Truncate(990),
+                Damage::Truncate(500),
+                Damage::Truncate(0),
                 Damage::Remove,
             ],
         ),
-        ("a manifest", manifest, &[Damage::Flip(500), Damage::Cut(500), Damage::Remove]),
-        ("a chunk", chunk, &[Damage::Flip(500), Damage::Cut(500), Damage::Remove]),
-        ("the root state", PathBuf::from("root-state"), &[Damage::Flip(500), Damage::Cut(500)]),
+        ("a manifest", manifest, &[Damage::Flip(500), Damage::Truncate(500), Damage::Remove]),
+        ("a chunk", chunk, &[Damage::Flip(500), Damage::Truncate(500), Damage::Remove]),
+        ("the root state", PathBuf::from("root-state"), &[Damage::Flip(500), Damage::Truncate(500)]),
     ] {
         cases.extend(damages.iter().map(|damage| (what, file.clone(), *damage)));
     }
@@ -241,61 +245,64 @@ async fn start(
     client: &Client<QuicTransport>,
     before: &Digests,
 ) -> anyhow::Result<Outcome> {
-    let mut said_before = Vec::new();
+    let mut log_lengths = Vec::new();
     for node in cluster.nodes() {
-        said_before.push((node, cluster.log(node)?.len()));
+        log_lengths.push((node, cluster.log(node)?.len()));
     }
     cluster.start_node(NODE)?;
     let addr = cluster.addr(NODE)?;
     let wanted = partitions(client).len() + 1;
-    let mut looks = 0;
+    let mut polls = 0;
     let status = until("a node that serves, or has ended, or says what is wrong", async || {
         if !cluster.runs(NODE)? {
             return Ok(None);
         }
         let status = client.status_at(addr, STATUS_LIMIT).await?;
         ensure!(status.replicas.len() == wanted, "{} replicas of {wanted}", status.replicas.len());
-        let passing: Vec<_> = status.replicas.iter().filter(|replica| replica.trouble == "catching up").collect();
+        let catching_up: Vec<_> = status.replicas.iter().filter(|replica| replica.trouble == "catching up").collect();
         // A node that has lost the end of its log cannot detect that, because it looks like a crash during a write. Its
         // leader can, and stops replicating to it, so it never serves. The leader logs this once per term, possibly in
         // an earlier case, so all other replicas first get time to catch up.
-        looks += 1;
-        ensure!(passing.is_empty() || (looks > CATCHING_UP_LOOKS && !lacks(cluster)?.is_empty()), "{passing:?}");
+        polls += 1;
+        ensure!(
+            catching_up.is_empty() || (polls > CATCH_UP_POLLS && !lost_entry_messages(cluster)?.is_empty()),
+            "{catching_up:?}"
+        );
         Ok(Some(status))
     })
     .await?;
-    let said = said_since(cluster, &said_before)?;
+    let log = logs_since(cluster, &log_lengths)?;
     let Some(status) = status else {
         let status = cluster.ended(NODE, LIMIT).await?;
-        ensure!(!status.success() && !said.contains("panicked"), "it ended with {status}: {said}");
-        return Ok(Outcome::Refused(said));
+        ensure!(!status.success() && !log.contains("panicked"), "it ended with {status}: {log}");
+        return Ok(Outcome::Refused(log));
     };
-    let trouble = trouble(&status);
-    if !trouble.is_empty() {
+    let problems = problems(&status);
+    if !problems.is_empty() {
         let behind = status.replicas.iter().all(|replica| ["", "catching up"].contains(&replica.trouble.as_str()));
-        return Ok(if behind { Outcome::Behind } else { Outcome::Refused(format!("{}\n{said}", trouble.join("\n"))) });
+        return Ok(if behind { Outcome::Behind } else { Outcome::Refused(format!("{}\n{log}", problems.join("\n"))) });
     }
-    ensure!(equal_digests(client).await? == *before, "it serves something else than it had: {said}");
-    Ok(Outcome::Whole)
+    ensure!(equal_digests(client).await? == *before, "it serves something else than it had: {log}");
+    Ok(Outcome::Intact)
 }
 
 /// What all nodes have logged since their logs had these lengths.
-fn said_since(cluster: &LocalCluster, before: &[(u64, usize)]) -> anyhow::Result<String> {
-    let mut said = String::new();
+fn logs_since(cluster: &LocalCluster, before: &[(u64, usize)]) -> anyhow::Result<String> {
+    let mut log = String::new();
     for (node, before) in before {
-        said += &cluster.log(*node)?.split_off(*before);
+        log += &cluster.log(*node)?.split_off(*before);
     }
-    Ok(said)
+    Ok(log)
 }
 
 /// All messages of leaders about replicas that lost acknowledged entries. They are logged once per term, so one from an
 /// earlier case also counts.
-fn lacks(cluster: &LocalCluster) -> anyhow::Result<String> {
-    let said = said_since(cluster, &cluster.nodes().into_iter().map(|node| (node, 0)).collect::<Vec<_>>())?;
-    Ok(said.lines().filter(|line| line.contains(LACKS)).collect::<Vec<_>>().join("\n"))
+fn lost_entry_messages(cluster: &LocalCluster) -> anyhow::Result<String> {
+    let log = logs_since(cluster, &cluster.nodes().into_iter().map(|node| (node, 0)).collect::<Vec<_>>())?;
+    Ok(log.lines().filter(|line| line.contains(LOST_ENTRIES)).collect::<Vec<_>>().join("\n"))
 }
 
-fn trouble(status: &NodeStatus) -> Vec<String> {
+fn problems(status: &NodeStatus) -> Vec<String> {
     let out = status.replicas.iter().filter(|replica| !replica.trouble.is_empty());
     out.map(|replica| format!("{}: {}", replica.partition, replica.trouble)).collect()
 }
@@ -310,10 +317,10 @@ async fn others_have_all(
     let others: BTreeSet<NodeId> = cluster.nodes().into_iter().filter(|node| *node != NODE).map(NodeId).collect();
     ensure!(equal_digests_of(client, &others).await? == *before, "the others have changed");
     // Replicas report a problem while they elect a new leader, which passes. A halted replica does not recover.
-    until("the others in health", async || {
+    until("healthy other nodes", async || {
         for node in &others {
-            let trouble = trouble(&client.status(*node, STATUS_LIMIT).await?);
-            ensure!(trouble.is_empty(), "node {node} has taken harm: {trouble:?}");
+            let problems = problems(&client.status(*node, STATUS_LIMIT).await?);
+            ensure!(problems.is_empty(), "node {node} has taken harm: {problems:?}");
         }
         Ok(())
     })

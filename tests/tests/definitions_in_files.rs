@@ -36,7 +36,7 @@ features:
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn definitions_are_planned_applied_exported_found_and_followed() -> anyhow::Result<()> {
+async fn definitions_are_planned_applied_exported_searched_and_traced() -> anyhow::Result<()> {
     let cluster = start("definitions_in_files", PROGRAM, 2).await?;
     let dir = cluster.dir().join("defined");
     let put = |name: &str, text: &str| -> anyhow::Result<()> {
@@ -86,7 +86,7 @@ async fn definitions_are_planned_applied_exported_found_and_followed() -> anyhow
     ensure!(first["name"] == "shop/baskets@1.basket_size" && first["owner"] == "team-checkout", "{found}");
     let money = expect(&cluster, &["search", "--tag", "money", "--json"], 0).await?.json()?;
     ensure!(money.as_array().is_some_and(|found| found.len() == 1), "{money}");
-    let way = expect(&cluster, &["lineage", "shop/baskets@1.basket_size"], 0).await?.out;
+    let lineage = expect(&cluster, &["lineage", "shop/baskets@1.basket_size"], 0).await?.out;
     let wanted = "feature shop/baskets@1.basket_size is derived from:
   group shop/baskets@1
     source kafka:orders
@@ -94,15 +94,15 @@ feature shop/baskets@1.basket_size is read by:
   view shop/rank@1
     model ranker@3
 ";
-    ensure!(way == wanted, "{way}");
-    let way: Value = expect(&cluster, &["lineage", "shop/rank@1", "--json"], 0).await?.json()?;
-    ensure!(way["below"][0]["to"] == "model ranker@3", "{way}");
+    ensure!(lineage == wanted, "{lineage}");
+    let lineage: Value = expect(&cluster, &["lineage", "shop/rank@1", "--json"], 0).await?.json()?;
+    ensure!(lineage["below"][0]["to"] == "model ranker@3", "{lineage}");
     Ok(())
 }
 
 async fn expect(cluster: &LocalCluster, args: &[&str], code: i32) -> anyhow::Result<Finished> {
-    let ended = run(cluster, args).await?;
-    let Finished { code: found, out, err } = &ended;
+    let finished = run(cluster, args).await?;
+    let Finished { code: found, out, err } = &finished;
     ensure!(*found == Some(code), "stoa {} ended with {found:?}, not {code}\n{out}\n{err}", args.join(" "));
-    Ok(ended)
+    Ok(finished)
 }

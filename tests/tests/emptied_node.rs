@@ -8,7 +8,7 @@ use stoa_protocol::NodeId;
 use stoa_tests::command::run;
 use stoa_tests::items::{define, position, read, rows, writer};
 use stoa_tests::operator::{healthy, settled};
-use stoa_tests::replicas::{equal_digests, equal_digests_of, of_rows, raised, serves};
+use stoa_tests::replicas::{at_latest_version, equal_digests, equal_digests_of, row_digests, serving};
 use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
 
@@ -18,13 +18,13 @@ const PARTITIONS: u64 = 4;
 const ITEMS: std::ops::Range<i64> = 0..100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command() -> anyhow::Result<()> {
+async fn a_node_without_its_data_serves_nothing_and_is_rebuilt_by_one_command() -> anyhow::Result<()> {
     let mut options =
         LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("emptied_node", PROGRAM) };
     options.config += "rebuild_after_s: 0\n";
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     define(&client).await?;
     for batch in writer(&client).await?.write_rows(&rows(ITEMS, 1)).await? {
         batch.result?;
@@ -35,12 +35,12 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         let (kept, dir) = (cluster.dir().join("kept"), cluster.data_dir(node));
         cluster.kill(&[node]).await?;
         std::fs::rename(&dir, &kept)?;
-        let said_before = cluster.log(node)?.len();
+        let log_start = cluster.log(node)?.len();
         cluster.start_node(node)?;
         let what_to_do = format!("stoa replica replace --node {node}");
         until("a node that says what to do", async || {
-            let said = cluster.log(node)?.split_off(said_before);
-            ensure!(said.contains("data is missing") && said.contains(&what_to_do), "it said: {said}");
+            let log = cluster.log(node)?.split_off(log_start);
+            ensure!(log.contains("data is missing") && log.contains(&what_to_do), "it said: {log}");
             Ok(())
         })
         .await?;
@@ -55,17 +55,17 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
             std::fs::rename(&kept, &dir)?;
             cluster.start_node(node)?;
             ensure!(equal_digests(&client).await? == before, "node {node} came back with something else");
-            serves(&cluster, &client, node).await?;
+            serving(&cluster, &client, node).await?;
             continue;
         }
         let name = node.to_string();
         let done = run(&cluster, &["replica", "replace", "--node", &name, "--wait", "50"]).await?.succeeded()?;
         ensure!(done.out.contains("done"), "{}", done.out);
-        serves(&cluster, &client, node).await?;
+        serving(&cluster, &client, node).await?;
         let after = equal_digests(&client).await?;
-        ensure!(of_rows(&after) == of_rows(&before), "node {node} was built of something else");
+        ensure!(row_digests(&after) == row_digests(&before), "node {node} was built of something else");
         before = after;
-        until("a cluster that is well", async || run(&cluster, &["status"]).await?.succeeded()).await?;
+        until("a healthy cluster", async || run(&cluster, &["status"]).await?.succeeded()).await?;
         std::fs::remove_dir_all(&kept)?;
     }
     let found = read(&client, &ITEMS.collect::<Vec<_>>(), None).await?;
@@ -82,7 +82,10 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
         let refused = run(&cluster, &[&["replica", "replace"], args].concat()).await?;
         ensure!(refused.code == Some(1) && refused.err.contains(words), "{args:?}: {}", refused.err);
     }
-    ensure!(of_rows(&equal_digests(&client).await?) == of_rows(&before), "the replica was built of something else");
+    ensure!(
+        row_digests(&equal_digests(&client).await?) == row_digests(&before),
+        "the replica was built of something else"
+    );
     Ok(())
 }
 
@@ -90,10 +93,10 @@ async fn a_node_without_its_data_serves_nothing_and_is_built_anew_by_one_command
 async fn an_emptied_node_is_rebuilt_automatically_unless_placement_is_paused() -> anyhow::Result<()> {
     let mut cluster = start("emptied_rebuilt", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ZONES[0]).await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     define(&client).await?;
     position(&client, &writer(&client).await?.write_rows(&rows(ITEMS, 1)).await?)?;
-    let before = of_rows(&equal_digests(&client).await?);
+    let before = row_digests(&equal_digests(&client).await?);
     healthy(&cluster).await?;
     run(&cluster, &["placement", "pause"]).await?.succeeded()?;
     // In the end, no original data directory is left.
@@ -104,14 +107,14 @@ async fn an_emptied_node_is_rebuilt_automatically_unless_placement_is_paused() -
         if node == 1 {
             until("a postponed rebuild", async || {
                 let status = run(&cluster, &["status"]).await?;
-                ensure!(status.code == Some(1) && status.says("rebuilt yet: placement is paused"), "{status:?}");
+                ensure!(status.code == Some(1) && status.printed("rebuilt yet: placement is paused"), "{status:?}");
                 Ok(())
             })
             .await?;
             run(&cluster, &["placement", "resume"]).await?.succeeded()?;
         }
         settled(&cluster, "a rebuilt node", |_| Ok(())).await?;
-        ensure!(of_rows(&equal_digests(&client).await?) == before, "node {node} was rebuilt with other rows");
+        ensure!(row_digests(&equal_digests(&client).await?) == before, "node {node} was rebuilt with other rows");
     }
     Ok(())
 }

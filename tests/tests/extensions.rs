@@ -38,7 +38,7 @@ async fn an_extension_survives_export_restore_restart_join_and_synchronization()
     assert_eq!(exported_links(&member).await?, [FIRST; 4]);
     run(&member, &["plan", "export", "--delete", "--check"]).await?.succeeded()?;
     let audit = run(&member, &["audit", "export"]).await?.succeeded()?;
-    ensure!(audit.says("wiki.example/first"), "{audit:?}");
+    ensure!(audit.printed("wiki.example/first"), "{audit:?}");
 
     run(&member, &["restore", "without", "--overwrite"]).await?.succeeded()?;
     let plan = run(&member, &["plan", "export"]).await?.succeeded()?;

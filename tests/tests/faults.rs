@@ -61,7 +61,7 @@ pub async fn only_it_can_stop(cluster: &LocalCluster, faulty: u64) -> anyhow::Re
 pub async fn cannot_stop(cluster: &LocalCluster, node: u64, reason: &str) -> anyhow::Result<()> {
     let answer = until("a refusal with its reason", async || {
         let answer = node_command(cluster, "can-stop", node).await?;
-        ensure!(answer.code == Some(0) || answer.says(reason), "expected {reason}: {answer:?}");
+        ensure!(answer.code == Some(0) || answer.printed(reason), "expected {reason}: {answer:?}");
         Ok(answer)
     });
     let answer = answer.await?;
@@ -106,7 +106,7 @@ impl ApiKey {
     /// Deletes it. Every node that the command does not name as unconfirmed must reject it immediately.
     pub async fn delete(&self, cluster: &LocalCluster) -> anyhow::Result<Finished> {
         let deleted = run(cluster, &["key", "delete", self.name, "--project", "shop"]).await?.succeeded()?;
-        for node in cluster.nodes().into_iter().filter(|node| !deleted.says(&format!("node {node}"))) {
+        for node in cluster.nodes().into_iter().filter(|node| !deleted.printed(&format!("node {node}"))) {
             self.expect(cluster, node, 401).with_context(|| format!("{deleted:?}"))?;
         }
         Ok(deleted)

@@ -52,7 +52,10 @@ async fn three_clusters_share_a_catalog_and_fail_independently() -> anyhow::Resu
     fill(&ranking.client("a").await?, "shop", 1).await?;
     let key = create_key(&ranking, "shop").await?;
     let plan = join(&home, &ranking, &[]).await?;
-    ensure!(plan.code == Some(1) && plan.says("define group shop/item_stock@1") && plan.says("--yes"), "{plan:?}");
+    ensure!(
+        plan.code == Some(1) && plan.printed("define group shop/item_stock@1") && plan.printed("--yes"),
+        "{plan:?}"
+    );
     for member in [&ranking, &people] {
         join(&home, member, &["--yes"]).await?.succeeded()?;
     }
@@ -188,7 +191,7 @@ async fn a_member_restarts_without_home(
     until("a denied read", async || fails(units(&view).await, "has blocked")).await?;
     run(ranking, &["federation", "allow", "key:shop/reader"]).await?.succeeded()?;
     until("an allowed read", async || units(&view).await).await?;
-    ensure!(run(ranking, &["audit", "export"]).await?.says(r#""denied":"key:shop/reader""#));
+    ensure!(run(ranking, &["audit", "export"]).await?.printed(r#""denied":"key:shop/reader""#));
 
     home.start_all(LIMIT).await?;
     until("a deleted key", async || run(home, &["key", "delete", "reader", "--project", "shop"]).await?.succeeded())

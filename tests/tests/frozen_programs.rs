@@ -8,7 +8,7 @@ use crate::PROGRAM;
 #[tokio::test]
 async fn the_application_of_636266f1_runs_nodes_and_uses_them() -> anyhow::Result<()> {
     let cluster = start("frozen_program", env!("CARGO_BIN_EXE_consumer-636266f1"), 2).await?;
-    assert!(run(&cluster, &["--version"]).await?.succeeded()?.says("(frozen)"));
+    assert!(run(&cluster, &["--version"]).await?.succeeded()?.printed("(frozen)"));
     let mut arguments = vec!["consume".to_owned(), cluster.certs().display().to_string()];
     arguments.extend(cluster.seeds().iter().map(ToString::to_string));
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();

@@ -10,12 +10,12 @@ use anyhow::{Context, bail, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_protocol::ErrorCode;
 use stoa_protocol::health::Cause;
-use stoa_tests::direct::{Direct, DirectError};
+use stoa_tests::direct::{DirectClient, DirectError};
 use stoa_tests::items::{GROUP, partition_of};
-use stoa_tests::ledger::Ledger;
 use stoa_tests::replicas::{leader, partitions};
-use stoa_tests::small_disk::{SmallDisk, impossible};
+use stoa_tests::small_disk::{SmallDisk, unavailable_reason};
 use stoa_tests::wait::{LIMIT, until};
+use stoa_tests::write_tracker::WriteTracker;
 
 use crate::PROGRAM;
 use crate::faults::{self, ApiKey};
@@ -28,11 +28,11 @@ const BATCHES: u64 = 5;
 /// The search for an item of the full node's partition starts here. The background writers use lower items.
 const FIRST_DIRECT: i64 = 1_000;
 /// The deadline of a write that is sent directly to a full node.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DEADLINE: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room() -> anyhow::Result<()> {
-    if let Some(why) = impossible() {
+async fn one_full_disk_moves_leaders_and_three_block_writes_until_space_is_freed() -> anyhow::Result<()> {
+    if let Some(why) = unavailable_reason() {
         return stoa_tests::skip_setup(&["mount"], &why);
     }
     let mut options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("full_disk", PROGRAM) };
@@ -42,7 +42,7 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     let disks = cluster.nodes().into_iter().map(|node| SmallDisk::mount(&cluster.data_dir(node), DISK_MIB));
     let disks = disks.collect::<anyhow::Result<Vec<_>>>()?;
     cluster.start_all(LIMIT).await?;
-    let (clients, ledger, writers) = Ledger::begin(&cluster, BATCHES).await?;
+    let (clients, tracker, writers) = WriteTracker::start(&cluster, BATCHES).await?;
     let all = partitions(&clients[0]);
     let key = ApiKey::create(&cluster, "app").await?;
 
@@ -62,11 +62,11 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
         Ok(())
     })
     .await?;
-    ledger.progress(&all, BATCHES).await?;
+    tracker.wait_for_batches(&all, BATCHES).await?;
     faults::reported(&cluster, full, Cause::DiskFull, "the disk is full").await?;
     faults::only_it_can_stop(&cluster, full).await?;
     faults::readiness(&cluster, full, 503, "the disk is full").await?;
-    ledger.check_fresh(&clients[at(&cluster, full)?]).await?;
+    tracker.check_fresh(&clients[at(&cluster, full)?]).await?;
     key.delete(&cluster).await?;
     key.rejected_by(&cluster, full).await?;
 
@@ -76,17 +76,17 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     }
     until("a refusal", async || {
         let leads = leader(&clients[0], partition).await?;
-        ledger.attempt(item, 1);
-        match Direct::to(&cluster, &clients[0], leads)?.write(&group, partition, item, 1, PATIENCE).await {
+        tracker.attempt(item, 1);
+        match DirectClient::to(&cluster, &clients[0], leads)?.write(&group, partition, item, 1, DEADLINE).await {
             Err(DirectError::Refused(error)) if error.code == ErrorCode::DiskFull => Ok(()),
             other => bail!("node {leads}, whose disk is full, says {other:?}"),
         }
     })
     .await?;
     for client in &clients {
-        let found = ledger.read_all(client).await?;
+        let found = tracker.read_all(client).await?;
         ensure!(found.values().any(|units| *units > 0), "nothing is read any more: {found:?}");
-        if let Some(invented) = ledger.invented(&found) {
+        if let Some(invented) = tracker.find_unsent(&found) {
             bail!(invented);
         }
     }
@@ -96,7 +96,7 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     }
 
     disks.iter().try_for_each(SmallDisk::empty)?;
-    ledger.progress(&all, BATCHES).await?;
+    tracker.wait_for_batches(&all, BATCHES).await?;
     writers.abort_all();
     for node in cluster.nodes() {
         ensure!(cluster.runs(node)?, "node {node} ended: {}", cluster.log(node)?);
@@ -104,16 +104,16 @@ async fn a_full_disk_costs_leadership_and_three_cost_writes_until_there_is_room(
     faults::recovered(&cluster).await?;
     key.rejected_by(&cluster, full).await?;
     revoke_while_down(&mut cluster, full).await?;
-    let judged = ledger.judge(&cluster).await;
+    let verified = tracker.verify(&cluster).await;
     cluster.stop().await;
-    judged
+    verified
 }
 
 async fn revoke_while_down(cluster: &mut LocalCluster, node: u64) -> anyhow::Result<()> {
     let key = ApiKey::create(cluster, "other").await?;
     cluster.kill(&[node]).await?;
     let deleted = key.delete(cluster).await?;
-    ensure!(deleted.says(&format!("node {node}")), "node {node} is down and is not named: {deleted:?}");
+    ensure!(deleted.printed(&format!("node {node}")), "node {node} is down and is not named: {deleted:?}");
     cluster.start_node(node)?;
     key.rejected_by(cluster, node).await
 }

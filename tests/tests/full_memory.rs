@@ -21,7 +21,7 @@ const PARTITIONS: u64 = 2;
 /// The node with little memory.
 const SMALL: u64 = 2;
 /// The node's limit is this much above its memory use when empty.
-const ROOM_MIB: u64 = 48;
+const HEADROOM_MIB: u64 = 48;
 /// The lowest limit that the configuration accepts.
 const BUDGET_MIB_MIN: u64 = 64;
 /// The number of items per write, and the size of each.
@@ -31,7 +31,7 @@ const NOTE_BYTES: usize = 60_000;
 const WRITES_MAX: i64 = 400;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyhow::Result<()> {
+async fn rows_are_rejected_at_the_memory_limit_and_deletes_free_memory() -> anyhow::Result<()> {
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         // A small log, so that applied entries are soon freed.
@@ -44,7 +44,7 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
     ensure!(cluster.terminate(SMALL, LIMIT).await?.success(), "{}", cluster.last_words());
     let config = cluster.config(SMALL)?.to_owned();
     let text = std::fs::read_to_string(&config)?
-        + &format!("memory: {{max_mib: {}}}\n", (own_mib + ROOM_MIB).max(BUDGET_MIB_MIN));
+        + &format!("memory: {{max_mib: {}}}\n", (own_mib + HEADROOM_MIB).max(BUDGET_MIB_MIN));
     std::fs::write(&config, text)?;
     cluster.start_node(SMALL)?;
 
@@ -91,7 +91,7 @@ async fn rows_are_refused_before_the_memory_ends_and_deletes_make_room() -> anyh
         Ok(())
     })
     .await?;
-    until("room for rows", async || match write(&writer, WRITES_MAX, true).await? {
+    until("free memory for rows", async || match write(&writer, WRITES_MAX, true).await? {
         None => Ok(()),
         Some(why) => anyhow::bail!(why),
     })
@@ -114,13 +114,13 @@ async fn process(cluster: &LocalCluster, node: u64) -> anyhow::Result<serde_json
 }
 
 /// Writes or deletes some items. Returns the error if that was rejected.
-async fn write(writer: &GroupWriter<QuicTransport>, number: i64, there: bool) -> anyhow::Result<Option<String>> {
+async fn write(writer: &GroupWriter<QuicTransport>, number: i64, is_upsert: bool) -> anyhow::Result<Option<String>> {
     let rows: Vec<WriteRow> = (number * ITEMS..(number + 1) * ITEMS)
         .map(|item| WriteRow {
             key: vec![item.into()],
-            event_time: FIRST_EVENT_US + i64::from(!there),
+            event_time: FIRST_EVENT_US + i64::from(!is_upsert),
             sequence: 0,
-            values: there.then(|| vec![Value::Int(1), Value::String("x".repeat(NOTE_BYTES))]),
+            values: is_upsert.then(|| vec![Value::Int(1), Value::String("x".repeat(NOTE_BYTES))]),
         })
         .collect();
     let results = writer.write_rows(&rows).await?;

@@ -6,11 +6,11 @@ use anyhow::{Context, bail, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_client::{WriteRow, WriterOptions};
 use stoa_protocol::health::Cause;
-use stoa_tests::freezing_disk::{FreezingDisk, impossible};
+use stoa_tests::freezing_disk::{FreezingDisk, unavailable_reason};
 use stoa_tests::items::{GROUP, position, rows};
-use stoa_tests::ledger::Ledger;
-use stoa_tests::replicas::{leader, partitions, serves};
+use stoa_tests::replicas::{leader, partitions, serving};
 use stoa_tests::wait::{LIMIT, until};
+use stoa_tests::write_tracker::WriteTracker;
 
 use crate::PROGRAM;
 use crate::faults::{self, ApiKey};
@@ -20,8 +20,8 @@ const PARTITIONS: u64 = 4;
 const BATCHES: u64 = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
-    if let Some(why) = impossible() {
+async fn a_leader_whose_disk_hangs_blocks_no_writes() -> anyhow::Result<()> {
+    if let Some(why) = unavailable_reason() {
         return stoa_tests::skip_setup(&["mount", "mkfs.ext4", "fsfreeze"], &why);
     }
     let mut options =
@@ -33,16 +33,16 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     let disks = nodes.iter().map(|node| FreezingDisk::mount(&cluster.data_dir(*node)));
     let disks = disks.collect::<anyhow::Result<Vec<_>>>()?;
     cluster.start_all(LIMIT).await?;
-    let (clients, ledger, writers) = Ledger::begin(&cluster, BATCHES).await?;
+    let (clients, tracker, writers) = WriteTracker::start(&cluster, BATCHES).await?;
     let all = partitions(&clients[0]);
     let key = ApiKey::create(&cluster, "app").await?;
 
     let leads = leader(&clients[0], *all.first().context("a cluster has a partition")?).await?;
     let disk = &disks[nodes.iter().position(|node| *node == leads).context("it is a node of the cluster")?];
     disk.freeze()?;
-    ledger.progress(&all, BATCHES).await?;
+    tracker.wait_for_batches(&all, BATCHES).await?;
     for client in &clients {
-        if let Some(invented) = ledger.invented(&ledger.read_all(client).await?) {
+        if let Some(invented) = tracker.find_unsent(&tracker.read_all(client).await?) {
             bail!(invented);
         }
     }
@@ -66,12 +66,12 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     let once = group.writer(&[], WriterOptions { deadline: LIMIT / 4, ..WriterOptions::default() })?;
     let deletes: Vec<_> = rows(-50..0, 1).into_iter().map(|row| WriteRow { values: None, ..row }).collect();
     position(&new, &once.write_rows(&deletes).await?)?;
-    disk.thaw()?;
+    disk.unfreeze()?;
     if !cluster.runs(leads)? {
         cluster.start_node(leads)?;
     }
-    serves(&cluster, &clients[0], leads).await?;
-    ledger.progress(&all, BATCHES).await?;
+    serving(&cluster, &clients[0], leads).await?;
+    tracker.wait_for_batches(&all, BATCHES).await?;
     for node in nodes {
         let even = async || {
             ensure!(led_by(node).await? >= PARTITIONS / 3, "node {node} leads too few");
@@ -85,13 +85,13 @@ async fn a_leader_whose_disk_hangs_holds_nobody_up() -> anyhow::Result<()> {
     faults::reported(&cluster, leads, Cause::DiskStalled, "the disk is unresponsive").await?;
     faults::only_it_can_stop(&cluster, leads).await?;
     faults::readiness(&cluster, leads, 503, "the disk is unresponsive").await?;
-    ledger.check_fresh(&cluster.client(cluster.zone(leads)?).await?).await?;
+    tracker.check_fresh(&cluster.client(cluster.zone(leads)?).await?).await?;
     key.delete(&cluster).await?;
     key.rejected_by(&cluster, leads).await?;
-    disk.thaw()?;
+    disk.unfreeze()?;
     writers.abort_all();
     faults::recovered(&cluster).await?;
-    let judged = ledger.judge(&cluster).await;
+    let verified = tracker.verify(&cluster).await;
     cluster.stop().await;
-    judged
+    verified
 }

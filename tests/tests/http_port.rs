@@ -21,7 +21,7 @@ fn post(cluster: &LocalCluster, node: u64, key: &str, path: &str, body: &Value) 
 }
 
 #[tokio::test]
-async fn a_row_that_one_node_took_is_read_at_another_when_the_first_is_dead() -> anyhow::Result<()> {
+async fn a_row_written_through_a_killed_node_is_read_through_another() -> anyhow::Result<()> {
     let mut options = LocalClusterOptions { partitions: 2, ..LocalClusterOptions::new("http_port", PROGRAM) };
     options.config += "http: {listen: \"127.0.0.1:0\"}\n";
     let mut cluster = LocalCluster::start(options, LIMIT).await?;

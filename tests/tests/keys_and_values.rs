@@ -54,20 +54,20 @@ Ann,2026-12-01,2026-12-01T08:00:00Z,-0.05,,0.1,,,,
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_people_write_is_what_they_see_and_what_they_ask_by() -> anyhow::Result<()> {
+async fn values_are_printed_and_keys_are_parsed_as_people_write_them() -> anyhow::Result<()> {
     let cluster = start("keys_and_values", PROGRAM, 4).await?;
     std::fs::write(cluster.dir().join("crm.yaml"), CATALOG)?;
     std::fs::write(cluster.dir().join("visits.csv"), ROWS)?;
     run(&cluster, &["apply", "-f", "crm.yaml"]).await?.succeeded()?;
     run(&cluster, &["load", "crm/visits@1", "visits.csv"]).await?.succeeded()?;
-    table_shows_them(&cluster).await?;
-    json_has_both(&cluster).await?;
+    table_shows_values(&cluster).await?;
+    json_has_values_and_text(&cluster).await?;
     rows_are_deleted(&cluster).await?;
     the_catalog_is_listed(&cluster).await?;
-    what_is_read_is_not_dropped(&cluster).await
+    a_feature_group_with_views_is_not_dropped(&cluster).await
 }
 
-async fn table_shows_them(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn table_shows_values(cluster: &LocalCluster) -> anyhow::Result<()> {
     let by_quotes = ["get", "crm/all@1", "name=\"Smith, John\",Ann", "day=2026-12-01"];
     let table = run(cluster, &by_quotes).await?.succeeded()?.out;
     let line = |feature: &str| table.lines().find(|line| line.contains(&format!(" {feature} "))).unwrap_or_default();
@@ -94,7 +94,7 @@ async fn table_shows_them(cluster: &LocalCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn json_has_both(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn json_has_values_and_text(cluster: &LocalCluster) -> anyhow::Result<()> {
     let get = ["get", "crm/all@1", "name=\"Smith, John\"", "day=2026-12-01", "--json"];
     let answer = run(cluster, &get).await?.succeeded()?.json()?;
     let row = &answer["rows"][0];
@@ -162,7 +162,7 @@ async fn the_catalog_is_listed(cluster: &LocalCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn what_is_read_is_not_dropped(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn a_feature_group_with_views_is_not_dropped(cluster: &LocalCluster) -> anyhow::Result<()> {
     let refused = run(cluster, &["drop", "group", "crm/visits@1"]).await?;
     ensure!(refused.code == Some(1) && refused.err.contains("is read by views (crm/all@1)"), "{refused:?}");
     for (kind, name) in [("view", "crm/all@1"), ("group", "crm/visits@1")] {

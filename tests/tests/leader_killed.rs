@@ -7,7 +7,7 @@ use stoa_client::Client;
 use stoa_env::QuicTransport;
 use stoa_protocol::Position;
 use stoa_tests::items::{define, position, read, rows, writer};
-use stoa_tests::replicas::{self, equal_digests, leader, partitions, serves};
+use stoa_tests::replicas::{self, equal_digests, leader, partitions, serving};
 use stoa_tests::start;
 
 use crate::PROGRAM;
@@ -35,7 +35,7 @@ async fn the_leader_of_a_partition_is_killed_and_comes_back() -> anyhow::Result<
     everybody_reads(&clients, 3, &written).await?;
 
     cluster.start_node(killed)?;
-    serves(&cluster, &clients[0], killed).await?;
+    serving(&cluster, &clients[0], killed).await?;
     let digests = equal_digests(&clients[0]).await?;
     ensure!(replicas::rows(&digests) == ITEMS.count() as u64, "{digests:?}");
     everybody_reads(&clients, 3, &written).await

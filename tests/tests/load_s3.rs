@@ -106,7 +106,7 @@ async fn errors_name_the_url_and_the_cause(setup: &Setup) -> anyhow::Result<()> 
         let mut load = setup.load(url, &[]);
         load.envs(variable.map(|name| (name, "hunter2")));
         let failed = finish(load).await?;
-        ensure!(failed.code == Some(1) && failed.says(cause) && !failed.says("hunter2"), "{url}: {failed:?}");
+        ensure!(failed.code == Some(1) && failed.printed(cause) && !failed.printed("hunter2"), "{url}: {failed:?}");
     }
     Ok(())
 }
@@ -142,7 +142,7 @@ async fn a_replaced_object_stops_the_load(setup: &Setup) -> anyhow::Result<()> {
         Ok(())
     };
     let (failed, ()) = tokio::try_join!(finish(load), replace)?;
-    ensure!(failed.code == Some(1) && failed.says("s3://stoa/replaced.csv: the file changed"), "{failed:?}");
+    ensure!(failed.code == Some(1) && failed.printed("s3://stoa/replaced.csv: the file changed"), "{failed:?}");
     Ok(())
 }
 

@@ -69,7 +69,7 @@ mod wrong_clocks;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_stoa-under-test");
 
 #[test]
-fn no_file_of_a_scenario_is_left_out() -> anyhow::Result<()> {
+fn every_test_file_is_declared_as_a_module() -> anyhow::Result<()> {
     for root in ["tests/tests/main.rs", "sim/tests/integration.rs", "store/tests/integration.rs"] {
         let path = stoa_tests::repository(root);
         let modules = std::fs::read_to_string(&path)?;

@@ -11,7 +11,7 @@ use stoa_env::{Address, QuicTransport};
 use stoa_protocol::NodeId;
 use stoa_tests::direct::credentials;
 use stoa_tests::items::{define, read, rows, writer};
-use stoa_tests::replicas::serves;
+use stoa_tests::replicas::serving;
 use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
 
@@ -52,7 +52,7 @@ async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Resul
     // Restart the node whose configuration still has the old addresses. It must accept the swapped nodes as its peers.
     stop(&mut cluster, &nodes[..1]).await?;
     cluster.start_node(nodes[0])?;
-    serves(&cluster, &client, nodes[0]).await?;
+    serving(&cluster, &client, nodes[0]).await?;
 
     // All nodes get new addresses. One of the client's seeds still leads to a node.
     stop(&mut cluster, &nodes).await?;

@@ -23,40 +23,40 @@ keys: [{name: user_id, type: Int64}]
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_defined_is_loaded_in_the_next_line_and_read_in_the_one_after() -> anyhow::Result<()> {
+async fn each_command_sees_the_effects_of_the_previous_one() -> anyhow::Result<()> {
     let mut cluster = start("next_command", PROGRAM, PARTITIONS).await?;
     std::fs::write(cluster.dir().join("first.yaml"), FIRST)?;
     for round in 0..ROUNDS {
         for (node, zone) in ZONES.into_iter().enumerate() {
-            let by = By { seeds: cluster.seeds()[node].to_string(), zone };
+            let via = Connection { seeds: cluster.seeds()[node].to_string(), zone };
             if round == 0 {
-                by.stoa(&cluster, &["apply", "-f", "first.yaml"]).await?;
+                via.stoa(&cluster, &["apply", "-f", "first.yaml"]).await?;
             }
-            define_load_and_read(&cluster, &by, &format!("g{round}_{node}")).await?;
+            define_load_and_read(&cluster, &via, &format!("g{round}_{node}")).await?;
         }
     }
     // Kill the commands' own zone, which may also hold leaders.
     cluster.kill_zone(ZONES[0]).await?;
     let seeds: Vec<String> = cluster.seeds().iter().map(ToString::to_string).collect();
-    let by = By { seeds: seeds.join(","), zone: ZONES[0] };
+    let via = Connection { seeds: seeds.join(","), zone: ZONES[0] };
     for round in 0..ROUNDS {
-        define_load_and_read(&cluster, &by, &format!("lost{round}")).await?;
+        define_load_and_read(&cluster, &via, &format!("lost{round}")).await?;
     }
     Ok(())
 }
 
 /// The seeds and the zone that commands connect with.
-struct By {
+struct Connection {
     seeds: String,
     zone: &'static str,
 }
 
-impl By {
+impl Connection {
     async fn stoa(&self, cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<Finished> {
         let mut command = command(cluster, self.zone, args);
         command.env("STOA_SEEDS", &self.seeds);
-        let ended = finish(command).await?;
-        ended.succeeded().map_err(|error| error.context(format!("stoa {} by way of {}", args.join(" "), self.seeds)))
+        let finished = finish(command).await?;
+        finished.succeeded().map_err(|error| error.context(format!("stoa {} by way of {}", args.join(" "), self.seeds)))
     }
 
     /// Reads the status and value of a feature for user 1.
@@ -68,7 +68,7 @@ impl By {
     }
 }
 
-async fn define_load_and_read(cluster: &LocalCluster, by: &By, name: &str) -> anyhow::Result<()> {
+async fn define_load_and_read(cluster: &LocalCluster, via: &Connection, name: &str) -> anyhow::Result<()> {
     let group = |features: &str| {
         format!("kind: feature_group\nproject: shop\nname: {name}\nversion: 1\nentity: user\nfeatures: [{features}]\n")
     };
@@ -82,20 +82,20 @@ async fn define_load_and_read(cluster: &LocalCluster, by: &By, name: &str) -> an
     let (full, second) = (format!("shop/{name}@1"), format!("shop/{name}@2"));
     write("group.yaml", &format!("{}---\n{}", group("{name: clicks, type: Int64}"), view(1, "clicks")))?;
     write("clicks.csv", "user_id,clicks\n1,10\n2,20\n")?;
-    by.stoa(cluster, &["apply", "-f", "group.yaml"]).await?;
-    let found = by.get(cluster, &full, "clicks").await?;
+    via.stoa(cluster, &["apply", "-f", "group.yaml"]).await?;
+    let found = via.get(cluster, &full, "clicks").await?;
     ensure!(found == ("NotFound".into(), Value::Null), "{name}, before any row: {found:?}");
-    by.stoa(cluster, &["load", &full, "clicks.csv"]).await?;
-    let found = by.get(cluster, &full, "clicks").await?;
+    via.stoa(cluster, &["load", &full, "clicks.csv"]).await?;
+    let found = via.get(cluster, &full, "clicks").await?;
     ensure!(found == ("Present".into(), 10.into()), "{name}: {found:?}");
 
     // Add a feature, and load it right away.
     let grown = group("{name: clicks, type: Int64}, {name: likes, type: Int64}");
     write("group.yaml", &format!("{grown}---\n{}", view(2, "likes")))?;
     write("likes.csv", "user_id,likes\n1,11\n")?;
-    by.stoa(cluster, &["apply", "-f", "group.yaml"]).await?;
-    by.stoa(cluster, &["load", &full, "likes.csv"]).await?;
-    let found = by.get(cluster, &second, "likes").await?;
+    via.stoa(cluster, &["apply", "-f", "group.yaml"]).await?;
+    via.stoa(cluster, &["load", &full, "likes.csv"]).await?;
+    let found = via.get(cluster, &second, "likes").await?;
     ensure!(found == ("Present".into(), 11.into()), "{name}, grown: {found:?}");
     Ok(())
 }

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use stoa_tests::command::run;
 use stoa_tests::federation::{join, project, start, try_apply};
 use stoa_tests::items::GROUP;
-use stoa_tests::replicas::raised;
+use stoa_tests::replicas::at_latest_version;
 use stoa_tests::skip_release;
 use stoa_tests::wait::until;
 
@@ -16,7 +16,7 @@ async fn a_member_that_is_not_upgraded_from_636266f1_keeps_synchronizing() -> an
         return skip_release("STOA_TEST_RELEASED_V13", "636266f1");
     };
     let (home, member) = tokio::try_join!(start("home", PROGRAM, 1), start("ranking", &released, 1))?;
-    raised(&home.client("a").await?).await?;
+    at_latest_version(&home.client("a").await?).await?;
     join(&home, &member, &["--yes"]).await?.succeeded()?;
     let shop = project("shop", "cluster: ranking, documentation: 'https://wiki.example/shop'");
     try_apply(&home, &[shop]).await?.succeeded()?;

@@ -47,30 +47,30 @@ const ORDERS: &[u8] =
     b"Customers of March;;;;\r\nKunde;Ordered At;Revenue;Born;City\r\n1;2024-03-02;1.234,5;03/04/1980;K\xf6ln\r\n\
 2;2024-03-02;0,5;05/06/1981;\r\n3;2024-03-02;many;;\r\n";
 /// The options that this file needs.
-const SAID: [&str; 4] = ["--map", "Kunde=customer_id", "--dates", "day-first"];
+const OPTIONS: [&str; 4] = ["--map", "Kunde=customer_id", "--dates", "day-first"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_are_read_as_their_users_say_and_shown_before() -> anyhow::Result<()> {
+async fn files_are_previewed_and_loaded_with_the_given_options() -> anyhow::Result<()> {
     let cluster = start("own_files", PROGRAM, 2).await?;
     let good = "customer_id,ordered_at,seen,share\n1,1709337600,1709337600123,0.1\n";
     for (name, bytes) in [("crm.yaml", CATALOG.as_bytes()), ("orders.csv", ORDERS), ("good.csv", good.as_bytes())] {
         std::fs::write(cluster.dir().join(name), bytes)?;
     }
     run(&cluster, &["apply", "-f", "crm.yaml"]).await?.succeeded()?;
-    what_cannot_be_is_refused_by_the_name_of_its_option(&cluster).await?;
+    invalid_options_are_rejected_by_name(&cluster).await?;
     let before = equal_digests(&cluster.client(ZONES[0]).await?).await?;
     a_dry_run_shows_what_would_be_stored(&cluster).await?;
-    a_dry_run_ends_as_the_load_would(&cluster).await?;
+    a_dry_run_has_the_exit_status_of_the_load(&cluster).await?;
     ensure!(equal_digests(&cluster.client(ZONES[0]).await?).await? == before, "a dry run has written");
-    each_way_to_read_a_file_is_a_load_of_its_own(&cluster).await?;
-    what_changes_nothing_is_said(&cluster).await
+    other_options_make_another_load(&cluster).await?;
+    a_load_without_effect_says_so(&cluster).await
 }
 
 async fn load(cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<Finished> {
     run(cluster, &[&["load", "crm/orders@1"], args].concat()).await
 }
 
-async fn what_cannot_be_is_refused_by_the_name_of_its_option(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn invalid_options_are_rejected_by_name(cluster: &LocalCluster) -> anyhow::Result<()> {
     for (args, code, wanted) in [
         (&["--map", "Kunde"][..], 2, "'--map <COLUMN=NAME>': invalid mapping \"Kunde\"; expected"),
         (&["--encoding", "utf9"], 2, "'--encoding <NAME>': unknown encoding \"utf9\""),
@@ -93,7 +93,7 @@ async fn what_cannot_be_is_refused_by_the_name_of_its_option(cluster: &LocalClus
 }
 
 async fn a_dry_run_shows_what_would_be_stored(cluster: &LocalCluster) -> anyhow::Result<()> {
-    let args = [&["orders.csv", "--dry-run", "--on-bad", "skip"], &SAID[..]].concat();
+    let args = [&["orders.csv", "--dry-run", "--on-bad", "skip"], &OPTIONS[..]].concat();
     let shown = load(cluster, &args).await?.succeeded()?.out;
     let line = |column: &str| shown.lines().find(|line| line.starts_with(&format!("│ {column} "))).unwrap_or_default();
     for (column, wanted) in [
@@ -126,7 +126,7 @@ async fn a_dry_run_shows_what_would_be_stored(cluster: &LocalCluster) -> anyhow:
     Ok(())
 }
 
-async fn a_dry_run_ends_as_the_load_would(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn a_dry_run_has_the_exit_status_of_the_load(cluster: &LocalCluster) -> anyhow::Result<()> {
     for (args, code) in [
         (&["good.csv"][..], 0),
         (&["orders.csv"], 1),
@@ -135,9 +135,9 @@ async fn a_dry_run_ends_as_the_load_would(cluster: &LocalCluster) -> anyhow::Res
         (&["orders.csv", "--on-bad", "skip", "--decimal", "point"], 4),
         (&["missing.csv"], 1),
     ] {
-        let said = if args[0] == "orders.csv" { &SAID[..] } else { &[] };
-        let ended = load(cluster, &[args, said, &["--dry-run"]].concat()).await?;
-        ensure!(ended.code == Some(code), "{args:?}: {ended:?}");
+        let options = if args[0] == "orders.csv" { &OPTIONS[..] } else { &[] };
+        let finished = load(cluster, &[args, options, &["--dry-run"]].concat()).await?;
+        ensure!(finished.code == Some(code), "{args:?}: {finished:?}");
     }
     let both = load(cluster, &["missing.csv", "good.csv", "--dry-run", "--json"]).await?;
     let report = both.json()?;
@@ -146,7 +146,7 @@ async fn a_dry_run_ends_as_the_load_would(cluster: &LocalCluster) -> anyhow::Res
     Ok(())
 }
 
-async fn each_way_to_read_a_file_is_a_load_of_its_own(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn other_options_make_another_load(cluster: &LocalCluster) -> anyhow::Result<()> {
     let load = async |dates: &str| -> anyhow::Result<serde_json::Value> {
         let args = ["orders.csv", "--json", "--on-bad", "skip", "--map", "Kunde=customer_id", "--dates", dates];
         load(cluster, &args).await?.succeeded()?.json()
@@ -164,7 +164,7 @@ async fn each_way_to_read_a_file_is_a_load_of_its_own(cluster: &LocalCluster) ->
     Ok(())
 }
 
-async fn what_changes_nothing_is_said(cluster: &LocalCluster) -> anyhow::Result<()> {
+async fn a_load_without_effect_says_so(cluster: &LocalCluster) -> anyhow::Result<()> {
     for (name, text) in [
         ("newer.csv", "customer_id,ordered_at,revenue\n7,2024-03-03,1\n"),
         ("older.csv", "customer_id,ordered_at,revenue\n7,2024-03-02,2\n"),
@@ -182,8 +182,11 @@ async fn what_changes_nothing_is_said(cluster: &LocalCluster) -> anyhow::Result<
         (&["bad.csv", "--on-bad", "skip"], 4, "warning: no rows from the file are readable: they were rejected"),
         (&["empty.csv"], 0, "warning: the file has no rows"),
     ] {
-        let ended = load(cluster, args).await?;
-        ensure!(ended.code == Some(code) && ended.out.contains(wanted), "{args:?} should say {wanted}: {ended:?}");
+        let finished = load(cluster, args).await?;
+        ensure!(
+            finished.code == Some(code) && finished.out.contains(wanted),
+            "{args:?} should say {wanted}: {finished:?}"
+        );
     }
     Ok(())
 }

@@ -9,11 +9,11 @@ use anyhow::{Context, ensure};
 use stoa_client::{Client, ConfirmBy, ReadLevel};
 use stoa_env::{JoinSet, QuicTransport, TransportError};
 use stoa_protocol::{FeatureGroup, PartitionId};
-use stoa_tests::direct::{Direct, DirectError};
+use stoa_tests::direct::{DirectClient, DirectError};
 use stoa_tests::items::{GROUP, partition_of, rows, writer};
-use stoa_tests::ledger::Ledger;
-use stoa_tests::replicas::{leader, partitions, serves};
+use stoa_tests::replicas::{leader, partitions, serving};
 use stoa_tests::start;
+use stoa_tests::write_tracker::WriteTracker;
 
 use crate::PROGRAM;
 
@@ -22,70 +22,70 @@ const ROUNDS: i64 = 3;
 /// Batches that every partition acknowledges during the pause. Several show that the new leader works.
 const BATCHES: u64 = 3;
 /// How long the whole cluster is paused. This is several times longer than leases and connection timeouts.
-const STANDSTILL: Duration = Duration::from_secs(8);
+const PAUSE: Duration = Duration::from_secs(8);
 /// The number of requests queued in the paused node's socket. Each is one packet, so they easily fit its buffer.
 const QUEUED: i64 = 24;
 /// The first item of the queued requests. The background writers use lower ones.
 const FIRST_QUEUED: i64 = 1_000;
 /// The deadline of a queued request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_stood_still_for_longer_than_its_lease_answers_nothing_wrong() -> anyhow::Result<()> {
+async fn a_leader_paused_beyond_its_lease_returns_no_wrong_result() -> anyhow::Result<()> {
     let cluster = start("paused_leader", PROGRAM, PARTITIONS).await?;
-    let (clients, ledger, writers) = Ledger::begin(&cluster, BATCHES).await?;
+    let (clients, tracker, writers) = WriteTracker::start(&cluster, BATCHES).await?;
     let group = clients[0].group(GROUP).await?.definition().clone();
     let (mut answers, mut reads) = (BTreeMap::new(), BTreeMap::new());
     for round in 0..ROUNDS {
         let partition = *partitions(&clients[0]).iter().nth(round as usize).context("there are more partitions")?;
         let paused = leader(&clients[0], partition).await?;
-        let direct = Direct::to(&cluster, &clients[0], paused)?;
+        let direct = DirectClient::to(&cluster, &clients[0], paused)?;
         direct.connect().await?;
         let mut items = items_of(&clients[0], &group, partition, round)?;
         let read = items.pop().context("there are items")?;
-        write(&clients[0], &ledger, read, 1).await?;
+        write(&clients[0], &tracker, read, 1).await?;
 
         cluster.pause(paused)?;
-        let queued = queue(&direct, &group, partition, &items, &ledger);
-        ledger.progress(&partitions(&clients[0]), BATCHES).await?;
-        write(&clients[0], &ledger, read, 2).await?;
+        let queued = queue_writes(&direct, &group, partition, &items, &tracker);
+        tracker.wait_for_batches(&partitions(&clients[0]), BATCHES).await?;
+        write(&clients[0], &tracker, read, 2).await?;
         // Any read that starts now must see the write that the new leader has just acknowledged.
-        let asked = ask(&direct, &group, partition, read);
+        let asked = queue_reads(&direct, &group, partition, read);
         cluster.resume(paused)?;
-        for (level, outcome) in settle(asked).await? {
+        for (level, outcome) in join_all(asked).await? {
             if let Ok(units) = outcome {
                 ensure!(units >= 2, "a read by {level:?} is stale: item {read} was written twice, and says {units}");
             }
-            *reads.entry(what(&outcome.map(drop))).or_insert(0) += 1;
+            *reads.entry(describe(&outcome.map(drop))).or_insert(0) += 1;
         }
-        for (item, outcome) in settle(queued).await? {
-            note(&ledger, item, &outcome);
-            *answers.entry(what(&outcome)).or_insert(0) += 1;
+        for (item, outcome) in join_all(queued).await? {
+            record(&tracker, item, &outcome);
+            *answers.entry(describe(&outcome)).or_insert(0) += 1;
         }
-        serves(&cluster, &clients[0], paused).await?;
-        ledger.progress(&partitions(&clients[0]), BATCHES).await?;
+        serving(&cluster, &clients[0], paused).await?;
+        tracker.wait_for_batches(&partitions(&clients[0]), BATCHES).await?;
     }
     println!("writes that waited at the paused leaders: {answers:?}; linearizable reads: {reads:?}");
     writers.abort_all();
-    ledger.judge(&cluster).await
+    tracker.verify(&cluster).await
 }
 
 /// All nodes are paused together, as when the machine that hosts a whole cluster is suspended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_stood_still_goes_on() -> anyhow::Result<()> {
+async fn a_paused_cluster_resumes() -> anyhow::Result<()> {
     let cluster = start("paused_cluster", PROGRAM, PARTITIONS).await?;
-    let (clients, ledger, writers) = Ledger::begin(&cluster, BATCHES).await?;
+    let (clients, tracker, writers) = WriteTracker::start(&cluster, BATCHES).await?;
     let all = partitions(&clients[0]);
     let nodes = cluster.nodes();
     nodes.iter().try_for_each(|node| cluster.pause(*node))?;
-    tokio::time::sleep(STANDSTILL).await;
+    tokio::time::sleep(PAUSE).await;
     nodes.iter().try_for_each(|node| cluster.resume(*node))?;
-    ledger.progress(&all, BATCHES).await?;
+    tracker.wait_for_batches(&all, BATCHES).await?;
     for node in nodes {
-        serves(&cluster, &clients[0], node).await?;
+        serving(&cluster, &clients[0], node).await?;
     }
     writers.abort_all();
-    ledger.judge(&cluster).await
+    tracker.verify(&cluster).await
 }
 
 /// Unused items that belong to this partition.
@@ -107,7 +107,7 @@ fn items_of(
 }
 
 /// A short description of a request's outcome.
-fn what(outcome: &Result<(), DirectError>) -> String {
+fn describe(outcome: &Result<(), DirectError>) -> String {
     match outcome {
         Ok(()) => "answered".to_owned(),
         Err(DirectError::Refused(error)) => format!("{:?}", error.code),
@@ -118,67 +118,72 @@ fn what(outcome: &Result<(), DirectError>) -> String {
 }
 
 /// Writes an item through the normal client, which retries until it is acknowledged.
-async fn write(client: &Client<QuicTransport>, ledger: &Ledger, item: i64, units: i64) -> anyhow::Result<()> {
-    ledger.attempt(item, units);
+async fn write(client: &Client<QuicTransport>, tracker: &WriteTracker, item: i64, units: i64) -> anyhow::Result<()> {
+    tracker.attempt(item, units);
     for batch in writer(client).await?.write_rows(&rows([item], units)).await? {
         batch.result?;
     }
-    ledger.acknowledge(item, units);
+    tracker.acknowledge(item, units);
     Ok(())
 }
 
 type Queued<K, A> = JoinSet<(K, Result<A, DirectError>)>;
 
 /// Sends linearizable reads to the paused node.
-fn ask(direct: &Direct, group: &FeatureGroup, partition: PartitionId, item: i64) -> Queued<(ConfirmBy, i64), i64> {
+fn queue_reads(
+    direct: &DirectClient,
+    group: &FeatureGroup,
+    partition: PartitionId,
+    item: i64,
+) -> Queued<(ConfirmBy, i64), i64> {
     let mut asked = JoinSet::new();
     for number in 0..QUEUED {
         let by = [ConfirmBy::Lease, ConfirmBy::ReadIndex, ConfirmBy::Heartbeat][number as usize % 3];
         let (direct, group) = (direct.clone(), group.clone());
         asked.spawn(async move {
             let level = ReadLevel::Linearizable { by };
-            ((by, number), direct.read(&group, partition, item, level, PATIENCE).await)
+            ((by, number), direct.read(&group, partition, item, level, DEADLINE).await)
         });
     }
     asked
 }
 
 /// Sends writes to the paused node.
-fn queue(
-    direct: &Direct,
+fn queue_writes(
+    direct: &DirectClient,
     group: &FeatureGroup,
     partition: PartitionId,
     items: &[i64],
-    ledger: &Ledger,
+    tracker: &WriteTracker,
 ) -> Queued<i64, ()> {
     let mut queued = JoinSet::new();
     for &item in items {
-        ledger.attempt(item, 1);
+        tracker.attempt(item, 1);
         let (direct, group) = (direct.clone(), group.clone());
         queued.spawn(async move {
-            let written = direct.write(&group, partition, item, 1, PATIENCE).await;
+            let written = direct.write(&group, partition, item, 1, DEADLINE).await;
             (item, written.map(drop))
         });
     }
     queued
 }
 
-async fn settle<K: Ord + Send + 'static, A: Send + 'static>(
+async fn join_all<K: Ord + Send + 'static, A: Send + 'static>(
     mut queued: Queued<K, A>,
 ) -> anyhow::Result<BTreeMap<K, Result<A, DirectError>>> {
     let mut out = BTreeMap::new();
-    while let Some(ended) = queued.join_next().await {
-        let (asked, outcome) = ended?;
+    while let Some(finished) = queued.join_next().await {
+        let (asked, outcome) = finished?;
         out.insert(asked, outcome);
     }
     Ok(out)
 }
 
 /// Records an outcome. An acknowledged write must be readable at the end, and a definitely rejected one must not be.
-fn note(ledger: &Ledger, item: i64, outcome: &Result<(), DirectError>) {
+fn record(tracker: &WriteTracker, item: i64, outcome: &Result<(), DirectError>) {
     match outcome {
-        Ok(()) => ledger.acknowledge(item, 1),
-        Err(error) if error.excludes_it() => ledger.exclude(item),
+        Ok(()) => tracker.acknowledge(item, 1),
+        Err(error) if error.rules_out_write() => tracker.exclude(item),
         Err(_) => {}
     }
 }

@@ -79,8 +79,8 @@ async fn a_project_in_a_pool_has_its_nodes_for_itself_and_outlives_the_shared_on
 
     std::fs::write(cluster.dir().join("lab.yaml"), "{kind: project, name: lab, pool: ranking}")?;
     for (who, why) in [("app", "Forbidden"), ("admin", "it contains lab/trial@1, and rows cannot move")] {
-        let ended = run(&cluster, &["apply", "lab.yaml", "--principal", who]).await?;
-        ensure!(ended.code == Some(1) && ended.err.contains(why), "{ended:?}");
+        let finished = run(&cluster, &["apply", "lab.yaml", "--principal", who]).await?;
+        ensure!(finished.code == Some(1) && finished.err.contains(why), "{finished:?}");
     }
 
     // Replicas never leave their pool, although the zone has another node.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use anyhow::ensure;
 use stoa::local_cluster::ZONES;
 use stoa_tests::items::define;
-use stoa_tests::ledger::Ledger;
 use stoa_tests::start;
 use stoa_tests::wait::until;
+use stoa_tests::write_tracker::WriteTracker;
 
 use crate::PROGRAM;
 
@@ -19,18 +19,18 @@ const BATCHES: u64 = 60;
 const ROUNDS: u64 = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_power_goes_in_all_zones_in_the_middle_of_writing() -> anyhow::Result<()> {
+async fn killing_all_nodes_during_writes_loses_no_acknowledged_row() -> anyhow::Result<()> {
     let mut cluster = start("power_off", PROGRAM, PARTITIONS).await?;
     define(&cluster.client(ZONES[0]).await?).await?;
-    let ledger = Arc::new(Ledger::default());
+    let tracker = Arc::new(WriteTracker::default());
     for round in 1..=ROUNDS {
         let mut clients = Vec::new();
         for number in 0..WRITERS {
             clients.push(cluster.client(ZONES[number % ZONES.len()]).await?);
         }
-        let writers = ledger.start_writers(&clients);
+        let writers = tracker.start_writers(&clients);
         until("acknowledged batches", async || {
-            let batches = ledger.batches();
+            let batches = tracker.batches();
             ensure!(batches >= BATCHES * round, "{batches} batches are acknowledged");
             Ok(())
         })
@@ -42,9 +42,9 @@ async fn the_power_goes_in_all_zones_in_the_middle_of_writing() -> anyhow::Resul
         }
         for zone in ZONES {
             let client = until("a client", async || cluster.client(zone).await).await?;
-            ledger.check_first(&client, &format!("zone {zone}, after the start")).await?;
+            tracker.check_first(&client, &format!("zone {zone}, after the start")).await?;
         }
-        ledger.judge(&cluster).await?;
+        tracker.verify(&cluster).await?;
     }
     Ok(())
 }

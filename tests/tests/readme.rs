@@ -42,8 +42,8 @@ async fn dev(dir: &Path, options: &str) -> anyhow::Result<Child> {
     let mut command = shell(dir, &format!("exec stoa dev {options}"))?;
     let child = command.stdout(std::fs::File::create(&out)?).stderr(std::fs::File::create(dir.join("err"))?).spawn()?;
     until("a cluster that runs", async || {
-        let (said, erred) = (std::fs::read_to_string(&out)?, std::fs::read_to_string(dir.join("err"))?);
-        ensure!(said.contains("Ctrl-C"), "{said}\n{erred}");
+        let (output, errors) = (std::fs::read_to_string(&out)?, std::fs::read_to_string(dir.join("err"))?);
+        ensure!(output.contains("Ctrl-C"), "{output}\n{errors}");
         Ok(())
     })
     .await?;
@@ -91,10 +91,10 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
         true => {
             // The examples use local reads with a deadline of 50 ms, so they can fail or lag at first.
             until("the examples' answers", async || {
-                for (example, said) in [("first_read", "price 0: 39.90"), ("read_and_write", "units_28d 0: 413")] {
+                for (example, output) in [("first_read", "price 0: 39.90"), ("read_and_write", "units_28d 0: 413")] {
                     let command = examples.join(example).display().to_string();
                     let read = finish(shell(dir.path(), &command)?).await?.succeeded()?;
-                    ensure!(read.out.contains(said), "{}", read.out);
+                    ensure!(read.out.contains(output), "{}", read.out);
                 }
                 Ok(())
             })
@@ -119,7 +119,7 @@ async fn the_readme_does_what_it_says() -> anyhow::Result<()> {
 }
 
 #[test]
-fn every_page_that_a_page_leads_to_is_there() {
+fn every_link_in_the_manual_leads_to_a_file() {
     let roots = ["docs", "benches/results", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "java/README.md"];
     let mut pending: Vec<PathBuf> = roots.map(repository).into();
     while let Some(page) = pending.pop() {

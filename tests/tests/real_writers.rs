@@ -82,7 +82,7 @@ fn check(path: &Path, group: &FeatureGroup) -> anyhow::Result<()> {
 }
 
 #[test]
-fn files_of_the_usual_writers_hold_what_went_into_them() -> anyhow::Result<()> {
+fn files_from_common_libraries_load_with_their_original_values() -> anyhow::Result<()> {
     let Some(python) = std::env::var_os("STOA_TEST_PYTHON") else {
         return skip("STOA_TEST_PYTHON names no Python with pandas, polars, duckdb, pyarrow and pyspark");
     };

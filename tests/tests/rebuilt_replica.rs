@@ -20,12 +20,12 @@ const CONFIG: &str = "threads: 1\nlog: {segment_mib: 1, live_mib_max: 8}\nrebuil
 const ITEMS: std::ops::Range<i64> = 0..2_000;
 const NODE: u64 = 3;
 /// What the node logs when it rebuilds a replica.
-const ANEW: &str = "rebuilding a failed replica";
+const REBUILDING: &str = "rebuilding a failed replica";
 /// The allowed warnings and errors per partition until then. They report the damage, the failure and the rebuild.
 const LINES_MAX: usize = 4;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_replica_says_so_once_and_is_built_anew() -> anyhow::Result<()> {
+async fn a_damaged_replica_is_reported_once_and_rebuilt() -> anyhow::Result<()> {
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         config: CONFIG.to_owned(),
@@ -53,15 +53,15 @@ async fn a_damaged_replica_says_so_once_and_is_built_anew() -> anyhow::Result<()
     }
     let before = cluster.log(NODE)?.len();
     cluster.start_node(NODE)?;
-    let said = until("replicas that are built anew", async || {
-        let said = cluster.log(NODE)?.split_off(before);
-        let anew = said.lines().filter(|line| line.contains(ANEW)).count() as u64;
-        ensure!(anew == PARTITIONS, "{anew} of {PARTITIONS}: {said}");
-        Ok(said)
+    let log = until("rebuilt replicas", async || {
+        let log = cluster.log(NODE)?.split_off(before);
+        let rebuilds = log.lines().filter(|line| line.contains(REBUILDING)).count() as u64;
+        ensure!(rebuilds == PARTITIONS, "{rebuilds} of {PARTITIONS}: {log}");
+        Ok(log)
     })
     .await?;
-    let loud = said.lines().filter(|line| line.contains(" ERROR ") || line.contains(" WARN ")).count();
-    ensure!(loud as u64 <= PARTITIONS * LINES_MAX as u64, "{loud} lines: {said}");
+    let warnings = log.lines().filter(|line| line.contains(" ERROR ") || line.contains(" WARN ")).count();
+    ensure!(warnings as u64 <= PARTITIONS * LINES_MAX as u64, "{warnings} lines: {log}");
     equal_digests(&client).await?;
     until("a cluster that serves", async || {
         run(&cluster, &["status"]).await?.succeeded()?;
@@ -79,8 +79,9 @@ fn chunks(cluster: &LocalCluster) -> anyhow::Result<BTreeMap<PathBuf, BTreeMap<u
     let snapshots = cluster.data_dir(NODE).join("snapshots");
     for path in files_in(&snapshots)? {
         let Some([partition, snapshot, _]) = parts(path.strip_prefix(&snapshots)?) else { continue };
-        let whole = !snapshot.starts_with("new-") && !snapshot.starts_with("old-");
-        if whole && partition != ROOT_PARTITION.to_string() && path.extension().is_some_and(|end| end == "chunk") {
+        let is_complete = !snapshot.starts_with("new-") && !snapshot.starts_with("old-");
+        if is_complete && partition != ROOT_PARTITION.to_string() && path.extension().is_some_and(|end| end == "chunk")
+        {
             found.entry(partition.into()).or_default().insert(std::fs::metadata(&path)?.ino(), path);
         }
     }

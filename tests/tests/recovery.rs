@@ -11,10 +11,10 @@ use stoa_protocol::message::ReplaceReplica;
 use stoa_protocol::read::ReadLevel;
 use stoa_protocol::{FeatureGroupId, NodeId, Position};
 use stoa_tests::command::run;
-use stoa_tests::direct::Direct;
+use stoa_tests::direct::DirectClient;
 use stoa_tests::items::{GROUP, define, partition_of, position, read, rows, writer};
 use stoa_tests::operator::{complete, healthy, settled, start_drain};
-use stoa_tests::replicas::{equal_digests, leader, partitions, raised};
+use stoa_tests::replicas::{at_latest_version, equal_digests, leader, partitions};
 use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
 
@@ -31,7 +31,7 @@ async fn write(client: &Client<QuicTransport>, units: i64) -> anyhow::Result<Pos
 /// A client of a cluster in which every replica has every item.
 async fn filled(cluster: &LocalCluster) -> anyhow::Result<Client<QuicTransport>> {
     let client = cluster.client("a").await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     define(&client).await?;
     write(&client, 1).await?;
     equal_digests(&client).await?;
@@ -54,10 +54,10 @@ async fn recover(cluster: &LocalCluster, args: &[&str]) -> anyhow::Result<Value>
     output.await.with_context(|| cluster.last_words())
 }
 
-async fn says(cluster: &LocalCluster, args: &[&str], code: i32, texts: &[&str]) -> anyhow::Result<()> {
+async fn expect_output(cluster: &LocalCluster, args: &[&str], code: i32, texts: &[&str]) -> anyhow::Result<()> {
     until(texts[0], async || {
         let finished = run(cluster, &[&["recover", "--lost"], args].concat()).await?;
-        ensure!(finished.code == Some(code) && texts.iter().all(|text| finished.says(text)), "{finished:?}");
+        ensure!(finished.code == Some(code) && texts.iter().all(|text| finished.printed(text)), "{finished:?}");
         Ok(())
     })
     .await
@@ -86,20 +86,25 @@ async fn exits_fenced(cluster: &mut LocalCluster, node: u64, text: &str) -> anyh
 async fn a_restarted_survivor_that_was_behind_takes_over_and_the_old_majority_is_fenced() -> anyhow::Result<()> {
     let mut cluster = start("recover_behind", PROGRAM, 2).await?;
     let client = filled(&cluster).await?;
-    says(&cluster, &["1,2"], 1, &["node 1 is not lost"]).await?;
-    says(&cluster, &["1,9"], 1, &["there is no node 9"]).await?;
+    expect_output(&cluster, &["1,2"], 1, &["node 1 is not lost"]).await?;
+    expect_output(&cluster, &["1,9"], 1, &["there is no node 9"]).await?;
     let key = run(&cluster, &["key", "create", "model", "--project", "shop", "--role", "reader"]).await?.succeeded()?;
-    says(&cluster, &["1,2", "--api-key", key.out.trim()], 1, &["may not change cluster-wide"]).await?;
+    expect_output(&cluster, &["1,2", "--api-key", key.out.trim()], 1, &["may not change cluster-wide"]).await?;
     // A follower can apply entries before it has synced them. A graceful stop syncs them.
     cluster.terminate(3, LIMIT).await?;
-    says(&cluster, &["3"], 1, &["no quorum is lost"]).await?;
+    expect_output(&cluster, &["3"], 1, &["no quorum is lost"]).await?;
     let old_position = write(&client, 2).await?;
     let old_stream = client.changes(GROUP, After::Start).await?.position().clone();
     let lost_group = add_group(&cluster, &client, "lost").await?;
     cluster.kill(&[1, 2]).await?;
     cluster.start_node(3)?;
-    says(&cluster, &["1,2"], 0, &["Required first", "zone b", "permission changes", GROUP, "Nothing was changed"])
-        .await?;
+    expect_output(
+        &cluster,
+        &["1,2"],
+        0,
+        &["Required first", "zone b", "permission changes", GROUP, "Nothing was changed"],
+    )
+    .await?;
 
     let survivors = [3, cluster.add_node("a", [1, 2, 3])?, cluster.add_node("b", [1, 2, 3])?];
     let plan = recover(&cluster, &["1,2", "--yes", "--wait", "0"]).await?;
@@ -137,7 +142,7 @@ async fn old_nodes_stay_out(
 ) -> anyhow::Result<()> {
     let group = client.group(GROUP).await?.definition().clone();
     let partition = partition_of(client, &group, 0)?;
-    let old = [Direct::to(cluster, client, 1)?, Direct::to(cluster, client, 2)?];
+    let old = [DirectClient::to(cluster, client, 1)?, DirectClient::to(cluster, client, 2)?];
     [1, 2].into_iter().try_for_each(|node| cluster.start_node(node))?;
     let served = until("old nodes that have stopped", async || {
         for node in &old {
@@ -193,14 +198,14 @@ async fn a_running_survivor_keeps_its_uncommitted_entries_and_refills_emptied_no
         cluster.nodes().into_iter().try_for_each(|node| cluster.resume(node))?;
         let survivor = leader(&client, partition).await?;
         let lost: Vec<u64> = cluster.nodes().into_iter().filter(|node| *node != survivor).collect();
-        let direct = Direct::to(&cluster, &client, survivor)?;
+        let direct = DirectClient::to(&cluster, &client, survivor)?;
         units += 2;
         let committed = direct.write(&group, partition, 0, units - 1, BRIEF * 10).await?.index;
         lost.iter().try_for_each(|node| cluster.pause(*node))?;
         let error = direct.write(&group, partition, 0, units, BRIEF).await.err().context("it was committed")?;
         let status = client.status(NodeId(survivor), LIMIT).await?;
         let log = status.replicas.iter().find(|of| of.partition == partition).context("no replica")?;
-        ensure!(!error.excludes_it() && log.committed == committed && log.last > committed, "{log:?}");
+        ensure!(!error.rules_out_write() && log.committed == committed && log.last > committed, "{log:?}");
         Ok(lost)
     })
     .await?;
@@ -209,7 +214,7 @@ async fn a_running_survivor_keeps_its_uncommitted_entries_and_refills_emptied_no
         std::fs::remove_dir_all(cluster.data_dir(node))?;
         cluster.start_node(node)?;
     }
-    says(&cluster, &[&lost[0].to_string()], 1, &["add them to --lost"]).await?;
+    expect_output(&cluster, &[&lost[0].to_string()], 1, &["add them to --lost"]).await?;
     recover(&cluster, &[&format!("{},{}", lost[0], lost[1]), "--yes"]).await?;
     settled(&cluster, "three replicas", |_| Ok(())).await?;
     reads(&client, |item, found| found == if item == 0 { units } else { 1 }).await?;
@@ -293,7 +298,7 @@ async fn partitions_recover_during_a_move_and_a_split_while_the_metadata_has_a_q
     ensure!(start_move(intact, 2).await? && start_move(single, 3).await?);
 
     let texts = ["nothing was changed", "--accept-missing-rows", "stoa restore SOURCE --merge"];
-    says(&cluster, &["4,5,6", "--yes"], 1, &texts).await?;
+    expect_output(&cluster, &["4,5,6", "--yes"], 1, &texts).await?;
     let plan = recover(&cluster, &["4,5,6"]).await?;
     let summary = |of: &Value| json!([of["partition"], of["action"], of["survivor"]["node"]]);
     ensure!(plan["metadata"].is_null() && plan["applied"] == false, "{plan}");

@@ -14,7 +14,7 @@ use stoa_protocol::placement::NodeState::{Active, Drained};
 use stoa_protocol::stored_rows::Cell;
 use stoa_protocol::{KeyValue, Value};
 use stoa_tests::command::{finish, run};
-use stoa_tests::replicas::{equal_digests, raised};
+use stoa_tests::replicas::{at_latest_version, equal_digests};
 use stoa_tests::stored::{administrator, ensure_same};
 use stoa_tests::wait::{LIMIT, until};
 use stoa_tests::{repository, start};
@@ -27,16 +27,16 @@ const NODES: [&str; 4] = ["127.9.9.1:7100", "127.9.9.2:7100", "127.9.9.3:7100", 
 static ADDRESSES: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// The number of rows that were written. The first `REWRITTEN` of them were written twice.
 const OFFERS: i64 = 2_400;
-const AGAIN: i64 = 200;
+const REWRITTEN: i64 = 200;
 /// The number of rows per read.
 const READ_ROWS: i64 = 400;
 /// 2024-01-01 in days, and 2026-01-01 in microseconds, since 1970.
 const FIRST_DAY: i32 = 19_723;
-const FIRST_MOMENT: i64 = 20_454 * DAY_US;
+const FIRST_TIME_US: i64 = 20_454 * DAY_US;
 
 /// The values of an offer in the fixtures.
 fn offer(id: i64) -> Vec<Value> {
-    let round = if id < AGAIN { 2 } else { 1 };
+    let round = if id < REWRITTEN { 2 } else { 1 };
     let title = format!("Hemd {id} {}", "ü".repeat(150));
     vec![
         Value::Bool(id % 2 == 1),
@@ -48,7 +48,7 @@ fn offer(id: i64) -> Vec<Value> {
         Value::Float64(id as f64 / 4.0),
         Value::Decimal128(i128::from(id) * 7),
         Value::Date(FIRST_DAY + (id % 365) as i32),
-        Value::Timestamp(FIRST_MOMENT + id * 1_000_000),
+        Value::Timestamp(FIRST_TIME_US + id * 1_000_000),
         if id % 11 == 0 { Value::Null } else { Value::String(title) },
         Value::Array(vec![Value::Int(id), Value::Int(round)]),
         Value::FixedArray(vec![id as f32, 0.5, -round as f32]),
@@ -90,11 +90,14 @@ async fn read(client: &Client<QuicTransport>, ids: std::ops::Range<i64>) -> anyh
 }
 
 /// Runs a command line, and checks its exit status and that its output contains `wanted`.
-async fn says(dir: &Path, line: &str, code: i32, wanted: &str) -> anyhow::Result<()> {
+async fn expect_output(dir: &Path, line: &str, code: i32, wanted: &str) -> anyhow::Result<()> {
     let mut command = Command::new(PROGRAM);
     command.args(line.split(' ')).current_dir(dir).env("STOA_SEEDS", NODES[0]).env("STOA_CERTS", "certs");
-    let ended = finish(command).await?;
-    ensure!(ended.code == Some(code) && format!("{}{}", ended.out, ended.err).contains(wanted), "{line}: {ended:?}");
+    let finished = finish(command).await?;
+    ensure!(
+        finished.code == Some(code) && format!("{}{}", finished.out, finished.err).contains(wanted),
+        "{line}: {finished:?}"
+    );
     Ok(())
 }
 
@@ -121,11 +124,11 @@ async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()
         }
     }
     // All nodes run the current binary, so the cluster upgrades to its formats.
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     let writer = client.group("shop/offers@1").await?.writer(&["sold"], WriterOptions::default())?;
     let sold = |id: i64| WriteRow {
         key: key(id),
-        event_time: FIRST_MOMENT + 60 * DAY_US,
+        event_time: FIRST_TIME_US + 60 * DAY_US,
         sequence: 0,
         values: Some(vec![Value::Int(-id)]),
     };
@@ -147,10 +150,10 @@ async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()
 
 /// Backs the cluster up, and restores it into a new one.
 async fn survives_a_backup(dir: &Path, groups: &[&str]) -> anyhow::Result<()> {
-    says(dir, "backup saved", 0, "is complete").await?;
+    expect_output(dir, "backup saved", 0, "is complete").await?;
     let target = start("released_restored", PROGRAM, 3).await?;
     let restored = administrator(target.seeds(), &target.certs()).await?;
-    raised(&restored).await?;
+    at_latest_version(&restored).await?;
     run(&target, &["restore", &dir.join("saved").display().to_string()]).await?.succeeded()?;
     let original = administrator(vec![NODES[0].parse()?], &dir.join("certs")).await?;
     for group in groups {
@@ -166,26 +169,26 @@ async fn a_backup_of_format_1_restores() -> anyhow::Result<()> {
     let file = std::fs::File::open(repository("tests/fixtures/backup-1.tar.zst"))?;
     tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
     let client = cluster.client("a").await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     run(&cluster, &["restore", "backup-1", "--key-file", "backup-1/key"]).await?.succeeded()?;
     for first in (0..OFFERS).step_by(READ_ROWS as usize) {
         ensure!(read(&client, first..first + READ_ROWS).await?.into_iter().eq((first..first + READ_ROWS).map(offer)));
     }
     for (member, age) in [(1, "4711"), (1400, "555555"), (1500, "666666")] {
         let key = format!("seller_id={member}");
-        ensure!(run(&cluster, &["get", "crm/pair@1", &key, "--deadline-ms", "20000"]).await?.says(age));
+        ensure!(run(&cluster, &["get", "crm/pair@1", &key, "--deadline-ms", "20000"]).await?.printed(age));
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directories_of_4b9ec45_open_whole() -> anyhow::Result<()> {
+async fn directories_of_4b9ec45_open_with_all_rows() -> anyhow::Result<()> {
     let more = async |dir: &Path| survives_a_backup(dir, &["shop/offers@1"]).await;
     tokio::time::timeout(4 * LIMIT, opens("4b9ec45", more)).await?
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directories_of_1c229f5_open_with_rights_keys_audit_and_the_times_of_values() -> anyhow::Result<()> {
+async fn directories_of_1c229f5_open_with_permissions_keys_audit_and_the_times_of_values() -> anyhow::Result<()> {
     let more = async |dir: &Path| {
         std::fs::copy(repository("tests/fixtures/1c229f5.yaml"), dir.join("crm.yaml"))?;
         // This event is newer than the stored age, but older than the newest value of its row.
@@ -200,7 +203,7 @@ async fn directories_of_1c229f5_open_with_rights_keys_audit_and_the_times_of_val
             ("audit export", 0, "team-crm"),
             ("audit verify", 0, ""),
         ] {
-            says(dir, line, code, wanted).await?;
+            expect_output(dir, line, code, wanted).await?;
         }
         Ok(())
     };
@@ -211,7 +214,7 @@ async fn directories_of_1c229f5_open_with_rights_keys_audit_and_the_times_of_val
 async fn directories_of_21f6716_open_with_deltas() -> anyhow::Result<()> {
     let more = async |dir: &Path| {
         for (member, age) in [(1, "4711"), (1000, "111111"), (1100, "222222"), (1200, "333333"), (1300, "444444")] {
-            says(dir, &format!("get crm/pair@1 seller_id={member}"), 0, age).await?;
+            expect_output(dir, &format!("get crm/pair@1 seller_id={member}"), 0, age).await?;
         }
         Ok(())
     };
@@ -221,9 +224,10 @@ async fn directories_of_21f6716_open_with_deltas() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directories_of_b7a8828_open_and_finish_their_split() -> anyhow::Result<()> {
     let more = async |dir: &Path| {
-        until("the split is done", async || says(dir, "partition list", 0, "10 into 18 and 19: done").await).await?;
+        until("the split is done", async || expect_output(dir, "partition list", 0, "10 into 18 and 19: done").await)
+            .await?;
         for (member, age) in [(1, "4711"), (1100, "222222"), (1300, "444444"), (1400, "555555")] {
-            says(dir, &format!("get crm/pair@1 seller_id={member}"), 0, age).await?;
+            expect_output(dir, &format!("get crm/pair@1 seller_id={member}"), 0, age).await?;
         }
         let client = connect(dir).await?;
         let found = read(&client, READ_ROWS..2 * READ_ROWS).await?;
@@ -244,7 +248,7 @@ async fn directories_of_version_9_open_with_moved_metadata_and_drained_and_remov
         })
         .await?;
         removed.kill().await?;
-        until("a healthy cluster", async || says(dir, "status", 0, "").await).await?;
+        until("a healthy cluster", async || expect_output(dir, "status", 0, "").await).await?;
         let client = connect(dir).await?;
         let health = client.health(LIMIT).await?;
         let nodes = health.nodes.iter().map(|node| (node.info.id.0, node.state, node.has_metadata));
@@ -252,11 +256,11 @@ async fn directories_of_version_9_open_with_moved_metadata_and_drained_and_remov
         ensure!(nodes.eq(expected) && health.paused, "{health:?}");
 
         // Move all replicas back to the drained node.
-        says(dir, "placement resume", 0, "").await?;
-        says(dir, "node undrain 1", 0, "").await?;
-        until("a drained node", async || says(dir, "node drain 4 --wait 50", 0, "").await).await?;
+        expect_output(dir, "placement resume", 0, "").await?;
+        expect_output(dir, "node undrain 1", 0, "").await?;
+        until("a drained node", async || expect_output(dir, "node drain 4 --wait 50", 0, "").await).await?;
         equal_digests(&connect(dir).await?).await?;
-        says(dir, "get crm/pair@1 seller_id=1400 --zone a --deadline-ms 20000", 0, "555555").await
+        expect_output(dir, "get crm/pair@1 seller_id=1400 --zone a --deadline-ms 20000", 0, "555555").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-9", more)).await?
 }
@@ -265,9 +269,9 @@ async fn directories_of_version_9_open_with_moved_metadata_and_drained_and_remov
 async fn directories_of_version_10_open_with_restored_rows_and_a_recovered_quorum() -> anyhow::Result<()> {
     let more = async |dir: &Path| {
         for (member, age) in [(1, "4711"), (1400, "555555"), (1500, "666666")] {
-            says(dir, &format!("get crm/pair@1 seller_id={member} --deadline-ms 20000"), 0, age).await?;
+            expect_output(dir, &format!("get crm/pair@1 seller_id={member} --deadline-ms 20000"), 0, age).await?;
         }
-        until("a healthy cluster", async || says(dir, "status", 0, "").await).await
+        until("a healthy cluster", async || expect_output(dir, "status", 0, "").await).await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-10", more)).await?
 }
@@ -282,8 +286,8 @@ async fn directories_of_version_11_open_with_sources_and_checkpoints() -> anyhow
         let expected = [(1_500, Some((1_499, 42))), (2_000, Some((1_999, 42))), (3_000, Some((2_999, 42)))];
         ensure!(checkpoints.map(|of| (of.next_offset, of.last_record)).eq(expected), "{offers:?}");
         ensure!(old.paused && old.stopped.as_deref() == Some("the topic was recreated"), "{old:?}");
-        says(dir, "describe shop/offers", 0, "deletes: {field: gone, equals: \"true\"}").await?;
-        says(dir, "source resume shop/old", 0, "resumed").await
+        expect_output(dir, "describe shop/offers", 0, "deletes: {field: gone, equals: \"true\"}").await?;
+        expect_output(dir, "source resume shop/old", 0, "resumed").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-11", more)).await?
 }
@@ -303,7 +307,7 @@ async fn has_the_records_of_version_12(client: &Client<QuicTransport>) -> anyhow
     let writer = client.group("crm/visits@1").await?.writer(&["pages"], WriterOptions::default())?;
     let pages = |id: i64| WriteRow {
         key: vec![id.into()],
-        event_time: FIRST_MOMENT + 1,
+        event_time: FIRST_TIME_US + 1,
         sequence: 0,
         values: Some(vec![Value::Int(9)]),
     };
@@ -340,7 +344,7 @@ async fn a_backup_of_format_3_restores() -> anyhow::Result<()> {
     let file = std::fs::File::open(repository("tests/fixtures/backup-3.tar.zst"))?;
     tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
     let client = administrator(cluster.seeds(), &cluster.certs()).await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     run(&cluster, &["restore", "backup-3"]).await?.succeeded()?;
     has_the_records_of_version_12(&client).await
 }
@@ -361,7 +365,7 @@ async fn has_the_features_of_version_13(client: &Client<QuicTransport>) -> anyho
     while let Some(page) = scan.next().await? {
         for row in page.rows.decode(&group)? {
             let Some(Cell::Value(state)) = row?.values.pop().map(|value| value.cell) else { continue };
-            let values = layout.values(&group.features, &state, FIRST_MOMENT + 364 * DAY_US);
+            let values = layout.values(&group.features, &state, FIRST_TIME_US + 364 * DAY_US);
             for (feature, bytes) in group.features[2..].iter().zip(values) {
                 found.push(Value::decode(feature.ty, &bytes.context("an aggregate is null")?)?);
             }
@@ -380,7 +384,7 @@ async fn directories_of_version_13_open_as_a_member_with_a_mirror_aggregates_and
         let status = client.federation().await?;
         ensure!(status.name == "ranking" && status.denied == ["intruder"], "{status:?}");
         ensure!(matches!(&status.mirrors[..], [mirror] if mirror.source == "home"), "{status:?}");
-        says(dir, "get sales/scored@1 buyer_id=2 --deadline-ms 20000", 0, "7772").await
+        expect_output(dir, "get sales/scored@1 buyer_id=2 --deadline-ms 20000", 0, "7772").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-13", more)).await?
 }
@@ -391,7 +395,7 @@ async fn a_backup_of_format_4_restores() -> anyhow::Result<()> {
     let file = std::fs::File::open(repository("tests/fixtures/backup-4.tar.zst"))?;
     tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
     let client = administrator(cluster.seeds(), &cluster.certs()).await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     run(&cluster, &["restore", "backup-4"]).await?.succeeded()?;
     has_the_features_of_version_13(&client).await
 }
@@ -417,7 +421,7 @@ async fn a_backup_of_format_5_restores() -> anyhow::Result<()> {
     let file = std::fs::File::open(repository("tests/fixtures/backup-5.tar.zst"))?;
     tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
     let client = administrator(cluster.seeds(), &cluster.certs()).await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     run(&cluster, &["restore", "backup-5"]).await?.succeeded()?;
     has_the_extensions_of_version_14(&client).await
 }
@@ -462,11 +466,11 @@ async fn directories_of_version_17_open_with_event_ids_rebuilds_and_source_count
         let source = &details.answer.sources[0];
         ensure!(!details.extensions(source).is_empty() && details.counts(source).duplicates == 1, "{details:?}");
         // The standard deviation.
-        says(dir, "get flow/orders@1 player_id=1 --deadline-ms 20000", 0, "1924.3").await?;
+        expect_output(dir, "get flow/orders@1 player_id=1 --deadline-ms 20000", 0, "1924.3").await?;
         std::fs::write(dir.join("orders.csv"), "player_id,order_id,amount\n1,3,4444\n1,4,1111\n")?;
         // Other feature groups of the fixture have history, but no archiver.
-        says(dir, "load flow/orders@1 orders.csv --no-wait-for-history", 0, "2 rows read").await?;
-        says(dir, "get flow/orders@1 player_id=1 --deadline-ms 20000", 0, "7777").await
+        expect_output(dir, "load flow/orders@1 orders.csv --no-wait-for-history", 0, "2 rows read").await?;
+        expect_output(dir, "get flow/orders@1 player_id=1 --deadline-ms 20000", 0, "7777").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-17", more)).await?
 }
@@ -474,11 +478,11 @@ async fn directories_of_version_17_open_with_event_ids_rebuilds_and_source_count
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directories_of_version_18_open_with_quotas_checks_and_a_pending_purge() -> anyhow::Result<()> {
     let more = async |dir: &Path| {
-        says(dir, "quotas --json", 0, &(77 << 20).to_string()).await?;
+        expect_output(dir, "quotas --json", 0, &(77 << 20).to_string()).await?;
         std::fs::write(dir.join("guests.csv"), "guest_id,age\n3,7\n")?;
-        says(dir, "load safe/guests@1 guests.csv --no-wait-for-history", 1, "adult").await?;
-        says(dir, "forget --status", 0, "guest").await?;
-        says(dir, "get safe/guests@1 guest_id=3 --deadline-ms 20000", 0, "4343").await
+        expect_output(dir, "load safe/guests@1 guests.csv --no-wait-for-history", 1, "adult").await?;
+        expect_output(dir, "forget --status", 0, "guest").await?;
+        expect_output(dir, "get safe/guests@1 guest_id=3 --deadline-ms 20000", 0, "4343").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-18", more)).await?
 }
@@ -489,7 +493,7 @@ const CHAINED_SUM: &str = "5161";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directories_of_version_19_open_with_a_chained_view() -> anyhow::Result<()> {
-    let more = async |dir: &Path| says(dir, CHAINED_READ, 0, CHAINED_SUM).await;
+    let more = async |dir: &Path| expect_output(dir, CHAINED_READ, 0, CHAINED_SUM).await;
     tokio::time::timeout(4 * LIMIT, opens("version-19", more)).await?
 }
 
@@ -513,9 +517,9 @@ async fn a_backup_of_format_6_restores() -> anyhow::Result<()> {
     let cluster = start("released_backup_6", PROGRAM, 1).await?;
     let file = std::fs::File::open(repository("tests/fixtures/backup-6.tar.zst"))?;
     tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
-    raised(&administrator(cluster.seeds(), &cluster.certs()).await?).await?;
+    at_latest_version(&administrator(cluster.seeds(), &cluster.certs()).await?).await?;
     run(&cluster, &["restore", "backup-6"]).await?.succeeded()?;
     let read = run(&cluster, &CHAINED_READ.split(' ').collect::<Vec<_>>()).await?;
-    ensure!(read.succeeded()?.says(CHAINED_SUM));
+    ensure!(read.succeeded()?.printed(CHAINED_SUM));
     Ok(())
 }

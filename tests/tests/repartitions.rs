@@ -17,7 +17,7 @@ use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue, PartitionId, Wire};
 use stoa_tests::command::run;
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, VIEW, define, note, position, read, rows, writer};
-use stoa_tests::replicas::{leader, raised};
+use stoa_tests::replicas::{at_latest_version, leader};
 use stoa_tests::skip_upgrade;
 use stoa_tests::wait::{LIMIT, until};
 
@@ -34,7 +34,7 @@ async fn start(name: &str, partitions: u64, config: &str) -> anyhow::Result<(Loc
     let cluster =
         LocalCluster::start(LocalClusterOptions { partitions, config: config.into(), ..options }, LIMIT).await?;
     let client = cluster.client(ZONES[0]).await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     define(&client).await?;
     Ok((cluster, client))
 }
@@ -45,8 +45,8 @@ pub async fn in_use(client: &Client) -> anyhow::Result<Vec<PartitionId>> {
 }
 
 pub async fn change(cluster: &LocalCluster, what: &str, partition: PartitionId) -> anyhow::Result<()> {
-    let said = run(cluster, &["partition", what, &partition.to_string(), "--wait", "50"]).await?.succeeded()?.out;
-    ensure!(said.starts_with(&format!("the {what} of {partition} ")) && said.ends_with("done\n"), "{said}");
+    let output = run(cluster, &["partition", what, &partition.to_string(), "--wait", "50"]).await?.succeeded()?.out;
+    ensure!(output.starts_with(&format!("the {what} of {partition} ")) && output.ends_with("done\n"), "{output}");
     Ok(())
 }
 
@@ -67,7 +67,7 @@ async fn traffic(writing: &Client, reading: &Client, stop: &Cell<bool>) -> anyho
 }
 
 /// Checks that the change stream has every write of every item exactly once, in order.
-async fn follows(client: &Client, kept: &[u8], units: i64) -> anyhow::Result<()> {
+async fn check_change_stream(client: &Client, kept: &[u8], units: i64) -> anyhow::Result<()> {
     let mut changes = client.changes(GROUP, After::Position(ChangePosition::from_bytes(kept)?)).await?;
     let (mut seen, mut left) = (BTreeMap::new(), ITEMS * units);
     while left > 0 {
@@ -101,21 +101,21 @@ async fn no_read_fails_and_no_write_is_lost_or_doubled_while_partitions_split_an
         change(&cluster, "split", in_use(&client).await?[0]).await?;
         change(&cluster, "split", in_use(&client).await?[1]).await?;
         let first = in_use(&client).await?[0];
-        let dies = leader(&client, first).await?;
+        let killed = leader(&client, first).await?;
         let merge = client.merge(first, LIMIT).await?;
-        cluster.kill(&[dies]).await?;
+        cluster.kill(&[killed]).await?;
         // The merge is aborted if its leader dies while sealing, so it is requested again.
         until("the merge", async || {
             ensure!(client.merge(first, LIMIT).await?.has_switched(), "{merge:?}");
             Ok(())
         })
         .await?;
-        cluster.start_node(dies)?;
+        cluster.start_node(killed)?;
         stop.set(true);
         anyhow::Ok(())
     };
     let (units, ()) = tokio::try_join!(traffic(&client, &reading, &stop), changes)?;
-    follows(&idle, &kept, units).await?;
+    check_change_stream(&idle, &kept, units).await?;
     run(&cluster, &["status", "--wait", "50"]).await?.succeeded()?;
     let listed = run(&cluster, &["partition", "list"]).await?.succeeded()?.out;
     ensure!(["75.00 %", "25.00 %", "the merge of"].iter().all(|words| listed.contains(words)), "{listed}");
@@ -212,11 +212,11 @@ async fn an_interrupted_named_load_resumes_after_a_split_and_applies_once() -> a
     ensure!(load(Arc::new(Silent)).await?.was_loaded_before());
     // A row that was applied twice would come before these in the change stream.
     position(&client, &writer(&client).await?.write_rows(&rows(0..ITEMS, UNITS + 1)).await?)?;
-    follows(&client, &kept, UNITS + 1).await
+    check_change_stream(&client, &kept, UNITS + 1).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_program_that_was_released_first_reads_while_partitions_split() -> anyhow::Result<()> {
+async fn the_cli_of_the_first_release_reads_while_partitions_split() -> anyhow::Result<()> {
     let Some(released) = std::env::var_os("STOA_TEST_RELEASED") else {
         return skip_upgrade();
     };

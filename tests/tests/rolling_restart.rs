@@ -10,7 +10,7 @@ use stoa_client::Client;
 use stoa_env::{QuicTransport, spawn};
 use stoa_protocol::Position;
 use stoa_tests::items::{define, position, read, rows, writer};
-use stoa_tests::replicas::{equal_digests, serves};
+use stoa_tests::replicas::{equal_digests, serving};
 use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
 use tokio::task::JoinHandle;
@@ -20,12 +20,12 @@ use crate::PROGRAM;
 const PARTITIONS: u64 = 4;
 const ITEMS: std::ops::Range<i64> = 0..100;
 /// The number of requests that each stream must complete before the next step.
-const ENDED_PER_STEP: u64 = 10;
+const REQUESTS_PER_STEP: u64 = 10;
 
 /// A sequence of reads or writes, with one request in flight.
 struct Stream {
     name: String,
-    ended: Arc<AtomicU64>,
+    completed: Arc<AtomicU64>,
     task: JoinHandle<Option<anyhow::Result<()>>>,
 }
 
@@ -49,17 +49,17 @@ async fn a_rolling_restart_fails_no_read_and_no_write() -> anyhow::Result<()> {
     let admin = cluster.client(ZONES[0]).await?;
     define(&admin).await?;
     for node in cluster.nodes() {
-        serves(&cluster, &admin, node).await?;
+        serving(&cluster, &admin, node).await?;
     }
     let shared = Arc::new(Shared::default());
-    let ended = Arc::new(AtomicU64::new(0));
-    let task = spawn("writer", write_on(admin.clone(), shared.clone(), ended.clone()));
-    let mut streams = vec![Stream { name: "writes".into(), ended, task }];
+    let completed = Arc::new(AtomicU64::new(0));
+    let task = spawn("writer", keep_writing(admin.clone(), shared.clone(), completed.clone()));
+    let mut streams = vec![Stream { name: "writes".into(), completed, task }];
     progress(&mut streams).await?;
     for zone in ZONES {
-        let ended = Arc::new(AtomicU64::new(0));
-        let task = spawn("reader", read_on(cluster.client(zone).await?, shared.clone(), ended.clone()));
-        streams.push(Stream { name: format!("reads in zone {zone}"), ended, task });
+        let completed = Arc::new(AtomicU64::new(0));
+        let task = spawn("reader", keep_reading(cluster.client(zone).await?, shared.clone(), completed.clone()));
+        streams.push(Stream { name: format!("reads in zone {zone}"), completed, task });
     }
     for node in cluster.nodes() {
         progress(&mut streams).await?;
@@ -67,7 +67,7 @@ async fn a_rolling_restart_fails_no_read_and_no_write() -> anyhow::Result<()> {
         ensure!(status.success(), "node {node} was asked to end, and ended with {status}");
         progress(&mut streams).await?;
         cluster.start_node(node)?;
-        serves(&cluster, &admin, node).await?;
+        serving(&cluster, &admin, node).await?;
     }
     progress(&mut streams).await?;
     shared.stop.store(true, Ordering::Relaxed);
@@ -80,7 +80,11 @@ async fn a_rolling_restart_fails_no_read_and_no_write() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn write_on(client: Client<QuicTransport>, shared: Arc<Shared>, ended: Arc<AtomicU64>) -> anyhow::Result<()> {
+async fn keep_writing(
+    client: Client<QuicTransport>,
+    shared: Arc<Shared>,
+    completed: Arc<AtomicU64>,
+) -> anyhow::Result<()> {
     let writer = writer(&client).await?;
     let mut units = 0;
     while !shared.stop.load(Ordering::Relaxed) {
@@ -88,13 +92,17 @@ async fn write_on(client: Client<QuicTransport>, shared: Arc<Shared>, ended: Arc
         let results = writer.write_rows(&rows(ITEMS, units)).await?;
         let written = position(&client, &results)?;
         *shared.acknowledged.lock().expect("nobody panics while holding it") = (units, written);
-        ended.fetch_add(1, Ordering::Relaxed);
+        completed.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
 }
 
 /// Alternates between reads at the last acknowledged position and local reads.
-async fn read_on(client: Client<QuicTransport>, shared: Arc<Shared>, ended: Arc<AtomicU64>) -> anyhow::Result<()> {
+async fn keep_reading(
+    client: Client<QuicTransport>,
+    shared: Arc<Shared>,
+    completed: Arc<AtomicU64>,
+) -> anyhow::Result<()> {
     let items: Vec<i64> = ITEMS.collect();
     while !shared.stop.load(Ordering::Relaxed) {
         let (units, written) = shared.acknowledged();
@@ -103,22 +111,22 @@ async fn read_on(client: Client<QuicTransport>, shared: Arc<Shared>, ended: Arc<
         ensure!(older.is_empty(), "all items were written {units} times, and these are older: {older:?}");
         let found = read(&client, &items, None).await?;
         ensure!(found.values().all(|units| *units > 0), "rows are missing: {found:?}");
-        ended.fetch_add(1, Ordering::Relaxed);
+        completed.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
 }
 
 /// Waits until every stream has made progress, or returns the error of one that has failed.
 async fn progress(streams: &mut [Stream]) -> anyhow::Result<()> {
-    for Stream { name, ended, task } in streams {
-        let before = ended.load(Ordering::Relaxed);
-        let wanted = before + ENDED_PER_STEP;
-        let going_on = until("progress", async || {
-            let now = ended.load(Ordering::Relaxed);
-            ensure!(now >= wanted || task.is_finished(), "{name}: {} ended", now - before);
+    for Stream { name, completed, task } in streams {
+        let before = completed.load(Ordering::Relaxed);
+        let wanted = before + REQUESTS_PER_STEP;
+        let progressed = until("progress", async || {
+            let now = completed.load(Ordering::Relaxed);
+            ensure!(now >= wanted || task.is_finished(), "{name}: {} completed", now - before);
             Ok(())
         });
-        going_on.await?;
+        progressed.await?;
         if task.is_finished() {
             return task.await?.with_context(|| format!("{name}: a panic"))?.context(name.clone());
         }

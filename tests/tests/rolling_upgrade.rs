@@ -10,7 +10,7 @@ use stoa_protocol::map::ClusterMap;
 use stoa_protocol::{NodeId, Value};
 use stoa_tests::command::run;
 use stoa_tests::operator::{complete, decommission, healthy, member, node_command, settled};
-use stoa_tests::replicas::{partitions, raised};
+use stoa_tests::replicas::{at_latest_version, partitions};
 use stoa_tests::skip_release;
 use stoa_tests::traffic::Traffic;
 use stoa_tests::wait::{LIMIT, until};
@@ -60,7 +60,7 @@ async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> any
     ensure!(status.code == Some(1), "node {dead} is down: {status:?}");
     complete(&cluster, "remove", dead).await?;
     healthy(&cluster).await?;
-    raised(&cluster.client(ZONES[0]).await?).await?;
+    at_latest_version(&cluster.client(ZONES[0]).await?).await?;
     traffic.checkpoint("dead node removed").await?;
 
     decommission(&mut cluster, &INITIAL[..1]).await?;
@@ -103,7 +103,7 @@ async fn a_cluster_with_aggregates_is_upgraded_from_636266f1_under_load() -> any
         add_project(&cluster, projects).await?;
         traffic.checkpoint(&format!("node {node} runs {}", program.display())).await?;
     }
-    raised(&cluster.client(ZONES[0]).await?).await?;
+    at_latest_version(&cluster.client(ZONES[0]).await?).await?;
 
     cluster.set_program(old);
     add_project(&cluster, projects + 1).await.context("the old CLI")?;
@@ -190,8 +190,8 @@ async fn at_version(cluster: &LocalCluster, version: u32) -> anyhow::Result<()> 
     until(&format!("serving nodes at cluster version {version}"), async || {
         for node in cluster.nodes() {
             let status = client.status_at(cluster.addr(node)?, LIMIT).await?;
-            let serves = status.replicas.iter().all(|replica| replica.trouble.is_empty());
-            ensure!(status.cluster_version == version && serves, "{status:?}");
+            let is_serving = status.replicas.iter().all(|replica| replica.trouble.is_empty());
+            ensure!(status.cluster_version == version && is_serving, "{status:?}");
         }
         Ok(())
     })

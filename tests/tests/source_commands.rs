@@ -4,7 +4,7 @@ use anyhow::ensure;
 use stoa::local_cluster::LocalCluster;
 use stoa_protocol::source_status::{PartitionProgress, ReportKind, SourceReport, WorkerReport};
 use stoa_tests::command::{Finished, run};
-use stoa_tests::replicas::raised;
+use stoa_tests::replicas::at_latest_version;
 use stoa_tests::source_reports::{report, status};
 use stoa_tests::start;
 use stoa_tests::wait::LIMIT;
@@ -23,14 +23,14 @@ const REST: &str = "{kind: project, name: shop}
 ";
 
 async fn expect(cluster: &LocalCluster, line: &str, code: i32, text: &str) -> anyhow::Result<Finished> {
-    let ended = run(cluster, &Vec::from_iter(line.split(' '))).await?;
-    ensure!(ended.code == Some(code) && ended.says(text), "{line}: {ended:?}");
-    Ok(ended)
+    let finished = run(cluster, &Vec::from_iter(line.split(' '))).await?;
+    ensure!(finished.code == Some(code) && finished.printed(text), "{line}: {finished:?}");
+    Ok(finished)
 }
 
 async fn with_source(name: &str) -> anyhow::Result<LocalCluster> {
     let cluster = start(name, PROGRAM, 1).await?;
-    raised(&cluster.client("a").await?).await?;
+    at_latest_version(&cluster.client("a").await?).await?;
     std::fs::write(cluster.dir().join("all.yaml"), format!("{SOURCE}{REST}"))?;
     expect(&cluster, "plan all.yaml", 0, "+ source shop/prices\n").await?;
     expect(&cluster, "apply all.yaml", 0, "4 defined").await?;
@@ -92,8 +92,8 @@ async fn the_status_follows_reports_and_commands() -> anyhow::Result<()> {
     let mut waiting = Box::pin(expect(&cluster, "source status --wait 50", 0, "running"));
     loop {
         send(ReportKind::Progress, None).await?;
-        if let Ok(ended) = tokio::time::timeout(LIMIT / 200, &mut waiting).await {
-            break drop(ended?);
+        if let Ok(finished) = tokio::time::timeout(LIMIT / 200, &mut waiting).await {
+            break drop(finished?);
         }
     }
 

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_tests::items::define;
-use stoa_tests::replicas::raised;
+use stoa_tests::replicas::at_latest_version;
 use stoa_tests::source_reports::{define_source, report};
 use stoa_tests::wait::{LIMIT, until};
 
@@ -41,7 +41,7 @@ async fn the_metadata_leader_exports_what_workers_report() -> anyhow::Result<()>
     options.config += "http: {listen: \"127.0.0.1:0\", guests: true}\n";
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
     let client = cluster.client("a").await?;
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     define(&client).await?;
     define_source(&cluster, "stock", "stock", "earliest").await?;
 

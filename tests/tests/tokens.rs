@@ -62,8 +62,8 @@ async fn reads(cluster: &LocalCluster, token: &str) -> anyhow::Result<()> {
 }
 
 async fn refused(cluster: &LocalCluster, token: &str, args: &[&str], why: &str) -> anyhow::Result<()> {
-    let ended = with_token(cluster, token, args).await?;
-    ensure!(ended.code == Some(1) && ended.err.contains(why), "{token}: {ended:?}");
+    let finished = with_token(cluster, token, args).await?;
+    ensure!(finished.code == Some(1) && finished.err.contains(why), "{token}: {finished:?}");
     Ok(())
 }
 

@@ -8,9 +8,9 @@ use stoa::local_cluster::ZONES;
 use stoa_client::{Client, OnLostAnswer, WriteError, WriterOptions};
 use stoa_env::QuicTransport;
 use stoa_protocol::{ErrorClass, ErrorCode};
-use stoa_tests::direct::{Direct, DirectError};
+use stoa_tests::direct::{DirectClient, DirectError};
 use stoa_tests::items::{GROUP, define, partition_of, position, read, rows, writer};
-use stoa_tests::replicas::{equal_digests, leader, partitions, serves};
+use stoa_tests::replicas::{equal_digests, leader, partitions, serving};
 use stoa_tests::start;
 use stoa_tests::wait::{LIMIT, until};
 
@@ -22,7 +22,7 @@ const ITEMS: std::ops::Range<i64> = 0..100;
 const DEADLINE: Duration = Duration::from_secs(2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_go_on() -> anyhow::Result<()> {
+async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_continue() -> anyhow::Result<()> {
     let mut cluster = start("two_killed", PROGRAM, PARTITIONS).await?;
     let admin = cluster.client(ZONES[0]).await?;
     define(&admin).await?;
@@ -30,7 +30,7 @@ async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_go_on() -> any
     // Once every replica has the rows and knows that they are committed, any node can serve them alone.
     equal_digests(&admin).await?;
     for node in cluster.nodes() {
-        serves(&cluster, &admin, node).await?;
+        serving(&cluster, &admin, node).await?;
     }
 
     // Keep a leader alive. It must notice that it has lost its quorum.
@@ -58,7 +58,7 @@ async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_go_on() -> any
             Ok(_) => bail!("partition {}: a batch was acknowledged by one node of three", batch.partition),
         }
     }
-    let direct = Direct::to(&cluster, &client, left)?;
+    let direct = DirectClient::to(&cluster, &client, left)?;
     until("a leader that says that it has no quorum", async || {
         match direct.write(&definition, partition, item, 3, DEADLINE).await {
             Err(DirectError::Refused(error)) if error.code == ErrorCode::NoQuorum => Ok(()),
@@ -75,7 +75,7 @@ async fn with_one_node_of_three_nothing_is_acknowledged_and_reads_go_on() -> any
     }
     let written = position(&client, &writer(&client).await?.write_rows(&rows(ITEMS, 4)).await?)?;
     for node in cluster.nodes() {
-        serves(&cluster, &client, node).await?;
+        serving(&cluster, &client, node).await?;
     }
     equal_digests(&client).await?;
     for zone in ZONES {

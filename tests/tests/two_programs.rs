@@ -10,7 +10,7 @@ use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::{Client, OnLostAnswer, ReadOptions, Rows, WriteRow, WriterOptions};
 use stoa_env::QuicTransport;
 use stoa_protocol::Value;
-use stoa_tests::replicas::{equal_digests, raised, serves};
+use stoa_tests::replicas::{at_latest_version, equal_digests, serving};
 use stoa_tests::skip_upgrade;
 use stoa_tests::wait::LIMIT;
 
@@ -47,7 +47,7 @@ features:
 /// The number of visitors per round of writes.
 const VISITORS: i64 = 40;
 /// The base event time, in microseconds since 1970.
-const FIRST_EVENT: i64 = 1_700_000_000_000_000;
+const FIRST_EVENT_US: i64 = 1_700_000_000_000_000;
 
 /// Writes one feature of some visitors, with an event time `seconds` after the base.
 async fn write(
@@ -60,7 +60,7 @@ async fn write(
     let writer = client.group("shop/visits@1").await?.writer(&[feature], options)?;
     let row = |visitor: i64| WriteRow {
         key: vec![visitor.into()],
-        event_time: FIRST_EVENT + seconds * 1_000_000,
+        event_time: FIRST_EVENT_US + seconds * 1_000_000,
         sequence: 0,
         values: Some(vec![value.clone()]),
     };
@@ -97,7 +97,7 @@ async fn read(client: &Client<QuicTransport>, visitors: std::ops::Range<i64>) ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_of_two_programs_hold_the_same_until_all_are_of_the_new_one() -> anyhow::Result<()> {
+async fn replicas_stay_equal_during_an_upgrade_from_the_first_release() -> anyhow::Result<()> {
     let Some(released) = std::env::var_os("STOA_TEST_RELEASED").map(PathBuf::from) else {
         return skip_upgrade();
     };
@@ -111,17 +111,17 @@ async fn nodes_of_two_programs_hold_the_same_until_all_are_of_the_new_one() -> a
         ensure!(status.success(), "node {node} was asked to end, and ended with {status}");
         cluster.set_program(PROGRAM);
         cluster.start_node(node)?;
-        serves(&cluster, &client, node).await?;
+        serving(&cluster, &client, node).await?;
         round += 1;
         shown.push(write_and_read(&client, round).await?);
         equal_digests(&client).await.with_context(|| format!("with node {node} of the new program"))?;
     }
-    raised(&client).await?;
+    at_latest_version(&client).await?;
     // Both features are now kept, whichever write arrives first.
     round += 1;
     let last = write_and_read(&client, round).await?;
-    let whole = [Value::Int(round), Value::String(format!("city {round}"))];
-    ensure!(last.iter().all(|row| *row == whole), "{last:?}");
+    let both = [Value::Int(round), Value::String(format!("city {round}"))];
+    ensure!(last.iter().all(|row| *row == both), "{last:?}");
     equal_digests(&client).await?;
     let mut get = tokio::process::Command::new(released);
     get.args(["get", "shop/visits@1", &format!("visitor_id={}", round * VISITORS), "--deadline-ms", "20000"]);

@@ -14,7 +14,7 @@ use stoa_tests::start;
 use crate::PROGRAM;
 
 /// How long a revoked permission may still work.
-const TAKEN_MAX: Duration = Duration::from_secs(5);
+const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);
 
 const CATALOG: &str = "kind: project
 name: crm
@@ -60,14 +60,14 @@ async fn stoa(cluster: &LocalCluster, who: &str, args: &[&str]) -> anyhow::Resul
 }
 
 async fn forbidden(cluster: &LocalCluster, who: &str, args: &[&str]) -> anyhow::Result<()> {
-    let ended = stoa(cluster, who, args).await?;
-    let is_refused = ended.code == Some(1) && ended.err.contains("Forbidden");
-    ensure!(is_refused, "{who} may stoa {}: {:?}\n{}\n{}", args.join(" "), ended.code, ended.out, ended.err);
+    let finished = stoa(cluster, who, args).await?;
+    let is_refused = finished.code == Some(1) && finished.err.contains("Forbidden");
+    ensure!(is_refused, "{who} may stoa {}: {:?}\n{}\n{}", args.join(" "), finished.code, finished.out, finished.err);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_granted_feature_is_read_a_foreign_one_is_not_and_a_right_ends_within_seconds() -> anyhow::Result<()> {
+async fn only_granted_features_are_read_and_a_revocation_applies_within_seconds() -> anyhow::Result<()> {
     let cluster = start("two_teams", PROGRAM, 4).await?;
     std::fs::write(cluster.dir().join("catalog.yaml"), CATALOG)?;
     std::fs::write(cluster.dir().join("rows.csv"), "customer_id,age,income\n1,33,40000\n2,44,50000\n")?;
@@ -112,30 +112,30 @@ async fn a_granted_feature_is_read_a_foreign_one_is_not_and_a_right_ends_within_
 /// The audit log records changes and denials, and `audit verify` detects tampering.
 async fn audit(cluster: &LocalCluster) -> anyhow::Result<()> {
     forbidden(cluster, "crm_owner", &["audit", "export"]).await?;
-    let told = stoa(cluster, "admin", &["audit", "export"]).await?.succeeded()?.out;
-    let has = |parts: &[&str]| told.lines().any(|line| parts.iter().all(|part| line.contains(part)));
-    ensure!(has(&["\"who\":\"shop_owner\"", "\"what\":\"change\"", "readers: [ranker]", "project shop"]), "{told}");
-    ensure!(has(&["\"who\":\"stranger\"", "\"what\":\"refused\""]), "{told}");
-    ensure!(has(&["\"what\":\"key\"", "\"role\":\"reader\""]), "{told}");
-    ensure!(has(&["\"who\":\"ranker\"", "\"what\":\"read\"", "crm/profile@1"]), "{told}");
+    let export = stoa(cluster, "admin", &["audit", "export"]).await?.succeeded()?.out;
+    let has = |parts: &[&str]| export.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+    ensure!(has(&["\"who\":\"shop_owner\"", "\"what\":\"change\"", "readers: [ranker]", "project shop"]), "{export}");
+    ensure!(has(&["\"who\":\"stranger\"", "\"what\":\"refused\""]), "{export}");
+    ensure!(has(&["\"what\":\"key\"", "\"role\":\"reader\""]), "{export}");
+    ensure!(has(&["\"who\":\"ranker\"", "\"what\":\"read\"", "crm/profile@1"]), "{export}");
     stoa(cluster, "admin", &["audit", "verify"]).await?.succeeded()?;
     // Only a gap can be detected, so the removed record must be neither the first nor the last of its node's chain.
-    let records: Vec<serde_json::Value> = told.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+    let records: Vec<serde_json::Value> = export.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let chains = Vec::from_iter(records.iter().map(|record| (&record["node"], &record["chain"])));
     let is_inner = |&at: &usize| chains[..at].contains(&chains[at]) && chains[at + 1..].contains(&chains[at]);
     let inner = (3..chains.len()).find(is_inner).expect("a chain has three records");
     for (name, changed, code) in [
-        ("whole", told.clone(), 0),
-        ("changed", told.replacen("shop_owner", "crm_owner", 1), 1),
+        ("whole", export.clone(), 0),
+        ("changed", export.replacen("shop_owner", "crm_owner", 1), 1),
         (
             "shorter",
-            told.lines().enumerate().filter(|(at, _)| *at != inner).map(|(_, line)| format!("{line}\n")).collect(),
+            export.lines().enumerate().filter(|(at, _)| *at != inner).map(|(_, line)| format!("{line}\n")).collect(),
             1,
         ),
     ] {
         std::fs::write(cluster.dir().join(name), changed)?;
-        let ended = stoa(cluster, "admin", &["audit", "verify", name]).await?;
-        ensure!(ended.code == Some(code), "{name}: {ended:?}");
+        let finished = stoa(cluster, "admin", &["audit", "verify", name]).await?;
+        ensure!(finished.code == Some(code), "{name}: {finished:?}");
     }
     Ok(())
 }
@@ -174,12 +174,12 @@ async fn quotas(cluster: &LocalCluster) -> anyhow::Result<()> {
     stoa(cluster, "lab", &slow).await?.succeeded()?;
     let mut unanswered = Vec::new();
     for (who, project, view) in [("lab", "lab", "lab/trial@1"), ("ranker", "shop", "shop/rank@1")] {
-        let me = stoa_client::credentials(cluster.certs(), who)?;
-        let view = Client::connect(cluster.seeds().to_vec(), ZONES[0], project, me).await?.view(view).await?;
+        let credentials = stoa_client::credentials(cluster.certs(), who)?;
+        let view = Client::connect(cluster.seeds().to_vec(), ZONES[0], project, credentials).await?.view(view).await?;
         let mut rows = Rows::new(&["customer_id"]);
         rows.push(&[1_i64.into()])?;
-        let patience = if who == "lab" { Duration::from_millis(20) } else { Duration::from_secs(5) };
-        let options = ReadOptions { deadline: patience, ..ReadOptions::default() };
+        let deadline = if who == "lab" { Duration::from_millis(20) } else { Duration::from_secs(5) };
+        let options = ReadOptions { deadline, ..ReadOptions::default() };
         let mut without = 0;
         for _ in 0..60 {
             let answer = view.get(&rows, &options).await?;
@@ -216,8 +216,8 @@ async fn keys(cluster: &LocalCluster) -> anyhow::Result<()> {
     let list = stoa(cluster, "shop_owner", &["key", "list", "--project", "shop"]).await?.succeeded()?.out;
     ensure!(list.contains("model") && !list.contains(&key), "{list}");
     stoa(cluster, "shop_owner", &["key", "delete", "model", "--project", "shop"]).await?.succeeded()?;
-    let ended = with_key(&get).await?;
-    ensure!(ended.code == Some(1) && ended.err.contains("unknown API key"), "{}", ended.err);
+    let finished = with_key(&get).await?;
+    ensure!(finished.code == Some(1) && finished.err.contains("unknown API key"), "{}", finished.err);
     Ok(())
 }
 
@@ -225,20 +225,20 @@ async fn keys(cluster: &LocalCluster) -> anyhow::Result<()> {
 async fn revoke(cluster: &LocalCluster) -> anyhow::Result<()> {
     let mut readers = JoinSet::new();
     for (seed, zone) in cluster.seeds().iter().zip(ZONES) {
-        let me = stoa_client::credentials(cluster.certs(), "ranker")?;
-        let client = Client::connect(vec![*seed], zone, "shop", me).await?;
+        let credentials = stoa_client::credentials(cluster.certs(), "ranker")?;
+        let client = Client::connect(vec![*seed], zone, "shop", credentials).await?;
         readers.spawn(read_until_refused(client));
     }
     tokio::time::sleep(Duration::from_millis(500)).await;
     let without = CATALOG.replace("readers: [ranker]", "readers: []");
     std::fs::write(cluster.dir().join("catalog.yaml"), without)?;
     stoa(cluster, "shop_owner", &["apply", "catalog.yaml"]).await?.succeeded()?;
-    let taken = RealClock.boot();
+    let revoked = RealClock.boot();
     while let Some(reader) = readers.join_next().await {
         let reads = reader??;
         ensure!(reads > 10, "{reads} reads are no load");
-        let after = RealClock.boot().since(taken);
-        ensure!(after < TAKEN_MAX, "the right was good for {after:?} after it was taken");
+        let after = RealClock.boot().since(revoked);
+        ensure!(after < REVOCATION_DELAY_MAX, "the permission worked for {after:?} after it was revoked");
     }
     Ok(())
 }
@@ -251,7 +251,7 @@ async fn read_until_refused(client: Client<QuicTransport>) -> anyhow::Result<u32
     let options = ReadOptions { deadline: Duration::from_secs(1), ..ReadOptions::default() };
     let start = RealClock.boot();
     for reads in 0.. {
-        ensure!(RealClock.boot().since(start) < 4 * TAKEN_MAX, "it was never refused");
+        ensure!(RealClock.boot().since(start) < 4 * REVOCATION_DELAY_MAX, "it was never refused");
         match view.get(&rows, &options).await {
             Ok(_) => {}
             Err(ReadError::Rejected { error, .. }) if error.code == ErrorCode::Forbidden => return Ok(reads),

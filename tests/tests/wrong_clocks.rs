@@ -47,7 +47,7 @@ features: [{group: shop/seen@1, feature: times}]
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calendars_that_differ_and_jump_refuse_nothing_and_expire_nothing() -> anyhow::Result<()> {
+async fn wall_clocks_that_differ_and_jump_reject_nothing_and_expire_nothing() -> anyhow::Result<()> {
     let clocks = tempfile::tempdir()?;
     let file = |zone: &str| clocks.path().join(zone);
     let set = |zone: &str, seconds: i64| std::fs::write(file(zone), seconds.to_string());
@@ -66,17 +66,17 @@ async fn calendars_that_differ_and_jump_refuse_nothing_and_expire_nothing() -> a
     run(&cluster, &["apply", "-f", "seen.yaml"]).await?.succeeded()?;
     let client = cluster.client(ZONES[1]).await?;
     write(&client, 1).await?;
-    all_are_there(&client, 1).await?;
+    wait_for_all_items(&client, 1).await?;
 
     // Another clock jumps a day ahead, and later back.
     set(ZONES[2], 24 * HOUR_S)?;
     for times in 2..ROUNDS {
         write(&client, times).await?;
-        all_are_there(&client, times).await?;
+        wait_for_all_items(&client, times).await?;
     }
     set(ZONES[2], 0)?;
     write(&client, ROUNDS).await?;
-    all_are_there(&client, ROUNDS).await?;
+    wait_for_all_items(&client, ROUNDS).await?;
     cluster.stop().await;
     Ok(())
 }
@@ -98,7 +98,7 @@ async fn write(client: &Client<QuicTransport>, times: i64) -> anyhow::Result<()>
 }
 
 /// Waits until a local read returns the last write of all items.
-async fn all_are_there(client: &Client<QuicTransport>, times: i64) -> anyhow::Result<()> {
+async fn wait_for_all_items(client: &Client<QuicTransport>, times: i64) -> anyhow::Result<()> {
     let view = client.view("shop/seen@1").await?;
     let mut rows = Rows::new(&["item_id"]);
     ITEMS.into_iter().try_for_each(|item| rows.push(&[item.into()]))?;

@@ -14,12 +14,12 @@ use stoa::cli::NodeCommand;
 use stoa_env::{BootTime, Clock, RealClock, WallTime};
 
 /// How often the offset file is read.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The real clock, with an offset in microseconds added to the wall time.
-struct WrongCalendar(AtomicI64);
+struct OffsetClock(AtomicI64);
 
-impl Clock for WrongCalendar {
+impl Clock for OffsetClock {
     fn boot(&self) -> BootTime {
         RealClock.boot()
     }
@@ -30,7 +30,7 @@ impl Clock for WrongCalendar {
 }
 
 #[derive(Parser)]
-enum Line {
+enum CommandLine {
     Node(NodeCommand),
 }
 
@@ -40,18 +40,18 @@ static HEAP: stoa::cli::Heap = stoa::cli::Heap;
 fn main() -> ExitCode {
     let Some(file) = std::env::var_os("STOA_TEST_CLOCK").map(PathBuf::from) else { return stoa_cli::main() };
     stoa::cli::begin_in_small_pages();
-    let Line::Node(node) = Line::parse();
-    let clock = Arc::new(WrongCalendar(AtomicI64::new(0)));
-    let look = move |clock: &WrongCalendar| {
+    let CommandLine::Node(node) = CommandLine::parse();
+    let clock = Arc::new(OffsetClock(AtomicI64::new(0)));
+    let reload = move |clock: &OffsetClock| {
         let seconds = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse::<i64>().ok());
         seconds.into_iter().for_each(|seconds| clock.0.store(seconds * 1_000_000, Ordering::Relaxed));
     };
-    look(&clock);
-    let looked = clock.clone();
+    reload(&clock);
+    let polled = clock.clone();
     std::thread::spawn(move || {
         loop {
-            look(&looked);
-            std::thread::sleep(LOOK_EVERY);
+            reload(&polled);
+            std::thread::sleep(POLL_INTERVAL);
         }
     });
     stoa::cli::logged(|| node.run_by(clock, |_, transport| Ok(transport)))
