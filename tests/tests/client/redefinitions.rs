@@ -9,7 +9,7 @@ use stoa_protocol::ErrorCode;
 use stoa_tests::items::{GROUP, VIEW, define, key, position, rows, writer};
 use stoa_tests::wait::LIMIT;
 
-use crate::change_stream::{client_of, is_refused, start};
+use crate::client::change_stream::{client_of, is_refused, start};
 
 type Client = stoa_client::Client<QuicTransport>;
 

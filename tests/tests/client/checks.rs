@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorCode, RowBatchBuilder, Value};
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, define};
 use stoa_tests::wait::LIMIT;
 
-use crate::change_stream::start;
+use crate::client::change_stream::start;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_check_rejects_new_batches_but_not_the_retry_of_an_applied_one() -> anyhow::Result<()> {

@@ -13,7 +13,7 @@ use stoa_tests::wait::{LIMIT, until};
 use stoa_tests::write_tracker::WriteTracker;
 
 use crate::PROGRAM;
-use crate::faults::{self, ApiKey};
+use crate::faults::reporting::{self, ApiKey};
 
 const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
@@ -26,7 +26,7 @@ async fn a_leader_whose_disk_hangs_blocks_no_writes() -> anyhow::Result<()> {
     }
     let mut options =
         LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("hanging_disk", PROGRAM) };
-    options.config += faults::HTTP;
+    options.config += reporting::HTTP;
     let mut cluster = LocalCluster::prepare(options)?;
     // Every node gets such a disk, because the leader is not known yet.
     let nodes = cluster.nodes();
@@ -82,15 +82,15 @@ async fn a_leader_whose_disk_hangs_blocks_no_writes() -> anyhow::Result<()> {
 
     // A node exits once its disk has hung for 30 s, so these checks get a freeze of their own.
     disk.freeze()?;
-    faults::reported(&cluster, leads, Cause::DiskStalled, "the disk is unresponsive").await?;
-    faults::only_it_can_stop(&cluster, leads).await?;
-    faults::readiness(&cluster, leads, 503, "the disk is unresponsive").await?;
+    reporting::reported(&cluster, leads, Cause::DiskStalled, "the disk is unresponsive").await?;
+    reporting::only_it_can_stop(&cluster, leads).await?;
+    reporting::readiness(&cluster, leads, 503, "the disk is unresponsive").await?;
     tracker.check_fresh(&cluster.client(cluster.zone(leads)?).await?).await?;
     key.delete(&cluster).await?;
     key.rejected_by(&cluster, leads).await?;
     disk.unfreeze()?;
     writers.abort_all();
-    faults::recovered(&cluster).await?;
+    reporting::recovered(&cluster).await?;
     let verified = tracker.verify(&cluster).await;
     cluster.stop().await;
     verified

@@ -13,7 +13,7 @@ use stoa_tests::command::{command, run};
 use stoa_tests::items::{FIRST_EVENT_US, GROUP, define, position, rows, writer};
 use stoa_tests::wait::{LIMIT, until};
 
-use crate::change_stream::start;
+use crate::client::change_stream::start;
 
 type Client = stoa_client::Client<QuicTransport>;
 

@@ -27,7 +27,7 @@ const CATALOG: &str = "
 const GET: [&str; 3] = ["get", "shop/rank@1", "id=1"];
 
 fn fixture() -> anyhow::Result<Value> {
-    Ok(serde_json::from_str(include_str!("../fixtures/tokens.json"))?)
+    Ok(serde_json::from_str(include_str!("../../fixtures/tokens.json"))?)
 }
 
 /// Serves a file over HTTPS with a certificate that is written to `ca`, and returns the port. It closes connections

@@ -17,8 +17,8 @@ use stoa_tests::items::{FIRST_EVENT_US, GROUP, define, note, position, rows, wri
 use stoa_tests::operator::{complete, healthy, member, start_drain};
 use stoa_tests::wait::{LIMIT, until};
 
-use crate::change_stream::{CLOSED, administer, client_of, is_refused, over_quota, start};
-use crate::repartitions::{change, in_use};
+use crate::client::change_stream::{CLOSED, administer, client_of, is_refused, over_quota, start};
+use crate::client::repartitions::{change, in_use};
 
 type Client = stoa_client::Client<QuicTransport>;
 

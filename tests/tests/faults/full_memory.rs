@@ -15,7 +15,7 @@ use stoa_tests::operator::complete;
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
-use crate::faults::{self, ApiKey};
+use crate::faults::reporting::{self, ApiKey};
 
 const PARTITIONS: u64 = 2;
 /// The node with little memory.
@@ -35,7 +35,8 @@ async fn rows_are_rejected_at_the_memory_limit_and_deletes_free_memory() -> anyh
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         // A small log, so that applied entries are soon freed.
-        config: "threads: 1\nlog: {segment_mib: 4, live_mib_max: 256, replay_mib_max: 8}\n".to_owned() + faults::HTTP,
+        config: "threads: 1\nlog: {segment_mib: 4, live_mib_max: 256, replay_mib_max: 8}\n".to_owned()
+            + reporting::HTTP,
         ..LocalClusterOptions::new("full_memory", PROGRAM)
     };
     let mut cluster = LocalCluster::start(options, LIMIT).await?;
@@ -69,11 +70,11 @@ async fn rows_are_rejected_at_the_memory_limit_and_deletes_free_memory() -> anyh
         if write(&writer, written - 1, true).await?.is_none() {
             written += 1;
         }
-        faults::check_reported(&cluster, SMALL, Cause::MemoryFull, "MiB of memory").await
+        reporting::check_reported(&cluster, SMALL, Cause::MemoryFull, "MiB of memory").await
     })
     .await?;
     // Leaders reject new rows on its behalf, so it does not fall behind: it stays ready and counts for a quorum.
-    faults::readiness(&cluster, SMALL, 200, "").await?;
+    reporting::readiness(&cluster, SMALL, 200, "").await?;
     complete(&cluster, "can-stop", 1).await?;
     key.delete(&cluster).await?;
     key.rejected_by(&cluster, SMALL).await?;
@@ -96,7 +97,7 @@ async fn rows_are_rejected_at_the_memory_limit_and_deletes_free_memory() -> anyh
         Some(why) => anyhow::bail!(why),
     })
     .await?;
-    faults::recovered(&cluster).await?;
+    reporting::recovered(&cluster).await?;
     cluster.stop().await;
     Ok(())
 }

@@ -19,7 +19,7 @@ use stoa_tests::stored::{administrator, stored};
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
-use crate::federation::{BOTH, fails};
+use crate::federation::membership::{BOTH, fails};
 
 const MIRRORED: &str = "cluster: home, mirrors: [ranking]";
 

@@ -22,7 +22,7 @@ use stoa_tests::write_tracker::WriteTracker;
 use stoa_tests::zones::{ZoneNetwork, unavailable_reason};
 
 use crate::PROGRAM;
-use crate::faults::{self, ApiKey};
+use crate::faults::reporting::{self, ApiKey};
 
 const PARTITIONS: u64 = 4;
 /// Batches that every partition acknowledges in each stage.
@@ -122,10 +122,10 @@ impl Stage {
         self.progress(BATCHES).await?;
         let now = leader(&self.client, partition).await?;
         ensure!(now != node, "node {node} still leads partition {partition} with the highest term");
-        faults::reported(&self.cluster, node, Cause::Unreachable, "unreachable").await?;
-        faults::only_it_can_stop(&self.cluster, node).await?;
+        reporting::reported(&self.cluster, node, Cause::Unreachable, "unreachable").await?;
+        reporting::only_it_can_stop(&self.cluster, node).await?;
         // It may be the only node that the clients in its zone can reach.
-        faults::readiness(&self.cluster, node, 200, "").await?;
+        reporting::readiness(&self.cluster, node, 200, "").await?;
         self.tracker.check_fresh(&self.cluster.client(&zone).await?).await?;
         let deleted = key.delete(&self.cluster).await?;
         ensure!(deleted.printed(&format!("node {node}")), "node {node} is isolated and is not named: {deleted:?}");
@@ -138,7 +138,7 @@ impl Stage {
         for node in self.cluster.nodes() {
             serving(&self.cluster, &self.client, node).await?;
         }
-        faults::recovered(&self.cluster).await?;
+        reporting::recovered(&self.cluster).await?;
         self.progress(BATCHES).await
     }
 
@@ -165,7 +165,7 @@ impl Stage {
             Ok(())
         })
         .await?;
-        faults::cannot_stop(&self.cluster, 2, "no quorum").await?;
+        reporting::cannot_stop(&self.cluster, 2, "no quorum").await?;
         for zone in ZONES {
             self.tracker.check_fresh(&self.cluster.client(zone).await?).await?;
         }

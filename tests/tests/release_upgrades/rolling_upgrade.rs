@@ -125,7 +125,7 @@ async fn a_cluster_with_aggregates_is_upgraded_from_636266f1_under_load() -> any
 async fn add_project(cluster: &LocalCluster, number: i64) -> anyhow::Result<()> {
     let project = format!("sales{number}");
     let (file, group) = (format!("{project}.yaml"), format!("{project}/orders@1"));
-    std::fs::write(cluster.dir().join(&file), include_str!("../catalog/sales.yaml").replace("sales", &project))?;
+    std::fs::write(cluster.dir().join(&file), include_str!("../../catalog/sales.yaml").replace("sales", &project))?;
     run(cluster, &["apply", &file]).await?.succeeded()?;
     let at = RealClock.wall().0 / 1_000_000;
     std::fs::write(cluster.dir().join("orders.csv"), format!("buyer_id,at,amount\n1,{at},100\n1,{at},{number}\n"))?;

@@ -18,7 +18,7 @@ use stoa_tests::wait::{LIMIT, until};
 use stoa_tests::write_tracker::WriteTracker;
 
 use crate::PROGRAM;
-use crate::faults::{self, ApiKey};
+use crate::faults::reporting::{self, ApiKey};
 
 const PARTITIONS: u64 = 4;
 /// Enough for the WAL's reserve of 80 MiB and a short log.
@@ -36,7 +36,7 @@ async fn one_full_disk_moves_leaders_and_three_block_writes_until_space_is_freed
         return stoa_tests::skip_setup(&["mount"], &why);
     }
     let mut options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new("full_disk", PROGRAM) };
-    options.config += faults::HTTP;
+    options.config += reporting::HTTP;
     let mut cluster = LocalCluster::prepare(options)?;
     // Every node gets a small disk, because the leader is not known yet.
     let disks = cluster.nodes().into_iter().map(|node| SmallDisk::mount(&cluster.data_dir(node), DISK_MIB));
@@ -63,9 +63,9 @@ async fn one_full_disk_moves_leaders_and_three_block_writes_until_space_is_freed
     })
     .await?;
     tracker.wait_for_batches(&all, BATCHES).await?;
-    faults::reported(&cluster, full, Cause::DiskFull, "the disk is full").await?;
-    faults::only_it_can_stop(&cluster, full).await?;
-    faults::readiness(&cluster, full, 503, "the disk is full").await?;
+    reporting::reported(&cluster, full, Cause::DiskFull, "the disk is full").await?;
+    reporting::only_it_can_stop(&cluster, full).await?;
+    reporting::readiness(&cluster, full, 503, "the disk is full").await?;
     tracker.check_fresh(&clients[at(&cluster, full)?]).await?;
     key.delete(&cluster).await?;
     key.rejected_by(&cluster, full).await?;
@@ -92,7 +92,7 @@ async fn one_full_disk_moves_leaders_and_three_block_writes_until_space_is_freed
     }
     // A fault of all nodes must not empty the load balancer.
     for node in cluster.nodes() {
-        faults::readiness(&cluster, node, 200, "").await?;
+        reporting::readiness(&cluster, node, 200, "").await?;
     }
 
     disks.iter().try_for_each(SmallDisk::empty)?;
@@ -101,7 +101,7 @@ async fn one_full_disk_moves_leaders_and_three_block_writes_until_space_is_freed
     for node in cluster.nodes() {
         ensure!(cluster.runs(node)?, "node {node} ended: {}", cluster.log(node)?);
     }
-    faults::recovered(&cluster).await?;
+    reporting::recovered(&cluster).await?;
     key.rejected_by(&cluster, full).await?;
     revoke_while_down(&mut cluster, full).await?;
     let verified = tracker.verify(&cluster).await;

@@ -1,0 +1,6 @@
+//! Authentication, permissions, quotas and the audit log.
+
+mod renewed_certificates;
+mod tokens;
+mod two_teams;
+mod without_certificate;

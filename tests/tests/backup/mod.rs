@@ -1,0 +1,5 @@
+//! Backups and restores.
+
+mod commands;
+mod interruptions;
+mod sources;

@@ -1,0 +1,7 @@
+//! The Rust client: change streams, scans and open handles, also while partitions split and merge.
+
+pub mod change_stream;
+mod checks;
+mod redefinitions;
+pub mod repartitions;
+mod scan;

@@ -1,0 +1,5 @@
+//! Several clusters under one catalog.
+
+mod extensions;
+mod membership;
+mod mirrors;
