@@ -85,70 +85,6 @@ fn text(path: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_during_writes_and_a_split_restores_into_a_larger_cluster() -> anyhow::Result<()> {
-    const ITEMS: i64 = 100_000;
-    let Some(s3) = S3::start().await? else { return Ok(()) };
-    let source = ready("backup_split", 2).await?;
-    let client = source.client("a").await?;
-    define(&client).await?;
-    let writer = writer(&client).await?;
-    position(&client, &writer.write_rows(&rows(0..ITEMS, 1)).await?)?;
-    let (key, url) = (source.dir().join("key"), s3.url("nightly"));
-    std::fs::write(&key, KEY)?;
-    let on_s3 = |cluster, args: &[&str]| {
-        let mut command = command(cluster, "a", args);
-        command.args([&url, "--json"]).envs(s3.env()).env("STOA_BACKUP_KEY_FILE", &key);
-        command
-    };
-
-    // The backup is suspended in mid-scan until the split is done.
-    let mut backup = on_s3(&source, &["backup", "--max-rate", "1"]).spawn()?;
-    until("a scan", async || {
-        ensure!(run(&source, &["audit", "export"]).await?.printed("\"backup\""));
-        Ok(())
-    })
-    .await?;
-    let process = backup.id().and_then(|id| Pid::from_raw(id as i32)).context("the backup has no process ID")?;
-    kill_process(process, Signal::STOP)?;
-    let split = format!("partition split {} --wait 50", partitions(&client).last().context("no partition")?);
-    let mut units = 1;
-    let mut write_until = async |done: std::pin::Pin<Box<dyn Future<Output = anyhow::Result<Finished>> + '_>>| {
-        let writes = async {
-            loop {
-                units += 1;
-                position(&client, &writer.write_rows(&rows((0..ITEMS).step_by(200), units)).await?)?;
-            }
-        };
-        tokio::select! { done = done => done, failed = writes => failed }
-    };
-    write_until(Box::pin(stoa(&source, &split))).await?;
-    writeln!(std::io::stderr(), "the split ended during the backup: {}", backup.try_wait()?.is_none())?;
-    kill_process(process, Signal::CONT)?;
-    let full = write_until(Box::pin(async { wait_for(backup).await?.succeeded() }));
-    let full = full.await?.json()?;
-    ensure!(full["rows"] == ITEMS && full["added_bytes"] == full["bytes"], "{full}");
-
-    let options = LocalClusterOptions::new("backup_larger", PROGRAM);
-    let target =
-        LocalCluster::start(LocalClusterOptions { partitions: 5, nodes_per_zone: 2, ..options }, LIMIT).await?;
-    let restored = target.client("b").await?;
-    at_latest_version(&restored).await?;
-    finish(on_s3(&target, &["restore"])).await?.succeeded()?;
-    equal_digests(&restored).await?;
-    for (item, found) in read(&restored, &(0..ITEMS).collect::<Vec<_>>(), None).await? {
-        ensure!((1..=if item % 200 == 0 { units } else { 1 }).contains(&found), "item {item} is {found}");
-    }
-
-    // The next backup reuses files whose key ranges predate the split.
-    position(&client, &writer.write_rows(&rows((0..ITEMS).step_by(100), units + 1)).await?)?;
-    let next = finish(on_s3(&source, &["backup", "--keep", "1"])).await?.succeeded()?.json()?;
-    let (added, size) = (next["added_bytes"].as_u64().context("no size")?, full["bytes"].as_u64().context("no size")?);
-    ensure!(next["rows"] == ITEMS && next["pruned"] == json!([1]) && added * 20 <= size, "{full} {next}");
-    finish(on_s3(&target, &["restore", "--overwrite"])).await?.succeeded()?;
-    ensure_same(&client, &restored, GROUP).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_cluster_has_the_same_catalog_and_access_and_treats_later_events_alike() -> anyhow::Result<()> {
     let (source, target) = tokio::try_join!(filled("backup_same"), ready("backup_same_target", 3))?;
     let dest = text(&source.dir().join("backups"));
@@ -372,4 +308,73 @@ async fn a_restore_does_not_put_protected_rows_into_unprotected_definitions() ->
     ensure!(run(&target, &["restore", &dest, "--overwrite", "--project", ""]).await?.code == Some(2));
     apply(&target, |catalog| catalog).await?;
     stoa(&target, &format!("restore {dest} --merge")).await.map(drop)
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_backup_during_writes_and_a_split_restores_into_a_larger_cluster() -> anyhow::Result<()> {
+        const ITEMS: i64 = 100_000;
+        let Some(s3) = S3::start().await? else { return Ok(()) };
+        let source = ready("backup_split", 2).await?;
+        let client = source.client("a").await?;
+        define(&client).await?;
+        let writer = writer(&client).await?;
+        position(&client, &writer.write_rows(&rows(0..ITEMS, 1)).await?)?;
+        let (key, url) = (source.dir().join("key"), s3.url("nightly"));
+        std::fs::write(&key, KEY)?;
+        let on_s3 = |cluster, args: &[&str]| {
+            let mut command = command(cluster, "a", args);
+            command.args([&url, "--json"]).envs(s3.env()).env("STOA_BACKUP_KEY_FILE", &key);
+            command
+        };
+
+        // The backup is suspended in mid-scan until the split is done.
+        let mut backup = on_s3(&source, &["backup", "--max-rate", "1"]).spawn()?;
+        until("a scan", async || {
+            ensure!(run(&source, &["audit", "export"]).await?.printed("\"backup\""));
+            Ok(())
+        })
+        .await?;
+        let process = backup.id().and_then(|id| Pid::from_raw(id as i32)).context("the backup has no process ID")?;
+        kill_process(process, Signal::STOP)?;
+        let split = format!("partition split {} --wait 50", partitions(&client).last().context("no partition")?);
+        let mut units = 1;
+        let mut write_until = async |done: std::pin::Pin<Box<dyn Future<Output = anyhow::Result<Finished>> + '_>>| {
+            let writes = async {
+                loop {
+                    units += 1;
+                    position(&client, &writer.write_rows(&rows((0..ITEMS).step_by(200), units)).await?)?;
+                }
+            };
+            tokio::select! { done = done => done, failed = writes => failed }
+        };
+        write_until(Box::pin(stoa(&source, &split))).await?;
+        writeln!(std::io::stderr(), "the split ended during the backup: {}", backup.try_wait()?.is_none())?;
+        kill_process(process, Signal::CONT)?;
+        let full = write_until(Box::pin(async { wait_for(backup).await?.succeeded() }));
+        let full = full.await?.json()?;
+        ensure!(full["rows"] == ITEMS && full["added_bytes"] == full["bytes"], "{full}");
+
+        let options = LocalClusterOptions::new("backup_larger", PROGRAM);
+        let target =
+            LocalCluster::start(LocalClusterOptions { partitions: 5, nodes_per_zone: 2, ..options }, LIMIT).await?;
+        let restored = target.client("b").await?;
+        at_latest_version(&restored).await?;
+        finish(on_s3(&target, &["restore"])).await?.succeeded()?;
+        equal_digests(&restored).await?;
+        for (item, found) in read(&restored, &(0..ITEMS).collect::<Vec<_>>(), None).await? {
+            ensure!((1..=if item % 200 == 0 { units } else { 1 }).contains(&found), "item {item} is {found}");
+        }
+
+        // The next backup reuses files whose key ranges predate the split.
+        position(&client, &writer.write_rows(&rows((0..ITEMS).step_by(100), units + 1)).await?)?;
+        let next = finish(on_s3(&source, &["backup", "--keep", "1"])).await?.succeeded()?.json()?;
+        let (added, size) =
+            (next["added_bytes"].as_u64().context("no size")?, full["bytes"].as_u64().context("no size")?);
+        ensure!(next["rows"] == ITEMS && next["pruned"] == json!([1]) && added * 20 <= size, "{full} {next}");
+        finish(on_s3(&target, &["restore", "--overwrite"])).await?.succeeded()?;
+        ensure_same(&client, &restored, GROUP).await
+    }
 }

@@ -143,22 +143,6 @@ async fn kill_during_backups(mut setup: Setup, victim: Victim) -> anyhow::Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killing_the_command_never_leaves_a_false_backup() -> anyhow::Result<()> {
-    kill_during_backups(Setup::start("backup_kill_command", None).await?, Victim::Command).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killing_a_node_never_leaves_a_false_backup() -> anyhow::Result<()> {
-    kill_during_backups(Setup::start("backup_kill_node", None).await?, Victim::Node).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killing_the_storage_never_leaves_a_false_backup() -> anyhow::Result<()> {
-    let Some(s3) = S3::start().await? else { return Ok(()) };
-    kill_during_backups(Setup::start("backup_kill_storage", Some(s3)).await?, Victim::Storage).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_backups_and_restores_are_finished_by_running_them_again() -> anyhow::Result<()> {
     let setup = Setup::start("backup_resume", None).await?;
     finish(setup.command("backup")).await?.succeeded()?;
@@ -193,4 +177,24 @@ async fn interrupted_backups_and_restores_are_finished_by_running_them_again() -
     ensure!(finish(setup.command("restore")).await?.succeeded()?.printed("resume"));
     ensure!(stored(&setup.client, GROUP).await? == expected);
     finish(setup.command("backup")).await?.succeeded().map(drop)
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn killing_the_command_never_leaves_a_false_backup() -> anyhow::Result<()> {
+        kill_during_backups(Setup::start("backup_kill_command", None).await?, Victim::Command).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn killing_a_node_never_leaves_a_false_backup() -> anyhow::Result<()> {
+        kill_during_backups(Setup::start("backup_kill_node", None).await?, Victim::Node).await
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn killing_the_storage_never_leaves_a_false_backup() -> anyhow::Result<()> {
+        let Some(s3) = S3::start().await? else { return Ok(()) };
+        kill_during_backups(Setup::start("backup_kill_storage", Some(s3)).await?, Victim::Storage).await
+    }
 }

@@ -5,7 +5,6 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use stoa::load::{LoadFailure, LoadRequest, OnBad, Progress, Silent, TextOptions, UnknownColumns};
@@ -16,9 +15,8 @@ use stoa_protocol::key::decode_key;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{KeyType, KeyValue, PartitionId, Wire};
 use stoa_tests::command::run;
-use stoa_tests::items::{FIRST_EVENT_US, GROUP, VIEW, define, note, position, read, rows, writer};
+use stoa_tests::items::{FIRST_EVENT_US, GROUP, define, note, position, read, rows, writer};
 use stoa_tests::replicas::{at_latest_version, leader};
-use stoa_tests::skip_upgrade;
 use stoa_tests::wait::{LIMIT, until};
 
 use crate::PROGRAM;
@@ -26,10 +24,10 @@ use crate::PROGRAM;
 type Client = stoa_client::Client<QuicTransport>;
 
 /// The number of items that are written repeatedly, and the range of those that are loaded from a file.
-const ITEMS: i64 = 300;
+pub const ITEMS: i64 = 300;
 const LOADED: std::ops::Range<i64> = 1_000..31_000;
 
-async fn start(name: &str, partitions: u64, config: &str) -> anyhow::Result<(LocalCluster, Client)> {
+pub async fn start(name: &str, partitions: u64, config: &str) -> anyhow::Result<(LocalCluster, Client)> {
     let options = LocalClusterOptions::new(name, PROGRAM);
     let cluster =
         LocalCluster::start(LocalClusterOptions { partitions, config: config.into(), ..options }, LIMIT).await?;
@@ -213,24 +211,4 @@ async fn an_interrupted_named_load_resumes_after_a_split_and_applies_once() -> a
     // A row that was applied twice would come before these in the change stream.
     position(&client, &writer(&client).await?.write_rows(&rows(0..ITEMS, UNITS + 1)).await?)?;
     check_change_stream(&client, &kept, UNITS + 1).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cli_of_the_first_release_reads_while_partitions_split() -> anyhow::Result<()> {
-    let Some(released) = std::env::var_os("STOA_TEST_RELEASED") else {
-        return skip_upgrade();
-    };
-    let (mut cluster, client) = start("repartitions_released", 1, "").await?;
-    position(&client, &writer(&client).await?.write_rows(&rows(0..ITEMS, 7)).await?)?;
-    cluster.set_program(released);
-    let split = client.split(in_use(&client).await?[0], LIMIT).await?;
-    let mut has_switched = [false; 2];
-    while !has_switched[0] {
-        let shown = run(&cluster, &["get", VIEW, "item_id=1,2,3,4,5,6"]).await?.succeeded()?.out;
-        ensure!((1..=6).all(|item| shown.contains(&note(item, 7))), "{shown}");
-        has_switched =
-            [has_switched[1], client.repartitions().await?.iter().any(|of| of.id == split.id && of.has_switched())];
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    Ok(())
 }

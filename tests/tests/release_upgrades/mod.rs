@@ -2,5 +2,6 @@
 //! `.ci/release upgrades` builds those binaries and runs it.
 
 mod first_release;
+mod first_release_cli;
 mod older_member;
 mod rolling_upgrade;
