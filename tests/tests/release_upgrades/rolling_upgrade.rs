@@ -19,6 +19,7 @@ use crate::PROGRAM;
 
 const RELEASED_V8: &str = "STOA_TEST_RELEASED_V8";
 const RELEASED_V13: &str = "STOA_TEST_RELEASED_V13";
+const RELEASED_V21: &str = "STOA_TEST_RELEASED_V21";
 const PARTITIONS: u64 = 4;
 const INITIAL: [u64; 3] = [1, 2, 3];
 const READS_PER_S: u32 = 200;
@@ -77,24 +78,37 @@ async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> any
     healthy(&cluster).await.context("the old CLI")
 }
 
-/// 636266f1 is at cluster version 13. The first upgraded node is also rolled back once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_with_aggregates_is_upgraded_from_636266f1_under_load() -> anyhow::Result<()> {
     let Some(released) = std::env::var_os(RELEASED_V13) else {
         return skip_release(RELEASED_V13, "636266f1");
     };
-    let (old, new) = (released.as_os_str(), OsStr::new(PROGRAM));
-    let options = LocalClusterOptions::new("rolling_upgrade_v13", old);
+    upgrade_with_aggregates(&released, 13).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_with_aggregates_is_upgraded_from_ff41a94d_under_load() -> anyhow::Result<()> {
+    let Some(released) = std::env::var_os(RELEASED_V21) else {
+        return skip_release(RELEASED_V21, "ff41a94d");
+    };
+    upgrade_with_aggregates(&released, 21).await
+}
+
+/// Upgrades from the binary `old`, whose latest cluster version is `version`. The first upgraded node is also rolled
+/// back once.
+async fn upgrade_with_aggregates(old: &OsStr, version: u32) -> anyhow::Result<()> {
+    let new = OsStr::new(PROGRAM);
+    let options = LocalClusterOptions::new(&format!("rolling_upgrade_v{version}"), old);
     let mut cluster = LocalCluster::start(LocalClusterOptions { partitions: PARTITIONS, ..options }, LIMIT).await?;
     healthy(&cluster).await?;
-    at_version(&cluster, 13).await?;
+    at_version(&cluster, version).await?;
     // Few enough reads that unoptimized nodes also have time for the loads and backups.
     let mut traffic = Traffic::start(&cluster, READS_PER_S / 5).await?;
     let mut projects = 1;
     add_project(&cluster, projects).await?;
 
     for (node, program) in [(1, new), (1, old), (1, new), (2, new), (3, new)] {
-        at_version(&cluster, 13).await?;
+        at_version(&cluster, version).await?;
         complete(&cluster, "can-stop", node).await?;
         cluster.set_program(program);
         upgrade(&mut cluster, node).await?;
