@@ -27,8 +27,10 @@ bench:
     cargo run --release -p stoa-bench -- store
 
 # Compares all benchmarks with their performance targets, and with Redis in the same run. Takes about 35 minutes.
-bars:
-    cargo run --release -p stoa-bench -- bars --json bars.json
+targets:
+    cargo run --release -p stoa-bench -- targets --json targets.json
+
+alias bars := targets
 
 # Compares instruction counts of hot paths with the committed baseline. Needs valgrind.
 count:
@@ -42,6 +44,14 @@ demo:
 ci:
     .ci/run
 
-# Runs the slower checks: full optimisation, more seeds, every injected bug.
+# Runs the checks required before a release, or some of their parts.
+release-checks *PARTS:
+    .ci/release {{PARTS}}
+
+# Runs the nightly checks, or some of their parts: new seeds, every injected bug, Spark and Kubernetes.
+nightly *PARTS:
+    .ci/nightly {{PARTS}}
+
+# Runs the release and nightly checks, or some of their parts.
 full *PARTS:
     .ci/full {{PARTS}}

@@ -45,7 +45,7 @@ report() {
   ((${#failed[@]} == 0)) || { echo "failed: ${failed[*]}" && exit 1; }
 }
 
-# From here on, this job gets a core only when no other needs it.
+# Lowers this job to idle priority, so that it gets a core only when no other job needs one.
 yield_cores() {
   local shell=$BASHPID
   chrt --idle --pid 0 "$shell" 2>/dev/null || renice -n 19 -p "$shell" >/dev/null
