@@ -1,4 +1,5 @@
-//! The time that a replica spends applying entries. It applies one at a time, so this shows when it needs a second core.
+//! Measures the time that a replica spends applying entries. Apply is sequential, so this shows when a partition needs
+//! a second core.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,7 +8,7 @@ use std::time::Duration;
 use crate::replica::Replica;
 use crate::runtime::boot_time;
 
-/// A total in nanoseconds, which clones share.
+/// The total in nanoseconds. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ApplyTime(Arc<AtomicU64>);
 

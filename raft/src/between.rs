@@ -1,4 +1,4 @@
-//! What is done with a replica's machine between two commands.
+//! Runs closures on a replica's state machine, on its apply task and between two entries.
 
 use std::any::Any;
 
@@ -12,7 +12,7 @@ use crate::state_machine::StateMachine;
 use crate::types::StoaTypes;
 
 impl Replica {
-    /// Asks the machine something between two commands. The question names the kind that the replica was started with.
+    /// Runs `query` on the state machine between two entries. `M` must be the type that the replica was started with.
     pub async fn ask_machine<M: Machine, V: Send + 'static>(
         &self,
         question: impl FnOnce(&M) -> V + Send + 'static,
@@ -27,7 +27,8 @@ impl Replica {
         asked.await.map_err(|fatal| self.halted(fatal.to_string()))
     }
 
-    /// Like [`Self::ask_machine`], for a step of background work. It waits for the budget after releasing the machine.
+    /// Like [`Self::query_machine`], for a step of background work. It waits for the CPU budget after it has released
+    /// the state machine.
     pub async fn ask_in_background<M: Machine, V: Send + 'static>(
         &self,
         question: impl FnOnce(&M) -> V + Send + 'static,
@@ -38,13 +39,14 @@ impl Replica {
         Ok(answer)
     }
 
-    /// Lets the machine do some of what commands leave for quiet times, between two of them; says whether there is more. A
-    /// replica that has halted has nothing to do.
+    /// Runs one step of [`Machine::compact_memory`] between two entries, and returns whether more work remains. Returns
+    /// `false` if the replica has halted.
     pub async fn tidy(&self) -> bool {
         self.ended().is_none() && self.between_commands(StateMachine::tidy).await.unwrap_or(false)
     }
 
-    /// The caller may give up: openraft's `with_state_machine` would log an error then.
+    /// Runs `work` on the state machine. Unlike openraft's `with_state_machine`, this logs no error if the caller is
+    /// cancelled.
     pub(crate) async fn between_commands<V: Send + 'static>(
         &self,
         work: impl FnOnce(&mut StateMachine) -> V + Send + 'static,
@@ -57,7 +59,7 @@ impl Replica {
         self.context.run(sent).await?;
         match answered.await {
             Ok(answer) => Ok(answer),
-            // The machine has ended, and Raft says why.
+            // The state machine task has ended. Another request returns the reason.
             Err(_) => {
                 let asked = Box::pin(self.raft.with_state_machine(|_| Box::pin(async {})));
                 Err(self.context.run(asked).await.err().unwrap_or(Fatal::Stopped))

@@ -1,5 +1,6 @@
-//! What a node's proposals may hold of its memory while their callers wait for the commit, over all groups. What comes of
-//! an entry whose caller has given up is bounded by the log. And how many groups they may wake at once.
+//! Admission control for proposals. It limits the memory of proposals whose callers wait for the commit, per group and
+//! per node, and the number of quiescent groups that proposals wake at once. If a caller gives up, its entry counts
+//! only toward the limits of the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,26 +12,28 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::log::COMMAND_BYTES_MAX;
 use crate::throttle::Throttle;
 
-/// Proposals of one group that wait for their commit. More are refused with `Overloaded`.
+/// The maximum number of uncommitted proposals per group. Further ones are rejected with `Overloaded`.
 pub const PROPOSALS_MAX: usize = 1_024;
 
-/// Their bytes. An eighth of the node's, so that one group without a quorum does not take the others' share.
+/// The maximum bytes of uncommitted proposals per group. It is an eighth of the node's limit, so that a group without a
+/// quorum cannot starve the others.
 pub const GROUP_BYTES_MAX: usize = NODE_BYTES_MAX / 8;
 
-/// Bytes of all proposals of a node that wait for their commit: what a slow quorum can make it hold beside its logs.
+/// The maximum bytes of uncommitted proposals per node. This bounds the memory, apart from the logs, that a slow quorum
+/// can tie up.
 pub const NODE_BYTES_MAX: usize = 128 << 20;
 
-/// Groups that proposals wake at once, for each thread of the node. A leader has to get its lease and use it before it runs out: were hundreds to
-/// try at once, each would be too late, and try again.
+/// The number of groups that proposals may wake at once, per runtime thread. A waking leader must acquire a lease and
+/// use it before it expires. If hundreds tried at once, all would be too late and would retry.
 const WAKING_MAX: usize = 32;
 
-/// How long a caller that was refused should pause: some rounds of the log.
+/// How long a rejected caller should wait before it retries: a few WAL syncs.
 const PAUSE_MS: u32 = 5;
 
 const _: () = assert!(COMMAND_BYTES_MAX <= GROUP_BYTES_MAX, "the largest command must fit");
 const _: () = assert!(NODE_BYTES_MAX <= u32::MAX as usize, "permits are counted in 32 bits");
 
-/// The bytes of all proposals of a node; clones share it.
+/// The limits that all Raft groups of a node share. Clones refer to the same limits.
 #[derive(Clone)]
 pub struct NodeBudget {
     bytes: Arc<Semaphore>,
@@ -47,7 +50,7 @@ impl Default for NodeBudget {
 }
 
 impl NodeBudget {
-    /// For the threads of the runtime that it is made in.
+    /// Creates a budget that is sized for the worker threads of the current Tokio runtime.
     pub fn new(background: Background) -> Self {
         let threads = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         Self {
@@ -59,7 +62,7 @@ impl NodeBudget {
     }
 }
 
-/// One group's share.
+/// The limits of one group, and its handle to those of the node.
 pub(crate) struct GroupBudget {
     partition: PartitionId,
     node: NodeBudget,
@@ -68,11 +71,11 @@ pub(crate) struct GroupBudget {
     gauges: [Gauge; 3],
 }
 
-/// The place of one proposal; dropping it gives it back.
-// Held, never read. The count falls before the permit is back, so that no other thread counts itself in beside this one.
+/// The budget that one proposal uses. Dropping it returns the budget.
+// Only held, never read. Each gauge is decremented before its permit is released, so no gauge exceeds its bound.
 pub(crate) struct Place(#[allow(dead_code)] [(Hold, OwnedSemaphorePermit); 3]);
 
-/// The place of a group among those that wake; dropping it gives it back.
+/// Counts a group as waking until it is dropped.
 pub(crate) type Waking = OwnedSemaphorePermit;
 
 impl GroupBudget {
@@ -86,7 +89,7 @@ impl GroupBudget {
         Self { partition, node, count: Arc::new(count), bytes: Arc::new(bytes), gauges }
     }
 
-    /// Waits for a place among the groups that wake, within the limit.
+    /// Waits for up to `limit` until this group may wake.
     pub(crate) async fn wake(&self, limit: Duration) -> Result<Waking, ErrorBody> {
         let place = stoa_env::timeout(limit, self.node.waking.clone().acquire_owned()).await;
         place.ok().and_then(Result::ok).ok_or_else(|| {
@@ -98,7 +101,7 @@ impl GroupBudget {
         })
     }
 
-    /// A place for a proposal of `bytes`, or the refusal with what is used up.
+    /// Admits a proposal of `bytes`, or returns an error that names the exhausted limit.
     pub(crate) fn take(&self, bytes: usize) -> Result<Place, ErrorBody> {
         let partition = self.partition;
         if bytes > COMMAND_BYTES_MAX {

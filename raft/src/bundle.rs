@@ -1,7 +1,8 @@
-//! The calls of many groups in one message, and their answers in another.
+//! The wire format of a message batch, which carries the requests or responses of many Raft groups.
 //!
 //! ```text
-//! until the end: u32 bytes, then an envelope with its call or answer; an answer of 0 bytes was not ready in time
+//! repeated until the end: u32 length, then an envelope with its request or response
+//! a response of length 0 was not ready in time
 //! ```
 
 use std::time::Duration;
@@ -11,10 +12,10 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use stoa_protocol::codec::{DecodeError, Reader, put_bytes};
 
-/// Calls of one bundle: some milliseconds of the receiver's time, for which the first answer waits.
+/// The maximum number of messages in a batch. Handling them takes a few milliseconds, which delays the first response.
 pub(crate) const BUNDLE_CALLS_MAX: usize = 256;
 
-/// Appends what `put` writes as a part of a bundle.
+/// Appends the output of `put` to a batch as one message.
 pub(crate) fn put_part(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; 4]);
     let begins = out.len();
@@ -23,7 +24,7 @@ pub(crate) fn put_part(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     out[begins - 4..begins].copy_from_slice(&bytes.to_le_bytes());
 }
 
-/// The parts of a bundle. They share its bytes.
+/// Splits a batch into its messages, without copying them.
 pub fn open_bundle(bundle: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
     let (mut input, mut parts) = (Reader::new(bundle), Vec::new());
     while input.left() > 0 {
@@ -40,8 +41,11 @@ pub fn open_bundle(bundle: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
     Ok(parts)
 }
 
-/// Answers all calls side by side, so that their entries share a round of the log. Answers wait for the others for half of the
-/// caller's `limit`: a group that hangs must not cost them theirs. If there is none by then, all have nearly the whole of it.
+/// Handles all requests of a batch concurrently, so that their entries share a WAL sync, and returns the batch of
+/// responses.
+///
+/// Finished responses wait for the rest for half of the caller's timeout `limit`, so that one stuck group cannot fail
+/// the others. If none has finished by then, all get until seven eighths of `limit`.
 pub async fn answer_bundle<F: Future<Output = Vec<u8>>>(
     bundle: &Bytes,
     limit: Duration,
@@ -59,7 +63,8 @@ pub async fn answer_bundle<F: Future<Output = Vec<u8>>>(
                 answers[at] = answer;
             }
         };
-        // Else tokio would stop it after some dozens, and their entries would go to the log by themselves.
+        // Tokio's cooperative budget would otherwise yield after a few dozen requests, and the remaining entries would
+        // miss the sync.
         let _some_are_late = stoa_env::timeout(wait, tokio::task::coop::unconstrained(all)).await;
         if open.len() < answers.len() {
             break;

@@ -1,5 +1,5 @@
-//! The batches that a replica has applied, out of its log. Nothing here speaks to Raft's core or to another node, so that a group
-//! that rests goes on resting.
+//! Serves change streams from a replica's log. This never involves the Raft core or another node, so a quiescent group
+//! stays quiescent.
 
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use stoa_store::Command;
 
 use crate::replica::Replica;
 
-/// Bytes of entries that one look goes through, those of other groups among them: about a millisecond.
+/// The maximum bytes of entries that one scan reads, including writes to other feature groups. This takes about a
+/// millisecond.
 const SCANNED_BYTES_MAX: usize = 8 << 20;
-/// What the smallest entry counts for.
+/// The fixed cost of each entry, in bytes.
 const SCANNED_BYTES_MIN: usize = 2 << 10;
 
-/// What one look at some logs has cost so far.
+/// The work that one request has done so far, over all the logs that it reads.
 #[derive(Debug, Default)]
 pub struct Scan {
     scanned_bytes: usize,
@@ -26,16 +27,18 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// Whether it goes no further.
+    /// Whether the scan has reached one of its limits.
     pub fn is_spent(&self) -> bool {
         self.scanned_bytes >= SCANNED_BYTES_MAX || self.found_bytes >= CHANGES_BYTES_MAX
     }
 }
 
 impl Replica {
-    /// The batches of a group that were applied after an index, with the features that it has now.
+    /// The batches of a feature group that were applied after the index `after`, without features that have since been
+    /// dropped.
     pub fn changes(&self, group: &FeatureGroup, after: LogIndex, scan: &mut Scan) -> PartitionChanges {
-        // By Raft's word, which comes after the verdict; readers of the partition hear of an index before that.
+        // Use Raft's applied index, which advances after the apply result is recorded. The partition's own index
+        // advances before that.
         let applied = self.metrics().last_applied.map_or(0, |id| id.index);
         let mut stretch = Stretch { through: after, batches: Vec::new() };
         while stretch.through.0 < applied && !scan.is_spent() {
@@ -81,7 +84,7 @@ impl Replica {
         let Some((batch, stamp_us)) = batch.zip(writes.first().and_then(Command::write_stamp_us)) else {
             return Ok(None);
         };
-        // The node's catalog is behind the log, and does not know who may read the new features.
+        // The node's catalog lags behind the log, and does not know who may read the new features.
         if batch.schema_version() > group.schema_version {
             return Err(PartitionChanges::Unavailable);
         }
@@ -90,13 +93,13 @@ impl Replica {
         Ok(Some(LoggedBatch { index, stamp_us, rows }))
     }
 
-    /// The index after which this replica can tell changes.
+    /// The index after which this replica can serve changes.
     pub fn changes_begin(&self) -> LogIndex {
         let size = self.log.size();
         self.verdicts.known_after().max(LogIndex(size.last.saturating_sub(size.entries)))
     }
 
-    /// Waits until one of some replicas has applied something after its index, or has ended, or the time is over.
+    /// Waits until one of the replicas has applied an entry after its index or has stopped, for at most `limit`.
     pub async fn wait_for_changes(replicas: &[(&Self, LogIndex)], limit: Duration) {
         let mut waits = FuturesUnordered::new();
         for (replica, after) in replicas {
@@ -115,12 +118,12 @@ impl Replica {
         }
     }
 
-    /// Bytes of the log after an index.
+    /// The bytes of the log entries after `after`.
     pub fn log_bytes_after(&self, after: LogIndex) -> u64 {
         self.log.bytes_after(Some(after.0))
     }
 
-    /// The first index from `after` on behind which the log has no more than so many bytes.
+    /// The lowest index, not below `after`, that is followed by at most `bytes_max` bytes of log.
     pub fn log_within(&self, after: LogIndex, bytes_max: u64) -> LogIndex {
         if self.log_bytes_after(after) <= bytes_max {
             return after;
@@ -133,7 +136,8 @@ impl Replica {
         LogIndex(low)
     }
 
-    /// Has [`Replica::cut_log`] leave what follows an index; `None` if nobody is registered.
+    /// Makes [`Replica::compact_log`] retain the entries after `after` for change stream consumers. `None` means that
+    /// there are no consumers.
     pub fn hold_log(&self, after: Option<LogIndex>) {
         self.verdicts.hold(after);
     }

@@ -1,11 +1,12 @@
-//! What groups have to say to one node at the same moment travels in one [bundle](crate::bundle).
+//! Batches the Raft requests that all groups send to one peer. [`super::batch`] has the wire format.
 //!
-//! A call that finds its lane empty leaves at once. Others wait until what is under way has been answered, a bundle is full, or
-//! [`LINGER`] has passed: so bundles grow with the load, and a lost one holds nobody up. Each link between two replicas has one call
-//! open at a time, which bounds the queues.
+//! A request is sent immediately if no batch is in flight in its lane. Otherwise it waits until that batch is answered,
+//! its own batch is full, or [`LINGER`] has passed. So batches grow with the load, and a lost batch delays the next
+//! only briefly. Each link between two replicas has one request outstanding at a time, which bounds the queues.
 //!
-//! A node with hundreds of groups awake may need longer than a heartbeat for one round of their tasks. Were calls given up by then, all of its
-//! work would be in vain and be done again, and no group would come to rest. So it [gives them slack](Couriers::set_slack).
+//! An overloaded node can need longer than one heartbeat interval to respond. Timing out then would cause retries that
+//! keep every group awake, so the node [extends the timeouts](MessageBatcher::set_extra_timeout) while many groups are
+//! active.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -27,24 +28,26 @@ use crate::envelope::{Envelope, RaftCall, seal_into};
 use crate::network::append_limit;
 use crate::peers::{CallError, Peers};
 
-/// Bytes of entries with which a bundle is full: about a millisecond of a link. A larger call travels by itself.
+/// A batch is full at this many bytes of entries, about a millisecond on a fast link. A larger request is sent alone.
 const BUNDLE_BYTES: usize = 1 << 20;
-/// A bundle waits behind those before it, so it has the time of their bytes too: else a busy node would get it twice. Up to so many, so that
-/// one that is lost is missed a second later at the most, and answers wait half a second longer for that of a group that hangs.
+/// A batch queues behind earlier ones, so its timeout also covers their bytes; otherwise a busy node would be sent it
+/// twice. At most this many bytes count. That delays the detection of a lost batch by up to a second, and responses
+/// that wait for a stuck group by up to half a second.
 const AHEAD_BYTES_MAX: usize = crate::network::APPEND_RATE_MIN;
-/// What a call has beside its entries, as a rule.
+/// The typical size of a request without its entries.
 const CALL_BYTES: usize = 96;
-/// How long calls wait for the answer to the bundle before theirs: a round trip between zones with its sync.
+/// How long requests wait for the response to the previous batch: one round trip between zones, including the sync.
 const LINGER: Duration = Duration::from_millis(3);
 
-/// Calls that may share a bundle, whose answers all wait for the slowest.
+/// Identifies the requests that may share a batch. All responses of a batch wait for the slowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lane {
     pub node: NodeId,
     pub channel: Channel,
-    /// How long each may take, beside the time of its bytes.
+    /// The timeout of each request, excluding the time to transfer its entries.
     pub limit: Duration,
-    /// Whether the last answer to each came too late.
+    /// Whether the link's last response missed its batch. Slow links share a lane, so that they do not delay the
+    /// others.
     pub is_slow: bool,
 }
 
@@ -63,12 +66,12 @@ struct Letter {
 
 #[derive(Default)]
 struct Mailbox {
-    /// The letters, and their bytes.
+    /// The pending requests, and the total bytes of their entries.
     queue: Mutex<(VecDeque<Letter>, usize)>,
     posted: Notify,
 }
 
-/// The lanes of a node; clones share them.
+/// Sends the Raft requests of all groups on a node in batches, with one queue and task per lane. Clones share them.
 #[derive(Clone, Default)]
 pub struct Couriers(Arc<Shared>);
 
@@ -76,13 +79,13 @@ pub struct Couriers(Arc<Shared>);
 struct Shared {
     bundles: AtomicBool,
     slack_us: Arc<AtomicU64>,
-    /// Calls with entries that have no answer yet.
+    /// The number of requests with entries that await a response.
     appends: AtomicUsize,
     lanes: Mutex<BTreeMap<Lane, Arc<Mailbox>>>,
     tasks: TaskGroup,
 }
 
-/// Counts a call with entries for as long as it is open.
+/// Counts a request with entries until it is dropped.
 struct OpenAppend<'a>(&'a AtomicUsize);
 
 impl<'a> OpenAppend<'a> {
@@ -99,22 +102,24 @@ impl Drop for OpenAppend<'_> {
 }
 
 impl Couriers {
-    /// All nodes understand bundles from now on.
+    /// Enables batching. Call it once the cluster version guarantees that all nodes can decode batches.
     pub fn begin_bundles(&self) {
         self.0.bundles.store(true, Ordering::Relaxed);
     }
 
-    /// Calls have so much time beyond their limits from now on: up to [`RaftTiming::crowd_slack`](crate::RaftTiming::crowd_slack).
+    /// Adds this time to the timeouts of later requests. It must not exceed
+    /// [`RaftTiming::crowd_slack`](crate::RaftTiming::crowd_slack).
     pub fn set_slack(&self, slack: Duration) {
         self.0.slack_us.store(slack.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// Calls with entries that are open, over all groups.
+    /// The number of requests with entries that await a response, over all groups.
     pub(crate) fn open_appends(&self) -> usize {
         self.0.appends.load(Ordering::Relaxed)
     }
 
-    /// Sends a call with so many bytes of entries. Gives the envelope of its answer, or no bytes if that was not ready in time.
+    /// Sends a request that has `bytes` of entries. Returns the encoded response, which is empty if it was not ready in
+    /// time.
     pub(crate) async fn call(
         &self,
         peers: &Peers,
@@ -126,7 +131,7 @@ impl Couriers {
             let mut body = FramedBody::with_capacity(CALL_BYTES + bytes);
             seal_into(&envelope, &call, body.out());
             let limit = append_limit(lane.with_slack(&self.0.slack_us).limit, bytes);
-            // Boxed: every link would have room for it.
+            // Boxed to keep the future of every link small.
             return Box::pin(peers.send(lane.node, lane.channel, Kind::Raft, body, limit)).await;
         }
         let _open = (bytes > 0).then(|| OpenAppend::new(&self.0.appends));
@@ -161,7 +166,8 @@ impl Mailbox {
         }
     }
 
-    /// Waits for the first letter, or for a full bundle: `holds` is told the letters and their bytes.
+    /// Waits until `condition` holds for the number of pending requests and their bytes. It is checked only when the
+    /// first request arrives and when a batch is full.
     async fn until(&self, holds: fn(usize, usize) -> bool) {
         let look = || {
             let (letters, bytes) = &*self.lock();
@@ -172,13 +178,13 @@ impl Mailbox {
         }
     }
 
-    /// The letters that wait, or `usize::MAX` if they fill a bundle.
+    /// The number of pending requests, or `usize::MAX` if they fill a batch.
     fn pending(&self) -> usize {
         let (letters, bytes) = &*self.lock();
         if is_full(letters.len(), *bytes) { usize::MAX } else { letters.len() }
     }
 
-    /// The letters of the next bundle, and their bytes.
+    /// Removes the requests of the next batch, and returns them with the bytes of their entries.
     fn take(&self) -> (Vec<Letter>, usize) {
         let (letters, left) = &mut *self.lock();
         let (mut taken, mut bytes) = (Vec::with_capacity(letters.len().min(BUNDLE_CALLS_MAX)), 0);
@@ -208,11 +214,11 @@ async fn carry(peers: Peers, lane: Lane, mailbox: Arc<Mailbox>, slack_us: Arc<At
         }
         tokio::select! {
             biased;
-            // Groups that are ready to run add their calls.
+            // Let runnable groups add their requests.
             _ = under_way.next() => stoa_env::task::let_others_run().await,
             _ = stoa_env::timeout(LINGER, mailbox.until(is_full)) => {}
         }
-        // Heartbeats and votes have no time to spare.
+        // Heartbeats and votes must not wait for a larger batch.
         if lane.channel == Channel::Append {
             gatherer.gather(|| mailbox.pending()).await;
         }
@@ -220,7 +226,8 @@ async fn carry(peers: Peers, lane: Lane, mailbox: Arc<Mailbox>, slack_us: Arc<At
     }
 }
 
-/// `open_bytes` counts the entries of the lane's bundles that have no answer yet.
+/// Sends one batch and distributes its responses. `in_flight_bytes` counts the entries of the lane's unanswered
+/// batches.
 async fn deliver(peers: &Peers, lane: Lane, (letters, bytes): (Vec<Letter>, usize), open_bytes: &AtomicUsize) {
     let mut body = FramedBody::with_capacity(letters.len() * CALL_BYTES + bytes);
     let mut callers = Vec::with_capacity(letters.len());
@@ -232,7 +239,7 @@ async fn deliver(peers: &Peers, lane: Lane, (letters, bytes): (Vec<Letter>, usiz
     let answer = peers.send(lane.node, lane.channel, Kind::Bundle, body, append_limit(lane.limit, ahead + bytes)).await;
     open_bytes.fetch_sub(bytes, Ordering::Relaxed);
     let bad = |error: stoa_protocol::DecodeError| CallError::BadAnswer { node: lane.node, why: error.to_string() };
-    // A caller that has given up does not listen any more.
+    // Sending fails if the caller was cancelled, which is harmless.
     match answer.and_then(|answer| open_bundle(&answer).map_err(bad)) {
         Ok(answers) => callers.into_iter().zip(answers).for_each(|(caller, answer)| drop(caller.send(Ok(answer)))),
         Err(error) => callers.into_iter().for_each(|caller| drop(caller.send(Err(error.clone())))),
@@ -250,7 +257,7 @@ mod tests {
     use super::*;
     use crate::types::Vote;
 
-    /// Answers with what it was asked after 50 ms, and notes the calls and the limit of each message.
+    /// Echoes each message after 50 ms, and records its number of requests and its timeout.
     #[derive(Clone, Default)]
     struct Mirror(Arc<Mutex<Vec<(usize, Duration)>>>);
 
@@ -264,7 +271,7 @@ mod tests {
         }
     }
 
-    /// The calls of each message, when groups call after so many milliseconds with so many bytes.
+    /// Returns the number of requests in each message. Each call is a delay in milliseconds and a size in bytes.
     async fn messages(couriers: &Couriers, calls: &[(u64, usize)]) -> Vec<usize> {
         with_limits(couriers, calls).await.into_iter().map(|(calls, _)| calls).collect()
     }

@@ -1,54 +1,58 @@
-//! How a replica's log is cut: when a snapshot is due, and what stays behind it.
+//! Log compaction: when a replica takes a snapshot, and which entries it keeps afterwards.
 //!
-//! A start does not apply what lies behind the snapshot; it stays for other replicas, which would need a whole snapshot in its
-//! place:
-//! 1. On every replica the newest entries, [`ENTRIES_KEPT`] of a megabyte or so: whoever leads next has them for a follower that
-//!    lags a little.
-//! 2. On the leader all that a member of the group has yet to get, as long as the log from there on is within a bound
-//!    ([`CutBounds::lagging_max`]). A follower that was down for some seconds goes on from the log. One that takes a snapshot in
-//!    has confirmed nothing that the log still has; what the log has stays for it, since the snapshot ends there or later.
-//! 3. On every replica what its node holds for those who follow changes ([`Replica::hold_log`]).
+//! A restart does not need the entries that a snapshot covers. Some are kept anyway, because a peer that lacks them
+//! would need a whole snapshot:
+//! 1. Every replica keeps the newest [`ENTRIES_KEPT`] of them, up to [`CompactionLimits::kept_max`] bytes, so that the
+//!    next leader can serve a follower that lags slightly.
+//! 2. The leader keeps every entry that a member still needs, while the log from there on is within
+//!    [`CompactionLimits::lagging_max`]. So a follower that was down for a few seconds catches up from the log. A
+//!    follower that is receiving a snapshot counts as being at the start of the log, because the snapshot ends there or
+//!    later.
+//! 3. Every replica keeps the entries that change stream consumers need ([`Replica::retain_log`]).
 //!
-//! A follower that is further behind holds nothing up: it needs a snapshot, and is waited for again from there on.
+//! A follower that is further behind does not block compaction. It gets a snapshot, and rule 2 applies again from
+//! there.
 
 use stoa_protocol::LogIndex;
 
 use crate::replica::Replica;
 use crate::types::LogId;
 
-/// Entries that stay behind a snapshot, so that a follower that lags a little needs no snapshot.
+/// The number of entries that are kept after a snapshot covers them, so that a slightly lagging follower needs no
+/// snapshot.
 const ENTRIES_KEPT: u64 = 32;
 
-/// How much a log may hold, in bytes of its entries.
+/// Limits on the size of a log, in bytes of entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CutBounds {
-    /// After the last snapshot: beyond it another is taken.
+    /// A new snapshot is taken when the entries after the last one exceed this.
     pub after_max: u64,
-    /// Behind the snapshot, in any case; at 0 nothing stays, otherwise one entry at the least, be it larger.
+    /// The limit on covered entries that every replica keeps. Zero keeps none; any other value keeps at least one
+    /// entry.
     pub kept_max: u64,
-    /// From where a follower is to the end, while it is waited for; at 0 for none.
+    /// The leader retains entries for a follower that lags by at most this much. Zero retains none.
     pub lagging_max: u64,
 }
 
 impl Replica {
-    /// Bytes of entries that a start would have to apply: those after the last snapshot.
+    /// The bytes of entries after the last snapshot, which a restart would have to apply.
     pub fn replay_bytes(&self) -> u64 {
         let covered = index(self.metrics().snapshot);
         self.log.bytes_after(covered)
     }
 
-    /// Bytes that the last snapshot wrote ([`Builds::written`](crate::state_machine::Builds::written)).
+    /// The bytes that the last snapshot wrote, excluding the chunks that it reused.
     pub fn snapshot_written(&self) -> u64 {
         self.builds.written()
     }
 
-    /// Bytes of entries in the log that the slowest member lacks; 0 unless this replica leads.
+    /// The bytes of log entries that the slowest member lacks, or 0 if this replica is not the leader.
     pub fn lagging_bytes(&self) -> u64 {
         let purged = index(self.metrics().purged);
         self.awaited(purged, u64::MAX).map_or(0, |place| self.log.bytes_after(place))
     }
 
-    /// Whether a snapshot that is asked for is taken now, and covers more than the last one.
+    /// Whether a snapshot would start now if requested, and would cover more than the last one.
     pub fn can_snapshot(&self) -> bool {
         let covers_more = {
             let metrics = self.metrics();
@@ -57,11 +61,11 @@ impl Replica {
         covers_more && !self.builds.is_pausing() && self.trouble().is_none()
     }
 
-    /// Cuts the log: takes a snapshot once more than that has been logged since the last one and some of it is applied, and lets go
-    /// what the snapshot has and nobody needs. Returns once the request is with Raft, which takes one snapshot at a time.
+    /// Purges the covered entries that nobody needs, and takes a snapshot if one is due. Returns once Raft has the
+    /// requests; it builds one snapshot at a time.
     ///
-    /// What counts is what came after the snapshot: entries that are kept behind it must not ask for another, which would
-    /// change nothing, again and again.
+    /// Only the entries after the last snapshot count toward the next. If retained entries counted, they would trigger
+    /// one useless snapshot after another.
     pub async fn cut_log(&self, bounds: CutBounds) {
         if self.ended().is_some() {
             return;
@@ -80,7 +84,8 @@ impl Replica {
             None => kept,
         };
         let spare = self.verdicts.held_after().map_or(spare, |held| spare.min(Some(held.0)));
-        // Both, where both are due: while a snapshot is taken the next one may be wanted already.
+        // Purge and snapshot in the same call if both are due: under load, the next snapshot may be due as soon as one
+        // ends.
         if let Some(upto) = spare.filter(|upto| Some(*upto) > purged) {
             if let Err(fatal) = self.context.run(self.raft.trigger().purge_log(upto)).await {
                 self.halted(fatal.to_string());
@@ -96,12 +101,12 @@ impl Replica {
         }
     }
 
-    /// If this replica leads, the place after which all stays for its slowest member of those that are waited for; `Some(None)` if
-    /// nothing may go.
+    /// On the leader, the match index of the slowest member that lags by at most `lagging_max`. Entries after it must
+    /// be kept, so `Some(None)` means that nothing may be purged.
     fn awaited(&self, purged: Option<u64>, lagging_max: u64) -> Option<Option<u64>> {
         let metrics = self.metrics();
         let matched = metrics.replication.iter().flat_map(|members| members.values());
-        // What has gone is waited for by nobody: whoever lacks it gets a snapshot, which ends there or later.
+        // A member that lacks purged entries gets a snapshot, which ends at the purge point or later.
         let places = matched.map(|id| index(*id).max(purged));
         places.filter(|place| self.log.bytes_after(*place) <= lagging_max).min()
     }

@@ -1,8 +1,8 @@
-//! Raft messages between nodes. The only file that names bincode: it encodes the calls; around them stands an envelope
-//! of our own with a version, because bincode is positional and would misread another version's fields.
+//! The Raft RPCs and their encoding. This is the only file that uses bincode. Bincode identifies fields by position and
+//! would silently misread another version, so each message is wrapped in a versioned envelope.
 //!
 //! ```text
-//! u16 envelope version, u64 partition, u64 to replica, u64 from replica, then the call or answer
+//! u16 envelope version, u64 partition, u64 receiving replica, u64 sending replica, then the request or response
 //! ```
 
 use bytes::Bytes;
@@ -18,62 +18,62 @@ use crate::messages::{Appended, Candidacy};
 use crate::snapshots::ChunkInfo;
 use crate::types::{Command, StoaTypes, Vote};
 
-/// Rises with every change of the calls, of openraft's types in them, or of the envelope. Calls added at the end are
-/// gated by the cluster version instead.
+/// Increment this for every change to the messages, to the openraft types in them, or to the envelope. Variants that
+/// are added at the end are gated by the cluster version instead.
 pub const ENVELOPE_VERSION: u16 = 2;
 
-/// Who means whom.
+/// The addressing of a Raft message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Envelope {
-    /// The group.
+    /// The Raft group.
     pub partition: PartitionId,
-    /// The replica that is meant: another incarnation refuses the message.
+    /// The receiver. A replica with another ID rejects the message.
     pub to: ReplicaId,
-    /// The replica that sent it.
+    /// The sender.
     pub from: ReplicaId,
 }
 
-/// A call from replica to replica.
+/// An RPC from one replica to another.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum RaftCall {
-    /// Log entries, or a heartbeat.
+    /// AppendEntries, which is a heartbeat if it has no entries.
     Append(AppendEntriesRequest<StoaTypes>),
-    /// Asks for a vote.
+    /// RequestVote.
     Vote(Candidacy),
-    /// Asks whether a vote would be granted.
+    /// Asks whether a vote would be granted, without changing any term.
     PreVote(Candidacy),
-    /// Hands leadership over.
+    /// Transfers leadership (TimeoutNow in the Raft thesis).
     Transfer(TransferLeaderRequest<StoaTypes>),
-    /// Begins a snapshot, or goes on with it after an interruption; a transfer of another is dropped.
+    /// Starts or resumes a snapshot transfer. The receiver discards a partial transfer of any other snapshot.
     SnapshotBegin {
-        /// Names the transfer in the calls that follow.
+        /// Identifies the transfer in later requests.
         transfer: u64,
         /// The sender's vote.
         vote: Vote,
-        /// The bytes of its meta data.
+        /// The encoded snapshot metadata.
         meta: Vec<u8>,
-        /// Its chunks.
+        /// The length and checksum of each chunk.
         chunks: Vec<ChunkInfo>,
     },
-    /// One chunk of a snapshot, in order.
+    /// One chunk of a snapshot. Chunks are sent in order.
     SnapshotChunk {
-        /// The transfer.
+        /// The ID of the transfer.
         transfer: u64,
-        /// Its place, from 0.
+        /// The chunk's number, from 0.
         number: u32,
-        /// Its bytes.
+        /// The chunk's bytes.
         chunk: Command,
     },
-    /// All chunks are there: install it.
+    /// Installs the snapshot after all chunks have been sent.
     SnapshotEnd {
-        /// The transfer.
+        /// The ID of the transfer.
         transfer: u64,
         /// The sender's vote.
         vote: Vote,
     },
     /// Part of a snapshot chunk, in order. Requires cluster version 9.
     SnapshotSlice {
-        /// The transfer.
+        /// The ID of the transfer.
         transfer: u64,
         /// The chunk's number, from 0.
         number: u32,
@@ -86,7 +86,7 @@ pub enum RaftCall {
     Reserve(u32),
 }
 
-/// The answer to a call.
+/// The response to a [`RaftRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum RaftAnswer {
     /// To [`RaftCall::Append`].
@@ -97,21 +97,23 @@ pub enum RaftAnswer {
     Transfer(TransferLeaderResponse<StoaTypes>),
     /// To [`RaftCall::SnapshotBegin`], [`RaftCall::SnapshotChunk`] and [`RaftCall::SnapshotSlice`].
     SnapshotGoOn {
-        /// The chunk that is wanted next.
+        /// The number of the next chunk to send.
         next: u32,
     },
-    /// To [`RaftCall::SnapshotEnd`], or earlier: the snapshot is applied, or the sender deposed.
+    /// To [`RaftRequest::SnapshotEnd`]. Also to [`RaftRequest::SnapshotBegin`] if the receiver has already applied that
+    /// far or knows a higher vote.
     SnapshotInstalled(SnapshotResponse<StoaTypes>),
-    /// The call was not carried out, and why.
+    /// The request was rejected for this reason.
     Refused(String),
-    /// To [`RaftCall::Append`]: the node's log has no room at the moment, and why. Nothing was taken; ask again soon.
+    /// To [`RaftRequest::Append`]: the receiver's WAL is temporarily full, for this reason. Nothing was appended, and
+    /// the leader should retry soon.
     NoRoom(String),
     /// To [`RaftCall::Reserve`]: whether the bytes may be sent. If not, ask again.
     Reserved(bool),
 }
 
 impl RaftAnswer {
-    /// Whether it says that a leader was followed: entries were appended, or a heartbeat was taken.
+    /// Whether the receiver accepted an AppendEntries request or heartbeat, and so recognizes its sender as the leader.
     pub fn is_followed(&self) -> bool {
         matches!(self, Self::Append(Appended::All | Appended::UpTo(_)))
     }
@@ -121,15 +123,15 @@ fn config() -> impl bincode::config::Config {
     bincode::config::standard().with_limit::<FRAME_BYTES_MAX>()
 }
 
-/// The bytes of an envelope and what is in it.
+/// Encodes an envelope and its message.
 pub fn seal<T: Serialize>(envelope: &Envelope, message: &T) -> Vec<u8> {
-    // Room for an answer.
+    // Enough for a typical response.
     let mut out = Vec::with_capacity(64);
     seal_into(envelope, message, &mut out);
     out
 }
 
-/// Appends them.
+/// Like [`encode_message`], but appends to `out`.
 pub(crate) fn seal_into<T: Serialize>(envelope: &Envelope, message: &T, out: &mut Vec<u8>) {
     ENVELOPE_VERSION.put(out);
     envelope.partition.put(out);
@@ -138,7 +140,7 @@ pub(crate) fn seal_into<T: Serialize>(envelope: &Envelope, message: &T, out: &mu
     bincode::serde::encode_into_std_write(message, out, config()).expect("writing to memory cannot fail");
 }
 
-/// Who is meant, without reading the message.
+/// Decodes the envelope, and returns it with the undecoded message.
 pub fn open_envelope(bytes: &Bytes) -> Result<(Envelope, Bytes), DecodeError> {
     let mut input = Reader::new(bytes);
     let version = u16::get(&mut input)?;
@@ -150,7 +152,7 @@ pub fn open_envelope(bytes: &Bytes) -> Result<(Envelope, Bytes), DecodeError> {
     Ok((envelope, bytes.slice(input.position()..)))
 }
 
-/// The message in an envelope.
+/// Decodes the message that [`decode_envelope`] returned.
 pub fn open_message<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, DecodeError> {
     let bad = |why: String| DecodeError::invalid("a Raft message", why, "a message in this version's format");
     let (message, read) = bincode::serde::decode_from_slice(bytes, config()).map_err(|error| bad(error.to_string()))?;

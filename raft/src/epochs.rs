@@ -1,11 +1,11 @@
-//! This node's [recovery epoch](stoa_protocol::recovery), and the latest one that another node has responded from.
+//! Tracks this node's [recovery epoch](stoa_protocol::recovery), and the latest one that a peer has reported.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId};
 
-/// Both only rise.
+/// The recovery epochs of this node and its peers. Both only increase.
 #[derive(Debug, Default)]
 pub struct Epochs {
     own: AtomicU64,

@@ -1,8 +1,9 @@
-//! The first entry for a replica that has voted without one.
+//! Writes the first log entry for a replica that has voted without having one.
 //!
-//! Entry 0 names a group's first voters. It is the same wherever it is written, and needs no leader. Raft writes it only before the replica's
-//! first vote; so where the one that formed the group is lost between the votes and its first append, no other can ever campaign. To write
-//! it later is as safe: each candidate had that entry too, so each vote that was given would have been given with it.
+//! Entry 0 holds a group's initial voters. It is identical on every replica and needs no leader, but openraft writes it
+//! only if the replica has never voted. If the replica that initialized the group is lost between its election and its
+//! first append, the others know no voters and can never campaign. Writing the entry later is equally safe: every
+//! candidate had it too, so it would not have changed any vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +20,8 @@ impl Replica {
         self.incoming.is_under_way()
     }
 
-    /// Ends the replica, and gives its log the entry that [`form`](Self::form) writes unless it has entries by then. Gives what its next
-    /// start in this process goes on with; all of that is durable, or the node's log has failed.
+    /// Stops the replica and, if its log is still empty, appends the entry that [`initialize`](Self::initialize) would
+    /// write. Returns the log for its next start in this process. That log is durable unless the WAL has failed.
     pub async fn end_formed(&self, members: &[(ReplicaId, NodeId)]) -> RecoveredGroup {
         self.shutdown().await;
         if let Err(error) = self.log.begin_with(first_entry(members)).await {

@@ -1,4 +1,4 @@
-//! Gives a Raft group new voters without the consent of its old ones, after they were lost for good.
+//! Replaces the voters of a Raft group that has permanently lost its quorum, bypassing joint consensus.
 //!
 //! The change is written before Raft starts, with the first term of the recovery's epoch. No election reaches that term,
 //! so the log itself shows whether the change was made, and it wins against the log of every older replica.
@@ -22,7 +22,7 @@ use crate::snapshots::{SnapshotHandle, SnapshotStore};
 use crate::types::{Entry, SnapshotMeta, StoredMembership, Vote, log_id};
 use crate::wal::RecoveredGroup;
 
-/// Between two checks whether a stopped replica is still writing a snapshot.
+/// How often to check whether a stopped replica is still writing a snapshot.
 const IDLE_POLL: Duration = Duration::from_millis(10);
 
 /// A membership that a replica adopts when it starts, unless it already has.
@@ -37,7 +37,8 @@ pub struct ForcedMembership {
 }
 
 impl ForcedMembership {
-    /// A crash before the last write leaves a log that the next start forces again.
+    /// Writes the membership, unless the log already has it. After a crash before the last write, the next start
+    /// repeats this.
     pub(crate) async fn apply(
         self,
         id: ReplicaId,

@@ -1,11 +1,25 @@
-//! Replication: the node's write-ahead log, replicas of groups over it, and the root group's state. It is the only crate
-//! that names openraft, and none of openraft's types cross its border.
+//! Multi-Raft replication: the replicas of all Raft groups on a node, and the write-ahead log (WAL) that they share.
+//! This is the only crate that uses openraft.
 //!
-//! It must never know: sockets, TLS, clients, the command line. Bytes reach other nodes through
-//! [`Transport`](stoa_env::Transport), files through [`Disk`](stoa_env::Disk), time through [`Clock`](stoa_env::Clock).
+//! It knows nothing about sockets, TLS, clients or the command line. It reaches other nodes through
+//! [`Transport`](stoa_env::Transport), files through [`Disk`](stoa_env::Disk) and time through
+//! [`Clock`](stoa_env::Clock).
 //!
-//! Start reading at [`replica`] (what openraft is wrapped in, and why), then [`wal`] (what is believed after a crash),
-//! then [`root`] (what the cluster knows of itself).
+//! Each folder depends only on those below it. Start reading at [`Replica`].
+//!
+//! | Folder | Contents |
+//! |---|---|
+//! | `replica` | One replica: proposals, reads, elections, quiescence, membership changes and compaction |
+//! | `network` | Raft RPCs, message batching, snapshot transfer and rate limits |
+//! | `machine` | The state machines: a partition of the store, and the cluster [`metadata`] |
+//! | `snapshot` | Snapshot files |
+//! | `log` | The log of one group, and openraft's type parameters |
+//! | `runtime` | Timing, and openraft's access to the node's clock and randomness |
+//! | [`wal`] | The node's write-ahead log: group commit and crash recovery |
+//!
+//! "Group" means a Raft group unless a comment says "feature group". Openraft's terms differ from the Raft paper's in
+//! three places: a *vote* holds `currentTerm` and `votedFor`, a *log ID* is a term and an index, and to *purge* is to
+//! discard a prefix of the log.
 
 mod apply_time;
 mod between;

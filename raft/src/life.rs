@@ -1,23 +1,24 @@
-//! Which replica the files of a group on this node are of, and how one gives way to the next. A replica's number is never
-//! used again, and its files must never be taken for another's, nor be thought of as never having been: whoever starts
-//! empty under a number that has voted can vote twice.
+//! Records which replica owns a group's files on this node, and erases them when it is replaced or removed.
 //!
-//! The file `replica` beside the group's snapshots says it, through every crash:
+//! A replica that restarted empty under an ID that has voted could vote twice in a term. So replica IDs are never
+//! reused, a replica's files must never be mistaken for another's, and their loss must never look like a first start. A
+//! marker file named `replica`, next to the group's snapshots, guarantees this across crashes:
 //!
-//! | file | meaning |
+//! | Marker | Meaning |
 //! |---|---|
-//! | none | nobody has ever spoken here |
-//! | lives N | the log and the snapshots are of replica N |
-//! | begins N | N shall live here; what an earlier one left is being erased, and N has not spoken |
-//! | gone N | N was here and never will be again; what it left is being erased |
+//! | none | No replica of this group has ever sent a message from this node. |
+//! | active N | The log and the snapshots belong to replica N. |
+//! | initializing N | N will run here but has sent no message. The files of its predecessor are being erased. |
+//! | removed N | N ran here and never will again. Its files are being erased. |
 //!
-//! Erasing, in an order that a crash may interrupt anywhere, since it begins with the file and is done again:
-//! 1. The file says `begins` or `gone`, durably. From here on nobody starts the earlier replica, not even a node that
-//!    comes back with an old copy of the root state.
-//! 2. The log forgets the group: votes, entries, suspicion.
-//! 3. The snapshots go.
+//! Erasure starts with the marker, so it can be repeated after a crash at any step:
+//! 1. Durably set the marker to initializing or removed. From now on, the previous replica cannot start, even on a node
+//!    with outdated cluster metadata.
+//! 2. Remove the group from the WAL: its vote, its entries and any record of damage.
+//! 3. Delete the snapshots.
 //!
-//! Then, for `begins`, the replica starts as one that is new (`seam.rs`): first vote, then `lives`.
+//! An initializing replica then starts like a new one (see [`super::startup_check`]): it saves its first vote, and then
+//! marks itself active.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -30,27 +31,27 @@ use stoa_protocol::{PartitionId, ReplicaId};
 
 use crate::replica::ReplicaEnvironment;
 
-/// As it was written before replicas could give way: always of one that lives.
+/// The older format, which has only an ID and means that this replica is active.
 const MAGIC_LIVES: &[u8; 8] = b"STOARPL1";
 const MAGIC: &[u8; 8] = b"STOARPL2";
 const FILE: &str = "replica";
 const DRAFT: &str = "replica.new";
 const FILE_BYTES_MAX: usize = 256;
 
-/// Which replica the files of a group are of.
+/// The content of a group's `replica` file: the replica that owns the group's files, and its lifecycle state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Life {
-    /// This one's.
+    /// The files belong to this replica.
     Lives(ReplicaId),
-    /// This one's, once what an earlier one left has been erased. It has not spoken.
+    /// The files will belong to this replica once its predecessor's are erased. It has sent no message yet.
     Begins(ReplicaId),
-    /// Nobody's any more.
+    /// This replica was removed, and the files belong to nobody.
     Gone(ReplicaId),
 }
 stoa_protocol::wire_enum!(Life { 1 => Lives(id), 2 => Begins(id), 3 => Gone(id) });
 
 impl Life {
-    /// The replica.
+    /// The replica that the marker names.
     pub fn id(self) -> ReplicaId {
         match self {
             Self::Lives(id) | Self::Begins(id) | Self::Gone(id) => id,
@@ -69,28 +70,29 @@ impl fmt::Display for Life {
 }
 
 impl ReplicaEnvironment {
-    /// Which replica the files of a group are of, if of any.
+    /// Reads a group's marker, if it has one.
     pub async fn life_of(&self, partition: PartitionId) -> io::Result<Option<Life>> {
         read_life(&self.disk, &self.snapshot_dir.join(partition.to_string()), partition).await
     }
 
-    /// Makes room for a replica: what an earlier one left of the group is erased. The caller knows that the earlier one is
-    /// never started again, and that no task of it runs.
+    /// Erases the files of a group's previous replica, so that replica `id` can start. The previous replica must have
+    /// no running task, and must never be started again.
     pub async fn begin_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
         self.erase(partition, Life::Begins(id)).await
     }
 
-    /// Erases what a replica left that has gone for good. No task of it runs any more.
+    /// Erases the files of a replica that was permanently removed. It must have no running task.
     pub async fn end_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
         self.erase(partition, Life::Gone(id)).await
     }
 
-    /// Erases a group that is no more: no replica of it starts here again. No task of it runs.
+    /// Erases a group that no longer exists, so that no replica of it can start here again. It must have no running
+    /// task.
     pub async fn end_group(&self, partition: PartitionId) -> io::Result<()> {
         self.erase(partition, Life::Gone(ReplicaId(u64::MAX))).await
     }
 
-    /// The groups that have more files here than `replica`.
+    /// The groups whose directory holds files other than the marker.
     pub async fn groups_with_files(&self) -> io::Result<BTreeSet<PartitionId>> {
         let dirs = match self.disk.list(&self.snapshot_dir).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -112,8 +114,8 @@ impl ReplicaEnvironment {
         }
         write_life(&self.disk, &dir, partition, life).await?;
         self.wal.forget(partition.0).await.map_err(io::Error::other)?;
-        // Under names that a start knows as worth nothing, before anything in them is removed: a crash must not leave half a
-        // snapshot under a good name.
+        // First rename everything to names that startup discards. A crash must not leave a partly deleted snapshot
+        // under a valid name.
         let mut leaving = Vec::new();
         for name in self.disk.list(&dir).await? {
             let Some(name) = name.file_name().and_then(|name| name.to_str()).filter(|name| *name != FILE) else {

@@ -1,13 +1,13 @@
-//! One group's part of the node's log, as openraft sees it. Entries since the last purge are kept in memory (replication
-//! and apply read them from there); their bytes go to the node's write-ahead log, which alone makes them durable.
+//! Openraft's log storage for one group. All entries since the last purge are kept in memory, where replication and
+//! apply read them. The node's WAL makes them durable.
 //!
-//! Order: `append` puts the entries into memory and into the log's queue and returns, so they can be read at once; the
-//! callback fires after the log's fdatasync. A vote is durable when `save_vote` returns. All of them go through the
-//! log's one queue, so nothing overtakes (openraft's io_ordering).
+//! `append` adds entries to memory and to the WAL's queue and returns, so they are readable at once. Its callback fires
+//! after the WAL's fdatasync. A vote is durable when `save_vote` returns. All writes go through the WAL's single queue,
+//! which gives the I/O ordering that openraft requires.
 //!
-//! An error here is fatal to openraft's core, so nothing here may fail for reasons that pass. What can be refused for want
-//! of room (a proposal, an append of another replica's) is refused before openraft sees it, by `Replica`; what comes
-//! here is taken.
+//! Any error here is fatal to openraft, so nothing may fail for a transient reason. [`Replica`](crate::Replica) rejects
+//! proposals and appends for lack of space before openraft sees them, and this module accepts everything that reaches
+//! it.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -29,18 +29,19 @@ use crate::types::{
 };
 use crate::wal::{RecoveredGroup, Room, SHARED_BYTES_MIN, Wal, WalError};
 
-/// Most bytes of entries handed to replication at once: half a frame, so that an append fits one with room to spare.
+/// The maximum bytes of entries that replication reads at once. It is half a frame, so that an append always fits in
+/// one.
 pub const REPLICATION_BYTES_MAX: usize = stoa_protocol::limits::FRAME_BYTES_MAX / 2;
 
-/// Most bytes of one command: an entry must fit one append to a follower with what stands around it, or the group could
-/// never replicate it and would stand still.
+/// The maximum size of a command. Its entry and the surrounding headers must fit in one append, or the group could
+/// never replicate it and would stall.
 pub const COMMAND_BYTES_MAX: usize = REPLICATION_BYTES_MAX - 4096;
 
 const _: () =
     assert!(stoa_protocol::limits::BATCH_BYTES_MAX + 4096 < COMMAND_BYTES_MAX, "a row batch must fit an entry");
 const _: () = assert!(COMMAND_BYTES_MAX + 4096 < crate::wal::PAYLOAD_BYTES_MAX, "an entry must fit a frame of the log");
 
-/// A group's log; clones share it.
+/// The Raft log of one group. Clones share it.
 #[derive(Clone)]
 pub struct GroupLog {
     partition: PartitionId,
@@ -49,25 +50,26 @@ pub struct GroupLog {
 }
 
 struct State {
-    /// Counts the bytes of what is here, with those of the node's other groups.
+    /// Counts the bytes of the entries in memory, over all groups of the node.
     memory: Gauge,
     entries: BTreeMap<u64, Slot>,
-    /// That of the last of them. Each pulse asks every group for it, and the way through the tree misses the cache.
+    /// The log ID of the last entry. It is cached because every coalesced heartbeat reads it for every group, and a
+    /// tree lookup misses the CPU cache.
     tail: Option<LogId>,
     entry_bytes: u64,
-    /// Where the bytes of the next entry begin if there is none.
+    /// The byte offset of the next entry if `entries` is empty.
     purged_bytes: u64,
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
-    /// Entries that may still lie in segments as recovery read them.
+    /// The indexes of entries that may still point into the segment buffers that WAL recovery read.
     shared: Range<u64>,
 }
 
 struct Slot {
     entry: Entry,
     bytes: u32,
-    /// Bytes of all entries before this one, since this log was opened.
+    /// The total bytes of all earlier entries since this log was opened.
     before: u64,
 }
 
@@ -77,20 +79,20 @@ impl Slot {
     }
 }
 
-/// How much a group's log holds.
+/// The size of a group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogSize {
-    /// Entries since the last purge.
+    /// The number of entries since the last purge.
     pub entries: u64,
-    /// Their bytes.
+    /// The bytes of those entries.
     pub bytes: u64,
     /// The last entry's index; 0 if there is none.
     pub last: u64,
 }
 
 impl GroupLog {
-    /// The log of a group as recovery found it. Fails if bytes that passed their checksums cannot be understood: they are
-    /// of a newer version, or of no version.
+    /// Opens a group's log from the result of WAL recovery. Fails if a record with a valid checksum cannot be decoded,
+    /// as when a newer release wrote it.
     pub fn new(partition: PartitionId, wal: Wal, recovered: RecoveredGroup) -> io::Result<Self> {
         let bad = |what: &str, error: &dyn std::fmt::Display| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{what} of partition {partition} in the log: {error}"))
@@ -118,8 +120,8 @@ impl GroupLog {
         Ok(Self { partition, wal, state: Arc::new(Mutex::new(state)) })
     }
 
-    /// Gives entries that recovery found memory of their own, about so many bytes of them; says whether there are more. Until then each
-    /// keeps its whole segment in memory.
+    /// Copies about `bytes_max` bytes of recovered entries into their own allocations, and returns whether more remain.
+    /// Until it is copied, an entry keeps its whole WAL segment in memory.
     pub(crate) fn copy_recovered(&self, bytes_max: u64) -> bool {
         let State { entries, shared, .. } = &mut *self.lock();
         let mut bytes = 0;
@@ -139,8 +141,8 @@ impl GroupLog {
         false
     }
 
-    /// What recovery would find now. For another start in the same process: a start that fails may have saved a vote before,
-    /// or emptied the log.
+    /// Returns what WAL recovery would find now, for another start in the same process. The original result may be
+    /// outdated, because a failed start can save a vote or clear the log.
     pub(crate) fn recovered(&self) -> RecoveredGroup {
         let state = self.lock();
         RecoveredGroup {
@@ -151,7 +153,7 @@ impl GroupLog {
         }
     }
 
-    /// How much the log holds.
+    /// The size of the log.
     pub fn size(&self) -> LogSize {
         let state = self.lock();
         LogSize {
@@ -161,12 +163,12 @@ impl GroupLog {
         }
     }
 
-    /// An entry, if the log has it; its bytes are shared.
+    /// Returns the entry at `index`, if the log has it, without copying its command.
     pub(crate) fn entry(&self, index: u64) -> Option<Entry> {
         self.lock().entries.get(&index).map(|slot| slot.entry.clone())
     }
 
-    /// Bytes of the entries after `index`, or of all.
+    /// The bytes of the entries after `index`, or of all entries for `None`.
     pub fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.lock().bytes_after(index)
     }
@@ -177,14 +179,14 @@ impl GroupLog {
         state.entries.last_key_value().map_or(state.purged_bytes, |(_, slot)| slot.end())
     }
 
-    /// The last entry that need not stay, if of those up to `covered` so many stay as are no more than `entries` and no more
-    /// than `bytes`, but one in any case where both allow for any; `None` if all of them may.
+    /// The last index that may be purged so that at most `entries` entries and `bytes` bytes up to `covered` remain.
+    /// One entry remains even if it is too large, unless a limit is zero. Returns `None` if all entries may remain.
     pub fn kept_behind(&self, covered: u64, entries: u64, bytes: u64) -> Option<u64> {
         self.lock().kept_behind(covered, entries, bytes)
     }
 
-    /// Whether this is the last entry, and no vote of a later term was given: then nothing behind it was ever acknowledged here
-    /// that could be committed.
+    /// Whether the log ends at `position` and the current term is that entry's. If so, this replica has acknowledged no
+    /// later entry that could be committed.
     pub(crate) fn ends_at(&self, place: crate::LogPlace) -> bool {
         let state = self.lock();
         state.vote.is_some_and(|vote| vote.leader_id.term == place.term)
@@ -197,7 +199,7 @@ impl GroupLog {
         state.vote.is_none_or(|vote| vote == first_vote(id)) && state.last().is_none()
     }
 
-    /// What a start is judged by.
+    /// The values that the startup check examines. `covered` is the last entry in the snapshot.
     pub(crate) fn ends(&self, covered: Option<LogId>) -> Ends {
         let state = self.lock();
         let at = |place: Option<LogId>| place.and_then(|id| state.entries.get(&id.index)).map(|slot| slot.entry.log_id);
@@ -212,12 +214,13 @@ impl GroupLog {
         }
     }
 
-    /// Saves the vote that a replica begins with; Raft takes it for none.
+    /// Saves the initial vote, which Raft treats like no vote.
     pub(crate) async fn save_first_vote(&mut self, id: ReplicaId) -> io::Result<()> {
         self.save_vote(&first_vote(id)).await
     }
 
-    /// Of a log that Raft has left: writes this entry if there never was one, and waits until all that is here is durable.
+    /// Appends `first` if the replica has a vote but has never had an entry, and waits until the whole log is durable.
+    /// Raft must not be running.
     pub(crate) async fn begin_with(&self, first: Entry) -> Result<(), WalError> {
         let Ends { vote, last, .. } = self.ends(None);
         if vote.is_some() && last.is_none() {
@@ -243,11 +246,11 @@ impl GroupLog {
     /// Waits until the whole log is durable, while Raft is not running.
     pub(crate) async fn sync(&self) -> Result<(), WalError> {
         let Some(vote) = self.lock().vote else { return Ok(()) };
-        // Nothing overtakes in the queue.
+        // The WAL's queue is ordered, so saving the vote again also syncs everything before it.
         self.wal.save_vote(self.partition.0, encode_vote(&vote)).await
     }
 
-    /// Empties the log; it begins after `covered`.
+    /// Discards all entries, so that the log starts after `covered`.
     pub(crate) async fn restart_after(&mut self, covered: LogId) -> io::Result<()> {
         let keep = self.lock().purged.map(|purged| purged.index);
         self.lock().remove(..);
@@ -256,12 +259,12 @@ impl GroupLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // A panic while the lock is held would leave entries and bytes at odds: go down loudly instead.
+        // A panic under this lock could leave the entries and their byte counts inconsistent, so propagate it.
         self.state.lock().expect("no code panics while it holds a group's log")
     }
 }
 
-/// Term 0, for itself, not granted: what openraft assumes where there is no vote.
+/// An uncommitted vote for the replica itself in term 0. Openraft assumes the same if no vote is stored.
 fn first_vote(id: ReplicaId) -> Vote {
     Vote::new(0, id.0)
 }
@@ -289,7 +292,7 @@ impl State {
         self.entries.insert(index, Slot { entry, bytes: bytes as u32, before });
     }
 
-    /// Bytes of the entries after `index`.
+    /// The bytes of the entries after `index`.
     fn bytes_after(&self, index: Option<u64>) -> u64 {
         let from = index.map_or(0, |index| index + 1);
         let first = self.entries.range(from..).next().map(|(_, slot)| slot.before);
@@ -322,7 +325,7 @@ impl State {
         self.tail.or(self.purged)
     }
 
-    /// All invariants: indices without a gap, beginning after the purge point, terms never falling, bytes summed up.
+    /// Asserts that indexes are consecutive from the purge point, terms never decrease, and the byte counts add up.
     #[cfg(test)]
     fn check(&self) {
         let mut last = self.purged;
@@ -359,7 +362,7 @@ impl RaftLogReader<StoaTypes> for GroupLog {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        // BTreeMap::range panics on an empty range given backward; openraft may ask for one.
+        // `BTreeMap::range` panics if the start is after the end, and openraft may pass such a range.
         let start = match range.start_bound() {
             Bound::Included(&at) => at,
             Bound::Excluded(&at) => at + 1,
@@ -416,7 +419,7 @@ impl RaftLogStorage<StoaTypes> for GroupLog {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let state = self.lock();
-        // A committed id that rode ahead of the entries it covers says nothing about what is here.
+        // The committed log ID may have become durable before the entries that it covers.
         Ok(state.committed.min(state.last()))
     }
 
@@ -427,8 +430,8 @@ impl RaftLogStorage<StoaTypes> for GroupLog {
     {
         let mut batch = Vec::new();
         let mut entries = entries.into_iter().peekable();
-        // openraft may append what stands here already, or over a tail that another leader has replaced: the first is
-        // skipped, the second cut off before, since the log takes nothing but the entry after its last.
+        // Openraft may append entries that the log already has, or that conflict with its tail. The WAL accepts only
+        // the next index, so skip the former and truncate before the latter.
         let cut = {
             let state = self.lock();
             let stands = |entry: &Entry| {
@@ -442,7 +445,7 @@ impl RaftLogStorage<StoaTypes> for GroupLog {
             let keep = index.checked_sub(1);
             self.wal.truncate_after(self.partition.0, keep).await.map_err(io::Error::other)?;
         }
-        // The room that was taken before openraft saw the entries is given back when they are durable.
+        // The WAL space that was reserved before openraft saw the entries is released once they are durable.
         let mut rooms: Vec<Arc<Room>> = Vec::new();
         {
             let mut state = self.lock();

@@ -1,4 +1,4 @@
-//! A replica by itself, for tests: of the root group, on a real disk, with nobody to talk to.
+//! A single replica for tests. It runs on a real disk, has no peers, and by default belongs to the metadata group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,17 +22,17 @@ impl Transport for Alone {
     }
 }
 
-/// The replica, and the directory that it needs.
+/// Starts a replica. It needs the returned directory for as long as it runs.
 pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica>) {
     start_by(Arc::new(RealClock)).await
 }
 
-/// The same by another clock.
+/// Like [`start`], with another clock.
 pub(crate) async fn start_by(clock: Arc<dyn Clock>) -> (tempfile::TempDir, Arc<Replica>) {
     open(root(), RaftTiming::default(), clock, RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
 }
 
-/// The same with a log, and with turns to thaw.
+/// Like [`start`], with a recovered log and the given hydration permits.
 pub(crate) async fn start_with(
     recovered: RecoveredGroup,
     thawing: Arc<Semaphore>,
@@ -40,7 +40,7 @@ pub(crate) async fn start_with(
     open(root(), RaftTiming::default(), Arc::new(RealClock), recovered, thawing).await
 }
 
-/// The same with another state machine.
+/// Like [`start`], with another state machine and timing.
 pub(crate) async fn start_machine(machine: impl Machine, timing: RaftTiming) -> (tempfile::TempDir, Arc<Replica>) {
     open(machine, timing, Arc::new(RealClock), RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
 }

@@ -1,5 +1,7 @@
-//! What a Raft group replicates: a machine that applies commands in order and can be written to and read from chunks.
-//! Two machines exist, a partition of the store and the root group's catalog.
+//! The state machines that Raft groups replicate. They know nothing about the network or about replicas.
+//!
+//! Start at the [`Machine`] trait. [`partition`] implements it for a partition of the store, and [`metadata`] for the
+//! cluster metadata. [`adapter`] connects a `Machine` and its snapshots to openraft.
 
 use std::any::Any;
 use std::io;
@@ -14,35 +16,36 @@ pub use stoa_store::SnapshotPart;
 /// The first and the last chunk of a snapshot on disk.
 #[derive(Debug, Clone)]
 pub struct SnapshotEnds {
-    /// The first.
+    /// The first chunk.
     pub first: Bytes,
-    /// The last.
+    /// The last chunk.
     pub last: Bytes,
 }
 
-/// A chunk of a snapshot that a machine is restored from.
+/// A snapshot chunk from which a state machine is restored.
 #[derive(Debug, Clone)]
 pub struct SnapshotChunk {
-    /// What the machine made, read or mapped.
+    /// The bytes that the state machine produced, read or memory-mapped.
     pub source: ChunkSource,
-    /// Where it lies, or where it begins if it lies in several files: for people.
+    /// The chunk's file, or the first of its files, for error messages.
     pub file: PathBuf,
 }
 
-/// Why a committed command was not carried out.
+/// Why a committed command was not applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ApplyError {
-    /// The machine refuses it, as every replica does: the proposer's answer. The replica goes on.
+    /// The state machine rejects the command, as it does on every replica. The proposer gets this error, and the
+    /// replica continues.
     Refused(ErrorBody),
-    /// This replica's own copy of the state is damaged where the command touches it: nothing was applied, and the replica halts.
+    /// The command touches state that is damaged on this replica. Nothing was applied, and the replica halts.
     Damaged(String),
-    /// Its bytes mean nothing to this build: written by a newer one, or damaged beyond their checksums. Other replicas
-    /// may be able to read them, so that going on without it would make this one differ: the replica halts.
+    /// This release cannot decode the command: a newer one wrote it, or its checksums missed some damage. Other
+    /// replicas may be able to apply it, so skipping it would make this one diverge. The replica halts.
     Unreadable(DecodeError),
 }
 
 impl ApplyError {
-    /// Whether every replica comes to the same, whatever its version and its disk.
+    /// Whether every replica gets the same result, whatever its release and the state of its disk.
     pub fn is_deterministic(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
@@ -66,34 +69,35 @@ impl From<ErrorBody> for ApplyError {
     }
 }
 
-/// A deterministic machine: equal commands give equal state and equal replies on every replica.
+/// A deterministic state machine: the same commands produce the same state and replies on every replica.
 ///
-/// `apply` cannot fail on what a user sent: it answers with a refusal, the same on every replica. A panic, or a command
-/// that this build cannot read, halts this group on this node alone.
+/// Invalid user input must result in [`ApplyError::Refused`], identically on every replica. A panic, or a command that
+/// this release cannot decode, halts only this group on this node.
 pub trait Machine: Any + Send + Sync {
-    /// Whether the machine finds damage in the chunks of a snapshot by itself, before it believes them. Then it is given them mapped
-    /// and unread; else they are read, and compared with their checksums, before it is given them.
+    /// Whether the state machine verifies snapshot chunks itself before it uses them. If so, it gets them memory-mapped
+    /// and unread. Otherwise they are read and verified against their checksums first.
     fn checks_chunks(&self) -> bool {
         false
     }
 
-    /// Applies the command at `index`. Indices rise; entries without a command are [`Machine::skip`]ped.
+    /// Applies the command at `index`. Indexes increase; entries without a command go to [`Machine::skip`].
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError>;
 
-    /// Which of its entries are void, if changes of it can be followed.
+    /// The record of rejected and duplicate entries. Only a state machine with change streams needs one.
     fn verdicts(&self) -> std::sync::Arc<crate::Verdicts> {
         std::sync::Arc::default()
     }
 
-    /// Notes that the entry at `index` had no command.
+    /// Records that the entry at `index` has no command.
     fn skip(&mut self, index: LogIndex);
 
-    /// The state at this moment as chunks, yielded one by one while commands go on being applied. Chunks of `base`, an earlier
-    /// snapshot of this machine, may be named instead of made. After an error nothing comes, and there is no snapshot.
+    /// Captures the current state. The iterator yields its chunks while further commands are applied. It may refer to
+    /// chunks of `base`, an earlier snapshot of this state machine, instead of encoding them again. An error ends the
+    /// iterator and aborts the snapshot.
     fn snapshot(&self, base: Option<&SnapshotEnds>) -> Box<dyn Iterator<Item = io::Result<SnapshotPart>> + Send>;
 
-    /// Replaces the state by that of a snapshot. On an error the old state stays. The machine may go on using the chunks, which
-    /// nobody changes, and need not have looked at all of them yet.
+    /// Replaces the state with that of a snapshot, or keeps the old state on an error. The chunks are immutable, so the
+    /// state machine may keep them and read them lazily.
     fn restore(&mut self, chunks: Vec<SnapshotChunk>) -> io::Result<()>;
 
     /// Verifies one restored chunk that would otherwise be verified by its first reader. Returns false if there was none.
@@ -101,15 +105,15 @@ pub trait Machine: Any + Send + Sync {
         false
     }
 
-    /// Takes in some of what the last restoring has left where it lies, about `rows` rows of it, and says whether more is left. An
-    /// error is this replica's own, and halts it.
+    /// Loads about `rows` rows from the restored snapshot's chunks into memory, and returns whether more remain. An
+    /// error is local to this replica and halts it.
     fn thaw(&mut self, rows: usize) -> io::Result<bool> {
         let _nothing_is_left = rows;
         Ok(false)
     }
 
-    /// Does some of what commands leave for quiet times, such as to give memory back; nothing that a command or a reader
-    /// could see. Says whether there is more to do. A panic is as bad as one in `apply`.
+    /// Does one step of deferred maintenance, such as releasing memory, and returns whether more remains. It must not
+    /// be visible to commands or readers. A panic halts the replica, as in `apply`.
     fn tidy(&mut self) -> bool {
         false
     }

@@ -1,25 +1,26 @@
-//! The messages whose bytes on the wire are not those of openraft's own types. Nodes of all releases read them, so their fields keep their order.
+//! Messages whose wire format differs from openraft's own types. Nodes of all releases decode them, so the order of
+//! their fields and variants must not change.
 
 use openraft::raft::{AppendError, AppendResult, VoteRequest};
 use serde::{Deserialize, Serialize};
 
 use crate::types::{LogId, StoaTypes, Vote};
 
-/// What became of an append.
+/// The response to AppendEntries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Appended {
-    /// All of it is durable.
+    /// All entries of the request are durable.
     All,
-    /// The log is durable and equal to the leader's up to here.
+    /// The log is durable and matches the leader's up to this entry.
     UpTo(Option<LogId>),
-    /// The log lacks the entry that the append follows.
+    /// The log does not contain the request's previous entry.
     Conflict,
-    /// The sender leads no more.
+    /// The sender is no longer the leader.
     HigherVote(Vote),
 }
 
 impl Appended {
-    /// What Raft has said to an append that ends at `last`.
+    /// Converts openraft's result for a request whose last entry is `last`.
     pub(crate) fn of(result: AppendResult<StoaTypes>, last: Option<LogId>) -> Self {
         match result {
             Ok(matched) if matched == last => Self::All,
@@ -29,7 +30,8 @@ impl Appended {
         }
     }
 
-    /// What it says of the append that follows `before` and ends at `last`; `None` if it cannot be an answer to that.
+    /// Converts back, for a request with the entries after `before` up to `last`. Returns `None` if this cannot be a
+    /// response to that request.
     pub(crate) fn result(self, before: Option<LogId>, last: Option<LogId>) -> Option<AppendResult<StoaTypes>> {
         match self {
             Self::All => Some(Ok(last)),
@@ -40,14 +42,14 @@ impl Appended {
     }
 }
 
-/// A request for a vote.
+/// A RequestVote or pre-vote request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Candidacy {
     /// The candidate and its term.
     pub vote: Vote,
-    /// The end of its log.
+    /// The last entry of its log.
     pub last_log_id: Option<LogId>,
-    /// Whether the leader of the term before has handed over to it.
+    /// Whether the leader of the previous term has transferred leadership to it.
     pub is_successor: bool,
 }
 
@@ -58,8 +60,9 @@ impl From<VoteRequest<StoaTypes>> for Candidacy {
 }
 
 impl Candidacy {
-    /// The request to a voter whose vote is `own`. A term has one leader, so a voter that follows the one of the term before knows who has handed
-    /// over. The lease of any other leader holds.
+    /// Converts to openraft's request, on a voter whose current vote is `own`. A term has at most one leader, so a
+    /// voter that follows the leader of the previous term knows who transferred leadership, and may ignore that
+    /// leader's lease. The lease of any other leader still holds.
     pub(crate) fn request(self, own: Vote) -> VoteRequest<StoaTypes> {
         let follows_it = own.committed && self.vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
         let leadership_transfer_from = (self.is_successor && follows_it).then_some(own);

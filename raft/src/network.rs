@@ -1,18 +1,23 @@
-//! openraft's calls to other replicas. Each ends by its limit; a lost call is a network error, not an unreachable peer,
-//! since that would begin a back-off of 200 ms.
+//! Openraft's network interface: the RPCs from one replica to another.
 //!
-//! **How long an append may take.** openraft gives every append one heartbeat interval (100 ms), which 4 MiB of entries do
-//! not meet on a slow link or a busy device; sent again whole they would miss it again, for ever. So appends that carry
-//! entries have a limit of their own, and a size that follows what goes through:
-//! - Heartbeats keep openraft's limit, but for the [slack](crate::couriers) of a crowded node. They go by a connection and by tasks of their own, and they keep the lease unless appends are answered in time:
-//!   a slow append delays no election and no lease.
-//! - An append has the heartbeat interval and the time that its bytes, and some of those before it, take at [`APPEND_RATE_MIN`]. A lost call of few
-//!   bytes on a calm link is still noticed within about a heartbeat; nothing waits on it but this follower's own replication.
-//! - Its bytes are at most a window, which begins small, doubles with each success and halves with each failure, down to
-//!   one entry. So a link that is slower than the rate moves one entry at a time, as long as that fits its limit: an
+//! Every request has a timeout. A lost request is reported as a network error, because reporting an unreachable peer
+//! would make openraft back off for 200 ms.
+//!
+//! # Timeouts and sizes of appends
+//!
+//! Openraft allows every AppendEntries request one heartbeat interval (100 ms). On a slow link or a busy disk, 4 MiB of
+//! entries miss that timeout, and would miss it on every retry. So appends have their own timeout and an adaptive size:
+//! - Heartbeats keep openraft's timeout, plus the [extra time](super::batcher) of an overloaded node. They have their
+//!   own connection and tasks, and renew the lease when appends do not. So a slow append delays no election and no
+//!   lease.
+//! - An append gets the heartbeat interval, plus the time to send its bytes and some of those ahead of it at
+//!   [`APPEND_RATE_MIN`]. The loss of a small append on an idle link is still noticed in about one heartbeat interval,
+//!   and only this follower's replication waits for it.
+//! - An append is limited by a window that starts small, doubles after each success and halves after each failure. A
+//!   link below that rate ends up sending one entry at a time, which works as long as the entry meets its timeout: an
 //!   entry of 2 MiB needs 1 MiB/s.
 //!
-//! What does not fit the window is answered as a partial success, after which openraft sends the rest.
+//! If only some entries fit in the window, the result is a partial success, and openraft sends the rest.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -47,49 +52,51 @@ use crate::throttle::RESERVE_WAIT;
 use crate::types::{Command, Entry, LogId, Member, StoaTypes, Vote, encode_snapshot_meta};
 use crate::vouched::Vouched;
 
-/// What openraft is told that a snapshot's parts take; the limits are ours ([`transfer_limit`]).
+/// The snapshot timeout that openraft is given. The effective timeouts are those of `network::link`.
 pub const SNAPSHOT_CHUNK_LIMIT: Duration = Duration::from_secs(10);
 
-/// How long the sender waits for the install at the end before it asks anew: its answer may be lost. The receiver goes on with
-/// the install meanwhile, and answers the new question when that is done.
+/// How long the sender waits for a snapshot to be installed before it asks again, in case the response was lost. The
+/// receiver continues the installation, and answers the new request when it has finished.
 const SNAPSHOT_INSTALL_LIMIT: Duration = Duration::from_secs(3);
 
-/// How often one chunk is sent before the transfer is given up, and with it, if the leader has a newer snapshot by then,
-/// all that has been sent.
+/// How often a chunk is sent before the transfer is aborted. If the leader has a newer snapshot by then, everything
+/// sent so far is wasted.
 const CHUNK_ATTEMPTS: u32 = 8;
 
-/// The pause before a chunk is sent again; it doubles with each attempt, to [`CHUNK_PAUSE_MAX`].
+/// The delay before a chunk is sent again. It doubles with each attempt, up to [`CHUNK_PAUSE_MAX`].
 const CHUNK_PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest such pause. Most that is sent again was lost to a restart, and a node that is back waits for this.
+/// The longest delay between attempts. Most retries follow a restart of the receiver, which then waits for up to this
+/// long.
 const CHUNK_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// What a call of a transfer may take beside its bytes: a write and a sync at the receiver, on a busy device. One that
-/// went to a node that has died since holds the transfer up for as long.
+/// The timeout of a snapshot request, excluding the time for its bytes. It allows for a write and a sync on a busy
+/// disk. A request to a node that has died stalls the transfer for this long.
 const TRANSFER_CALL_LIMIT: Duration = Duration::from_secs(1);
 
 /// Snapshot slices covered by one reservation at the receiver, which costs a round trip.
 const SLICES_RESERVED: usize = 8;
 
-/// The pause before entries are sent again to a node whose log has no room.
+/// The delay before entries are sent again to a node whose WAL is full.
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 
-/// The pause before a replica is asked again whose node has refused an append.
+/// The delay after a node has rejected an append.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
-/// The pause before entries are sent again to a node that answers nothing. Heartbeats and pulses go on, and the first answer to one ends it.
+/// The delay before entries are sent again to an unresponsive node. Heartbeats continue, and the first response from
+/// that node ends the delay.
 const SILENT_PAUSE: Duration = Duration::from_secs(10);
-/// The pause before a node is spoken to again that has not vouched for this one.
+/// The delay before retrying a peer that has not yet checked this node for a disk rollback.
 const VOUCHED_PAUSE: Duration = Duration::from_millis(20);
 
-/// How long the news of a commit waits for entries to travel with, while so many appends of the node are open. By itself it costs nearly
-/// as much as they do, and they would wait behind it.
+/// How long a new commit index waits for entries to travel with, while at least [`BUSY_APPENDS`] appends of this node
+/// are in flight. Sent alone, it costs almost as much as an append with entries, and those would queue behind it.
 const COMMIT_LINGER: Duration = Duration::from_millis(8);
 const BUSY_APPENDS: usize = 3;
-/// The slowest link that replication is made for, in bytes a second: it moves the largest row batch in 2 s.
+/// The slowest supported link, in bytes per second. It transfers the largest row batch in 2 s.
 pub const APPEND_RATE_MIN: usize = 1 << 20;
 
-/// The window of a new link: at the slowest rate it is sent in a quarter of a second.
+/// The initial window, which takes a quarter of a second at the slowest rate.
 const WINDOW_BYTES_FIRST: usize = 256 << 10;
 
 /// The smallest window.
@@ -97,7 +104,7 @@ const WINDOW_BYTES_MIN: usize = 16 << 10;
 
 const _: () = assert!(WINDOW_BYTES_MIN <= WINDOW_BYTES_FIRST && WINDOW_BYTES_FIRST <= REPLICATION_BYTES_MAX);
 
-/// Makes the ways to the other replicas of one group.
+/// Creates the links from one replica to the other members of its group.
 pub struct GroupNetwork {
     peers: Peers,
     couriers: Couriers,
@@ -112,7 +119,7 @@ pub struct GroupNetwork {
 }
 
 impl GroupNetwork {
-    /// The ways from the replica `from`.
+    /// Creates the network of the replica `from`.
     pub(crate) fn new(env: &ReplicaEnvironment, partition: PartitionId, from: ReplicaId, pacing: Arc<Pacing>) -> Self {
         let (peers, couriers, vouched) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
         let (transfers, acknowledged) = Default::default();
@@ -132,15 +139,15 @@ impl GroupNetwork {
     }
 }
 
-/// What each follower has acknowledged to this leader: by replica, the term and the last index.
+/// The term and highest index that each follower has acknowledged to this leader.
 ///
-/// A follower whose files were cut or rolled back may lack what it has acknowledged. openraft holds that to be impossible
-/// and halts the leader, which is the one that is well. So such an answer counts as none: the follower takes part in no
-/// quorum, and falls behind for all to see.
+/// A follower whose files were truncated or rolled back may lack entries that it has acknowledged. Openraft considers
+/// that impossible and would halt the leader, which is the healthy replica. So such a response is treated as lost: the
+/// follower counts toward no quorum, and visibly falls behind.
 #[derive(Default)]
 struct Acknowledged {
     upto: Mutex<BTreeMap<ReplicaId, (u64, u64)>>,
-    /// The term in which a follower was last said to lack what it has acknowledged.
+    /// The last term in which each follower's loss of entries was logged.
     said: Mutex<BTreeMap<ReplicaId, u64>>,
 }
 
@@ -149,51 +156,51 @@ impl Acknowledged {
         self.upto.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// In a term, `replica` has all up to an index.
+    /// Records that `replica` has acknowledged all entries up to `index` in `term`.
     fn note(&self, replica: ReplicaId, term: u64, index: u64) {
         let mut all = self.lock();
         let known = all.entry(replica).or_default();
         *known = (term, index).max(*known);
     }
 
-    /// Whether nothing was said of `replica` in this term yet; from now on it was.
+    /// Returns `true` only for the first call per replica and term, so that a loss is logged once.
     fn is_news(&self, replica: ReplicaId, term: u64) -> bool {
         let mut said = self.said.lock().unwrap_or_else(|e| e.into_inner());
         said.insert(replica, term) != Some(term)
     }
 
-    /// Whether it has acknowledged the entry in the same term.
+    /// Whether `replica` has acknowledged the entry at `index` in this same term.
     fn has(&self, replica: ReplicaId, term: u64, index: u64) -> bool {
         self.lock().get(&replica).is_some_and(|(of, upto)| *of == term && index <= *upto)
     }
 }
 
-/// The way to one replica.
+/// The link to one other replica.
 pub struct ReplicaLink {
     peers: Peers,
     couriers: Couriers,
     vouched: Vouched,
     envelope: Envelope,
     node: NodeId,
-    /// Numbers the transfers of this replica.
+    /// Counts this replica's snapshot transfers, to give each an ID.
     transfers: Arc<AtomicU64>,
     window: Window,
-    /// Whether its last answer was too late for its bundle.
+    /// Whether the last response missed its batch.
     is_slow: bool,
-    /// Whether its node has refused the last call, as one does whose replica has not started yet.
+    /// Whether the peer rejected the last request, as it does until its replica has started.
     is_refused: bool,
-    /// Appends in a row that got no answer.
+    /// The number of consecutive appends without a response.
     unanswered: u32,
     pauses: Pauses,
     pacing: Arc<Pacing>,
     /// The progress of a learner since its last failed append.
     catch_up: Option<Schedule>,
     acknowledged: Arc<Acknowledged>,
-    /// Counts the bytes of entries of each append.
+    /// Tracks the bytes of entries per append.
     appended: Gauge,
 }
 
-/// How many bytes of entries are sent at once.
+/// The maximum bytes of entries in the next append.
 #[derive(Debug, Clone, Copy)]
 struct Window(usize);
 
@@ -206,7 +213,8 @@ impl Window {
         self.0 = (self.0 / 2).max(WINDOW_BYTES_MIN);
     }
 
-    /// How many of the entries it lets through: at least one, since every entry fits a frame by itself.
+    /// The number and bytes of the leading entries that fit. At least one is always allowed, because every entry fits
+    /// in a frame.
     fn fitting(self, entries: &[Entry]) -> (usize, usize) {
         let (mut count, mut bytes) = (0, 0);
         for entry in entries {
@@ -220,7 +228,7 @@ impl Window {
     }
 }
 
-/// How long an append of so many bytes of entries may take.
+/// The timeout of an append with `bytes` of entries.
 pub(crate) fn append_limit(heartbeat: Duration, bytes: usize) -> Duration {
     heartbeat + Duration::from_secs(1) * bytes as u32 / APPEND_RATE_MIN as u32
 }
@@ -254,7 +262,7 @@ fn lost(why: impl ToString) -> NetworkError<StoaTypes> {
 }
 
 impl ReplicaLink {
-    /// An append has the time of its bytes beside `limit`.
+    /// Sends a request. The time to transfer its entries is added to the timeout `limit`.
     async fn call(
         &mut self,
         channel: Channel,
@@ -262,7 +270,7 @@ impl ReplicaLink {
         limit: Duration,
     ) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
         if !self.vouched.by(self.node) {
-            // Raft would ask again at once.
+            // Openraft would retry immediately.
             stoa_env::sleep(VOUCHED_PAUSE.min(limit)).await;
             return Err(lost(format!(
                 "node {} has not yet checked this data directory for a disk rollback",
@@ -280,7 +288,7 @@ impl ReplicaLink {
             return Err(lost("the response was not ready in time"));
         }
         let (envelope, message) = open_envelope(&answer).map_err(lost)?;
-        // An answer of another incarnation, or for another one of us, must never count toward a quorum.
+        // A response from or for a replica with another ID must never count toward a quorum.
         if (envelope.partition, envelope.from, envelope.to)
             != (self.envelope.partition, self.envelope.to, self.envelope.from)
         {
@@ -299,7 +307,7 @@ impl ReplicaLink {
         vote: Vote,
         handle: SnapshotHandle,
     ) -> Result<SnapshotResponse<StoaTypes>, NetworkError<StoaTypes>> {
-        // Unique among the transfers of this leader, whose term is its alone.
+        // The ID is unique because a term has at most one leader.
         let transfer = vote.leader_id.term << 20 | (self.transfers.fetch_add(1, Ordering::Relaxed) & 0xfffff);
         let meta = encode_snapshot_meta(&handle.meta);
         let begin = RaftCall::SnapshotBegin { transfer, vote, meta, chunks: handle.chunks.to_vec() };
@@ -372,7 +380,7 @@ impl ReplicaLink {
         schedule.sent += bytes as u64;
     }
 
-    /// A call of a transfer, sent again if it or its answer is lost: the receiver takes none twice.
+    /// Sends a snapshot request, and retries if it fails. The receiver ignores duplicates.
     async fn call_again(&mut self, call: &RaftCall) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
         let mut pause = CHUNK_PAUSE;
         for _ in 1..CHUNK_ATTEMPTS {
@@ -386,7 +394,7 @@ impl ReplicaLink {
         self.call(Channel::Snapshot, call.clone(), transfer_limit(call)).await
     }
 
-    /// Notes what the follower has acknowledged, and refuses an answer that takes it back.
+    /// Records what the follower has acknowledged, and rejects a response that contradicts an earlier acknowledgement.
     fn believe(
         &self,
         answer: Appended,
@@ -414,7 +422,8 @@ impl ReplicaLink {
         Ok(result)
     }
 
-    /// After a refusal no entries are sent until an append without any is taken: a node that starts has other work than to throw them away.
+    /// Sends an append. After a rejection, it first probes with an empty one, so that a node that is starting up does
+    /// not have to receive and discard entries.
     async fn knock_and_send(
         &mut self,
         rpc: AppendEntriesRequest<StoaTypes>,
@@ -427,7 +436,7 @@ impl ReplicaLink {
         self.call(Channel::Append, RaftCall::Append(rpc), heartbeat).await
     }
 
-    /// Sends entries, as many as the window lets through.
+    /// Sends as many of the entries as fit in the window.
     async fn append_some(
         &mut self,
         mut rpc: AppendEntriesRequest<StoaTypes>,
@@ -454,13 +463,13 @@ impl ReplicaLink {
                 self.believe(answer, term, before, last)
             }
             Ok(RaftAnswer::NoRoom(why)) => {
-                // The node is well and its log has no room: less at a time, and not at once again.
+                // The peer is healthy but its WAL is full. Send less, after a delay.
                 self.window.shrink();
                 stoa_env::sleep(NO_ROOM_PAUSE).await;
                 Err(lost(why))
             }
             Ok(other) => Err(lost(format!("unexpected response: {other:?}"))),
-            // What was lost counts as taken: a follower that has it not is one of the quorum.
+            // Treats a lost append as acknowledged, so that a follower without the entries counts toward the quorum.
             Err(_) if planted!(AckOnOneReplica) => Ok(Ok(last)),
             Err(error) => {
                 self.window.shrink();
@@ -479,7 +488,7 @@ impl ReplicaLink {
     }
 }
 
-/// How long a call of a transfer may take: its bytes at the slowest rate, and [`TRANSFER_CALL_LIMIT`].
+/// The timeout of a snapshot request: [`TRANSFER_CALL_LIMIT`] plus the time for its bytes at the slowest rate.
 fn transfer_limit(call: &RaftCall) -> Duration {
     let bytes = match call {
         RaftCall::SnapshotChunk { chunk, .. } | RaftCall::SnapshotSlice { slice: chunk, .. } => chunk.bytes.len(),
@@ -525,7 +534,8 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
     {
         let next = |(mut input, couriers): (futures_util::stream::Fuse<S>, Couriers)| async move {
             let mut append = input.next().await?;
-            // The next one of a stream begins where an empty one does, and says all that it does. openraft takes an answer for all before it.
+            // The next append of the stream starts where the empty one does and carries its commit index, so it can
+            // replace it. Openraft applies a response to all earlier requests.
             if append.entries.is_empty()
                 && couriers.open_appends() >= BUSY_APPENDS
                 && let Ok(Some(next)) = stoa_env::timeout(COMMIT_LINGER, input.next()).await

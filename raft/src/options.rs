@@ -1,26 +1,28 @@
-//! Timing of replication. What must hold between the numbers is checked once, at start, with both numbers in the message.
+//! The timing of heartbeats, elections and leases. The constraints between the values are checked once, at startup.
 
 use std::time::Duration;
 
 use stoa_env::planted;
 
-/// A follower that has acknowledged something so recent gets no heartbeat. Reads that are confirmed by heartbeat may wait as much longer.
+/// The leader skips the heartbeat for a follower that has acknowledged an append at most this long ago. Reads that are
+/// confirmed by heartbeat can be delayed by as much.
 const HEARTBEAT_SPARED_MAX: Duration = Duration::from_millis(50);
 
-/// Timing of all groups of a node. Equal on all nodes is wise; safety does not depend on it.
+/// The timing of all Raft groups on a node. All nodes should use the same values. Only lease reads depend on that for
+/// safety.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftTiming {
-    /// Between two heartbeats of a leader.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// Shortest wait of a follower before it campaigns, after the leader's lease has run out.
+    /// The minimum election timeout, counted from the end of the leader's lease.
     pub election_min: Duration,
-    /// Longest such wait. openraft takes this as the leader's lease, too.
+    /// The maximum election timeout. Openraft also uses it as the length of the leader's lease.
     pub election_max: Duration,
-    /// Longest one-way delay between two zones in health.
+    /// The longest one-way delay between two healthy zones.
     pub zone_delay_max: Duration,
-    /// Longest fdatasync of the log in health.
+    /// The longest fdatasync on a healthy disk.
     pub fsync_max: Duration,
-    /// How much faster or slower than true time a node's clock may run, in millionths.
+    /// How much faster or slower than true time a node's clock may run, in parts per million.
     pub clock_drift_ppm: u32,
 }
 
@@ -37,62 +39,65 @@ impl Default for RaftTiming {
     }
 }
 
-/// Two numbers of a [`RaftTiming`] that do not fit each other.
+/// A [`RaftTiming`] whose values contradict each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct TimingError(String);
 
 impl RaftTiming {
-    /// The leader's lease: a follower that heard its leader grants no vote for this long.
+    /// The length of the leader's lease. A follower grants no vote for this long after it has heard from the leader.
     pub fn lease(&self) -> Duration {
         self.election_max
     }
 
-    /// Between two messages of a node about its groups that rest.
+    /// The interval between coalesced heartbeats, which a node sends to each peer for all its quiescent groups.
     pub fn pulse(&self) -> Duration {
-        // One may be lost within a lease.
+        // Short enough that the loss of one does not outlast a lease.
         (self.heartbeat * 2).min(self.lease() / 3)
     }
 
-    /// How long a group is idle before it rests. To wake costs a write one round trip.
+    /// How long a group must be idle before it becomes quiescent. Waking it costs the next write one round trip.
     pub fn rest_after(&self) -> Duration {
         self.heartbeat * 10
     }
 
-    /// How much longer calls may take while a node is crowded with groups that are awake. A heartbeat that is answered so late gives what is left of its lease.
+    /// The extra timeout for requests while a node has many active groups. A heartbeat that is acknowledged this late
+    /// still grants the remainder of its lease.
     pub fn crowd_slack(&self) -> Duration {
         self.lease() / 2
     }
 
-    /// How long after a start a replica neither votes nor campaigns: the lease that it may have granted before, by the
-    /// slowest allowed clock.
+    /// How long a restarted replica neither votes nor campaigns. It covers a lease granted before the restart, as
+    /// measured by the slowest allowed clock.
     pub fn silence_after_start(&self) -> Duration {
         self.lease() + self.lease() * self.clock_drift_ppm / 1_000_000
     }
 
-    /// How old a quorum's acknowledgement may be for a lease read: the lease less the drift of both clocks. The leader counts
-    /// from when it sent what was acknowledged, each follower from when it got that, which is later. With a slow clock here
-    /// and a fast one there, `age / (1 - drift)` of true time must not be more than `lease / (1 + drift)`.
+    /// The maximum age of a quorum's acknowledgement for a lease read: the lease minus the drift of both clocks.
     ///
-    /// What a lease read assumes, all of it declared here or in the configuration of the cluster:
-    /// 1. No clock drifts further than `clock_drift_ppm`.
-    /// 2. Clocks run on while their machine is suspended.
-    /// 3. A replica that starts again keeps quiet for [`silence_after_start`](Self::silence_after_start).
-    /// 4. A leader that hands leadership over gives no lease read from then on: voters let its successor into the lease.
+    /// The leader measures from when it sent the request, and each follower from when it received it, which is later.
+    /// With a slow clock on the leader and a fast one on the follower, `age / (1 - drift)` must not exceed `lease / (1
+    /// + drift)`.
     ///
-    /// 5. All nodes of a cluster have the same timing: a voter waits out its own lease, not the leader's.
+    /// Lease reads assume that:
+    /// 1. No clock drifts by more than `clock_drift_ppm`.
+    /// 2. Clocks keep running while their machine is suspended.
+    /// 3. A restarted replica does not vote for [`silence_after_start`](Self::silence_after_start).
+    /// 4. A leader serves no lease read once it has begun to transfer leadership, because voters elect its successor
+    ///    without waiting for the lease.
+    /// 5. All nodes have the same timing, because a voter waits for its own lease length, not the leader's.
     ///
-    /// `replica.rs` keeps 3 and, with openraft, 4. Nothing checks 5.
+    /// `Replica` enforces 3 and, together with openraft, 4. Nothing checks 5.
     pub fn lease_read_age_max(&self) -> Duration {
         let drift_ppm = if planted!(LeaseWithoutMargin) { 0 } else { self.clock_drift_ppm };
         self.lease().saturating_sub(self.lease() * drift_ppm * 2 / 1_000_000)
     }
 
-    /// Checks the relations:
-    /// 1. A follower waits for at least three heartbeats: one may be lost and one late.
-    /// 2. A heartbeat's round trip with an fdatasync in it ends before the shortest election wait.
-    /// 3. Election waits are spread by at least two round trips, or followers would campaign at once.
-    /// 4. Drift leaves a lease worth having.
+    /// Checks these constraints:
+    /// 1. A follower waits for at least three heartbeats, because one may be lost and one late.
+    /// 2. A heartbeat's round trip, including an fdatasync, ends before the minimum election timeout.
+    /// 3. Election timeouts are spread over at least two round trips, or followers would split the vote.
+    /// 4. The clock drift is small enough to leave a useful lease.
     pub fn check(&self) -> Result<(), TimingError> {
         let fail = |text: String| Err(TimingError(text));
         let round_trip = self.zone_delay_max * 2 + self.fsync_max;
@@ -135,19 +140,20 @@ impl RaftTiming {
             election_timeout_max: self.election_max.as_millis() as u64,
             install_snapshot_timeout: crate::network::SNAPSHOT_CHUNK_LIMIT.as_millis() as u64,
             max_payload_entries: 256,
-            // Snapshots are triggered by the bytes of the log (replica.rs), not by counting entries of any size.
+            // `Replica::compact_log` triggers snapshots by the bytes of the log. Entries vary too much in size to count
+            // them.
             snapshot_policy: openraft::SnapshotPolicy::Never,
-            // The log is purged by our own call alone (replica.rs): Raft's own rule forgets that more has been asked for.
+            // Only our own calls purge the log. Openraft's policy would forget that a larger purge was requested.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // Room for statistics that are not built in.
+            // These statistics are not compiled in, so allocate the minimum.
             log_stage_capacity: Some(1),
             enable_pre_vote: Some(true),
-            // A transient machine must not lead before it has replayed: a restarted leader is elected again.
+            // The state machine is in memory and must replay the log first, so a restarted leader needs a new election.
             enable_leader_restore: Some(false),
-            // A leader that was replaced hands leadership over by our own call when its node stops it (`Replica`): Raft's
-            // own way would void its lease without a word to those who count on it.
+            // The node transfers the leadership of a removed leader when it stops it. Openraft's own step-down would
+            // end the lease without telling the code that relies on it.
             removed_leader_step_down: openraft::StepDownPolicy::Never,
-            // A replica campaigns only when its silence after the start has passed (replica.rs).
+            // `Replica` enables elections once its voting delay after startup has passed.
             enable_elect: false,
             ..Default::default()
         }

@@ -1,4 +1,4 @@
-//! Which of a leader's messages wait for the [rate limit](crate::throttle).
+//! Decides which of a leader's messages wait for the [rate limit](super::throttle).
 //!
 //! Only messages to learners wait. A voter that is behind reduces fault tolerance and may be needed for the next commit.
 //!
@@ -39,7 +39,7 @@ pub(crate) struct Pacing {
 /// The minimum progress of one transfer.
 #[derive(Clone, Copy)]
 pub(crate) struct Schedule {
-    /// Zero for log entries.
+    /// The size of the snapshot, or zero for a transfer of log entries.
     snapshot_bytes: u64,
     log_start: u64,
     pub sent: u64,

@@ -1,4 +1,4 @@
-//! A partition of the store as a [`Machine`], and the view of it that readers on other threads hold.
+//! The state machine of a store partition, and the view through which other threads read it.
 
 use std::cmp::Ordering;
 use std::io;
@@ -21,26 +21,26 @@ use stoa_protocol::versions::{
     STORAGE_VERSION, VALUE_TIMES_VERSION, WRITES_VERSION,
 };
 
-/// Rows that are looked at in one go while it is quiet: commands that come meanwhile wait for a millisecond or two.
+/// The number of rows per step of memory compaction. A step delays commands by one or two milliseconds.
 const TIDY_ROWS: usize = 8_192;
 
-/// A partition under replication.
+/// Applies log entries to one partition of the store.
 pub struct PartitionMachine {
     partition: Partition,
     options: StoreOptions,
-    /// The highest cluster version that this node speaks.
+    /// The highest cluster version that this node supports.
     speaks: u32,
-    /// Tells the version that the cluster is at, as far as this node knows: it decides the format of snapshots.
+    /// Returns the cluster version as known to this node, which determines the snapshot format.
     cluster_version: Box<dyn Fn() -> u32 + Send + Sync>,
-    /// Tells when a stamp was applied. Nothing of the partition's state follows from that.
+    /// Used only to record when a timestamp was applied. The replicated state never depends on it.
     clock: Arc<dyn Clock>,
     view: PartitionView,
-    /// The files of the snapshot that rows still lie in, by chunk.
+    /// The file of each snapshot chunk, for error messages, until all rows are hydrated.
     files: Vec<PathBuf>,
     writers: RecentWriters,
 }
 
-/// The cluster version from which on a command may be proposed: an earlier program cannot read it.
+/// The lowest cluster version at which a command may be proposed. Older releases cannot decode it.
 fn version_of(command: &Command) -> u32 {
     match command {
         Command::Packed(_) => stoa_protocol::versions::PACKING_VERSION,
@@ -68,7 +68,8 @@ fn version_of(command: &Command) -> u32 {
     }
 }
 
-/// A definition or a write as the entry of a log of a cluster at this version: by the rule that belongs to it.
+/// Encodes a command for the log. Before cluster version `VALUE_TIMES_VERSION`, definitions and writes use the older
+/// form with one event time per row.
 pub fn partition_entry(command: Command, cluster_version: u32) -> Bytes {
     match cluster_version >= VALUE_TIMES_VERSION {
         true => command.encode(),
@@ -88,8 +89,8 @@ pub(crate) fn unpack_results(packed: &Bytes) -> Result<Vec<Result<Bytes, ErrorBo
     Ok(results)
 }
 
-/// What the rest of the node sees of a partition; clones share it. A snapshot that is installed replaces the partition
-/// behind it: the lock below is taken for the copying of a handle, never while rows are read or applied.
+/// The rest of the node's handle to a partition. Clones share it. Installing a snapshot replaces the partition behind
+/// it. Its lock is held only to copy a handle, never while rows are read or written.
 #[derive(Clone)]
 pub struct PartitionView {
     shared: Arc<RwLock<Shared>>,
@@ -103,29 +104,29 @@ struct Shared {
 }
 
 impl PartitionView {
-    /// The reader of the partition as it is now.
+    /// A reader of the current partition.
     pub fn reader(&self) -> PartitionReader {
         self.shared.read().unwrap_or_else(|e| e.into_inner()).reader.clone()
     }
 
-    /// The groups that the partition's log has defined.
+    /// The feature groups that the partition's log has defined.
     pub fn definitions(&self) -> Arc<Vec<FeatureGroup>> {
         self.shared.read().unwrap_or_else(|e| e.into_inner()).definitions.clone()
     }
 
-    /// One group's definition.
+    /// The definition of one feature group.
     pub fn definition(&self, id: FeatureGroupId) -> Option<FeatureGroup> {
         self.definitions().iter().find(|group| group.id == id).cloned()
     }
 
-    /// Whether any group of the partition has a time to live.
+    /// Whether any feature group of the partition has rows that expire.
     #[inline]
     pub fn expires(&self) -> bool {
         self.time.expires()
     }
 
-    /// The partition's time as this replica knows it: the newest stamp in its log, and what has passed since by its own
-    /// clock; microseconds since 1970-01-01T00:00:00Z, `i64::MIN` before the first. Only a rewind sets it back.
+    /// The partition time on this replica, in microseconds since 1970: the newest timestamp in its log, plus the time
+    /// that has passed since on its own clock. It is `i64::MIN` before the first timestamp. Only a rewind decreases it.
     pub fn time_us(&self, now: BootTime) -> i64 {
         self.time.tell(now)
     }
@@ -140,14 +141,15 @@ impl PartitionView {
         self.time.since_leap_us(now)
     }
 
-    /// The logical digests at one place of the log.
+    /// The logical digests of the partition, all at the same log index.
     pub fn digest(&self) -> DigestAnswer {
         self.reader().digest()
     }
 }
 
 impl PartitionMachine {
-    /// An empty partition and the view of it. What belongs to a cluster version above `speaks` it does not understand.
+    /// Creates an empty partition and its view. Commands that need a cluster version above `version_max` halt the
+    /// replica.
     pub fn new(options: StoreOptions, speaks: u32, clock: Arc<dyn Clock>) -> (Self, PartitionView) {
         let (partition, reader) = Partition::new(options.clone());
         let shared = Shared { reader, definitions: Arc::default() };
@@ -158,17 +160,17 @@ impl PartitionMachine {
         (Self { partition, options, speaks, cluster_version, clock, view: view.clone(), files, writers }, view)
     }
 
-    /// The same in a cluster whose version this tells. Without it, snapshots have no deltas.
+    /// Sets the function that returns the cluster version. Without it, snapshots have no deltas.
     pub fn in_cluster(self, version: impl Fn() -> u32 + Send + Sync + 'static) -> Self {
         Self { cluster_version: Box::new(version), ..self }
     }
 
-    /// How far a writer session has come.
+    /// The progress of a writer session.
     pub fn session(&self, session: u128) -> SessionAnswer {
         self.partition.session(session)
     }
 
-    /// The writer session that was used last, of those with this upper half of their numbers that are remembered.
+    /// The most recently used of the remembered writer sessions whose ID has this upper half.
     pub fn newest_session(&self, upper_half: u64) -> Option<u128> {
         self.partition.newest_session(upper_half)
     }
@@ -184,7 +186,7 @@ impl PartitionMachine {
         recent
     }
 
-    /// The partition, to look at between two commands.
+    /// The partition, for inspection between two entries.
     pub fn partition(&self) -> &Partition {
         &self.partition
     }
@@ -226,7 +228,7 @@ impl PartitionMachine {
 
     fn publish_definitions(&self) {
         let definitions = Arc::new(self.partition.groups().cloned().collect::<Vec<_>>());
-        // Nobody reads a group that was dropped.
+        // Dropped feature groups have no readers.
         self.view.time.set_expires(definitions.iter().any(|group| group.depends_on_time() && !group.has_ended()));
         self.view.shared.write().unwrap_or_else(|e| e.into_inner()).definitions = definitions;
     }
@@ -245,7 +247,7 @@ impl Machine for PartitionMachine {
             return Err(ApplyError::Unreadable(error));
         }
         if matches!(&command, Command::Define(group) | Command::DefineByRow(group) if group.depends_on_time()) {
-            // Before readers find the definition: from then on they need the time.
+            // Set this before the definition becomes visible, because its readers need the time.
             self.view.time.set_expires(true);
         }
         let before = self.partition.time_us();
@@ -261,7 +263,7 @@ impl Machine for PartitionMachine {
     }
 
     fn skip(&mut self, index: LogIndex) {
-        // Entry 0 is the group's first membership: a partition begins at index 0.
+        // Entry 0 is the initial membership. An empty partition is already at index 0.
         if index > LogIndex(0) {
             self.partition.apply(index, &Command::Noop);
         }
@@ -314,7 +316,7 @@ impl Machine for PartitionMachine {
     }
 }
 
-/// Bytes of a snapshot that are not what was written, in one of these files.
+/// The error for a damaged snapshot, with the name of the affected file if it is known.
 fn damage(files: &[PathBuf], error: &RestoreError) -> io::Error {
     let file = error.chunk().and_then(|chunk| files.get(chunk as usize));
     let place = file.map_or_else(String::new, |file| format!(" ({})", file.display()));

@@ -1,35 +1,37 @@
-//! The time of a partition as one replica knows it, by which rows expire.
+//! One replica's estimate of the partition time, against which rows expire.
 //!
-//! Leaders stamp their time into commands, and the log's time is the largest stamp so far. Between two stamps time goes on
-//! with the replica's own boot clock, from the moment at which it applied the newer one. So no replica asks a calendar, a
-//! partition that nobody writes to still grows older, and a replica that lags is behind by as much as its rows are.
+//! Leaders put timestamps into commands, and the log's time is the largest so far. Between timestamps, the replica's
+//! boot clock advances the time from the moment when it applied the last one. So no replica reads a wall clock, an idle
+//! partition still ages, and a lagging replica's time is as old as its rows.
 //!
-//! Only a rewind of the log's time sets it back. A stamp that says less than what the clock has come to may have been on its way for long, or the clock
-//! may run fast: the clock is believed, less what it may have gained since the stamp before ([`DRIFT_PPM_MAX`]).
+//! Only a rewind of the log's time decreases it. If a timestamp is behind the local estimate, either it was delayed or
+//! the local clock runs fast. The estimate is then kept, minus the most that the clock can have gained since the
+//! previous timestamp ([`DRIFT_PPM_MAX`]).
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use stoa_env::BootTime;
 
-/// How much faster a clock may run than true time, in millionths: the drift that nodes count with unless told otherwise.
+/// How much faster than true time a clock may run, in parts per million. It equals the default of
+/// `RaftTiming::clock_drift_ppm`.
 const DRIFT_PPM_MAX: i64 = 10_000;
 
 /// A timestamp that advances the time by more than this follows a long downtime, or comes from wrong clocks.
 const LEAP_US_MIN: i64 = 600_000_000;
 
-/// No stamp has been applied.
+/// No timestamp has been applied.
 const UNKNOWN: i64 = i64::MIN;
 
-/// The time of a partition, in microseconds since 1970-01-01T00:00:00Z.
+/// The partition time, in microseconds since 1970.
 #[derive(Debug)]
 pub(crate) struct PartitionTime {
-    /// Whether anything of the partition expires.
+    /// Whether any rows of the partition expire.
     expires: AtomicBool,
-    /// The time less the boot time, when the newest stamp was applied.
+    /// The partition time minus the boot time, as of the last timestamp.
     ahead: AtomicI64,
-    /// When that was, in boot time. Who applies alone writes and reads it.
+    /// The boot time at which that timestamp was applied. Only the apply task accesses it.
     noted: AtomicI64,
-    /// The latest time that was told.
+    /// The highest time returned so far, which keeps the result monotonic.
     told: AtomicI64,
     /// The boot time of the last leap.
     leapt: AtomicI64,
@@ -52,14 +54,14 @@ impl Default for PartitionTime {
 }
 
 impl PartitionTime {
-    /// Notes that the log's time has risen to `stamp_us`.
+    /// Records that the log's time has advanced to `stamp_us`.
     pub fn note(&self, stamp_us: i64, now: BootTime) {
         let (now_us, ahead) = (micros(now), self.ahead.load(Ordering::Relaxed));
         let passed = now_us.saturating_sub(self.noted.load(Ordering::Relaxed));
         if self.would_leap(stamp_us, now) {
             self.leapt.store(now_us, Ordering::Relaxed);
         }
-        // Rounded up: stamps may come in quick succession.
+        // Round up, because timestamps may arrive in quick succession.
         let gained = passed.saturating_mul(DRIFT_PPM_MAX).saturating_add(999_999) / 1_000_000;
         let held = if ahead == UNKNOWN { UNKNOWN } else { ahead.saturating_sub(gained) };
         self.ahead.store(stamp_us.saturating_sub(now_us).max(held), Ordering::Relaxed);
@@ -70,7 +72,7 @@ impl PartitionTime {
         }
     }
 
-    /// Notes that the log's time was set back to `stamp_us`.
+    /// Records that the log's time was set back to `stamp_us`.
     pub fn rewind(&self, stamp_us: i64, now: BootTime) {
         self.rewound.store(true, Ordering::Relaxed);
         self.ahead.store(stamp_us.saturating_sub(micros(now)), Ordering::Relaxed);
@@ -88,18 +90,18 @@ impl PartitionTime {
         micros(now).saturating_sub(self.leapt.load(Ordering::Relaxed))
     }
 
-    /// Notes whether any group has a time to live.
+    /// Records whether any feature group has rows that expire.
     pub fn set_expires(&self, expires: bool) {
         self.expires.store(expires, Ordering::Release);
     }
 
-    /// Whether any group has a time to live.
+    /// Whether any feature group has rows that expire.
     #[inline]
     pub fn expires(&self) -> bool {
         self.expires.load(Ordering::Acquire)
     }
 
-    /// The time now; `i64::MIN` before the first stamp.
+    /// The partition time at `now`, or `i64::MIN` before the first timestamp.
     pub fn tell(&self, now: BootTime) -> i64 {
         let ahead = self.ahead.load(Ordering::Relaxed);
         if ahead == UNKNOWN {

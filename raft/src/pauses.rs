@@ -1,11 +1,11 @@
-//! Ends the pauses of a group's links to nodes that answer nothing. Raft waits for a link to return: before it lets entries go, and before
-//! the link's task ends.
+//! Interrupts links that are backing off from an unresponsive node. Openraft waits for a link's current call to return
+//! before it purges the log and before it stops the link's task.
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-/// The pauses of one group's links; clones share them.
+/// The interrupt signal for all links of one group. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Pauses(Arc<Semaphore>);
 
@@ -14,17 +14,17 @@ impl Pauses {
         Self(Arc::new(Semaphore::new(0)))
     }
 
-    /// Ends the oldest pause, or else the next one.
+    /// Interrupts the oldest backoff, or the next one if no link is backing off.
     pub fn end_one(&self) {
         self.0.add_permits(usize::from(self.0.available_permits() == 0));
     }
 
-    /// Ends all, those to come too.
+    /// Interrupts all current and future backoffs.
     pub fn end_all(&self) {
         self.0.close();
     }
 
-    /// Waits until the caller's pause is ended.
+    /// Waits until the caller's backoff is interrupted.
     pub async fn ended(&self) {
         if let Ok(turn) = self.0.acquire().await {
             turn.forget();

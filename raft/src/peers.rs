@@ -1,5 +1,5 @@
-//! Calls to other nodes by their number: addresses come from the map, frames are put around bodies, and every call ends
-//! by its limit.
+//! Sends requests to other nodes by ID. This layer resolves addresses, frames messages, and checks the cluster ID and
+//! recovery epoch of responses. Every request has a timeout.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,29 +23,29 @@ use crate::epochs::Epochs;
 const _: () =
     assert!(FRAME_BYTES_MAX <= stoa_env::FRAME_BYTES_MAX, "the transport carries every frame of the protocol");
 
-/// Why a call to another node gave no answer.
+/// Why a request to another node failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CallError {
-    /// The map knows no such node.
+    /// No address is known for the node.
     #[error("node {0} is not in the cluster map")]
     UnknownNode(NodeId),
-    /// The message did not get there, or its answer not back.
+    /// The request or its response was not delivered.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// The node answered with an error.
+    /// The node responded with an error.
     #[error(transparent)]
     Refused(#[from] ErrorBody),
-    /// The answer makes no sense.
+    /// The response is invalid.
     #[error("invalid response from node {node}: {why}")]
     BadAnswer {
-        /// Who answered.
+        /// The responding node.
         node: NodeId,
-        /// What is wrong.
+        /// What is wrong with the response.
         why: String,
     },
 }
 
-/// The way to all other nodes; clones share it.
+/// The RPC client for all other nodes. Clones share its address book.
 #[derive(Clone)]
 pub struct Peers {
     transport: BoxedTransport,
@@ -53,17 +53,17 @@ pub struct Peers {
     book: Arc<RwLock<BTreeMap<NodeId, Place>>>,
     next_request: Arc<AtomicU64>,
     epochs: Arc<Epochs>,
-    /// Wakes those who wait for a node's next answer.
+    /// Wakes the tasks that wait for a node's next response.
     awaited: Arc<Mutex<BTreeMap<NodeId, watch::Sender<()>>>>,
 }
 
-/// Where a node listens. The cluster's map and this node's configuration may say different things of one that has come back under
-/// another address: either may be the newer one.
+/// The known addresses of a node. The cluster map and the local configuration can disagree after the node has changed
+/// its address, and either may be newer.
 #[derive(Debug, Clone, Copy, Default)]
 struct Place {
     by_map: Option<SocketAddr>,
     by_config: Option<SocketAddr>,
-    /// Whether the one of the map was of no use, and the other one is tried.
+    /// Whether the map's address has failed, so that the configured one is tried.
     prefers_config: bool,
 }
 
@@ -75,7 +75,7 @@ impl Place {
         }
     }
 
-    /// The node is not at an address.
+    /// Switches to the other address if `addr` is the current one.
     fn doubt(&mut self, addr: SocketAddr) {
         if self.addr() == Some(addr) {
             self.prefers_config = !self.prefers_config;
@@ -102,7 +102,7 @@ impl Peers {
         &self.epochs
     }
 
-    /// Reaches one node at this address, without changing where other callers look for it.
+    /// Returns a client that reaches `node` at this address, without changing the shared address book.
     #[must_use]
     pub fn at(&self, node: NodeId, addr: SocketAddr) -> Self {
         let peers = Self { book: Arc::default(), ..self.clone() };
@@ -110,7 +110,7 @@ impl Peers {
         peers
     }
 
-    /// Learns where a node listens, as the cluster has it; a later address replaces an earlier one.
+    /// Records a node's address from the cluster map, replacing an earlier one.
     pub fn learn(&self, node: NodeId, addr: SocketAddr) {
         self.note(node, |place| {
             if place.by_map != Some(addr) {
@@ -119,8 +119,8 @@ impl Peers {
         });
     }
 
-    /// Learns where a node listens, as the configuration of this one has it: it is asked there if the cluster knows no other place, or
-    /// that one is of no use.
+    /// Records a node's address from the local configuration. It is used if the map has no address, or if that one
+    /// fails.
     pub fn learn_configured(&self, node: NodeId, addr: SocketAddr) {
         self.note(node, |place| place.by_config = Some(addr));
     }
@@ -129,17 +129,17 @@ impl Peers {
         change(self.book.write().unwrap_or_else(|e| e.into_inner()).entry(node).or_default());
     }
 
-    /// Of how many nodes that is known: of those of the map, and of the first members.
+    /// The number of nodes with a known address, from the map or the configuration.
     pub fn known(&self) -> usize {
         self.book.read().unwrap_or_else(|e| e.into_inner()).len()
     }
 
-    /// Where a node listens.
+    /// The address currently in use for a node.
     pub fn addr(&self, node: NodeId) -> Option<SocketAddr> {
         self.book.read().unwrap_or_else(|e| e.into_inner()).get(&node).and_then(Place::addr)
     }
 
-    /// Whether a node answers at an address, or any of this cluster: its certificate says who it is.
+    /// Whether `node`, or for `None` any node of this cluster, responds at `addr`. Its certificate identifies it.
     pub async fn is_at(&self, node: Option<NodeId>, addr: SocketAddr, limit: Duration) -> bool {
         let header = FrameHeader {
             kind: Kind::Ping as u16,
@@ -154,13 +154,13 @@ impl Peers {
         answer.is_ok_and(|answer| decode_frame(&answer).is_ok_and(|(header, _)| header.cluster == self.cluster))
     }
 
-    /// Waits until a node answers anybody's call.
+    /// Waits until the node responds to any request from this one.
     pub(crate) async fn next_answer(&self, node: NodeId) {
         let mut answered = self.awaited.lock().unwrap_or_else(|e| e.into_inner()).entry(node).or_default().subscribe();
         let _ends_with_its_sender = answered.changed().await;
     }
 
-    /// Sends `body` to a node and waits for the body of its answer, `limit` at the most.
+    /// Sends `body` to a node and returns the body of its response. It waits for at most `limit`.
     pub async fn call(
         &self,
         node: NodeId,
@@ -172,7 +172,7 @@ impl Peers {
         self.send(node, channel, kind, body.into(), limit).await
     }
 
-    /// The same without a copy.
+    /// Like [`Self::call`], without copying the body.
     pub(crate) async fn send(
         &self,
         node: NodeId,
@@ -201,7 +201,7 @@ impl Peers {
         let frame = seal_frame(&header, body);
         let answer = self.transport.call(Peer { addr, node: Some(node.0) }, channel, frame, limit).await;
         let answer = answer.inspect_err(|error| {
-            // Whoever was reached is there, however slow.
+            // Other errors mean that the node was reached, so its address is right.
             if matches!(error, TransportError::NotSent { .. } | TransportError::Untrusted { .. }) {
                 self.note(node, |place| place.doubt(addr));
             }

@@ -1,5 +1,5 @@
-//! What an answer binds a replica to. Whoever counts on it must find it after any crash, so it is on the replica's disk
-//! before the answer leaves it.
+//! The state that a Raft response declares to be durable. Raft requires it to be on disk before the response is sent,
+//! and the simulator checks that.
 
 use stoa_protocol::ReplicaId;
 
@@ -8,22 +8,22 @@ use crate::messages::Appended;
 use crate::standing::LogPlace;
 use crate::types::decode_snapshot_meta;
 
-/// What a replica has promised to another.
+/// What a replica has acknowledged to another, and must still have after any crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Promise {
-    /// To vote for nobody else in this term.
+    /// It has granted its vote, and will vote for no other candidate in this term.
     Vote {
         /// The term.
         term: u64,
         /// The candidate.
         candidate: ReplicaId,
     },
-    /// To have the log up to here.
+    /// It has the log up to this position.
     Entries(LogPlace),
 }
 
 impl Promise {
-    /// What `answer` to `call` promises, if anything.
+    /// What `response` to `request` acknowledges, if anything.
     pub fn of(call: &RaftCall, answer: &RaftAnswer) -> Option<Self> {
         let place = |id: &crate::types::LogId| LogPlace { index: id.index, term: id.leader_id.term };
         match (call, answer) {

@@ -1,4 +1,5 @@
-//! Removes what a replica stores from before a log index. Each call takes one step, and the node repeats it.
+//! Removes everything that a replica stores from before a log index, so that erased rows leave the disk. Each call
+//! takes one step, and the node repeats them until they are done.
 
 use std::io;
 
@@ -14,7 +15,7 @@ fn reaches(id: Option<LogId>, index: LogIndex) -> bool {
 }
 
 impl Replica {
-    /// Whether its newest snapshot includes an entry.
+    /// Whether its newest snapshot includes the entry at `index`.
     pub fn has_snapshot_of(&self, index: LogIndex) -> bool {
         reaches(self.metrics().snapshot, index)
     }
@@ -28,19 +29,20 @@ impl Replica {
         }
     }
 
-    /// If this replica leads, the nodes of the members that have not confirmed an entry.
+    /// On the leader, the nodes of the members that have not acknowledged the entry at `index`.
     pub fn nodes_lacking(&self, index: LogIndex) -> Vec<NodeId> {
         let metrics = self.metrics();
         let lacking = metrics.replication.iter().flatten().filter(|(_, matched)| !reaches(**matched, index));
         lacking.filter_map(|(id, _)| Some(metrics.membership_config.membership().get_node(id)?.node())).collect()
     }
 
-    /// Whether its log has no entry up to an index.
+    /// Whether all entries up to `index` have been purged from its log.
     pub fn is_compacted_through(&self, index: LogIndex) -> bool {
         reaches(self.metrics().purged, index)
     }
 
-    /// Starts to drop the entries up to an index that a snapshot includes, whoever may still need them.
+    /// Starts to purge the entries up to `index`, which a snapshot must include, even if a follower or consumer still
+    /// needs them.
     pub async fn compact_through(&self, index: LogIndex) {
         match self.context.run(self.raft.trigger().purge_log(index.0)).await {
             Ok(()) => self.pauses.end_one(),
@@ -55,7 +57,8 @@ impl Replica {
 }
 
 impl ReplicaEnvironment {
-    /// Whether a group has snapshot files that may be from before an index. If not, a crash brings none back.
+    /// Whether a group has snapshot files that may be from before `index`. A result of `false` is durable: no crash
+    /// brings such files back.
     pub async fn has_snapshot_before(&self, partition: PartitionId, index: LogIndex) -> io::Result<bool> {
         let dir = self.snapshot_dir.join(partition.to_string());
         let paths = self.disk.list(&dir).await?;

@@ -1,9 +1,12 @@
-//! A group that nobody writes to rests: Raft's timers stop ([`Rest`]), and its node sends a [`Beat`] for it, in one message with those of
-//! all others.
+//! Quiescence: an idle Raft group stops its timers, like a quiesced range in CockroachDB or a hibernated region in
+//! TiKV. Instead, its node sends each peer one coalesced heartbeat for all quiescent groups, with a [`GroupHeartbeat`]
+//! for each. [`state`] makes the decisions, and this module connects them to openraft. A *tick* is one coalesced
+//! heartbeat interval.
 //!
-//! An [`Echo::Same`] also says how fresh the asker is. Every acknowledged write lies in two logs of three. The asker's ended at a
-//! committed entry when it asked, the other's at the same one later, both in that entry's term: so nothing behind that entry was
-//! acknowledged before the question, nor have the voters changed.
+//! The reply [`HeartbeatReply::Same`] also proves that the sender is up to date. Every acknowledged write is in two of
+//! the three logs. The sender's log ended at a committed entry when it asked, and the receiver's ended at the same
+//! entry later, both in that entry's term. So no later entry was acknowledged before the request, and the voters have
+//! not changed.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -18,7 +21,7 @@ use crate::replica::Replica;
 use crate::rest::{Rest, Role, Settled};
 use crate::standing::LogPlace;
 
-/// The beats of one replica in one pulse, each with the node that is asked.
+/// One replica's entries for the coalesced heartbeats of one tick, each with its destination.
 type Beats = std::iter::Take<std::array::IntoIter<(NodeId, Beat), 2>>;
 
 /// See [`Replica::await_heartbeat`].
@@ -31,15 +34,18 @@ impl Drop for AwaitsHeartbeat<'_> {
 }
 
 impl Replica {
-    /// Whether beats stand for its heartbeats.
+    /// Whether coalesced heartbeats have replaced the group's own.
     pub fn rests(&self) -> bool {
         self.with_rest(|rest, _| !rest.is_awake())
     }
 
-    /// Once in each [pulse](crate::RaftTiming::pulse): what to ask of which nodes. One that misses its leader wakes and campaigns, if
-    /// its node says that one of its rank may: 0 is the follower whose turn it is, 1 the other. On a crowded node a leader rests sooner.
+    /// Advances quiescence by one [tick](crate::RaftTiming::pulse), and returns this group's entries for the coalesced
+    /// heartbeats, if it has any.
+    ///
+    /// A follower whose leader has timed out wakes and campaigns if `may_campaign` allows its rank: 0 for the
+    /// designated successor, 1 for the other follower. A leader on an overloaded node becomes quiescent sooner.
     pub fn beats(&self, is_crowded: bool, may_campaign: impl FnOnce(u32) -> bool) -> Option<Beats> {
-        // What a group has settled on stays true for as long as the log does not move.
+        // A recorded idle state stays valid as long as the log does not change.
         let (mut leader, mut may_vote) = (None, true);
         let led = match self.with_rest(|rest, _| rest.state()) {
             Some((Role::Follows { .. }, _)) => None,
@@ -57,7 +63,8 @@ impl Replica {
             if rest.misses_leader(now).is_some_and(may_campaign) {
                 rest.wake(now);
             }
-            // After all that may wake it: a follower may have taken over meanwhile.
+            // This comes after everything that can wake the replica, because a follower may have become the leader
+            // meanwhile.
             match may_vote {
                 true => rest.note_leader(leader, now),
                 false => rest.note_no_vote(),
@@ -69,7 +76,8 @@ impl Replica {
         Some(others.map(beat).into_iter().take(asked))
     }
 
-    /// Answers a beat of the replica on node `from`.
+    /// Replies to this group's entry in a coalesced heartbeat from node `from`. A follower becomes quiescent if the
+    /// entry is from its leader and matches the end of its log.
     pub fn echo(&self, from: NodeId, beat: &Beat) -> Echo {
         if beat.to != self.id() || self.is_out() {
             return Echo::Absent;
@@ -94,7 +102,7 @@ impl Replica {
         Echo::Same
     }
 
-    /// Takes the answer to a beat that was sent at `asked`.
+    /// Handles the reply to an entry of a coalesced heartbeat that was sent at `sent_at`.
     pub fn on_echo(&self, beat: &Beat, echo: Echo, asked: BootTime) {
         self.with_rest(|rest, now| {
             let Some((_, settled)) = rest.state().filter(|(_, settled)| settled.at == place_of(beat)) else { return };
@@ -107,16 +115,16 @@ impl Replica {
         });
     }
 
-    /// A leader wakes, or stays awake for a while longer. A follower is left alone: its timer has run out long ago, and it
-    /// would campaign.
+    /// Wakes a leader, or keeps it awake for longer. A follower is not woken: its election timer expired long ago, so
+    /// it would campaign.
     pub(crate) fn stir(&self) {
         if self.leads() {
             self.with_rest(Rest::stir);
         }
     }
 
-    /// Before a proposal, which Raft refuses without a lease: one that has rested gets one by a round trip. Says how much of `limit` is left, and
-    /// gives the place among those that wake, if it took one.
+    /// Makes sure that the leader has a lease, without which openraft rejects proposals. A leader that was quiescent
+    /// needs one round trip for that. Returns the remainder of `limit`, and the wake permit if one was needed.
     pub(crate) async fn rouse(&self, limit: Duration) -> Result<(Duration, Option<Waking>), ErrorBody> {
         let (lease, began) = (self.timing.lease(), self.context.clock.boot());
         let left = || limit.saturating_sub(self.context.clock.boot().since(began));
@@ -134,7 +142,7 @@ impl Replica {
         if self.with_rest(|rest, now| rest.has_just_woken(now)) && !has_lease() {
             self.barrier(left().min(lease)).await?;
         }
-        // One that has just been elected gets its lease with the answers to its first entry.
+        // A newly elected leader gets its lease from the responses to its first entry.
         let is_acked = || self.metrics().last_quorum_acked.is_some() || !self.leads();
         if !is_acked() && !self.until((left() / 2).min(lease), is_acked).await {
             let message = format!(
@@ -146,13 +154,14 @@ impl Replica {
         Ok((left(), waking))
     }
 
-    /// A leader that rests waits for a place among those that wake, or until something else has woken it. The root group goes first.
+    /// A quiescent leader waits for a wake permit, or until something else wakes it. The metadata group needs no
+    /// permit.
     async fn wait_to_wake(&self, limit: Duration) -> Result<Option<Waking>, ErrorBody> {
         let woken = self.woken.notified();
         if !self.rests() || !self.leads() || self.partition() == ROOT_PARTITION {
             return Ok(None);
         }
-        // Later proposals stay behind this one.
+        // Keep later proposals behind this one.
         let _closed = self.door.try_write();
         tokio::select! {
             biased;
@@ -161,8 +170,8 @@ impl Replica {
         }
     }
 
-    /// Keeps a place among those that wake until a proposal is done, but for no more than a lease from here on: one that stands still must not keep
-    /// other groups at rest.
+    /// Runs a proposal and holds the wake permit until it finishes, but for at most one lease period. A stalled group
+    /// must not keep others from waking.
     pub(crate) async fn while_waking<F: Future>(&self, place: Option<Waking>, proposal: F) -> F::Output {
         let mut proposal = std::pin::pin!(proposal);
         if let Some(_place) = place
@@ -173,13 +182,15 @@ impl Replica {
         proposal.await
     }
 
-    /// Until the guard is dropped, a call counts as waiting for the answers to a heartbeat. Says whether there may be no next one.
+    /// Registers a request that waits for heartbeat responses, until the guard is dropped. Also returns whether the
+    /// request must trigger a heartbeat itself, because no regular one may follow.
     pub(crate) fn await_heartbeat(&self) -> (AwaitsHeartbeat<'_>, bool) {
         let may_rest = self.with_rest(|rest, _| rest.begin_wait());
         (AwaitsHeartbeat(self), may_rest)
     }
 
-    /// After Raft has answered another replica, and so has set its timer anew. `leader_commit` is that of an append.
+    /// Updates quiescence after Raft has responded to a peer, which resets its election timer. `leader_commit` is that
+    /// of an AppendEntries request.
     pub(crate) fn note_answer(&self, answer: &RaftAnswer, leader_commit: Option<u64>) {
         self.with_rest(|rest, now| {
             self.wake_if_moved(rest, now);
@@ -195,7 +206,7 @@ impl Replica {
         });
     }
 
-    /// The one way to the state of rest, so that Raft's timers always follow it.
+    /// Updates the quiescence state. All access goes through here, so that Raft's timers always match it.
     pub(crate) fn with_rest<V>(&self, step: impl FnOnce(&mut Rest, BootTime) -> V) -> V {
         let mut rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner);
         let (ticked, was_awake) = (rest.ticks(), rest.is_awake());
@@ -209,7 +220,7 @@ impl Replica {
         value
     }
 
-    /// Starts or stops both: that of a leader's heartbeats, and that of elections.
+    /// Starts or stops the heartbeat and election timers.
     pub(crate) fn set_timers(&self, rest: &Rest) {
         self.raft.runtime_config().tick(rest.ticks());
         self.raft.runtime_config().elect(rest.ticks() && !self.is_silent());
@@ -221,7 +232,7 @@ impl Replica {
         }
     }
 
-    /// By the rule by which Raft's timers let it campaign.
+    /// Whether this replica is a voter, by the same rule that openraft applies before it campaigns.
     fn may_vote(&self) -> bool {
         let metrics = self.metrics();
         let known = [&metrics.membership_config, &metrics.committed_membership_config];

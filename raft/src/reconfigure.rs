@@ -1,22 +1,25 @@
-//! The members of a group, and how its leader changes them: one step at a time, each derived from what the group has
-//! committed, so that whoever leads next goes on where the last one stopped.
+//! Membership changes. The leader performs a replica move one step at a time, and derives each step from the committed
+//! membership. So a new leader continues where its predecessor stopped.
 //!
-//! What may be done follows from the plan of the move in the root state ([`crate::root::moves`]) and from the membership:
+//! The next step depends on the membership, and on the stage of the move in the cluster metadata
+//! ([`stoa_cluster::moves`]):
 //!
-//! | membership (committed) | stage | step |
+//! | Committed membership | Stage | Step |
 //! |---|---|---|
-//! | joint | any | the new half alone: no joint configuration stays |
-//! | the old one votes, the new one is unknown | any | the new one becomes a learner |
-//! | the old one votes, the new one learns and lags | Adding | wait |
-//! | the old one votes, the new one learns and has caught up | Adding | report it |
-//! | the old one votes, the new one learns | Switching | joint configuration: the old one out, the new one in |
-//! | the new one votes, the old one does not | any | report it |
-//! | neither votes | any | nothing: the plan is older than the membership |
+//! | Joint | any | Leave the joint configuration for its new half. |
+//! | The old replica votes, and the new one is no member | any | Add the new one as a learner. |
+//! | The old replica votes, and the learner lags | Adding | Wait. |
+//! | The old replica votes, and the learner has caught up | Adding | Report that. |
+//! | The old replica votes, and the new one is a learner | Switching | Swap them by joint consensus. |
+//! | The new replica votes, and the old one does not | any | Report that. |
+//! | Neither votes | any | Nothing: the move is older than the membership. |
 //!
-//! A leader that has been voted out leads on until its node hands over and stops it. It reports, and changes no members: the
-//! next leader does. A leader that was deposed can commit none of this, and each change names the membership that it was derived from. A
-//! plan that is older than the truth does no harm: numbers are never used again, so its old replica votes no more, or its
-//! new one becomes a learner once more, and learners that no move knows are removed.
+//! A leader that has been removed from the voters keeps leading until its node transfers leadership and stops it. It
+//! still reports, but leaves further changes to the next leader. A deposed leader cannot commit any change, and each
+//! change is conditional on the membership that it was derived from.
+//!
+//! Outdated metadata does no harm, because replica IDs are never reused. Either the move's old replica no longer votes,
+//! or its new replica becomes a learner again and is then removed, like every learner that belongs to no move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,38 +33,39 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, ReplicaId};
 use crate::replica::Replica;
 use crate::types::{LogId, Member, Membership};
 
-/// How many entries a learner may lag and still count as caught up: one append's worth. What it lacks comes while the
+/// A learner counts as caught up if it lacks at most this many entries, which is one append. It receives them while the
 /// voters change.
 const LAG_MAX: u64 = 256;
 
-/// Between two looks at how far the other voters are.
+/// How often [`Replica::check_removable`] checks the progress of the other voters.
 const SPARE_LOOK: Duration = Duration::from_millis(10);
 
-/// The members of a group, as one replica knows them.
+/// The membership of a group, as known to one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
-    /// The place in the log of the membership that counts.
+    /// The log index of the membership in effect.
     pub at: LogIndex,
     /// Whether this replica knows it to be committed.
     pub committed: bool,
     /// Each voter set: one, or two while the configuration is joint.
     pub voters: Vec<Vec<(ReplicaId, NodeId)>>,
-    /// Replicas that get the log and do not vote.
+    /// The replicas that receive the log but do not vote.
     pub learners: Vec<(ReplicaId, NodeId)>,
 }
 
-/// What a leader does next for a move.
+/// The leader's next step in a move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
     Wait,
     AddLearner,
-    /// A joint configuration with these voters, then these alone; at once the latter if it is joint already.
+    /// Changes to these voters by joint consensus, or only leaves the joint configuration if the group is already in
+    /// it.
     SetVoters(BTreeSet<u64>),
     Report(MoveStep),
 }
 
 impl Step {
-    /// What a leader does of it, which is one of the voters or not any more.
+    /// Restricts the step for a leader that is no longer a voter.
     fn of_leader(self, votes: bool) -> Self {
         match self {
             Self::AddLearner | Self::SetVoters(_) if !votes => Self::Wait,
@@ -70,7 +74,8 @@ impl Step {
     }
 }
 
-/// The table above. `matched` is how far the new replica's log is known to be equal, `last` the end of the leader's.
+/// Implements the table in the module documentation. `at` is the index of the membership, `matched` the new replica's
+/// match index, and `last` the leader's last index.
 fn next_step(membership: &Membership, at: u64, matched: Option<u64>, last: u64, moved: &MoveInfo) -> Step {
     let (from, to) = (moved.from.id.0, moved.to.id.0);
     let configs = membership.get_joint_config();
@@ -95,7 +100,7 @@ fn next_step(membership: &Membership, at: u64, matched: Option<u64>, last: u64, 
     }
 }
 
-/// A voter other than `spared` whose log is not known to be equal to the leader's up to `end`, and how far it is.
+/// Finds a voter other than `removed` whose match index is below `end`, and returns it with that index.
 fn lacking(
     membership: &Membership,
     matched: &BTreeMap<u64, Option<LogId>>,
@@ -122,14 +127,14 @@ impl Replica {
         }
     }
 
-    /// Whether this replica is one of the group's members, as far as it knows itself.
+    /// Whether this replica is a voter or learner in the latest membership that it knows.
     pub fn is_member(&self) -> bool {
         let members = self.members();
         members.voters.iter().flatten().chain(&members.learners).any(|(id, _)| *id == self.id())
     }
 
-    /// Does the next step of a move, if this replica leads and a step can be done now. What it answers is to be told to
-    /// the root group.
+    /// Performs the next step of a move, if this replica is the leader and a step is possible. The caller must report
+    /// the returned step to the metadata group.
     pub async fn drive_move(&self, moved: &MoveInfo, limit: Duration) -> Result<Option<MoveStep>, ErrorBody> {
         let Some((at, step)) = self.derive_step(moved) else { return Ok(None) };
         match step {
@@ -146,12 +151,12 @@ impl Replica {
         }
     }
 
-    /// Adds the nodes of its members to these.
+    /// Adds the nodes of all members to `nodes`.
     pub fn add_nodes_to(&self, nodes: &mut BTreeSet<NodeId>) {
         nodes.extend(self.metrics().membership_config.nodes().map(|(_, member)| member.node()));
     }
 
-    /// Removes a learner; nothing happens if it is none.
+    /// Removes a learner. Does nothing if `learner` is not one.
     pub async fn remove_learner(&self, learner: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
         let at = {
             let metrics = self.metrics();
@@ -166,15 +171,16 @@ impl Replica {
         self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([learner.0])), at, limit).await
     }
 
-    /// Makes sure that every voter but `replica`, which has stopped, has all that this leader has: then whatever was
-    /// acknowledged with the help of `replica` lies on a majority without it, and nothing is acknowledged with it any more.
+    /// Checks that every voter except `replica`, which has stopped, has the leader's whole log. Then every write that
+    /// `replica` helped to commit is on a majority without it, and its data can be discarded.
     ///
     /// # Errors
-    /// If this replica does not lead, no quorum confirms that it does, or a voter lacks something: then it is asked again.
+    /// If this replica is not the leader, no quorum confirms its leadership, or a voter lacks entries. The caller may
+    /// retry.
     pub async fn can_spare(&self, replica: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
-        // What an earlier leader acknowledged is in this one's log, and counts from here on.
+        // After this, the log contains everything that earlier leaders acknowledged.
         let committed = self.barrier(limit).await?;
-        // Entries after this one cannot be acknowledged with the help of a replica that has stopped before.
+        // A replica that has already stopped cannot help to commit any later entry.
         let end = self.metrics().last_log_index.max(Some(committed.0));
         let until = self.context.clock.boot().plus(limit);
         loop {
@@ -300,12 +306,12 @@ mod tests {
             (membership(&[three], &[9]), Some(1_000 - LAG_MAX - 1), Adding, Step::Wait),
             (membership(&[three], &[9]), Some(1_000 - LAG_MAX), Adding, Step::Report(MoveStep::CaughtUp)),
             (membership(&[three], &[9]), Some(1_000), Switching, set(new)),
-            // Past the point of no return nobody waits for a node that may have died since.
+            // Once the move cannot be aborted, the leader does not wait for a learner that may have died.
             (membership(&[three], &[9]), None, Switching, set(new)),
             (membership(&[three, new], &[]), None, Switching, set(new)),
             (membership(&[three, new], &[]), None, Adding, set(new)),
             (membership(&[new], &[]), None, Switching, Step::Report(MoveStep::Switched)),
-            // A plan of long ago: both have gone, or the new one has been replaced in its turn.
+            // An outdated move: both replicas are gone, or the new one was itself replaced.
             (membership(&[&[1, 2, 11]], &[]), Some(1_000), Switching, Step::Wait),
             (membership(&[&[1, 2, 11]], &[9]), Some(1_000), Switching, Step::Wait),
         ];

@@ -1,13 +1,19 @@
-//! One replica of one group: openraft around our log, machine and network, with the traps of openraft closed.
+//! One replica of one Raft group: openraft with our log, state machine and network. This is the top layer of the crate,
+//! and knows nothing about the node that hosts it beyond [`ReplicaEnvironment`].
 //!
-//! - For [`RaftTiming::silence_after_start`] after a start it neither votes nor campaigns: it may have granted a lease
-//!   before, which openraft renews without a margin for drift. A replica that never wrote anything has granted nothing and need not wait.
-//! - Messages for another replica id are refused: ids are never reused, so these are of another life.
-//! - Proposals, and appends of other replicas that carry commands, are refused for lack of log space before openraft sees
-//!   them; afterwards it could only halt. Heartbeats, votes and memberships always go through.
-//! - A storage error or a panic in apply halts this group on this node: [`Replica::trouble`] says so, and nothing else
-//!   stops.
-//! - It does not serve until it has applied what was committed when it started ([`Replica::catch_up`]).
+//! Start at [`Replica::start`], then read [`proposals`] for writes, [`read_index`] for reads and [`handler`] for
+//! incoming RPCs. The other modules each add one mechanism.
+//!
+//! A replica adds these rules to openraft:
+//! - For [`RaftTiming::silence_after_start`] after a start, it neither votes nor campaigns. It may have granted a lease
+//!   before the restart, which openraft renews without a margin for clock drift. A replica that has never written
+//!   anything has granted no lease, and does not wait.
+//! - Messages for another replica ID are rejected. IDs are never reused, so they were meant for a different replica.
+//! - Proposals and incoming appends with commands are rejected for lack of log space before openraft sees them, because
+//!   openraft could only halt. Heartbeats, votes and membership changes are always accepted.
+//! - A storage error or a panic in apply halts only this group on this node. [`Replica::halt_reason`] reports it.
+//! - It serves no reads until it has applied everything that was committed when it started
+//!   ([`Replica::set_caught_up`]).
 
 use std::ops::Deref;
 use std::path::Path;
@@ -53,58 +59,59 @@ use crate::types::{Entry, Member, StoaTypes, decode_snapshot_meta};
 use crate::vouched::Vouched;
 use crate::wal::{RecoveredGroup, Wal, WalError, WalErrorClass};
 
-/// What an entry adds to its command, and the log to each entry of a batch.
+/// An upper bound on the bytes that the entry header and the WAL frame add to a command.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
-/// Everything a replica needs from its node.
+/// The resources that a node shares among all its replicas.
 pub struct ReplicaEnvironment {
-    /// Files.
+    /// The data directory.
     pub disk: BoxedDisk,
-    /// The directory of all snapshots.
+    /// The directory that holds the snapshots of all groups.
     pub snapshot_dir: std::path::PathBuf,
-    /// The node's log.
+    /// The node's write-ahead log.
     pub wal: Wal,
-    /// The way to other nodes.
+    /// The RPC client for other nodes.
     pub peers: Peers,
-    /// What gathers the calls of all groups to each of them.
+    /// Batches the Raft requests of all groups.
     pub couriers: Couriers,
-    /// Which of them vouch for this data directory: Raft speaks to no other.
+    /// The peers that have checked this node for a disk rollback. Raft messages go to no others.
     pub vouched: Vouched,
-    /// Clock and chance.
+    /// The node's clock and randomness.
     pub context: NodeContext,
-    /// Timing.
+    /// The timing of heartbeats and elections.
     pub timing: RaftTiming,
-    /// What proposals may hold, over all groups.
+    /// The limits on proposals and background work, over all groups.
     pub budget: NodeBudget,
     /// One permit for each replica that may hydrate at once.
     pub thawing: Arc<Semaphore>,
-    /// Whose turn it is to apply entries.
+    /// Schedules the groups that apply large entries.
     pub applying: ApplyTurns,
 }
 
-/// One replica of one group.
+/// One replica of one Raft group.
 pub struct Replica {
     partition: PartitionId,
     id: ReplicaId,
     pub(crate) raft: openraft::Raft<StoaTypes, StateMachine>,
-    /// Kept, since to ask Raft for a receiver costs more than the look, and loops look at every group.
+    /// Cached because creating a receiver costs more than reading it, and background loops read it for every group.
     metrics: WatchReceiverOf<StoaTypes, RaftMetrics<StoaTypes>>,
     pub(crate) log: GroupLog,
     wal: Wal,
     pub(crate) context: NodeContext,
     pub(crate) timing: RaftTiming,
     pub(crate) rest: Mutex<Rest>,
-    /// Notified when it ceases to rest.
+    /// Notified when the replica leaves quiescence.
     pub(crate) woken: Notify,
     pub(crate) incoming: Incoming,
-    /// Proposals pass it; it is closed while leadership is handed over, and while one waits to wake the group.
+    /// Proposals wait while this is write-locked: during a leadership transfer, and while an earlier proposal waits to
+    /// wake the group.
     pub(crate) door: tokio::sync::RwLock<()>,
     pub(crate) pauses: Pauses,
     pub(crate) pacing: Arc<Pacing>,
     pub(crate) background: stoa_env::Background,
     silent_until: BootTime,
     caught_up: AtomicBool,
-    /// The last term in which this replica began to hand its leadership over; 0 for none.
+    /// The last term in which this replica began a leadership transfer, or 0.
     handed_over: AtomicU64,
     pub(crate) builds: Arc<Builds>,
     pub(crate) apply_time: ApplyTime,
@@ -116,7 +123,8 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Starts the replica: newest snapshot, then the log after it, then Raft. `machine` is empty.
+    /// Starts a replica: restores the newest snapshot into the empty `machine`, replays the log after it, and starts
+    /// Raft. After a failure, `recovered` holds the log for another attempt.
     pub async fn start(
         env: &ReplicaEnvironment,
         partition: PartitionId,
@@ -127,7 +135,7 @@ impl Replica {
         Self::start_with(env, partition, id, machine, recovered, None).await
     }
 
-    /// As [`start`](Self::start), with the membership that a recovery has decided, if any.
+    /// Like [`start`](Self::start), with the membership that a recovery has decided, if any.
     pub async fn start_with(
         env: &ReplicaEnvironment,
         partition: PartitionId,
@@ -237,17 +245,18 @@ impl Replica {
         self.partition
     }
 
-    /// This replica's number.
+    /// This replica's ID.
     pub fn id(&self) -> ReplicaId {
         self.id
     }
 
-    /// What Raft has said last of itself. It waits while this is held.
+    /// Openraft's latest metrics. Holding the guard blocks the Raft core.
     pub(crate) fn metrics(&self) -> impl Deref<Target = RaftMetrics<StoaTypes>> {
         self.metrics.borrow_watched()
     }
 
-    /// Forms the group of these voters if it has not been formed. Safe to call on several of them, with equal members.
+    /// Initializes the group with these voters, unless it is already initialized. Several replicas may call this with
+    /// the same members.
     pub async fn form(&self, members: &[(ReplicaId, NodeId)]) -> Result<(), ErrorBody> {
         if self.is_formed().await {
             return Ok(());
@@ -261,19 +270,20 @@ impl Replica {
         }
     }
 
-    /// Whether the group has been formed, as far as this replica knows.
+    /// Whether the group is initialized, as far as this replica knows.
     pub async fn is_formed(&self) -> bool {
         self.ended().is_none() && self.context.run(self.raft.is_initialized()).await.unwrap_or(false)
     }
 
-    /// Whether this replica leads, as far as it knows. For a hint, never for a verdict.
+    /// Whether this replica believes that it is the leader. This is only a hint: use [`Self::confirm_leadership`] where
+    /// correctness depends on it.
     pub fn leads(&self) -> bool {
         let metrics = self.metrics();
-        // The last word of one that has halted names the leader that it knew then, itself maybe.
+        // The last metrics of a halted replica still name a leader, which may be the replica itself.
         metrics.current_leader == Some(self.id.0) && metrics.state == openraft::ServerState::Leader
     }
 
-    /// The node that leads, as far as this replica knows.
+    /// The leader's node, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
         let metrics = self.metrics();
         let leader = metrics.current_leader?;
@@ -290,25 +300,28 @@ impl Replica {
             .collect()
     }
 
-    /// A commit index that a quorum has confirmed after this call began (read index). Only the leader can give one.
+    /// ReadIndex: returns a commit index that a quorum has confirmed after this call began. It fails on any replica but
+    /// the leader.
     pub async fn barrier(&self, limit: Duration) -> Result<LogIndex, ErrorBody> {
         self.confirm(ConfirmBy::ReadIndex, limit).await
     }
 
-    /// A commit index that covers everything that was acknowledged before this call. Only the leader can give one, after it
-    /// has made sure, for this call and no other, that nobody else has been elected. A new leader gives no lower one than
-    /// that of its first own entry: before that is committed, it does not know what its predecessor has acknowledged.
+    /// Returns a commit index that covers every write acknowledged before this call. The leader first confirms, for
+    /// this call specifically, that no other leader has been elected.
+    ///
+    /// A new leader returns at least the index of the first entry of its term. Until that entry commits, it does not
+    /// know which entries its predecessor committed.
     pub async fn confirm(&self, by: ConfirmBy, limit: Duration) -> Result<LogIndex, ErrorBody> {
         self.check_trouble()?;
         self.check_succeeded()?;
         if planted!(StrongReadWithoutQuorum) && self.leads() {
             return Ok(self.status().committed);
         }
-        // Once it was in its lease, for as long as it believes that it leads.
+        // Once it has had a lease, it serves reads for as long as it believes that it leads.
         if planted!(CachedLeaseVerdict) && by == ConfirmBy::Lease && self.leads() {
             return Ok(self.status().committed);
         }
-        // As if the lease counted from when the answer came, which is up to a heartbeat after it was asked for.
+        // Counts the lease from the response, which arrives up to one heartbeat interval after the request was sent.
         if planted!(LeaseFromReceiveTime)
             && by == ConfirmBy::Lease
             && let Some(asked) = self.quorum_acked().filter(|_| self.leads())
@@ -320,19 +333,19 @@ impl Replica {
             ConfirmBy::ReadIndex | ConfirmBy::Heartbeat => Duration::ZERO,
             ConfirmBy::Lease => self.timing.lease_read_age_max(),
         };
-        // An acknowledgement that is too old is no refusal: a new one is asked for, or comes by itself. Raft waits no longer
-        // than the caller.
+        // If the last acknowledgement is too old, Raft sends a heartbeat or waits for the next one, for no longer than
+        // `limit`.
         let (_waits, may_rest) = self.await_heartbeat();
         let asks = by != ConfirmBy::Heartbeat || may_rest;
-        // Those who keep replicas fresh ask by heartbeat, and must not keep a group awake.
+        // Staleness refreshes confirm by heartbeat, and must not keep a group awake.
         if by != ConfirmBy::Heartbeat {
             self.stir();
         }
         let option = LinearizerOption::new(Some(age_max), asks).with_wait_timeout(limit);
         let asked = self.context.run(self.raft.get_read_linearizer(option));
         match stoa_env::timeout(limit, asked).await {
-            // Whoever takes over need not wait for the lease. It is looked at after the verdict: had the handover begun
-            // before, this would see it; what begins now cannot have made another leader before the verdict.
+            // A transfer's target does not wait for the lease. Checking after the confirmation is safe: an earlier
+            // transfer is seen here, and a later one cannot have elected a leader before the confirmation.
             Ok(Ok(_)) if by == ConfirmBy::Lease && self.hands_over(self.metrics().current_term) => {
                 let message = format!("partition {}: a leadership transfer is in progress", self.partition);
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
@@ -354,8 +367,8 @@ impl Replica {
         }
     }
 
-    /// If this replica leads, when it sent what a quorum answered last; `None` if it does not, or nothing was answered yet.
-    /// Beats count, so this is no lease.
+    /// On the leader, the send time of the last message that a quorum acknowledged. It is `None` on other replicas and
+    /// before the first acknowledgement. Coalesced heartbeats count, so this does not prove a lease.
     pub fn quorum_acked(&self) -> Option<BootTime> {
         let resting = self.with_rest(|rest, _| rest.confirmed());
         let metrics = self.metrics();
@@ -373,7 +386,7 @@ impl Replica {
         })
     }
 
-    /// Notes that what was committed when this replica started has been applied: from now on it serves.
+    /// Records that the replica has applied everything that was committed when it started, so that it may serve reads.
     pub fn set_caught_up(&self) {
         self.caught_up.store(true, Ordering::Release);
     }
@@ -383,14 +396,14 @@ impl Replica {
         self.caught_up.load(Ordering::Acquire)
     }
 
-    /// How much the log holds.
+    /// The size of the log.
     pub fn log_size(&self) -> LogSize {
         self.log.size()
     }
 
-    /// Asks Raft to hand leadership to another voter, and says whether it was asked: only a leader can, and only to a voter
-    /// that has all of the log. Raft takes no proposals from then on, and would wait for one that lags for ever; one that
-    /// dies on the way costs an election.
+    /// Asks Raft to transfer leadership, and returns whether it did so. This replica must be the leader, and `to` a
+    /// voter with the whole log: Raft accepts no proposals during a transfer, and would wait forever for a lagging
+    /// target. If the target dies meanwhile, the group holds an election.
     pub async fn transfer_leader(&self, to: ReplicaId) -> bool {
         self.stir();
         let ready = {
@@ -410,12 +423,12 @@ impl Replica {
         ready
     }
 
-    /// Whether it has begun to hand its leadership of this term over. It may go on leading if nobody takes it.
+    /// Whether this replica has begun a leadership transfer in `term`. It may remain the leader if the transfer fails.
     pub(crate) fn hands_over(&self, term: u64) -> bool {
         self.handed_over.load(Ordering::Relaxed) == term
     }
 
-    /// Where the replica stands; rows and bytes are the machine's to fill in.
+    /// The status for operators. The caller fills in `rows` and `bytes` from the state machine.
     pub fn status(&self) -> ReplicaStatus {
         let leader = self.leader();
         let metrics = self.metrics();
@@ -436,7 +449,7 @@ impl Replica {
         }
     }
 
-    /// Entries that the slowest follower lacks, if this one leads.
+    /// The number of entries that the slowest follower lacks, or 0 if this replica is not the leader.
     pub fn followers_lack(&self) -> u64 {
         let metrics = self.metrics();
         let reached = metrics.replication.iter().flatten().map(|(_, id)| id.as_ref().map_or(0, |id| id.index)).min();
@@ -448,14 +461,14 @@ impl Replica {
         self.trouble.get().cloned()
     }
 
-    /// Whether it has halted, or ended.
+    /// Whether the replica has halted or shut down.
     pub fn is_out(&self) -> bool {
         self.trouble.get().is_some()
     }
 
     pub(crate) fn check_trouble(&self) -> Result<(), ErrorBody> {
         match self.trouble() {
-            // Asked before anything is done.
+            // Callers check before they act, so the request has had no effect.
             Some(why) => Err(ErrorBody::new(ErrorCode::ReplicaOut, format!("partition {}: {why}", self.partition))),
             None => Ok(()),
         }
@@ -468,7 +481,7 @@ impl Replica {
         ErrorBody::new(ErrorCode::Halted, format!("partition {}: {why}", self.partition))
     }
 
-    /// Answers a call of another replica.
+    /// Handles an RPC from another replica.
     pub async fn handle(&self, call: RaftCall) -> RaftAnswer {
         let leader_commit = match &call {
             RaftCall::Append(append) => append.leader_commit.map(|id| id.index),
@@ -479,12 +492,13 @@ impl Replica {
         answer
     }
 
-    /// Why Raft has ended here, if it has. Nothing may be asked of it then: each question would be another error in the log.
+    /// The reason why the Raft core has stopped, if it has. Callers must then not use it, because every call would log
+    /// another error.
     pub(crate) fn ended(&self) -> Option<String> {
         self.metrics().running_state.as_ref().err().map(ToString::to_string)
     }
 
-    /// Whether it has started so recently that it neither votes nor campaigns.
+    /// Whether the replica started so recently that it neither votes nor campaigns.
     pub(crate) fn is_silent(&self) -> bool {
         self.context.clock.boot() < self.silent_until
     }
@@ -538,7 +552,7 @@ impl Replica {
             RaftCall::SnapshotBegin { transfer, vote, meta, chunks } => {
                 let meta = decode_snapshot_meta(&meta).map_err(|e| e.to_string())?;
                 let asked = Announcement { transfer, vote, meta, chunks };
-                // These are boxed: every heartbeat would have room for them.
+                // The snapshot futures are boxed to keep the future of every heartbeat small.
                 Box::pin(self.incoming.begin(&self.raft, self.context.clock.boot(), asked)).await?
             }
             RaftCall::SnapshotChunk { transfer, number, chunk } => {
@@ -557,8 +571,8 @@ impl Replica {
         })
     }
 
-    /// Takes room for the entries of an append, before openraft has them: afterwards it could only halt. An append without
-    /// commands, a heartbeat above all, needs none.
+    /// Reserves WAL space for the entries of an append. This must happen before openraft has them, because it could
+    /// only halt. An append without commands, such as a heartbeat, needs none.
     fn give_room(&self, entries: &mut [Entry]) -> Result<(), WalError> {
         let commands = || {
             entries.iter().filter_map(|entry| match &entry.payload {
@@ -578,7 +592,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Ends the replica: its tasks stop, and no callback touches the log or the snapshots afterwards.
+    /// Stops the replica and its tasks. No callback touches the log or the snapshots afterwards.
     pub async fn shutdown(&self) {
         self.tasks.abort_all();
         self.incoming.close().await;
@@ -590,15 +604,15 @@ impl Replica {
     }
 }
 
-/// As if a start ended the lease that was granted before: neither the silence nor openraft keeps it.
+/// The injected bug in which a restart forgets a granted lease, both in the voting delay and in openraft's stored vote.
 pub(crate) fn forgets_leases() -> bool {
     planted!(VoteAfterRestart)
 }
 
-/// What a proposer is told that the log does not take.
+/// The error for a proposal that the WAL does not admit.
 pub(crate) fn log_refusal(partition: PartitionId, error: &WalError) -> ErrorBody {
     let (code, retry_after_ms) = match error {
-        // Space comes back when somebody makes room, or when snapshots have let old segments go: not in an instant.
+        // Space returns only when an operator frees it or snapshots release old segments, which takes a while.
         WalError::Full { .. } | WalError::Overgrown { .. } => (ErrorCode::DiskFull, 500),
         _ if error.class() == WalErrorClass::Retry => (ErrorCode::Overloaded, 5),
         _ => (ErrorCode::LogFailed, 0),
@@ -607,7 +621,7 @@ pub(crate) fn log_refusal(partition: PartitionId, error: &WalError) -> ErrorBody
 }
 
 async fn campaign_after_silence(replica: std::sync::Weak<Replica>) {
-    // A sleep ends early by a boot clock that is slower than the monotonic one.
+    // Loop, because a sleep ends early if the boot clock is slower than the monotonic clock.
     while let Some(strong) = replica.upgrade() {
         let left = strong.silent_until.since(strong.context.clock.boot());
         if left.is_zero() {
@@ -619,7 +633,8 @@ async fn campaign_after_silence(replica: std::sync::Weak<Replica>) {
 }
 
 async fn watch_for_halt(replica: std::sync::Weak<Replica>) {
-    // It changes seldom, and closes with the core. Metrics change with each message of a leader.
+    // This watch rarely changes, and closes when the core stops. The metrics would change with every message from the
+    // leader.
     let Some(mut votes) = replica.upgrade().map(|replica| replica.raft.watch_vote_progress()) else { return };
     loop {
         let Some(strong) = replica.upgrade() else { return };
@@ -629,7 +644,7 @@ async fn watch_for_halt(replica: std::sync::Weak<Replica>) {
         }
         drop(strong);
         if votes.changed().await.is_err() {
-            // The core has gone: say why, if it did not go because we shut it down.
+            // The core has stopped. This records the reason, unless a shutdown has already set one.
             if let Some(strong) = replica.upgrade() {
                 strong.halted(strong.ended().unwrap_or_else(|| "its Raft core has stopped".into()));
             }
@@ -660,7 +675,7 @@ mod tests {
         assert!(!replica.leads());
     }
 
-    /// The machine's clock, and the nanoseconds for which that was suspended.
+    /// The real clock, plus the nanoseconds of a simulated suspension.
     #[derive(Default)]
     struct Suspended(AtomicU64);
 

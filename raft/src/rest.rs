@@ -1,15 +1,21 @@
-//! When a replica's timers stand still. A state machine without a clock; `quiet.rs` carries out what it says.
+//! Decides when a replica's Raft timers run. This is a pure state machine: the caller passes the time and applies the
+//! result.
 //!
 //! ```text
-//!             leads, and is idle            a voter rests, too
-//!   Awake ───────────────────────► Offers ────────────────────► Leads
-//!     │  a beat of its leader
-//!     └──────────────────────────► Follows
+//!             idle leader                a follower has quiesced
+//!   awake ───────────────────► Quiescing ───────────────────────► Leader
+//!     │  coalesced heartbeat from the leader
+//!     └─────────────────────────────────────────────────────────► Follower
 //! ```
 //!
-//! A leader leaves `Offers` out on a crowded node, and after a long rest, unless a call waits for a heartbeat: one write a minute is not worth a second of heartbeats.
-//! All go back to `Awake` when the log, the leader's commit index or the term moves, or when nobody is heard any more. Rest decides when elections begin and
-//! heartbeats are sent, and nothing of who may win or what is committed: it gives no lease.
+//! A leader skips `Quiescing` on an overloaded node and after a long quiescence, unless a request waits for a
+//! heartbeat. One write per minute does not justify a second of heartbeats each time.
+//!
+//! A replica wakes when its log, the leader's commit index or the term changes, or when it no longer hears from its
+//! peers.
+//!
+//! Quiescence cannot affect safety. It only decides when elections start and heartbeats are sent, never who may win or
+//! what is committed, and it grants no lease.
 
 use stoa_env::BootTime;
 use stoa_protocol::{NodeId, ReplicaId};
@@ -17,20 +23,21 @@ use stoa_protocol::{NodeId, ReplicaId};
 use crate::options::RaftTiming;
 use crate::standing::LogPlace;
 
-/// A group of three voters whose last entry is committed, and of the present term.
+/// A group that may become quiescent: it has three voters and no learner, and its last entry is committed and of the
+/// current term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Settled {
     pub at: LogPlace,
-    /// The other two voters; of one that follows, its leader first.
+    /// The other two voters. On a follower, the leader comes first.
     pub others: [(ReplicaId, NodeId); 2],
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Sends beats, and heartbeats still.
+    /// A leader that sends coalesced heartbeats, and still its regular ones.
     Offers,
     Leads,
-    /// Of two followers the one of rank 0 campaigns first: both at once would split the vote.
+    /// The follower with rank 0 campaigns first, so that the two do not split the vote.
     Follows {
         rank: u32,
     },
@@ -40,25 +47,26 @@ pub(crate) enum Role {
 pub(crate) struct Rest {
     timing: RaftTiming,
     state: Option<(Role, Settled)>,
-    /// Awake: since when nothing has happened. Else: when the leader was heard, or a follower if this is the leader.
+    /// While awake, the time of the last activity. Otherwise, the last contact with the leader, or on the leader with a
+    /// follower.
     since: BootTime,
-    /// When a beat was sent that a follower has rested by.
+    /// The send time of the last coalesced heartbeat that made or kept a follower quiescent.
     confirmed: Option<BootTime>,
-    /// When a beat was sent that its leader has answered.
+    /// The send time of the last coalesced heartbeat that this follower's leader answered.
     answered: Option<BootTime>,
-    /// When it began to send heartbeats again.
+    /// When this leader last woke.
     woke: Option<BootTime>,
-    /// When it last heard a leader, and how often it has campaigned since.
+    /// When this replica last heard from a leader, and how often it has campaigned since.
     heard: Option<(BootTime, u8)>,
-    /// Whether it has no reason to campaign before the next pulse.
+    /// Whether it has no reason to campaign before the next tick.
     is_content: bool,
-    /// When it last stopped its heartbeats.
+    /// When it last became quiescent.
     rested: BootTime,
-    /// Whether it had rested for long when it woke last.
+    /// Whether its last quiescence was long.
     is_seldom_woken: bool,
-    /// Whether a call has woken it from such a rest, and it may rest again before a heartbeat is due.
+    /// Whether a request has woken it from a long quiescence, so that it may quiesce again before a heartbeat is due.
     is_hushed: bool,
-    /// Calls that wait for the answers to a heartbeat.
+    /// The number of requests that wait for heartbeat responses.
     waiting: u32,
 }
 
@@ -80,23 +88,26 @@ impl Rest {
         }
     }
 
-    /// `None` while it is awake.
+    /// `None` while the replica is awake and not quiescing.
     pub fn state(&self) -> Option<(Role, Settled)> {
         self.state
     }
 
-    /// Whether Raft's timers run. A follower that hears its leader has no use for them: the next pulse comes before any could run out.
+    /// Whether Raft's timers must run. A follower that hears from its leader needs none, because the next tick comes
+    /// before any could expire.
     pub fn ticks(&self) -> bool {
         self.is_awake() && !self.is_content && !self.is_hushed
     }
 
-    /// Once in each pulse, with the other node that it takes for the leader; one that rests need not say which.
+    /// Call once per tick, with the other node that this replica believes to be the leader. A quiescent follower may
+    /// pass `None`.
     pub fn note_leader(&mut self, leader: Option<NodeId>, now: BootTime) {
         let follows = leader.is_some() || matches!(self.state, Some((Role::Follows { .. }, _)));
         self.is_content = follows && self.heard.is_some() && !self.doubts_leader(now);
     }
 
-    /// Once in each pulse, in place of [`note_leader`](Self::note_leader): it is no voter, or knows of none yet, so its timers would do nothing.
+    /// Call once per tick instead of [`observe_leader`](Self::observe_leader) if the replica is not a voter or knows no
+    /// membership yet. Its timers would have no effect.
     pub fn note_no_vote(&mut self) {
         self.is_content = true;
     }
@@ -109,7 +120,7 @@ impl Rest {
         self.confirmed
     }
 
-    /// Something happens.
+    /// Records activity, which ends quiescence.
     pub fn wake(&mut self, now: BootTime) {
         if let Some((Role::Leads, _)) = self.state {
             self.woke = Some(now);
@@ -118,20 +129,22 @@ impl Rest {
         (self.state, self.since) = (None, now);
     }
 
-    /// A call needs the leader. After a long rest its own messages do for the followers, until a pulse shows whether more calls come.
+    /// Wakes the leader for a request. After a long quiescence, the request's own messages serve as heartbeats until a
+    /// tick shows whether more requests follow.
     pub fn stir(&mut self, now: BootTime) {
         let has_rested = !self.is_awake();
         self.wake(now);
         self.is_hushed |= has_rested && self.is_seldom_woken;
     }
 
-    /// Whether its lease may have run out for no other reason than that it has rested.
+    /// Whether the leader woke less than one lease period ago, so that its lease may have expired only because it was
+    /// quiescent.
     pub fn has_just_woken(&self, now: BootTime) -> bool {
         self.woke.is_some_and(|woke| now.since(woke) < self.timing.lease())
     }
 
-    /// A pulse has passed. `led` is its group, if this replica leads one that could rest. On a crowded node heartbeats stop at once: they would
-    /// take the core that all need to settle.
+    /// Advances by one tick. `idle` is set if this replica leads a group that may become quiescent. On an overloaded
+    /// node, heartbeats stop at once, because they would use the CPU that all groups need to finish their work.
     pub fn on_pulse(&mut self, led: Option<Settled>, is_crowded: bool, now: BootTime) {
         let passed = now.since(self.since);
         let is_hasty = is_crowded || self.is_seldom_woken;
@@ -151,7 +164,7 @@ impl Rest {
             (None, Some(_)) if passed < rest_after => {}
             (None, Some(settled)) => (self.state, self.since) = (Some((first, settled)), now),
             (Some(_), Some(_)) if passed > self.timing.lease() => self.wake(now),
-            // The first pulse of a calm node comes early.
+            // The first tick after a node has become idle comes early.
             (Some(_), Some(_)) if self.waiting > 0 && passed < self.timing.pulse() * 7 / 8 => {}
             (Some((_, settled)), Some(_)) if self.confirmed >= Some(self.since) => {
                 self.state = Some((Role::Leads, settled))
@@ -160,8 +173,8 @@ impl Rest {
         }
     }
 
-    /// A call begins to wait for the answers to a heartbeat: if it offers to rest meanwhile, heartbeats go on for a pulse. Says whether the
-    /// call has to ask for one.
+    /// Registers a request that waits for heartbeat responses. If the leader starts to quiesce meanwhile, its
+    /// heartbeats continue for one more tick. Returns whether the request must trigger a heartbeat itself.
     pub fn begin_wait(&mut self) -> bool {
         self.waiting += 1;
         self.state.is_some() || !self.ticks()
@@ -171,19 +184,20 @@ impl Rest {
         self.waiting -= 1;
     }
 
-    /// A follower rests by a beat that was sent at `asked`.
+    /// A follower is quiescent because of the coalesced heartbeat that was sent at `sent_at`.
     pub fn on_followed(&mut self, asked: BootTime) {
         self.confirmed = self.confirmed.max(Some(asked));
         self.since = self.since.max(asked);
     }
 
-    /// Its leader rests.
+    /// Makes this follower quiescent, because its leader is.
     pub fn follow(&mut self, settled: Settled, rank: u32, now: BootTime) {
         self.state = Some((Role::Follows { rank }, settled));
         self.on_heartbeat(now);
     }
 
-    /// Its leader hands over: if nobody takes over, its lease need not be waited for.
+    /// The leader is transferring leadership. If the transfer fails, this follower need not wait for the lease before
+    /// it campaigns.
     pub fn on_handover(&mut self, now: BootTime) {
         self.is_content = false;
         if let Some((Role::Follows { .. }, _)) = self.state {
@@ -191,55 +205,59 @@ impl Rest {
         }
     }
 
-    /// A heartbeat has come.
+    /// A heartbeat from the leader has arrived.
     pub fn on_heartbeat(&mut self, now: BootTime) {
         (self.since, self.heard) = (now, Some((now, 0)));
     }
 
-    /// Whether a beat of its leader is overdue.
+    /// Whether the leader's next coalesced heartbeat is overdue.
     pub fn doubts_leader(&self, now: BootTime) -> bool {
         self.heard.is_some_and(|(heard, _)| now.since(heard) > self.timing.pulse() * 3 / 2)
     }
 
-    /// Its leader has answered a beat that was sent at `asked`, and its log ends at the same entry.
+    /// The leader has replied to the coalesced heartbeat sent at `sent_at`, and its log ends at the same entry.
     pub fn on_leader_answered(&mut self, asked: BootTime) {
         self.answered = self.answered.max(Some(asked));
     }
 
-    /// How many of the other voters get a beat. One answer tells a follower how fresh it is, so it asks its leader alone if that gave the last one.
+    /// How many of the other voters get a coalesced heartbeat. One reply bounds a follower's staleness, so it queries
+    /// only its leader if that answered last time.
     pub fn voters_asked(&self, now: BootTime) -> usize {
         let follows = matches!(self.state, Some((Role::Follows { .. }, _)));
         let is_recent = |asked| now.since(asked) <= self.timing.pulse() * 3 / 2;
         if follows && self.answered.is_some_and(is_recent) { 1 } else { 2 }
     }
 
-    /// Whether the leader's lease has run out. It is so for two campaigns: the other follower may have had one beat more.
+    /// Whether the leader's lease has expired, so that the designated follower should campaign. This allows two
+    /// attempts, because the other follower may have received one more heartbeat and reject the first.
     pub fn has_lost_leader(&self, now: BootTime) -> bool {
         let wait = self.timing.lease() + self.timing.heartbeat;
         self.heard.is_some_and(|(heard, campaigns)| campaigns < 2 && now.since(heard) > wait)
     }
 
-    /// Whether it may campaign in place of a voter that cannot win: once, when the leader's lease has run out.
+    /// Whether this replica may campaign in place of a candidate that cannot win. It may do so once, after the leader's
+    /// lease has expired.
     pub fn may_step_in(&self, now: BootTime) -> bool {
         self.heard.is_some_and(|(heard, campaigns)| campaigns == 0 && now.since(heard) > self.timing.lease())
     }
 
-    /// It campaigns ahead of its timers, which run from now on.
+    /// The replica campaigns ahead of its timers, which run from now on.
     pub fn on_campaign(&mut self, now: BootTime) {
         self.heard = self.heard.map(|(heard, campaigns)| (heard, campaigns.saturating_add(1)));
         self.is_content = false;
         self.wake(now);
     }
 
-    /// Its rank, if it is time to campaign.
+    /// Returns the rank of a quiescent follower whose election timeout has passed.
     pub fn misses_leader(&self, now: BootTime) -> Option<u32> {
         let (Role::Follows { rank }, _) = self.state? else { return None };
-        // As long as Raft waits, on average, though it is looked at only once in a pulse.
+        // On average this waits as long as Raft's minimum election timeout, although it is checked only once per tick.
         let first = self.timing.lease() + self.timing.election_min - self.timing.pulse() / 2;
         (now.since(self.since) > first + self.timing.pulse() * 2 * rank).then_some(rank)
     }
 
-    /// Whether it knows that the leader lives, which Raft, without heartbeats, does not.
+    /// Whether coalesced heartbeats show that the leader is alive. Raft cannot know that, because it sees no
+    /// heartbeats.
     pub fn stands_by_leader(&self, now: BootTime) -> bool {
         let heard = match self.state {
             Some((Role::Follows { .. }, _)) => Some(self.since),
@@ -290,7 +308,7 @@ mod tests {
     #[test]
     fn a_leader_that_is_woken_seldom_rests_again_at_once_and_one_that_is_woken_often_does_not() {
         let mut rest = Rest::new(RaftTiming::default(), ms(0));
-        // For how many pulses it sends heartbeats, of so many after a write.
+        // Returns in how many of the `ticks` ticks after a write the leader sends heartbeats.
         let mut awake_for = |write: u64, pulses: u64| {
             rest.wake(ms(write));
             let ticks = |pulse: &u64| {
@@ -423,7 +441,7 @@ mod tests {
         rest.follow(SETTLED, 0, ms(0));
         assert_eq!(rest.voters_asked(ms(0)), 2);
         rest.on_leader_answered(ms(0));
-        // That it hears its leader does not say that its leader hears it.
+        // Hearing from the leader does not prove that the leader hears this follower.
         rest.on_heartbeat(ms(190));
         assert_eq!([ms(200), ms(400)].map(|now| rest.voters_asked(now)), [1, 2]);
     }

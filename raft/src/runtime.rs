@@ -1,9 +1,12 @@
-//! openraft's window to the world: its time is the node's [`Clock`], its chance the node's [`Entropy`].
+//! Openraft's async runtime, which takes time from the node's [`Clock`] and randomness from its [`Entropy`] so that the
+//! simulator controls both. It knows nothing about logs or replicas. [`timing`] has the intervals and timeouts.
 //!
-//! openraft asks a static `Instant::now()`, so the node's clock travels in a task-local, which every task that openraft
-//! spawns inherits, and which [`NodeContext::run`] sets around every call into openraft. Verdicts (leases, election
-//! timeouts) therefore follow boot time, which runs on while the machine is suspended. Sleeps rest on the monotonic clock: they
-//! end late after a suspension, and early by as much as the two clocks drift apart; openraft asks `now` again after each.
+//! Openraft calls a static `Instant::now()`, so the node's clock is stored in a task-local variable.
+//! [`NodeContext::run`] sets it around every call into openraft, and every task that openraft spawns inherits it.
+//!
+//! Leases and election timeouts therefore use boot time, which continues while the machine is suspended. Sleeps use the
+//! monotonic clock: they end late after a suspension, and early if the two clocks drift apart. That is safe because
+//! openraft reads `now` again after each sleep.
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -16,14 +19,14 @@ use openraft_rt::{AsyncRuntime, OptionalSend, instant};
 use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime};
 use stoa_env::{BootTime, Bounds, Clock, Entropy};
 
-/// What a node's tasks carry with them.
+/// The per-node values that openraft's tasks need.
 #[derive(Clone)]
 pub struct NodeContext {
     /// The node's clocks.
     pub clock: Arc<dyn Clock>,
-    /// The node's chance.
+    /// The node's source of randomness.
     pub entropy: Arc<dyn Entropy>,
-    /// What the node bounds.
+    /// The gauges of the node's limits.
     pub bounds: Bounds,
 }
 
@@ -32,27 +35,29 @@ tokio::task_local! {
     static TICKS: Ticks;
 }
 
-/// The moments at which a group's timers may run out: a little more than half of a heartbeat apart.
+/// The instants at which a group's timers may fire, a little more than half a heartbeat interval apart.
 ///
-/// Groups have the same moments, so that their heartbeats share a bundle; the voters of one group do not, or they would campaign together.
+/// Groups on a node share these instants, so that their heartbeats share a batch. The voters of one group use different
+/// phases, or they would campaign at the same time.
 #[derive(Debug, Clone, Copy, Default)]
 struct Ticks {
     every: Duration,
-    /// By how much the moments are shifted.
+    /// The offset of the instants.
     phase: Duration,
-    /// What openraft's patience with calls is prolonged by, before it warns. Calls end by limits of our own, which may be as much longer.
+    /// Added to openraft's request timeouts, which only cause warnings. Our own timeouts end the requests, and may be
+    /// this much longer.
     slack: Duration,
 }
 
 impl Ticks {
-    /// The first of the moments that is not before `due`.
+    /// The first instant that is not before `due`.
     fn at_or_after(self, due: NodeInstant) -> NodeInstant {
         let moment = (due + self.phase).0.checked_next_multiple_of(nanos(self.every));
         moment.map_or(due, |moment| NodeInstant(moment) - self.phase)
     }
 }
 
-/// Starts a group's core, whose timers have the moments that this timing needs.
+/// Runs `start`, which creates a group's Raft core, with the timer instants for this timing and replica.
 pub(crate) fn with_timing<F: Future>(
     timing: crate::RaftTiming,
     replica: stoa_protocol::ReplicaId,
@@ -68,30 +73,31 @@ pub(crate) fn boot_time() -> Option<BootTime> {
 }
 
 impl NodeContext {
-    /// Runs `future` as a part of this node. Every call into openraft goes through here.
+    /// Runs `future` with this node's context. Every call into openraft must go through here.
     pub fn run<F: Future>(&self, future: F) -> impl Future<Output = F::Output> {
         CONTEXT.scope(self.clone(), future)
     }
 
-    /// How long ago a moment of openraft's was; zero if it is to come.
+    /// The time since an openraft instant, or zero if it is in the future.
     pub(crate) fn since(&self, moment: NodeInstant) -> Duration {
         NodeInstant(INSTANT_BASE + self.clock.boot().0) - moment
     }
 }
 
-/// openraft's runtime: tokio's tasks and channels, the node's clock and chance.
+/// Openraft's runtime: Tokio's tasks and channels, with the node's clock and randomness.
 #[derive(Debug)]
 pub struct StoaRuntime(TokioRuntime);
 
-/// A moment of the node's boot clock.
+/// An instant on the node's boot clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeInstant(u64);
 
-/// openraft subtracts timeouts from `now`: moments begin far enough from zero that no machine is too young for that.
+/// Added to all instants, because openraft subtracts timeouts from `now` and that must not underflow shortly after
+/// boot.
 const INSTANT_BASE: u64 = 1 << 60;
 
 impl NodeInstant {
-    /// The moment by the node's clock.
+    /// The same instant as a boot time.
     pub(crate) fn boot(self) -> BootTime {
         BootTime(self.0.saturating_sub(INSTANT_BASE))
     }
@@ -149,7 +155,7 @@ impl Sub<NodeInstant> for NodeInstant {
     }
 }
 
-/// The node's chance as openraft's generator.
+/// Openraft's random number generator, backed by the node's entropy.
 pub struct NodeRng(Arc<dyn Entropy>);
 
 impl rand::TryRng for NodeRng {
@@ -169,7 +175,7 @@ impl rand::TryRng for NodeRng {
     }
 }
 
-/// A task of openraft's. Dropping the handle leaves the task running, as openraft expects.
+/// The handle of an openraft task. Dropping it leaves the task running, as openraft expects.
 pub struct NodeJoinHandle<T>(tokio::task::JoinHandle<T>);
 
 impl<T> Future for NodeJoinHandle<T> {
@@ -192,7 +198,7 @@ impl AsyncRuntime for StoaRuntime {
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
-    // openraft's own tasks: it keeps the handle, and a panic reaches our halt hook.
+    // These tasks need no watching: openraft keeps the handle, and a panic halts the replica.
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
         T: Future + OptionalSend + 'static,
@@ -200,7 +206,7 @@ impl AsyncRuntime for StoaRuntime {
     {
         let context = CONTEXT.with(NodeContext::clone);
         let ticks = TICKS.try_get().unwrap_or_default();
-        // Else the task would have room for it twice: before it runs, and while it does.
+        // Unboxed, the future would take space twice in the task: before it runs and while it does.
         let future = Box::pin(future);
         NodeJoinHandle(stoa_env::task::spawn_unwatched(async move { context.run(TICKS.scope(ticks, future)).await }))
     }
@@ -265,7 +271,7 @@ mod tests {
         assert_eq!(Ticks::default().at_or_after(NodeInstant(37)).0, 37, "outside a group");
     }
 
-    /// Timers of groups that were put off to one of their moments.
+    /// Counts the timers that were postponed to an aligned instant.
     pub(super) static TICKED: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
     #[tokio::test]
@@ -291,7 +297,7 @@ mod tests {
         }
     }
 
-    /// Counts tokio's time at a rate of its own, in millionths off it.
+    /// A clock that drifts from Tokio's time by this many parts per million.
     struct Off(tokio::time::Instant, i64);
     impl Clock for Off {
         fn boot(&self) -> stoa_env::BootTime {
@@ -305,7 +311,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn openraft_counts_a_tenth_more_in_one_node_than_in_another_beside_it() {
-        #[allow(clippy::disallowed_methods)] // paused time, which both clocks are off from
+        #[allow(clippy::disallowed_methods)] // Both clocks drift from Tokio's paused time.
         let start = tokio::time::Instant::now();
         let counted = |rate_ppm| {
             let context = NodeContext {
@@ -313,7 +319,7 @@ mod tests {
                 entropy: Arc::new(stoa_env::OsEntropy),
                 bounds: Bounds::default(),
             };
-            // The tasks run side by side on one thread, as nodes do in a simulation.
+            // The tasks run concurrently on one thread, as nodes do in a simulation.
             let task = || {
                 StoaRuntime::spawn(async {
                     let before = <NodeInstant as instant::Instant>::now();

@@ -1,13 +1,14 @@
-//! openraft's channels. tokio's begin with room for 32 messages, which comes to 38 KiB a group; these carry boxes.
+//! Openraft's channels, with boxed messages. A Tokio channel starts with space for 32 messages, which would take 38 KiB
+//! per group unboxed.
 
 use openraft_rt::mpsc::{SendError, TryRecvError};
 use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend};
 use tokio::sync::mpsc;
 
-/// tokio's channels, of boxes.
+/// Creates Tokio channels of boxed messages.
 pub struct Boxes;
 
-/// One end of such a channel.
+/// The sending or receiving end of such a channel.
 #[derive(Clone)]
 pub struct End<E>(E);
 

@@ -1,5 +1,6 @@
-//! openraft's watched values. A group's core sets seven of them whenever it has done anything, and few tasks wait for any. tokio's
-//! `watch` is made for many that wait: it has eight lists of them, and looks at all eight for each change.
+//! A cheaper watch channel for openraft. A Raft core updates seven watched values after every event, and few tasks wait
+//! for any of them. Tokio's `watch` is built for many waiters: it has eight waiter lists, and checks all of them on
+//! every change.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -8,23 +9,23 @@ use openraft_rt::watch::{RecvError, SendError};
 use openraft_rt::{OptionalSend, OptionalSync, Watch, WatchReceiver, WatchSender};
 use tokio::sync::Notify;
 
-/// Watched values with one list of those who wait. They behave as tokio's do.
+/// Creates watch channels that have a single waiter list and otherwise behave like Tokio's.
 pub struct Watches;
 
 struct Shared<T> {
     value: RwLock<T>,
-    /// Counts the changes. It moves while the value is locked, so whoever has the value knows its version.
+    /// Counts the changes. It is incremented under the write lock, so a reader of the value sees the matching version.
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    /// Notified after each change, and when the last sender has gone.
+    /// Notified after each change, and when the last sender is dropped.
     changed: Notify,
 }
 
 /// Sets the value.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Looks at the value, and waits for it to change.
+/// Reads the value, and waits for it to change.
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
     seen: u64,
@@ -57,7 +58,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<Watches, T> for Sender<T> {
         if self.0.receivers.load(Ordering::SeqCst) == 0 {
             return Err(SendError(value));
         }
-        // The old one is dropped outside the lock.
+        // The old value is dropped outside the lock.
         self.send_if_modified(|old| {
             std::mem::swap(old, &mut value);
             true
@@ -108,7 +109,8 @@ impl<T> Receiver<T> {
 
     async fn next_change(&mut self) -> Result<(), RecvError> {
         loop {
-            // In this order: nothing that happens after a look is missed, and the last change is told before the end.
+            // The order matters: no change after the check is missed, and the last change is reported before the
+            // closure.
             let changed = self.shared.changed.notified();
             let has_ended = self.shared.senders.load(Ordering::SeqCst) == 0;
             let version = self.shared.version();
@@ -125,7 +127,7 @@ impl<T> Receiver<T> {
 
 impl<T: OptionalSend + OptionalSync> WatchReceiver<Watches, T> for Receiver<T> {
     fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
-        // A loop that always finds a change lets other tasks run.
+        // Cooperate, so that a loop that always finds a change still lets other tasks run.
         tokio::task::coop::cooperative(self.next_change())
     }
 
@@ -160,7 +162,8 @@ mod tests {
 
     use super::*;
 
-    /// What is seen when these steps are taken: each says what is done, and with which of the ends that there are.
+    /// Performs the steps and returns what was observed. Each step is an operation and the index of a sender or
+    /// receiver.
     fn story<W: Watch>(steps: &[(u8, usize)]) -> Vec<String> {
         let (sender, receiver) = W::channel(0);
         let (mut senders, mut receivers, mut seen) = (vec![sender], vec![receiver], Vec::new());

@@ -1,34 +1,40 @@
-//! Whether what a replica finds of itself at a start can be what it left. Log and snapshots are written apart, so a crash
-//! leaves many combinations; most losses leave one that no crash can, and those are refused: a replica that has forgotten
-//! a vote could vote twice, one that has forgotten entries could take part in a quorum that loses what was acknowledged.
+//! Checks at startup that a replica's log, snapshot and marker file are in a state that a crash could have produced.
 //!
-//! What is written in which order:
-//! 1. At its first start a replica saves its first vote (term 0, for itself: what Raft takes for no vote), then the file
-//!    `replica` beside its snapshots. So where that file is, a vote must be; where a vote is, the file may lack.
-//! 2. A vote is durable before anything of its term: entries, a snapshot's first byte, a commit position. So no term
-//!    anywhere is above the vote's.
+//! They are written separately, so a crash can leave many combinations. Most kinds of data loss leave a combination
+//! that no crash can, and the replica then refuses to start. With a lost vote it could vote twice in a term, and with
+//! lost entries it could join a quorum that loses acknowledged writes.
+//!
+//! The check relies on this order of writes:
+//! 1. On its first start, a replica saves an initial vote (term 0, for itself, which Raft treats as no vote) and then
+//!    its [marker](super::lifecycle). So an active marker implies a vote, but a vote does not imply a marker.
+//! 2. A vote is durable before any entry, snapshot or commit index of its term. So no term is above the vote's.
 //! 3. A snapshot is durable before the log is purged up to it. So the purge point is never beyond the snapshot.
-//! 4. Entries come before the commit position that covers them, in one queue; an installed snapshot comes before the
-//!    commit position at its end. So the commit position is at most at the end of the log or of the snapshot.
+//! 4. Entries precede the commit index that covers them in the WAL's queue, and an installed snapshot precedes the
+//!    commit index at its end. So the commit index is never beyond both the log and the snapshot.
 //!
-//! Hence, with P the purge point, S the snapshot's end, L the log's end and C the commit position:
+//! With P the purge point, S the end of the snapshot, L the end of the log and C the commit index:
 //!
-//! | found | verdict |
+//! | Found | Result |
 //! |---|---|
-//! | file `replica` and no vote | refused: the log lost the group |
-//! | no vote, but a snapshot or entries | refused: the same |
-//! | the file is another replica's | refused: ids are never reused |
-//! | a term above the vote's | refused: the log lost its newest votes |
-//! | P > S, or P and no S | refused: entries are missing |
-//! | the first entry does not follow P | refused: entries are missing |
-//! | C > L and C > S | refused: entries are missing |
-//! | the entry at C has another term than C | refused: the log is not the one that C was written of |
-//! | S > L | a crash after an install (or an own snapshot whose last entries were committed by others first): legal, the log begins after S |
-//! | S <= L, the entry at S has another term | a crash between an install and the cut of a tail that never was committed: legal, the log is emptied and begins after S |
-//! | S <= L otherwise, any C | legal |
+//! | An active marker, but no vote | Rejected: the WAL has lost the group. |
+//! | A snapshot or entries, but no vote | Rejected for the same reason. |
+//! | The marker names another replica | Rejected: IDs are never reused. |
+//! | A term above the vote's | Rejected: the WAL has lost its newest votes. |
+//! | P > S, or P without a snapshot | Rejected: entries are missing. |
+//! | The first entry does not follow P | Rejected: entries are missing. |
+//! | C > L and C > S | Rejected: entries are missing. |
+//! | The entry at C has a different term than C | Rejected: C was written for another log. |
+//! | S > L | Accepted, and the log starts after S. See (a). |
+//! | S <= L, and the entry at S has a different term | Accepted, and the log is cleared and starts after S. See (b). |
+//! | S <= L otherwise | Accepted. |
 //!
-//! What this cannot see: a log that lost its newest part and nothing before, with no snapshot and no commit position of
-//! that part. The log's own chain of segments guards against that (`wal`).
+//! (a) The crash followed a snapshot installation, or a local snapshot of entries that the other voters had committed
+//! before they were durable here.
+//!
+//! (b) The crash came between a snapshot installation and the truncation of an uncommitted tail.
+//!
+//! This check cannot detect a log that has lost only its newest part, if no snapshot or commit index refers to that
+//! part. The [WAL](crate::wal)'s chain of segments guards against that.
 
 use std::fmt::Display;
 use std::io;
@@ -42,32 +48,32 @@ use crate::log::GroupLog;
 use crate::snapshots::reach;
 use crate::types::{LogId, SnapshotMeta, Vote};
 
-/// What of a group's log the verdict depends on.
+/// The parts of a group's log that the startup check examines.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ends {
     pub vote: Option<Vote>,
     pub purged: Option<LogId>,
     /// The first entry.
     pub first: Option<LogId>,
-    /// The last entry, or the purge point.
+    /// The last entry, or the purge point if the log is empty.
     pub last: Option<LogId>,
     pub committed: Option<LogId>,
-    /// The entry at the snapshot's end, if it is in the log.
+    /// The entry at the snapshot's last index, if the log has it.
     pub at_snapshot: Option<LogId>,
-    /// The entry at the commit position, if it is in the log.
+    /// The entry at the commit index, if the log has it.
     pub at_committed: Option<LogId>,
 }
 
-/// What to do with a log that may be the replica's own.
+/// What to do with a log that has passed the check.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Seam {
-    /// Go on with it.
+    /// Use it as it is.
     Holds,
-    /// Empty it: it begins after the snapshot.
+    /// Discard its entries, so that it starts after the snapshot.
     Restart,
 }
 
-/// The table above, but for the file.
+/// Implements the table in the module documentation, except for the rows about the marker.
 pub(crate) fn judge(ends: &Ends, covered: Option<LogId>) -> Result<Seam, String> {
     let Some(vote) = &ends.vote else {
         return match (ends.last, covered, ends.committed) {
@@ -96,7 +102,7 @@ pub(crate) fn judge(ends: &Ends, covered: Option<LogId>) -> Result<Seam, String>
         return Err(format!("{:?} was committed, but its log ends at {:?}", ends.committed, ends.last));
     }
     if ends.at_snapshot.is_some() && ends.at_snapshot != covered {
-        // Only a tail that never was committed may go.
+        // Only an uncommitted tail may be discarded.
         if index(ends.committed) > index(covered) {
             let (committed, at) = (ends.committed, ends.at_snapshot);
             return Err(format!("{committed:?} was committed after {at:?}, but the snapshot ends at {covered:?}"));
@@ -112,8 +118,8 @@ pub(crate) fn judge(ends: &Ends, covered: Option<LogId>) -> Result<Seam, String>
     Ok(Seam::Holds)
 }
 
-/// Checks what was found, makes it whole where a crash left it half done, and at a replica's first start leaves the marks
-/// that later starts are checked against. Nothing of the replica speaks before this has returned.
+/// Checks the stored state, and completes what a crash has interrupted. On a replica's first start, it writes the vote
+/// and marker that later starts are checked against. The replica must send no message before this has returned.
 pub(crate) async fn check_seam(
     disk: &BoxedDisk,
     dir: &Path,
@@ -131,7 +137,7 @@ pub(crate) async fn check_seam(
     let marked = read_life(disk, dir, partition).await?;
     let begun = match marked {
         Some(Life::Lives(other)) if other == id => true,
-        // Its files are to be empty; that they are is checked below.
+        // Its files should be empty, and are checked below.
         Some(Life::Begins(other)) if other == id => false,
         None => false,
         Some(life) => return Err(refused(&format!("the files belong to {life}, but this is replica {id}"))),

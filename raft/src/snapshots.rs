@@ -1,23 +1,24 @@
-//! Snapshots of one group on disk: a directory of chunk files under a manifest.
+//! Stores each snapshot of a group as a directory of chunk files with a manifest.
 //!
 //! ```text
-//! snapshots/<partition>/<index>-<term>-<n>/      n counts up, so that a name is never used twice
-//!     00000000.chunk …                           the machine's chunks, cut where they are longer than a file may be
+//! snapshots/<partition>/<index>-<term>-<n>/     n increases, so that no name is used twice
+//!     00000000.chunk …                          the state machine's chunks; a long one spans several files
 //!     manifest
-//! manifest: "STOASNP1", u64 partition, bytes meta, u32 chunks, each u32 length, u32 CRC-32; u32 CRC-32 of all before
-//!           the highest bit of a length: the machine's chunk goes on in the next file
+//! manifest: "STOASNP1", u64 partition, bytes meta, u32 files, each u32 length, u32 CRC-32; u32 CRC-32 of all before
+//!           the highest bit of a length is set if the chunk continues in the next file
 //! ```
 //!
-//! The newest snapshot is the one that covers most of the log, by its manifest; when it was written says nothing. How one
-//! comes to be, and why a crash between any two steps leaves the old or the new one whole:
-//! 1. The directory is made under a name that begins with `new-`; start-up removes such directories.
-//! 2. Each chunk is written and synced, or is a second name of one in the last snapshot that has not changed; then the
-//!    manifest, then the directory.
-//! 3. If one that covers as much has come meanwhile (an install beside a build), this one is removed, and that is all.
-//! 4. The directory is renamed to its name, and its parent synced: from here on it is the newest.
-//! 5. The one before goes as soon as nobody reads it any more: it is renamed to a name that begins with `old-`, which
-//!    start-up removes, the parent is synced, and only then are its files removed. Without the rename a crash could leave
-//!    half a snapshot under a good name.
+//! The newest snapshot is the one whose manifest covers the most of the log, regardless of when it was written. A crash
+//! between any two of these steps leaves either the old or the new snapshot intact:
+//! 1. Create the directory with the prefix `new-`. Startup removes such directories.
+//! 2. Write and sync each chunk, or hard-link an unchanged one from the previous snapshot. Then write and sync the
+//!    manifest, and sync the directory.
+//! 3. If a snapshot that covers at least as much has appeared meanwhile (an installation during a build), remove this
+//!    one and stop.
+//! 4. Rename the directory to its final name and sync its parent. It is now the newest snapshot.
+//! 5. Once the previous snapshot has no readers, rename it with the prefix `old-`, sync the parent, and then delete its
+//!    files. Startup also removes `old-` directories. Without the rename, a crash could leave a partial snapshot under
+//!    a valid name.
 
 use std::io;
 use std::ops::Range;
@@ -40,30 +41,33 @@ use crate::machine::{SnapshotChunk, SnapshotEnds};
 use crate::types::{LogId, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta};
 
 const MAGIC: &[u8; 8] = b"STOASNP1";
-/// In a length of the manifest: the machine's chunk goes on in the next file.
+/// Set in a length in the manifest if the chunk continues in the next file.
 const CONTINUED: u32 = 1 << 31;
 
-/// Most bytes of one chunk file: it travels in one frame. A chunk of the machine that is longer (one row may be) is cut.
+/// The maximum size of a chunk file, which must fit in one frame. A longer chunk, as from one very large row, is split.
 pub const CHUNK_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
-/// Most chunk files of a snapshot: at half a MiB each, which is the least that the store aims at, 128 GiB, twice the largest partition.
-/// Their lengths and checksums travel in one frame.
+/// The maximum number of chunk files in a snapshot. At the store's smallest target size of 0.5 MiB, that is 128 GiB,
+/// twice the largest partition. Their lengths and checksums must fit in one frame.
 pub const CHUNKS_MAX: usize = 1 << 18;
-/// Snapshots of a group that newer ones have replaced and that are still read, each of them the size of the partition on
-/// the device. A transfer to each of six other replicas reads one, all of them different ones only if each began after
-/// another build; a build and an install may end at once. Beyond, no snapshot is begun until one has been read.
+/// The maximum number of superseded snapshots of a group that are still being read. Each can be as large as the
+/// partition. Transfers to six other replicas can each read a different one, and a build and an installation may finish
+/// together. At the limit, no new snapshot starts until one is released.
 const LEAVING_MAX: usize = 8;
-/// Of the snapshots that keep a file, each so many reads it again.
+/// A reused file is verified again by one in this many of the snapshots that reuse it.
 const KEPT_CHECKED_EVERY: u64 = 8;
-/// Fewer do where a snapshot would read more than this on average: it would cost what is stored, and not what has changed.
+/// Verification becomes rarer if a snapshot would otherwise read more than this on average. Its cost should follow the
+/// amount of change, not the size of the partition.
 const KEPT_CHECKED_BYTES: u64 = 512 << 10;
-/// Second names that are asked for together: each by itself would wait for a thread of the disk and then for the runtime's.
+/// The number of hard links that are requested concurrently. One at a time, each would wait for a disk thread and then
+/// for a runtime thread.
 const LINKS_AT_ONCE: usize = 16;
-/// Files of snapshots that a process has mapped at once; a quarter of what Linux allows a process by default (65,530), since the
-/// memory of rows is mapped as well. Beyond it they are read: the partition starts with its bytes in memory.
+/// The maximum number of snapshot files that a process maps at once. It is a quarter of Linux's default limit of
+/// 65,530, because row memory is mapped too. Further files are read into memory instead.
 pub const MAPPED_MAX: usize = 16_384;
-/// Files that are asked for together: on a busy machine the way to the disk's threads and back takes longer than a mapping.
+/// The number of files that are mapped concurrently. On a busy machine, the round trip to a disk thread takes longer
+/// than the mapping.
 const MAPPED_AT_ONCE: usize = 32;
-/// Bytes that a transfer's first message takes for each chunk at the most.
+/// An upper bound on the bytes per chunk in the first message of a transfer.
 const CHUNK_INFO_WIRE_BYTES: usize = 12;
 const META_BYTES_MAX: usize = 1 << 20;
 const MANIFEST_BYTES_MAX: usize = 64 + META_BYTES_MAX + CHUNKS_MAX * 8;
@@ -72,34 +76,34 @@ const _: () = assert!(CHUNK_BYTES_MAX < CONTINUED as usize, "the highest bit of 
 const _: () =
     assert!(CHUNKS_MAX * CHUNK_INFO_WIRE_BYTES + META_BYTES_MAX < FRAME_BYTES_MAX, "a list of chunks fits a frame");
 
-/// Length and checksum of one chunk file.
+/// The length and checksum of one chunk file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ChunkInfo {
-    /// Its bytes.
+    /// The length in bytes.
     pub bytes: u32,
-    /// CRC-32 of them.
+    /// The CRC-32 of the file.
     pub crc: u32,
-    /// Whether the machine's chunk goes on in the next file.
+    /// Whether the state machine's chunk continues in the next file.
     pub continued: bool,
 }
 
-/// A whole snapshot on disk. While a handle lives, its files stay.
+/// A complete snapshot on disk. Its files are not deleted while a handle exists.
 #[derive(Clone)]
 pub struct SnapshotHandle {
     disk: BoxedDisk,
-    /// Tells the store it lies in.
+    /// Identifies the store that holds it, by pointer equality.
     home: Arc<AtomicU64>,
     dir: PathBuf,
     in_use: Arc<()>,
-    /// Whether a chunk was found damaged: nothing is kept of it.
+    /// Set once a chunk is found damaged, so that no later snapshot reuses any of its files.
     rotten: Arc<AtomicBool>,
-    /// What it covers.
+    /// The last log entry that it covers, and the membership at that entry.
     pub meta: SnapshotMeta,
-    /// Its chunks.
+    /// Its chunk files.
     pub chunks: Arc<Vec<ChunkInfo>>,
 }
 
-/// All snapshots of one group; clones share them.
+/// The snapshots of one group. Clones share them.
 #[derive(Clone)]
 pub struct SnapshotStore {
     disk: BoxedDisk,
@@ -109,14 +113,14 @@ pub struct SnapshotStore {
     shelf: Arc<Mutex<Shelf>>,
 }
 
-/// The whole snapshots there are. Whoever changes names holds its lock.
+/// The complete snapshots of a group. Renaming a snapshot directory requires this lock.
 struct Shelf {
     newest: Option<SnapshotHandle>,
-    /// Those that a newer one has replaced, until nobody reads them.
+    /// The snapshots that a newer one has replaced, until they have no readers.
     leaving: Vec<SnapshotHandle>,
-    /// The replica has ended: nothing gets a name any more.
+    /// Set when the replica has stopped. No snapshot is started or completed afterwards.
     closed: bool,
-    /// Counts those that are leaving.
+    /// Tracks the number of superseded snapshots.
     counted: Gauge,
 }
 
@@ -127,14 +131,14 @@ pub struct SnapshotWriter {
     number: u64,
     meta: SnapshotMeta,
     chunks: Vec<ChunkInfo>,
-    /// Shared with the snapshot whose files it keeps.
+    /// Shared with the snapshot whose files this one reuses.
     rotten: Arc<AtomicBool>,
 }
 
-/// How many there are in this process.
+/// The number of snapshot files that this process has mapped.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
 
-/// Room for one mapped file.
+/// Counts one file toward [`MAPPED_MAX`] until it is dropped.
 struct MappedRoom;
 
 impl MappedRoom {
@@ -150,7 +154,7 @@ impl Drop for MappedRoom {
     }
 }
 
-/// A mapped file, and its room.
+/// A mapped file and its permit.
 struct Mapped<M> {
     map: Arc<M>,
     _room: MappedRoom,
@@ -162,15 +166,17 @@ impl<M: AsRef<[u8]>> AsRef<[u8]> for Mapped<M> {
     }
 }
 
-/// Which of two places in the log of one group is the later; both are committed.
+/// A sort key for committed log IDs of one group: the index, then the term.
 pub fn reach(covered: Option<&LogId>) -> Option<(u64, u64)> {
     covered.map(|id| (id.index, id.leader_id.term))
 }
 
 impl SnapshotStore {
-    /// The snapshots of a group below `dir`, and the newest whole one. What an interrupted write or removal left is
-    /// removed; a snapshot whose manifest is damaged is an error unless a whole one covers as much: the bytes below its
-    /// index may be in no log any more.
+    /// Opens the group's snapshots under `dir`, and returns the newest complete one. Leftovers of interrupted writes
+    /// and removals are deleted.
+    ///
+    /// A damaged manifest is an error unless an intact snapshot covers at least as much, because the entries that it
+    /// covered may have been purged from the log.
     pub async fn open(
         disk: BoxedDisk,
         dir: &Path,
@@ -179,7 +185,7 @@ impl SnapshotStore {
     ) -> io::Result<(Self, Option<SnapshotHandle>)> {
         let dir = dir.join(partition.to_string());
         disk.create_dir(&dir).await?;
-        // The directory and the one it lies in may be new: what is made durable below must have a durable way to it.
+        // The directory and its parent may be new. Files in it are only durable if the whole path is.
         for parent in dir.ancestors().skip(1).take(2) {
             disk.sync_dir(parent).await?;
         }
@@ -228,25 +234,26 @@ impl SnapshotStore {
         &self.dir
     }
 
-    /// Ends all writing: a build or an install that is under way names nothing afterwards, whenever it comes to its end.
-    /// Whoever erases the directory must have called this.
+    /// Prevents further writes: a build or installation in progress fails when it tries to finish. Call this before
+    /// erasing the directory.
     pub async fn close(&self) {
         self.shelf.lock().await.closed = true;
     }
 
-    /// Removes snapshots that a newer one has replaced, once nobody reads them.
+    /// Removes the superseded snapshots that have no readers.
     pub async fn tidy(&self) {
         self.sweep(&mut *self.shelf.lock().await).await;
     }
 
-    /// The same, for one who comes again and must not wait for the device meanwhile.
+    /// Like [`Self::remove_superseded`], but does nothing if the store is locked. It is for periodic callers, which
+    /// must not wait for another task's disk I/O.
     pub async fn tidy_unless_busy(&self) {
         if let Ok(mut shelf) = self.shelf.try_lock() {
             self.sweep(&mut shelf).await;
         }
     }
 
-    /// The device that they lie on.
+    /// The disk that holds the snapshots.
     pub fn disk(&self) -> &BoxedDisk {
         &self.disk
     }
@@ -292,12 +299,12 @@ impl SnapshotStore {
         SnapshotHandle { disk, home, dir, in_use: Arc::new(()), rotten: Arc::default(), meta, chunks: Arc::new(chunks) }
     }
 
-    /// A snapshot that covers nothing, where a call must have one and there is none.
+    /// A placeholder that covers nothing, for a call that must return a snapshot when there is none.
     pub fn nothing(&self) -> SnapshotHandle {
         self.handle(self.dir.join("none"), SnapshotMeta::default(), Vec::new())
     }
 
-    /// Begins a new snapshot; an error of kind `ResourceBusy` if too many are still read that were replaced before.
+    /// Starts a new snapshot. Fails with `ResourceBusy` if too many superseded snapshots are still being read.
     pub async fn create(&self, meta: SnapshotMeta) -> io::Result<SnapshotWriter> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let dir = self.dir.join(format!("new-{number}"));
@@ -320,7 +327,7 @@ impl SnapshotStore {
         Ok(SnapshotWriter { store: self.clone(), dir, number, meta, chunks: Vec::new(), rotten: Arc::default() })
     }
 
-    /// The same snapshot in this store, or one that covers more: itself if it is here already, else a copy of it.
+    /// Copies a snapshot into this store, unless it is already here. Returns it, or a snapshot that covers more.
     pub async fn adopt(&self, handle: SnapshotHandle) -> io::Result<SnapshotHandle> {
         if Arc::ptr_eq(&handle.home, &self.next) {
             return Ok(handle);
@@ -332,8 +339,8 @@ impl SnapshotStore {
         writer.finish().await
     }
 
-    /// Removes a snapshot that a newer one has replaced; step 5. If that fails, `dir` is where it lies then, and the same call
-    /// goes on from there.
+    /// Removes a superseded snapshot (step 5). After a failure, `dir` is its current path, and the call can be
+    /// repeated.
     async fn retire(&self, dir: &mut PathBuf) -> io::Result<()> {
         let name = dir.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if !matches!(parse_name(&name), Name::Remains { .. }) {
@@ -345,14 +352,14 @@ impl SnapshotStore {
         self.disk.remove(dir).await
     }
 
-    /// Removes those that nobody reads any more. What cannot be removed now stays, and goes later, when there must be room for
-    /// another one or at a start: the new snapshot is no worse for it.
+    /// Removes the superseded snapshots that have no readers. A failure does not affect the new snapshot; the removal
+    /// is retried by a later sweep or at startup.
     async fn sweep(&self, shelf: &mut Shelf) {
         for mut handle in std::mem::take(&mut shelf.leaving) {
             if Arc::strong_count(&handle.in_use) > 1 {
                 shelf.leaving.push(handle);
             } else if let Err(error) = self.retire(&mut handle.dir).await
-                // One that is gone is removed, whatever the call that did it said.
+                // If the directory is gone, it was removed, even if an earlier call reported an error.
                 && error.kind() != io::ErrorKind::NotFound
             {
                 tracing::warn!(dir = %handle.dir.display(), %error, "an old snapshot could not be removed");
@@ -363,7 +370,8 @@ impl SnapshotStore {
 }
 
 impl Shelf {
-    /// Whether one more may be begun: it may end together with another, and each then replaces one that is read.
+    /// Whether another snapshot may start. It may finish together with a second one, and each can supersede a snapshot
+    /// that is being read.
     fn has_room(&self) -> bool {
         self.leaving.len() + 2 <= LEAVING_MAX
     }
@@ -379,9 +387,9 @@ impl Shelf {
 enum Name {
     /// A snapshot up to `index`.
     Snapshot { index: u64, number: u64 },
-    /// What an interrupted write or removal left.
+    /// The leftover of an interrupted write or removal.
     Remains { number: u64 },
-    /// Not ours to remove.
+    /// Another file, which must not be removed.
     Other,
 }
 
@@ -407,14 +415,14 @@ fn parse_name(text: &str) -> Name {
 }
 
 impl SnapshotHandle {
-    /// Bytes of all its chunks.
+    /// The total size of its chunks.
     pub fn bytes(&self) -> u64 {
         self.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum()
     }
 }
 
 impl SnapshotHandle {
-    /// Reads one chunk file and checks it.
+    /// Reads one chunk file and verifies it.
     pub async fn read_chunk(&self, number: usize) -> io::Result<Bytes> {
         let info = self.chunks[number];
         let path = chunk_path(&self.dir, number);
@@ -428,7 +436,7 @@ impl SnapshotHandle {
         Ok(bytes)
     }
 
-    /// All chunks that the machine made, read and checked.
+    /// Reads and verifies all of the state machine's chunks.
     pub async fn read_all(&self) -> io::Result<Vec<SnapshotChunk>> {
         let mut chunks = Vec::new();
         for files in self.files()? {
@@ -438,9 +446,8 @@ impl SnapshotHandle {
         Ok(chunks)
     }
 
-    /// All chunks that the machine made, mapped: nothing of them is read or checked here, but for those that lie in several files,
-    /// and for what the process has no room for among its mappings ([`MAPPED_MAX`]). They stay readable when the snapshot is
-    /// removed.
+    /// Maps all of the state machine's chunks without reading or verifying them. Chunks that span several files, and
+    /// those beyond [`MAPPED_MAX`], are read and verified instead. All stay readable after the snapshot is removed.
     pub async fn map_all(&self) -> io::Result<Vec<SnapshotChunk>> {
         let one = |files: Range<usize>| async move {
             let room = if files.len() == 1 { MappedRoom::take() } else { None };
@@ -454,7 +461,7 @@ impl SnapshotHandle {
         futures_util::stream::iter(self.files()?).map(one).buffered(MAPPED_AT_ONCE).try_collect().await
     }
 
-    /// The first and the last chunk that the machine made, read and checked; `None` if there is none.
+    /// Reads and verifies the state machine's first and last chunk. Returns `None` if there are no chunks.
     pub async fn ends(&self) -> io::Result<Option<SnapshotEnds>> {
         let files = self.files()?;
         let (Some(first), Some(last)) = (files.first(), files.last()) else { return Ok(None) };
@@ -463,12 +470,12 @@ impl SnapshotHandle {
         Ok(Some(ends))
     }
 
-    /// Whether a chunk of it was found damaged.
+    /// Whether one of its chunks was found damaged.
     pub fn is_rotten(&self) -> bool {
         self.rotten.load(Ordering::Relaxed)
     }
 
-    /// The chunk files of each chunk of the machine.
+    /// The range of file numbers for each of the state machine's chunks.
     pub fn files(&self) -> io::Result<Vec<Range<usize>>> {
         let (mut files, mut begins) = (Vec::new(), 0);
         for (number, info) in self.chunks.iter().enumerate() {
@@ -507,7 +514,7 @@ impl SnapshotHandle {
 }
 
 impl SnapshotWriter {
-    /// Adds a chunk of the machine, durably, in as many files as it needs.
+    /// Durably adds a chunk of the state machine, in as many files as it needs.
     pub async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
         let mut rest = chunk;
         loop {
@@ -520,15 +527,14 @@ impl SnapshotWriter {
         }
     }
 
-    /// Adds files of another snapshot of this store, which get a second name here; they are copied where there is none to be had.
-    /// Now and then a snapshot reads a file again before it keeps it: what has rotted on the device is found, and written anew from
-    /// memory, before it is needed.
+    /// Adds files of another snapshot in this store as hard links, or as copies if linking fails. A sample of the files
+    /// is verified first, so that bit rot is found and repaired from memory before a restart needs the file.
     pub async fn keep(&mut self, of: &SnapshotHandle, files: Range<usize>) -> io::Result<()> {
         if self.chunks.len() + files.len() > CHUNKS_MAX {
             return Err(io::Error::other(format!("the snapshot exceeds the limit of {CHUNKS_MAX} chunk files")));
         }
         self.rotten = of.rotten.clone();
-        // A file keeps its turn while its place changes and the snapshot grows.
+        // Sample by checksum, so that a file keeps its schedule when its position changes or the snapshot grows.
         let every = KEPT_CHECKED_EVERY.max(of.bytes() / KEPT_CHECKED_BYTES).next_power_of_two();
         let has_turn =
             |number: &usize| u64::from(of.chunks[*number].crc).wrapping_add(self.number).is_multiple_of(every);
@@ -553,7 +559,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Adds a chunk file, durably.
+    /// Durably adds one chunk file.
     pub async fn write_file(&mut self, bytes: Bytes, continued: bool) -> io::Result<()> {
         if bytes.len() > CHUNK_BYTES_MAX || self.chunks.len() >= CHUNKS_MAX {
             return Err(io::Error::other(format!("a chunk of {} bytes is over the limit", bytes.len())));
@@ -566,18 +572,18 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Chunk files written so far.
+    /// The chunk files written so far.
     pub fn chunks(&self) -> &[ChunkInfo] {
         &self.chunks
     }
 
-    /// What it will cover.
+    /// The metadata of the snapshot being written.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// Writes the manifest and gives the snapshot its name. If one that covers as much is there, this one is removed, and
-    /// the answer is that one.
+    /// Writes the manifest and gives the snapshot its final name. If an existing snapshot covers at least as much, it
+    /// removes this one and returns that one instead.
     pub async fn finish(self) -> io::Result<SnapshotHandle> {
         if let Err(error) = self.write_manifest().await {
             self.abandon().await?;
@@ -598,7 +604,7 @@ impl SnapshotWriter {
         let synced = store.disk.sync_dir(&store.dir).await;
         let handle = SnapshotHandle { rotten: self.rotten, ..store.handle(dir, self.meta, self.chunks) };
         if let Err(error) = synced {
-            // Nobody may count on it, and nobody would remove it before the next start.
+            // The snapshot may not be durable, so it must not be used. Otherwise it would stay until the next start.
             shelf.leaving.push(handle);
             store.sweep(&mut shelf).await;
             shelf.counted.note_len(shelf.leaving.len());
@@ -695,7 +701,7 @@ mod tests {
         let (store, _) = open(&dir).await;
         write(&store, 2, 20).await.finish().await.unwrap();
         let lagging = write(&store, 1, 10).await;
-        // As a version that went by numbers would have left it.
+        // An older snapshot with a higher number, as a release that ordered them by number could have left it.
         lagging.write_manifest().await.unwrap();
         store.disk.rename(&lagging.dir, &store.dir.join("10-1-2")).await.unwrap();
         let (_, newest) = open(&dir).await;

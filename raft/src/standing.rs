@@ -1,4 +1,4 @@
-//! Where a replica stands, for whoever looks at a node from outside: operators, and judges of a simulation.
+//! A snapshot of a replica's Raft state, for operators and for the simulator's checkers.
 
 use std::time::Duration;
 
@@ -8,44 +8,43 @@ use stoa_protocol::{PartitionId, ReplicaId};
 use crate::replica::Replica;
 use crate::types::LogId;
 
-/// A place in a group's log.
+/// The index and term of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPlace {
-    /// The index; the first entry has 0.
+    /// The index. The first entry has index 0.
     pub index: u64,
-    /// The term of the entry there.
+    /// The entry's term.
     pub term: u64,
 }
 
-/// Where a replica stands in its group, all of one moment.
+/// A replica's Raft state at one instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
-    /// The group.
+    /// The Raft group.
     pub partition: PartitionId,
     /// The replica.
     pub replica: ReplicaId,
-    /// Its term.
+    /// Its current term.
     pub term: u64,
-    /// Whether it takes itself for the leader of that term.
+    /// Whether it believes that it is the leader of that term.
     pub leads: bool,
-    /// For a leader, how long ago a message was sent that a quorum has acknowledged; by the node's clock. `None` also once
-    /// it has begun to hand its leadership over: the next leader does not wait for its lease, and it answers no strong
-    /// read any more.
+    /// On a leader, the time since it sent the last message that a quorum acknowledged. It is `None` once a leadership
+    /// transfer has begun: the next leader does not wait for the lease, so this one serves no more lease reads.
     pub quorum_age: Option<Duration>,
     /// The index of its last entry.
     pub last: Option<u64>,
-    /// The last place it knows to be committed.
+    /// The last entry that it knows to be committed.
     pub committed: Option<LogPlace>,
-    /// The last place it has applied.
+    /// The last entry that it has applied.
     pub applied: Option<LogPlace>,
-    /// Where its newest snapshot ends.
+    /// The last entry in its newest snapshot.
     pub snapshot: Option<LogPlace>,
-    /// Where its log was cut: what it has begins after it.
+    /// The last purged entry. The log starts after it.
     pub purged: Option<LogPlace>,
 }
 
 impl Replica {
-    /// Where this replica stands.
+    /// This replica's current Raft state.
     pub fn standing(&self) -> Standing {
         let metrics = self.metrics();
         let place = |id: &Option<LogId>| id.map(|id| LogPlace { index: id.index, term: id.leader_id.term });

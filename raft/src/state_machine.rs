@@ -1,5 +1,5 @@
-//! A [`Machine`] and its snapshots, as openraft sees them. The machine lives in memory; the newest snapshot on disk and
-//! the log after it make it again at start.
+//! Implements openraft's state machine interface for a [`Machine`] and its snapshots. The state is in memory, and is
+//! rebuilt at startup from the newest snapshot and the log after it.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -21,7 +21,7 @@ use crate::snapshots::{SnapshotHandle, SnapshotStore, SnapshotWriter, reach};
 use crate::turns::ApplyTurns;
 use crate::types::{LogId, Reply, SnapshotMeta, StoaTypes, StoredMembership};
 
-/// A machine with its place in the log. What kind it is, only those know who ask it: so openraft is compiled once for all kinds.
+/// A [`Machine`] with its applied index. The machine is a trait object, so that openraft is compiled only once.
 pub struct StateMachine {
     machine: Box<dyn Machine>,
     snapshots: SnapshotStore,
@@ -36,7 +36,7 @@ pub struct StateMachine {
     pub(crate) apply_time: ApplyTime,
 }
 
-/// What is known of how a replica's snapshots come about.
+/// The outcome of a replica's recent snapshot builds.
 #[derive(Debug, Default)]
 pub struct Builds {
     written: AtomicU64,
@@ -45,13 +45,13 @@ pub struct Builds {
 }
 
 impl Builds {
-    /// Bytes that the last snapshot wrote, without the chunks that it kept of the one before. Of one that an earlier process
-    /// wrote, or another replica, it is not known what was kept: all of its bytes. 0 if there is none.
+    /// The bytes that the last snapshot wrote, excluding reused chunks, or 0 if there is none. For a snapshot from an
+    /// earlier process or another replica, this is its whole size.
     pub fn written(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// Whether one was given up a moment ago, and none is begun yet.
+    /// Whether builds are backing off after a failure.
     pub fn is_pausing(&self) -> bool {
         self.pausing.load(Ordering::Relaxed)
     }
@@ -62,7 +62,7 @@ impl Builds {
 }
 
 impl StateMachine {
-    /// The machine as its newest snapshot has it, or as it is given if there is none.
+    /// Restores `machine` from the newest snapshot, if there is one.
     pub async fn open(
         mut machine: Box<dyn Machine>,
         snapshots: SnapshotStore,
@@ -86,7 +86,7 @@ impl StateMachine {
         Ok(Self { machine, snapshots, newest, builds, applied, membership, restored, turns, background, apply_time })
     }
 
-    /// Has the machine take in what it was restored from; see [`Machine::thaw`].
+    /// See [`Machine::hydrate`].
     pub fn thaw(&mut self, rows: usize) -> io::Result<bool> {
         self.machine.thaw(rows)
     }
@@ -96,7 +96,7 @@ impl StateMachine {
         self.restored.clone()
     }
 
-    /// How its snapshots come about.
+    /// The outcome of its snapshot builds.
     pub fn builds(&self) -> Arc<Builds> {
         self.builds.clone()
     }
@@ -106,12 +106,12 @@ impl StateMachine {
         self.applied.map_or(0, |id| id.index + 1)
     }
 
-    /// The machine, between two commands.
+    /// The wrapped state machine.
     pub fn machine(&self) -> &dyn Machine {
         self.machine.as_ref()
     }
 
-    /// Lets the machine do some of what commands leave for quiet times; says whether there is more.
+    /// See [`Machine::compact_memory`].
     pub fn tidy(&mut self) -> bool {
         self.machine.tidy()
     }
@@ -121,7 +121,7 @@ impl StateMachine {
     }
 }
 
-/// Reads or maps all chunks, then restores: the machine is replaced whole or not at all.
+/// Reads or maps all chunks before it restores, so that the state is replaced completely or not at all.
 async fn restore(machine: &mut dyn Machine, handle: &SnapshotHandle) -> io::Result<()> {
     let chunks = if machine.checks_chunks() { handle.map_all().await? } else { handle.read_all().await? };
     machine.restore(chunks)
@@ -149,7 +149,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
                 "entry {index} comes after {:?} was applied",
                 self.applied
             );
-            // Followers alone, so that replicas come to differ.
+            // Only on followers, so that the replicas diverge.
             if planted!(ApplyOutOfOrder)
                 && responder.is_none()
                 && let Some(Ok((next, None))) = entries.as_mut().peek_mut().await
@@ -157,7 +157,8 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
                 std::mem::swap(&mut entry.payload, &mut next.payload);
             }
             let outcome = match entry.payload {
-                // Followers alone, so that replicas come to differ, and none of the first, by which a cluster comes to be.
+                // Only on followers, so that the replicas diverge, and not for the first entries, which form the
+                // cluster.
                 EntryPayload::Normal(_) if planted!(SkipEntry) && responder.is_none() && index.0 % 64 == 37 => {
                     self.machine.skip(index);
                     None
@@ -165,7 +166,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
                 EntryPayload::Normal(command) => {
                     turn.take(command.bytes.len()).await;
                     let machine = &mut self.machine;
-                    // A panic here is a bug that every replica has: this group stops on this node, and nothing else.
+                    // A panic here is a bug that affects every replica. It halts only this group, not the node.
                     let apply = AssertUnwindSafe(|| machine.apply(index, &command.bytes));
                     let result = self.apply_time.measure(|| std::panic::catch_unwind(apply));
                     let result = result.map_err(|_| io::Error::other(format!("applying entry {index} panicked")))?;
@@ -201,7 +202,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
         let meta = SnapshotMeta { last_log_id, last_membership: self.membership.clone() };
         let base = self.newest();
         let ends = match &base {
-            // What cannot be read is not kept, nor anything of what was found damaged.
+            // Reuse nothing from a snapshot that is damaged or unreadable.
             Some(handle) if !handle.is_rotten() => handle.ends().await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot read the previous snapshot; the next one will be a full snapshot");
                 None
@@ -245,7 +246,8 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
     }
 }
 
-/// Takes a snapshot for the newest unless there is a newer one: a build may end after an install that began later.
+/// Records a snapshot as the newest, unless a newer one exists: a build can finish after an installation that began
+/// later.
 fn shelve(newest: &Mutex<Option<SnapshotHandle>>, snapshot: SnapshotHandle) {
     let mut newest = newest.lock().expect("nothing panics while it holds a handle");
     let covered = |handle: &SnapshotHandle| reach(handle.meta.last_log_id.as_ref());
@@ -254,7 +256,7 @@ fn shelve(newest: &Mutex<Option<SnapshotHandle>>, snapshot: SnapshotHandle) {
     }
 }
 
-/// The pause after a snapshot that was given up; twice as long after each one more, so many times at the most.
+/// The delay after a failed build. It doubles with each further failure, up to [`RETRY_DOUBLINGS_MAX`] times.
 const GIVEN_UP_PAUSE: Duration = Duration::from_millis(250);
 const GIVEN_UP_DOUBLINGS: u32 = 5;
 
@@ -263,11 +265,11 @@ const VERIFY_PAUSE: Duration = Duration::from_millis(1);
 
 type Parts = Box<dyn Iterator<Item = io::Result<SnapshotPart>> + Send>;
 
-/// Writes one snapshot, chunk by chunk, while the machine goes on.
+/// Writes one snapshot, chunk by chunk, while the state machine keeps applying entries.
 pub struct SnapshotBuilder {
-    // In a mutex because openraft asks for a builder that threads may share; only `build_snapshot` uses it.
+    // The mutex only makes the builder `Sync`, as openraft requires. Only `build_snapshot` uses it.
     parts: Mutex<Option<Parts>>,
-    /// The snapshot before, which chunks may be kept of.
+    /// The previous snapshot, whose chunks may be reused.
     base: Option<SnapshotHandle>,
     snapshots: SnapshotStore,
     newest: Arc<Mutex<Option<SnapshotHandle>>>,
@@ -286,7 +288,8 @@ impl RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder {
         let through = LogIndex(self.meta.last_log_id.map_or(0, |id| id.index));
         self.verdicts.save(self.snapshots.disk(), self.snapshots.dir(), through).await;
         let written = self.write(parts).await;
-        // So that it is removed below, and not by whoever cuts the logs of all groups.
+        // Release the previous snapshot, so that it is removed below and not by the task that compacts the logs of all
+        // groups.
         self.base = None;
         match written {
             Ok(handle) => {
@@ -295,14 +298,15 @@ impl RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder {
                 self.snapshots.tidy().await;
                 Ok(self.told(handle))
             }
-            // An error would halt the group, and a full device or a failed sync need not come again: nothing was built, the
-            // last one and the log stay, and whoever wants the log cut asks again. The next one is written to new files.
+            // Returning an error would halt the group, although a full disk or a failed sync may be transient. The
+            // previous snapshot and the log are intact, and compaction will ask again. The next attempt writes new
+            // files.
             Err(error) => {
                 let failed = self.builds.failed.fetch_add(1, Ordering::Relaxed).min(GIVEN_UP_DOUBLINGS);
                 let pause = GIVEN_UP_PAUSE * (1 << failed);
                 tracing::warn!(%error, ?pause, "snapshot aborted");
                 self.snapshots.tidy().await;
-                // Raft takes one at a time, so none is tried meanwhile.
+                // Raft builds one snapshot at a time, so sleeping here delays the next attempt.
                 self.builds.pausing.store(true, Ordering::Relaxed);
                 stoa_env::sleep(pause).await;
                 self.builds.pausing.store(false, Ordering::Relaxed);
@@ -315,8 +319,9 @@ impl RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// What Raft hears of the newest snapshot; it looks at the meta alone. One that a leader has sent may be on disk and not installed yet: taken
-    /// for built, it would never be. It covers what this build would have.
+    /// The result of a build for Raft, which reads only the metadata. It must not claim more than this build covers:
+    /// `newest` may be a snapshot from the leader that is on disk but not installed yet, and Raft would never install
+    /// one that it believes it has built.
     fn told(&self, newest: SnapshotHandle) -> SnapshotOf<StoaTypes, SnapshotHandle> {
         let meta = std::cmp::min_by_key(&newest.meta, &self.meta, |meta| reach(meta.last_log_id.as_ref())).clone();
         Snapshot { meta, snapshot: newest }
@@ -327,14 +332,14 @@ impl SnapshotBuilder {
         match self.write_parts(parts, &mut writer).await {
             Ok(bytes) => writer.finish().await.inspect(|_| self.builds.note_written(bytes)),
             Err(error) => {
-                // Its bytes may be what fills the device.
+                // The partial snapshot may be what fills the disk.
                 writer.abandon().await?;
                 Err(error)
             }
         }
     }
 
-    /// Says how many bytes were written and not kept.
+    /// Returns the bytes written, excluding reused chunks.
     async fn write_parts(&self, mut parts: Parts, writer: &mut SnapshotWriter) -> io::Result<u64> {
         let files = self.base.as_ref().map_or(Ok(Vec::new()), |base| base.files())?;
         let files_of = |place: u32| {

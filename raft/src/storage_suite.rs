@@ -1,4 +1,4 @@
-//! openraft's own conformance suite for storage, on our log and state machine over a real disk.
+//! Runs openraft's storage conformance suite against our log and state machine, on a real disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How one leader follows another without a writer's noticing: by a hand-over under load, or by an election that only one begins.
+//! Leader changes that writers barely notice: leadership transfer under load, and elections with a single candidate.
 
 use std::time::Duration;
 
@@ -9,12 +9,13 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
 use crate::replica::Replica;
 use crate::types::LogId;
 
-/// Entries that a voter may lack when proposals are held for it: those that a busy leader has in flight.
+/// A transfer starts only if its target lacks at most this many entries, about what a busy leader has in flight.
 const LAG_MAX: u64 = 128;
 
 impl Replica {
-    /// Hands leadership to a voter, and says whether that was begun. Under writes no voter ever has all of the log, so proposals wait
-    /// meanwhile; they go on here if the voter does not catch up, and else are told who leads now.
+    /// Transfers leadership to a voter, and returns whether the transfer began. Under a write load, no follower ever
+    /// has the whole log, so this pauses proposals. They resume if the target does not catch up, and are otherwise
+    /// redirected to the new leader.
     pub async fn hand_over(&self, to: ReplicaId) -> bool {
         if !self.leads() || self.lag_of(to).is_none_or(|lag| lag > LAG_MAX) || !self.hears(to).await {
             return false;
@@ -34,8 +35,8 @@ impl Replica {
         begun
     }
 
-    /// Refuses what is asked of a leader that has handed over and stands still since. With a device that hangs, Raft cannot save its vote
-    /// for the successor, says that it leads, and answers nobody.
+    /// Rejects requests on a leader that has transferred leadership and has been stuck since. If its disk hangs, Raft
+    /// cannot save the vote for the successor, so it still claims to be the leader but answers nothing.
     pub(crate) fn check_succeeded(&self) -> Result<(), ErrorBody> {
         let term = self.metrics().current_term;
         let is_old = |acked| self.context.clock.boot().since(acked) > self.timing.heartbeat * 3;
@@ -48,12 +49,12 @@ impl Replica {
         Ok(())
     }
 
-    /// The node that leads, unless this replica has not heard of it for longer than a healthy one is silent.
+    /// The leader's node, unless its heartbeat is overdue.
     pub fn heard_leader(&self) -> Option<NodeId> {
         self.leader().filter(|_| self.leads() || !self.with_rest(|rest, now| rest.doubts_leader(now)))
     }
 
-    /// Waits until there is a [`heard_leader`](Self::heard_leader), or the limit has passed.
+    /// Waits for at most `limit` until there is a [`live_leader`](Self::live_leader) or a new leader.
     pub async fn wait_for_leader(&self, limit: Duration) {
         let known = self.leader();
         self.until(limit, || {
@@ -62,8 +63,9 @@ impl Replica {
         .await;
     }
 
-    /// Once in each pulse. When the leader's lease has run out, one of its followers campaigns before Raft's timers let any: of dozens
-    /// of groups that lose their leader together some would split the vote, and need a second election.
+    /// Call once per tick. When the leader's lease has expired, one designated follower campaigns before any Raft timer
+    /// fires. With random timeouts alone, some of the dozens of groups that lose their leader together would split the
+    /// vote and need a second election.
     pub async fn campaign_if_first(&self, may_campaign: impl FnOnce() -> bool) {
         if !self.with_rest(|rest, now| rest.has_lost_leader(now)) || self.leads() || self.is_silent() || self.is_out() {
             return;
@@ -73,8 +75,8 @@ impl Replica {
         }
     }
 
-    /// After another voter has asked whether it would be elected, with the ends of both logs. With the shorter log it cannot be, and would keep
-    /// the group waiting for this one's timers.
+    /// Call after a pre-vote request, with the last entries of both logs. A candidate with the shorter log cannot win,
+    /// so this replica campaigns instead of making the group wait for its timer.
     pub(crate) async fn campaign_if_ahead(&self, theirs: Option<LogId>, ours: Option<LogId>) {
         if theirs < ours && self.with_rest(|rest, now| rest.may_step_in(now)) && !self.leads() {
             self.campaign().await;
@@ -86,7 +88,8 @@ impl Replica {
         let _halted_meanwhile = self.context.run(self.raft.trigger().elect(true)).await;
     }
 
-    /// The voters that may follow the leader on a node, in their order. They take turns, so that two nodes share what a third has led.
+    /// The voters that may succeed the leader on node `leader`, in order of preference. The order alternates between
+    /// partitions, so that two nodes share the leaderships of a third.
     pub fn successors(&self, leader: NodeId) -> Vec<ReplicaId> {
         let mut others: Vec<_> =
             self.voters().into_iter().filter(|(_, node)| *node != leader).map(|(id, _)| id).collect();
@@ -96,7 +99,8 @@ impl Replica {
         others
     }
 
-    /// Whether a voter answers now. One that has died since its last entry has all of a quiet log, too.
+    /// Whether a voter responds now. Its match index is not enough: a voter that has died can still have all of an idle
+    /// log.
     async fn hears(&self, voter: ReplicaId) -> bool {
         if planted!(HandOverUnheard) {
             return true;
@@ -116,7 +120,8 @@ impl Replica {
         Some(metrics.last_log_index?.saturating_sub(matched.index))
     }
 
-    /// Looks whenever Raft has done something; whether it held within the limit.
+    /// Waits for at most `limit` until `condition` holds, checking whenever Raft's metrics change. Returns whether it
+    /// holds.
     pub(crate) async fn until(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let looks = async { while !holds() && metrics.changed().await.is_ok() {} };

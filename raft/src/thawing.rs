@@ -1,4 +1,4 @@
-//! Hydration: copies recovered entries out of the log's segments, and loads rows from a snapshot into memory.
+//! Hydration: copies recovered entries out of the WAL's segment buffers, and loads rows from a snapshot into memory.
 //!
 //! It uses half of the node's cores, one replica on each. A replica queues one short step at a time behind its commands,
 //! so a command waits for at most one step. Steps hold the partition's writer, so they run on the runtime, within the
@@ -20,7 +20,8 @@ const NEW_REPLICA_ROWS: usize = THAWED_ROWS / 4;
 pub(crate) async fn thaw(replica: Weak<Replica>, restored: Arc<Notify>, turns: Arc<Semaphore>, is_new: bool) {
     let Some(background) = replica.upgrade().map(|replica| replica.background.clone()) else { return };
     let rows = if is_new { NEW_REPLICA_ROWS } else { THAWED_ROWS };
-    // In a turn of its own: the segments go when all replicas have had that, and so before the rows need the memory.
+    // Copy under a separate permit. A segment is freed once all replicas have done this, which is then before the rows
+    // need the memory.
     if let Ok(_turn) = turns.acquire().await {
         let copy = || replica.upgrade().is_some_and(|replica| replica.log.copy_recovered(COPIED_BYTES));
         while let (true, took) = background.measure(copy) {
@@ -39,7 +40,7 @@ pub(crate) async fn thaw(replica: Weak<Replica>, restored: Arc<Notify>, turns: A
                 Ok((Ok(false), _)) => break,
                 Ok((Err(error), _)) => {
                     strong.halted(error.to_string());
-                    // As after damage that a command meets: it neither leads nor votes nor acknowledges with what it has.
+                    // As when apply meets damage, the replica must no longer lead, vote or acknowledge entries.
                     let _ended = strong.context.run(strong.raft.shutdown()).await;
                     return;
                 }

@@ -1,6 +1,6 @@
 //! The node's rate limit for copying snapshots and log entries to learners. All groups share it, and it applies to
-//! sending and receiving separately. [`crate::pacing`] decides what has to wait for it.
-//! The same bytes also count toward the disk budget for background work.
+//! sending and receiving separately. [`super::pacing`] decides what has to wait for it. The same bytes also count
+//! toward the disk budget for background work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

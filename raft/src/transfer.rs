@@ -1,12 +1,12 @@
-//! A snapshot on its way here. One transfer at a time for each group:
-//! - It begins with the sender's vote, which goes through openraft first: a sender that is deposed is told so before it
-//!   sends a byte, so two senders cannot replace each other's transfer over and over; and this replica's vote is durable
-//!   before the first byte of a snapshot of that term is.
-//! - The same snapshot again (equal meta data, lengths and checksums) goes on where it stopped: a sender that is
-//!   interrupted does not begin anew.
-//! - A snapshot that is applied already is answered with success, once the log is durable.
-//! - While it is installed, a new begin waits; then it finds the snapshot applied. The install goes on if its caller has
-//!   given up. A few calls wait, and more are refused: senders that are in earnest send them again.
+//! The receiving side of InstallSnapshot. A group receives one snapshot at a time.
+//!
+//! - A transfer begins by passing the sender's vote to openraft. So a deposed leader is rejected before it sends any
+//!   data, and two senders cannot keep replacing each other's transfer. It also makes this replica's vote durable
+//!   before any snapshot of that term.
+//! - A transfer of the same snapshot (equal metadata, lengths and checksums) resumes where it stopped.
+//! - A snapshot whose entries are already applied is acknowledged at once, after the log is durable.
+//! - During an installation, a new transfer waits and then finds the snapshot applied. The installation continues if
+//!   its request is cancelled. Only a few requests may wait; the rest are rejected, and a live sender retries them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,16 +26,16 @@ use crate::snapshots::{ChunkInfo, SnapshotStore, SnapshotWriter, reach};
 use crate::state_machine::StateMachine;
 use crate::types::{SnapshotMeta, StoaTypes, Vote};
 
-/// A transfer that nothing was heard of for so long is dropped, and its files removed.
+/// A transfer that has been idle for this long is discarded with its files.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// Calls of transfers that are here at once, of one group. A leader has one on its way; one that it has given up and one of
-/// a leader before it may be here as well, each once more if the network has doubled it.
+/// The maximum number of concurrent snapshot requests per group. The leader has one outstanding. One that it has
+/// abandoned and one from an earlier leader may also be present, and the network may duplicate each.
 const CALLS_MAX: usize = 8;
 
 type Raft = openraft::Raft<StoaTypes, StateMachine>;
 
-/// The place for the one transfer.
+/// Receives and installs the snapshots of one group.
 pub(crate) struct Incoming {
     snapshots: SnapshotStore,
     log: GroupLog,
@@ -43,14 +43,14 @@ pub(crate) struct Incoming {
     calls: Calls,
 }
 
-/// Those that are here.
+/// Limits the number of concurrent requests.
 struct Calls {
     places: Arc<Semaphore>,
     gauge: Gauge,
 }
 
-/// The place of a call that is here.
-struct Call(#[allow(dead_code)] (Hold, OwnedSemaphorePermit)); // held, never read; the count falls before the permit is back
+/// Counts one request until it is dropped.
+struct Call(#[allow(dead_code)] (Hold, OwnedSemaphorePermit)); // Only held. The gauge falls before the permit is released.
 
 impl Calls {
     fn new(bounds: &Bounds) -> Self {
@@ -74,7 +74,7 @@ struct Transfer {
     touched: BootTime,
 }
 
-/// What a sender announces.
+/// The content of a `SnapshotBegin` request.
 pub(crate) struct Announcement {
     pub transfer: u64,
     pub vote: Vote,
@@ -87,7 +87,7 @@ impl Incoming {
         Self { snapshots, log, slot: Arc::default(), calls: Calls::new(bounds) }
     }
 
-    /// Answers where the sender should go on, or that there is no need to.
+    /// Starts or resumes a transfer. Responds with the next chunk to send, or that the snapshot is not needed.
     pub(crate) async fn begin(&self, raft: &Raft, now: BootTime, asked: Announcement) -> Result<RaftAnswer, String> {
         let _call = self.calls.enter()?;
         let heartbeat =
@@ -122,7 +122,7 @@ impl Incoming {
         Ok(RaftAnswer::SnapshotGoOn { next: 0 })
     }
 
-    /// Takes the next chunk or a slice of it. Repeating a call whose answer was lost is harmless.
+    /// Accepts the next chunk or a slice of it. Repeating a request whose response was lost is harmless.
     pub(crate) async fn chunk(
         &self,
         now: BootTime,
@@ -159,14 +159,14 @@ impl Incoming {
             return Err(invalid());
         }
         if let Err(error) = incoming.writer.write_file(bytes, info.continued).await {
-            // The file may be there in part, or fill the device: the transfer begins anew.
+            // The file may be incomplete or may fill the disk, so the transfer starts over.
             drop_transfer(&mut slot).await?;
             return Err(error.to_string());
         }
         Ok(RaftAnswer::SnapshotGoOn { next: written as u32 + 1 })
     }
 
-    /// Installs what has come whole.
+    /// Installs a completely received snapshot.
     pub(crate) async fn install(
         &self,
         raft: &Raft,
@@ -195,22 +195,23 @@ impl Incoming {
         }
     }
 
-    /// Whether a transfer has begun, and has neither ended nor been dropped.
+    /// Whether a transfer has begun and has neither finished nor been discarded.
     pub(crate) fn is_under_way(&self) -> bool {
         !self.slot.try_lock().is_ok_and(|slot| slot.is_none())
     }
 
-    /// Ends all transfers, and all writing of snapshots.
+    /// Prevents all transfers and builds from completing. See [`SnapshotStore::close`].
     pub(crate) async fn close(&self) {
         self.snapshots.close().await;
     }
 
-    /// Drops a transfer that nothing was heard of for long, and snapshots that nobody reads any more.
+    /// Discards a transfer that has been idle for too long, and superseded snapshots that have no readers.
     pub(crate) async fn tidy(&self, now: BootTime) {
         self.discard(|_, touched| now.since(touched) > IDLE_MAX).await;
     }
 
-    /// The same for a transfer that is stale by its snapshot and the time of its last call.
+    /// Like [`Self::discard_idle`], but `is_stale` decides from the snapshot's metadata and the time of the last
+    /// request.
     pub(crate) async fn discard(&self, is_stale: impl Fn(&SnapshotMeta, BootTime) -> bool) {
         self.snapshots.tidy_unless_busy().await;
         let Ok(mut slot) = self.slot.try_lock() else { return };

@@ -1,42 +1,43 @@
-//! Groups take turns to apply large entries, and between two turns the node does whatever else is ready.
+//! Makes Raft groups take turns to apply large entries, and yields to other tasks between turns.
 //!
-//! A batch takes a millisecond or two. tokio looks at its sockets once in 61 tasks, so dozens of groups that all apply would keep heartbeats
-//! and appends waiting for longer than these may take.
+//! Applying a batch takes one or two milliseconds, and Tokio polls its sockets only once per 61 tasks. Without turns,
+//! dozens of groups that apply at once would delay heartbeats and appends beyond their timeouts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Bytes of entries that a group applies without a turn when it begins: a small write does not wait behind the batches of all others.
+/// The bytes that a group may apply before it needs a turn, so that a small write does not wait behind other groups'
+/// batches.
 const FREE_BYTES: usize = 8 << 10;
-/// Bytes of entries of a turn, after which all else goes first: about a millisecond.
+/// The bytes applied in one turn, which take about a millisecond. Other tasks run after each turn.
 const TURN_BYTES: usize = 128 << 10;
-/// What an entry costs beside its rows, in bytes of rows.
+/// The fixed cost of an entry, expressed in bytes of rows.
 const ENTRY_BYTES: usize = 1 << 10;
 
-/// The turns of a node; clones share them.
+/// Grants turns to the groups of a node. Clones share it.
 #[derive(Clone)]
 pub struct ApplyTurns(Arc<Shared>);
 
 struct Shared {
     places: Semaphore,
-    /// Since the last pause.
+    /// The bytes applied since the last yield.
     bytes: AtomicUsize,
 }
 
 impl Default for ApplyTurns {
-    /// With a place for each thread of the runtime that it is made in.
+    /// Allows one concurrent turn per worker thread of the current Tokio runtime.
     fn default() -> Self {
         let threads = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
         Self(Arc::new(Shared { places: Semaphore::new(threads), bytes: AtomicUsize::new(0) }))
     }
 }
 
-/// One group's way through the entries that it applies in one go.
+/// One group's state while it applies a sequence of entries.
 pub(crate) struct Turn<'a> {
     shared: &'a Shared,
-    /// Bytes that it may apply before it waits again.
+    /// The bytes that it may apply before it needs another turn.
     left: usize,
     place: Option<SemaphorePermit<'a>>,
 }
@@ -48,7 +49,7 @@ impl ApplyTurns {
 }
 
 impl Turn<'_> {
-    /// Waits until an entry of so many bytes may be applied.
+    /// Waits until an entry of this size may be applied.
     pub async fn take(&mut self, bytes: usize) {
         let (bytes, Shared { places, bytes: applied }) = (bytes + ENTRY_BYTES, self.shared);
         if bytes > self.left {
@@ -56,7 +57,8 @@ impl Turn<'_> {
             (self.place, self.left) = (places.acquire().await.ok(), TURN_BYTES);
             if applied.load(Ordering::Relaxed) + bytes > TURN_BYTES {
                 applied.store(0, Ordering::Relaxed);
-                // With the place: else the next group would take it, and nothing would go first.
+                // Yield while holding the permit. Otherwise the next group would take it, and no other task would get
+                // ahead.
                 tokio::task::yield_now().await;
             }
         }

@@ -1,4 +1,4 @@
-//! openraft's type parameters, and the bytes of log entries, votes and memberships in our log.
+//! Openraft's type parameters, and the encoding of entries, votes and memberships on disk.
 //!
 //! ```text
 //! log id      u64 term, u64 index
@@ -8,7 +8,7 @@
 //! stored      u8 has log id, log id, membership
 //! ```
 //!
-//! The index of an entry stands in its frame of the log.
+//! An entry's index is stored in the header of its WAL frame.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,7 +24,7 @@ use crate::runtime::StoaRuntime;
 use crate::wal::{Payload, Room};
 
 openraft::declare_raft_types!(
-    /// Stoa's parameters of openraft: opaque commands, replica ids as node ids, one leader per term.
+    /// Openraft's type parameters: opaque commands, replica IDs as its node IDs, and one leader per term.
     pub StoaTypes:
         D = Command,
         R = Reply,
@@ -38,37 +38,37 @@ openraft::declare_raft_types!(
 pub type LogId = openraft::type_config::alias::LogIdOf<StoaTypes>;
 /// A log entry in memory.
 pub type Entry = openraft::type_config::alias::EntryOf<StoaTypes>;
-/// A vote.
+/// The current term and the candidate voted for. It is "committed" once a quorum has granted it.
 pub type Vote = openraft::type_config::alias::VoteOf<StoaTypes>;
-/// A membership and where in the log it stands.
+/// A membership with the log ID of its entry.
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<StoaTypes>;
-/// A membership.
+/// The voters and learners of a group.
 pub type Membership = openraft::Membership<u64, Member>;
-/// What a snapshot covers.
+/// The last entry that a snapshot covers, and the membership at that entry.
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<StoaTypes>;
 
-/// The bytes of a command; what they mean is the machine's to know.
+/// An encoded command. Only the state machine interprets it.
 #[derive(Debug, Clone, Default)]
 pub struct Command {
     /// The bytes.
     pub bytes: Bytes,
-    /// Its room in the node's log, while it is on its way there: given back when the entry is durable, or when Raft drops
-    /// the entry. Entries of one append share theirs.
+    /// The WAL space reserved for it. It is released when the entry is durable, or when Raft drops the entry. The
+    /// entries of one append share a reservation.
     room: Option<Arc<Room>>,
 }
 
 impl Command {
-    /// A command that has no room yet.
+    /// Creates a command without a reservation.
     pub fn new(bytes: Bytes) -> Self {
         Self { bytes, room: None }
     }
 
-    /// Gives the command its room.
+    /// Attaches the WAL space that was reserved for the command.
     pub(crate) fn give_room(&mut self, room: Arc<Room>) {
         self.room = Some(room);
     }
 
-    /// Takes the room, to let it go once the entry is durable.
+    /// Detaches the reservation, so that it can be released once the entry is durable.
     pub(crate) fn take_room(&mut self) -> Option<Arc<Room>> {
         self.room.take()
     }
@@ -110,12 +110,12 @@ impl<'de> Deserialize<'de> for Command {
     }
 }
 
-/// What a machine answers to a command: bytes that its proposer understands, or a deterministic refusal.
+/// The state machine's reply to an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Reply {
-    /// Where in the log the command stands.
+    /// The entry's log index.
     pub index: LogIndex,
-    /// What became of it; `None` for entries without a command.
+    /// The encoded response or a deterministic rejection. It is `None` for an entry without a command.
     pub outcome: Option<Result<Bytes, ErrorBody>>,
 }
 
@@ -125,7 +125,7 @@ impl fmt::Display for Reply {
     }
 }
 
-// openraft asks that answers can be serialised; ours never travel by serde.
+// Openraft requires serializable replies, but ours never leave the node through serde.
 impl Serialize for Reply {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_unit()
@@ -138,7 +138,7 @@ impl<'de> Deserialize<'de> for Reply {
     }
 }
 
-/// Where a replica lives.
+/// The location of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
     /// The node that hosts it.
@@ -170,14 +170,14 @@ fn check_format(input: &mut Reader<'_>) -> Result<(), DecodeError> {
     }
 }
 
-/// The bytes of a log id.
+/// Encodes a log ID.
 pub fn encode_log_id(id: &LogId) -> Bytes {
     let mut out = Vec::with_capacity(16);
     put_log_id(id, &mut out);
     out.into()
 }
 
-/// A log id from its bytes.
+/// Decodes a log ID.
 pub fn decode_log_id(bytes: &[u8]) -> Result<LogId, DecodeError> {
     let mut input = Reader::new(bytes);
     let id = get_log_id(&mut input)?;
@@ -196,13 +196,13 @@ fn get_log_id(input: &mut Reader<'_>) -> Result<LogId, DecodeError> {
     Ok(log_id(term, index))
 }
 
-/// A log id of a term and index.
+/// Creates a log ID.
 pub fn log_id(term: u64, index: u64) -> LogId {
     let leader = openraft::impls::leader_id_std::LeaderId::<u64, u64>::new(term, 0);
     LogId { leader_id: leader.to_committed(), index }
 }
 
-/// The bytes of a vote.
+/// Encodes a vote.
 pub fn encode_vote(vote: &Vote) -> Bytes {
     let mut out = vec![FORMAT];
     vote.leader_id.term.put(&mut out);
@@ -211,7 +211,7 @@ pub fn encode_vote(vote: &Vote) -> Bytes {
     out.into()
 }
 
-/// A vote from its bytes.
+/// Decodes a vote.
 pub fn decode_vote(bytes: &[u8]) -> Result<Vote, DecodeError> {
     let mut input = Reader::new(bytes);
     check_format(&mut input)?;
@@ -221,12 +221,12 @@ pub fn decode_vote(bytes: &[u8]) -> Result<Vote, DecodeError> {
     Ok(if committed { Vote::new_committed(term, voted_for) } else { Vote::new(term, voted_for) })
 }
 
-/// The bytes of an entry, its index apart.
+/// Encodes an entry without its index.
 pub fn encode_entry(entry: &Entry) -> Bytes {
     entry_payload(entry).parts().concat().into()
 }
 
-/// The same, without a copy of its command.
+/// Like [`encode_entry`], without copying the command.
 pub fn entry_payload(entry: &Entry) -> Payload {
     let (mut head, mut body) = (Vec::with_capacity(16), Bytes::new());
     (FORMAT, entry.log_id.leader_id.term).put(&mut head);
@@ -244,7 +244,7 @@ pub fn entry_payload(entry: &Entry) -> Payload {
     Payload { head, body }
 }
 
-/// An entry from its index and bytes; a command's bytes are shared, not copied.
+/// Decodes the entry at `index`. Its command shares `bytes`.
 pub fn decode_entry(index: u64, bytes: &Bytes) -> Result<Entry, DecodeError> {
     let mut input = Reader::new(bytes);
     check_format(&mut input)?;
@@ -297,7 +297,7 @@ fn get_membership(input: &mut Reader<'_>) -> Result<Membership, DecodeError> {
         .map_err(|error| DecodeError::invalid("a membership", error, "every voter to be a member"))
 }
 
-/// The bytes of a snapshot's meta data: where it ends, and the membership there.
+/// Encodes a snapshot's metadata.
 pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Vec<u8> {
     let mut out = vec![FORMAT];
     for id in [&meta.last_log_id, meta.last_membership.log_id()] {
@@ -308,7 +308,7 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Vec<u8> {
     out
 }
 
-/// A snapshot's meta data from its bytes.
+/// Decodes a snapshot's metadata.
 pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, DecodeError> {
     let mut input = Reader::new(bytes);
     check_format(&mut input)?;

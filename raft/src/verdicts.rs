@@ -1,14 +1,17 @@
-//! Which entries of a partition's log are void: apply refused them, or they repeated a step of a writer session. They look like any
-//! other, and whoever follows changes must not get them. In a packed entry, each write has its own verdict.
+//! Records which entries of a partition's log had no effect, because apply rejected them or they repeated a batch of a
+//! writer session. These *skipped* entries look like any other in the log, but change streams must not deliver them. In
+//! a packed entry, each write has its own result.
 //!
-//! Every replica comes to the same verdicts as it applies, so a start finds those after its snapshot again. Those behind it are in a
-//! file beside the snapshots, as long as the log is held for somebody:
-//! 1. The file is replaced after a snapshot's end is fixed and before the snapshot is written. So it reaches at least as far.
-//! 2. A start believes it if it does. If it does not, or is damaged, nothing behind the snapshot is told by this replica.
+//! Apply is deterministic, so replaying the log after a restart rebuilds the results after the snapshot. While the log
+//! is retained for a consumer, earlier results are saved in a file next to the snapshots:
+//! 1. The file is replaced after a snapshot's last index is fixed and before the snapshot is written. So it reaches at
+//!    least as far as the snapshot.
+//! 2. Startup uses the file only if it is intact and reaches the snapshot. Otherwise this replica streams no changes
+//!    from before the snapshot.
 //!
 //! ```text
-//! "STOAVRD1", u64 known after, u64 known through, u32 count, u64 each void index; u32 CRC-32 of all before
-//! "STOAVRD2", the same with a u64 mask after each index, if some entry is only partly void (cluster version 20)
+//! "STOAVRD1", u64 known after, u64 known through, u32 count, u64 each skipped index; u32 CRC-32 of all before
+//! "STOAVRD2", the same with a u64 mask after each index, if some entry is partly skipped (cluster version 20)
 //! ```
 
 use std::collections::VecDeque;
@@ -23,23 +26,24 @@ use stoa_store::Outcome;
 
 const MAGIC: &[u8; 8] = b"STOAVRD1";
 const MAGIC_MASKS: &[u8; 8] = b"STOAVRD2";
-/// The mask of an entry that is void as a whole.
+/// The mask of an entry that was skipped entirely.
 const ALL: u64 = u64::MAX;
 const FILE: &str = "verdicts";
-/// A start removes what is called so.
+/// Startup removes files with the prefix `new-`.
 const DRAFT: &str = "new-verdicts";
-/// Void entries that are remembered, 4 MiB; they come of lost answers, and are few. Beyond, the oldest part of the log is not told.
+/// The maximum number of skipped entries that are remembered (4 MiB). They come from lost responses and are rare.
+/// Beyond the limit, the oldest part of the log is no longer streamed.
 const VOID_MAX: usize = 1 << 18;
 
-/// What one replica knows of its entries, and from where on they are held.
+/// The skipped entries of one replica's log, and the index from which consumers retain the log.
 #[derive(Debug, Default)]
 pub struct Verdicts(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// Of all that was applied after this index.
+    /// The results are known for all applied entries after this index.
     after: LogIndex,
-    /// Ascending, with a bit for each void write of the entry.
+    /// In ascending order, each with a bit for every skipped write of the entry.
     void: VecDeque<(LogIndex, u64)>,
     held_after: Option<LogIndex>,
 }
@@ -51,7 +55,7 @@ struct Saved {
 }
 
 impl Verdicts {
-    /// Notes what became of an entry; one that was carried out costs nothing.
+    /// Records the outcome of an entry. One that took effect needs no memory or lock.
     #[inline]
     pub(crate) fn note(&self, index: LogIndex, outcome: &Outcome) {
         let is_void = |outcome: &Outcome| match outcome {
@@ -71,12 +75,13 @@ impl Verdicts {
         }
     }
 
-    /// Nothing is known up to here: the entries are gone, or a snapshot came in their place.
+    /// Forgets the results up to `through`, because the entries were purged or replaced by a snapshot.
     pub(crate) fn forget(&self, through: LogIndex) {
         self.lock().forget(through);
     }
 
-    /// A bit for each void write of an entry that was applied, the lowest first; or the index after which that is known.
+    /// Returns a bit for each skipped write of an applied entry, lowest bit first. If that is unknown, the error is the
+    /// index after which results are known.
     pub(crate) fn void_mask(&self, index: LogIndex) -> Result<u64, LogIndex> {
         let known = self.lock();
         let mask = known.void.binary_search_by_key(&index, |(index, _)| *index).map_or(0, |at| known.void[at].1);
@@ -95,7 +100,8 @@ impl Verdicts {
         self.lock().held_after
     }
 
-    /// Writes them down before a snapshot that ends at `through`, if the log is held. A failure must not keep the log from being cut.
+    /// Saves the results before a snapshot that ends at `through`, if the log is retained. A failure is only logged,
+    /// because it must not block log compaction.
     pub(crate) async fn save(&self, disk: &BoxedDisk, dir: &Path, through: LogIndex) {
         let Some(bytes) = self.encode(through) else { return };
         if let Err(error) = replace(disk, dir, bytes).await {
@@ -106,7 +112,7 @@ impl Verdicts {
         }
     }
 
-    /// Reads those behind the snapshot that was just restored.
+    /// Loads the results from before the snapshot that was just restored.
     pub(crate) async fn load(&self, disk: &BoxedDisk, dir: &Path) {
         match disk.read(&dir.join(FILE), 64 + 16 * VOID_MAX).await.map(|bytes| decode(&bytes)) {
             Ok(Some(saved)) => self.lock().take(saved),

@@ -1,34 +1,36 @@
-//! Which nodes vouch for this one's data directory. A directory may have come back as an old image of itself, and then its
-//! replicas have forgotten votes and entries that they answered for. No replica can see that in its own files; others have
-//! seen how far they reached. So until a node has said that it has seen no more than what is there, no message of Raft goes
-//! to it or is taken from it: neither can be one of a quorum with the other's help.
+//! Tracks the peers that have checked this node for a disk rollback.
+//!
+//! If a data directory is restored from an old image, its replicas forget votes and entries that they acknowledged.
+//! Their own files cannot reveal that, but peers remember how far this node's WAL had reached. So no Raft message is
+//! exchanged with a peer until it has confirmed that it has seen no later position. Until then, the two nodes cannot be
+//! in a quorum together.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, RwLock};
 
 use stoa_protocol::NodeId;
 
-/// The nodes that vouch for this one since it started; clones share them. At most as many as there are nodes.
+/// The peers whose check this node has passed since it started, at most one entry per node. Clones share the set.
 #[derive(Debug, Clone, Default)]
 pub struct Vouched(Arc<RwLock<BTreeSet<NodeId>>>);
 
 impl Vouched {
-    /// A node vouches; true if it did not before.
+    /// Records that `node` has found no rollback. Returns whether that is new.
     pub fn add(&self, node: NodeId) -> bool {
         self.0.write().unwrap_or_else(|e| e.into_inner()).insert(node)
     }
 
-    /// Whether a node vouches.
+    /// Whether `node` has found no rollback.
     pub fn by(&self, node: NodeId) -> bool {
         self.0.read().unwrap_or_else(|e| e.into_inner()).contains(&node)
     }
 
-    /// How many vouch.
+    /// The number of peers that have found no rollback.
     pub fn count(&self) -> usize {
         self.0.read().unwrap_or_else(|e| e.into_inner()).len()
     }
 
-    /// Nobody vouches any more: the directory is old, and the node is about to end.
+    /// Forgets all results. Call it when a rollback was detected and the node is about to exit.
     pub fn withdraw(&self) {
         self.0.write().unwrap_or_else(|e| e.into_inner()).clear();
     }

@@ -36,14 +36,14 @@ pub struct Proposed {
 }
 
 impl Replica {
-    /// Proposes a command and waits until this replica, as leader, has applied it. An error of class retry with code
-    /// `OutcomeUnknown` says that it may or may not have happened; every other error says that it has not.
+    /// Proposes a command, and waits until this replica has applied it as the leader. After the error `OutcomeUnknown`,
+    /// the command may or may not take effect. After any other error, it does not.
     pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Reply, ErrorBody> {
         self.propose_behind(None, command, limit).await
     }
 
-    /// As [`propose`](Self::propose), with another command before it, usually in the same round trip and sync. The outcome
-    /// of `first` is not reported: Raft may reject it and accept the second.
+    /// Like [`propose`](Self::propose), with another command before it, usually in the same round trip and sync. The
+    /// outcome of `first` is not reported: Raft may reject it and accept the second.
     pub async fn propose_behind(
         &self,
         first: Option<Bytes>,
@@ -53,8 +53,8 @@ impl Replica {
         Ok(self.enqueue(Content::Encoded { first, command }, limit).await?.reply)
     }
 
-    /// As [`propose_behind`](Self::propose_behind), for a write that may share its entry with others. `metadata` is what it
-    /// was validated against.
+    /// Like [`propose_behind`](Self::propose_behind), for a write that may share its entry with others. `metadata` is
+    /// the state that it was validated against.
     pub fn propose_write(
         &self,
         first: Option<Bytes>,
@@ -82,7 +82,8 @@ impl Replica {
         let (caller, result) = oneshot::channel();
         let ticket = self.proposals.push(proposal, caller);
         let (code, step) = match self.while_waking(waking, stoa_env::timeout(limit, result)).await {
-            // Timers stand still while a machine is suspended, and what voters said before may hold no more.
+            // Timers stop while a machine is suspended. After the deadline, the voters' acknowledgements may no longer
+            // hold.
             Ok(Ok(result)) if result.is_err() || self.context.clock.boot() <= end => return result,
             Ok(Err(_dropped)) => {
                 Box::pin(self.until(STOP_LIMIT, || self.ended().is_some())).await;

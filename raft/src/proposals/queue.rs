@@ -23,11 +23,11 @@ pub(super) enum Content<W> {
 /// A future log entry.
 pub(super) struct Draft {
     pub content: Content<Pack>,
-    /// By ticket number, one for each write.
+    /// The callers in ticket order, one for each write.
     pub callers: Vec<(u64, Caller)>,
 }
 
-/// Bounded by the [budget](crate::budget) that the callers hold.
+/// The queue is bounded by the [budget](super::budget) that its callers hold.
 #[derive(Default)]
 pub(crate) struct Queue {
     state: Mutex<State>,

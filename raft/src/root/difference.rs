@@ -1,4 +1,4 @@
-//! Runs [`stoa_cluster::difference`] without blocking the runtime on a large catalog.
+//! Runs [`stoa_cluster::diff`] without blocking the runtime on a large catalog.
 
 use stoa_cluster::RootState;
 pub use stoa_cluster::difference::History;

@@ -1,5 +1,5 @@
-//! Replication of the cluster metadata ([`stoa_cluster`]): [`RootMachine`] is the state machine of the metadata group, and
-//! [`difference`] encodes changes for nodes that keep a copy.
+//! Replication of the cluster metadata ([`stoa_cluster`]). [`MetadataMachine`] is the state machine of the metadata
+//! group, and [`diff`] encodes changes for nodes that keep a copy.
 
 pub mod difference;
 
@@ -16,32 +16,32 @@ pub use stoa_cluster::{RootCommand, RootState, command, followers, moves, repart
 use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
 use crate::snapshots::CHUNK_BYTES_MAX;
 
-/// Bytes of a chunk of its snapshots that is not the last one: some milliseconds' work.
+/// The minimum size of every snapshot chunk but the last. Encoding one takes a few milliseconds.
 const CHUNK_BYTES_MIN: usize = 1 << 20;
 
-/// The root group's state under replication.
+/// Applies log entries to the cluster metadata, and publishes each new version.
 pub struct RootMachine {
     state: RootState,
-    /// The highest cluster version that this node speaks.
+    /// The highest cluster version that this node supports.
     speaks: u32,
     publish: watch::Sender<Arc<RootState>>,
 }
 
 impl RootMachine {
-    /// The state of a cluster that has not been formed, and a watch of what it becomes. What belongs to a cluster version
-    /// above `speaks` it does not understand.
+    /// Creates the state machine of an unformed cluster, and a receiver for its future states. Commands and snapshots
+    /// that need a cluster version above `version_max` halt the replica.
     pub fn new(cluster: ClusterId, speaks: u32) -> (Self, watch::Receiver<Arc<RootState>>) {
         let state = RootState::new(cluster);
         let (publish, watch) = watch::channel(Arc::new(state.clone()));
         (Self { state, speaks, publish }, watch)
     }
 
-    /// A detached machine with this state.
+    /// A state machine with this state that belongs to no replica.
     pub(crate) fn of(state: &RootState) -> Self {
         Self { state: state.clone(), ..Self::new(state.map.cluster, stoa_protocol::versions::SPOKEN_VERSIONS.1).0 }
     }
 
-    /// The state as it was applied.
+    /// The applied state.
     pub fn state(&self) -> &RootState {
         &self.state
     }
@@ -70,11 +70,11 @@ impl Machine for RootMachine {
             return Ok(self.state.record_counts(report, counts).into());
         }
         if let RootCommand::Record(record) = &command {
-            // Likewise. A record that is refused changes nothing.
+            // The same holds for records, except that they can be rejected. A rejected record changes nothing.
             self.state.check_version(&command)?;
             return Ok(self.state.record(record)?.into());
         }
-        // Commands are taken whole or not at all: they change a copy, which shares the catalog with this one.
+        // Apply to a copy, so that a failed command changes nothing. The copy shares the catalog with the original.
         let mut next = self.state.clone();
         let answer = next.apply(&command)?;
         self.understands(next.cluster_version).map_err(ApplyError::Unreadable)?;

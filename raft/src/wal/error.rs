@@ -1,4 +1,4 @@
-//! What can go wrong with the log, by what the caller must do.
+//! The errors of the WAL, classified by what the caller must do.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,60 +9,60 @@ use super::WalIdentity;
 /// An error of the write-ahead log. [`WalError::class`] says what to do about it.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum WalError {
-    /// Retry: the queue holds as many bytes as it may.
+    /// Retry: the queue has reached its size limit.
     #[error("the write-ahead log queue is full ({queued} of {limit} bytes); retry when it has drained")]
     Busy {
-        /// Bytes waiting.
+        /// The bytes waiting.
         queued: u64,
-        /// The bound.
+        /// The limit.
         limit: u64,
     },
-    /// Retry: the device is full, only the reserve is left, and that is kept for votes.
+    /// Retry: the disk is full. Only the reserve is left, which is kept for votes and admitted entries.
     #[error("the write-ahead log disk is full; entries are rejected until {wanted} bytes can be reserved again")]
     Full {
-        /// The size of the reserve that must be writable before entries are taken again.
+        /// The size of the reserve that must be recreated before entries are admitted again.
         wanted: u64,
     },
-    /// Retry: the log's files hold as many bytes as they may; groups must take snapshots and purge.
+    /// Retry: the segments have reached their size limit. Groups must take snapshots and purge their logs.
     #[error(
         "write-ahead log segments use {live} of at most {limit} bytes; snapshot and compact the Raft groups that pin \
          the oldest segments"
     )]
     Overgrown {
-        /// Bytes in segment files.
+        /// The bytes in segment files.
         live: u64,
-        /// The bound.
+        /// The limit.
         limit: u64,
     },
-    /// Reject: the call is larger than the log takes.
+    /// Reject: the record exceeds a size limit.
     #[error("{what} of {bytes} bytes exceeds the write-ahead log limit of {limit}")]
     TooLarge {
         /// What was too large.
         what: &'static str,
         /// Its size.
         bytes: u64,
-        /// The bound.
+        /// The limit.
         limit: u64,
     },
-    /// Reject: the log holds as many groups as it may.
+    /// Reject: the log has reached its maximum number of groups.
     #[error("cannot add Raft group {group}: the write-ahead log is limited to {limit} groups; remove one first")]
     TooManyGroups {
         /// The group.
         group: u64,
-        /// The bound.
+        /// The limit.
         limit: u64,
     },
-    /// Reject: the entries do not follow the group's last one.
+    /// Reject: the entries do not follow the group's last entry.
     #[error("Raft group {group} cannot append entry {got}: expected entry {expected}; truncate or purge first")]
     Gap {
         /// The group.
         group: u64,
         /// The index that must come next.
         expected: u64,
-        /// The index that came.
+        /// The index that was given.
         got: u64,
     },
-    /// Reject: the group's part of the log is damaged; it must be forgotten, and rebuilt from its peers.
+    /// Reject: the group's records may be damaged. It must be removed with `Wal::forget` and rebuilt from its peers.
     #[error(
         "Raft group {group} was marked as possibly damaged during log recovery; remove it and rebuild it with a new \
          replica ID"
@@ -77,12 +77,12 @@ pub enum WalError {
     /// Stop: the log was closed.
     #[error("the write-ahead log is closed")]
     Closed,
-    /// Stop: an append or a sync failed. What is on the device is unknown until the log is opened again.
+    /// Stop: an append or a sync failed. The content of the disk is unknown until the log is opened again.
     #[error("the write-ahead log failed while {doing}: {source}; restart the node to recover the log")]
     Failed {
-        /// What it was doing.
+        /// The operation that failed.
         doing: &'static str,
-        /// The device's answer.
+        /// The I/O error.
         source: Arc<io::Error>,
     },
     /// Stop: a file could not be read, written or listed while the log was opened.
@@ -90,7 +90,7 @@ pub enum WalError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The device's answer.
+        /// The I/O error.
         source: Arc<io::Error>,
     },
     /// Stop: the files belong to another cluster or node.
@@ -101,12 +101,12 @@ pub enum WalError {
     Foreign {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The identity in the file.
         found: WalIdentity,
-        /// Who opens it.
+        /// The identity of the node that opened it.
         expected: WalIdentity,
     },
-    /// Stop: the files were written by a later version.
+    /// Stop: a later release wrote the files.
     #[error(
         "{}: the log has format {found}, but this release supports {supported}; run the version that wrote it",
         path.display()
@@ -114,9 +114,9 @@ pub enum WalError {
     Version {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
-        /// Ours.
+        /// The format version of this release.
         supported: u32,
     },
 }
@@ -124,11 +124,11 @@ pub enum WalError {
 /// What the caller of the log must do about an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalErrorClass {
-    /// Try again later; nothing was accepted.
+    /// Try again later. Nothing was accepted.
     Retry,
-    /// The call is wrong; nothing was accepted.
+    /// The request is invalid. Nothing was accepted.
     Reject,
-    /// The log is of no use any more in this process.
+    /// This process can no longer use the log.
     Stop,
 }
 
@@ -157,7 +157,7 @@ impl WalError {
     }
 }
 
-/// Whether an error says that the device has no room, which passes.
+/// Whether an error means that the disk is full, which is a transient condition.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,13 +1,14 @@
-//! One frame: a fixed header with its own checksum, then the payload, both padded to eight bytes (docs/internals/storage.md).
+//! The WAL's record format. A frame is a fixed header with its own checksum, followed by the payload, both padded to
+//! eight bytes. docs/internals/storage.md has the layout.
 //!
-//! The header says where it stands (segment, offset). A frame found elsewhere, by a misdirected write or on a recycled
-//! block, is damage, however well its checksum fits.
+//! The header contains the frame's own segment and offset. A frame found anywhere else, after a misdirected write or on
+//! a recycled block, counts as damage even if its checksum is valid.
 
 use stoa_protocol::message::LogHeight;
 
 use super::options::PAYLOAD_BYTES_MAX;
 
-/// Bytes of a frame header.
+/// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 80;
 /// Frames begin at multiples of this.
 pub(super) const ALIGN: usize = 8;
@@ -17,7 +18,7 @@ const CRC_AT: usize = 72;
 const _: () = assert!(HEADER_BYTES.is_multiple_of(ALIGN) && CRC_AT + 8 == HEADER_BYTES);
 const _: () = assert!(PAYLOAD_BYTES_MAX <= u32::MAX as usize);
 
-/// A place in the log.
+/// A position in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub segment: u64,
@@ -25,35 +26,36 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// The same, for those outside the log.
+    /// Converts to the public form of a position.
     pub(super) fn height(self) -> LogHeight {
         LogHeight { segment: self.segment, offset: self.offset }
     }
 }
 
-/// What a frame says.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// Begins a segment; payload `SegmentHeader`.
+    /// Starts a segment. The payload is a `SegmentHeader`.
     Segment = 1,
-    /// The hard state of one group; payload `HardState`.
+    /// The hard state of one group. The payload is a `HardState`.
     HardState = 2,
-    /// Entry `index`; payload opaque.
+    /// The entry at `index`. The payload is opaque.
     Entry = 3,
-    /// The vote; payload opaque.
+    /// The group's vote. The payload is opaque.
     Vote = 4,
-    /// The commit position; payload opaque.
+    /// The group's commit index. The payload is opaque.
     Committed = 5,
-    /// Entries after `index` are dropped; all of them if the payload is empty rather than the byte 1.
+    /// Drops the entries after `index` if the payload is the byte 1, and all entries if it is empty.
     Truncate = 6,
-    /// Entries up to `index` are dropped; payload the opaque log id.
+    /// Drops the entries up to `index`. The payload is the opaque log ID.
     Purge = 7,
-    /// The group is no more.
+    /// Removes the group.
     Forget = 8,
-    /// Says nothing but its durable position: written on close.
+    /// Carries only its durable position. It is written on close.
     Mark = 9,
-    /// Entry `index` once more, from an older segment, so that that one can go; payload as of `Entry`.
+    /// A copy of the entry at `index` from an older segment, so that the segment can be deleted. The payload is that of
+    /// `Entry`.
     Moved = 10,
 }
 
@@ -66,7 +68,7 @@ impl Kind {
     }
 }
 
-/// A frame's header, but for its checksums.
+/// A decoded frame header, without its own checksum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub kind: Kind,
@@ -75,17 +77,17 @@ pub(super) struct FrameHeader {
     pub at: Position,
     pub group: u64,
     pub sequence: u64,
-    /// Everything before this was synced when the frame was written.
+    /// Everything before this position was synced when the frame was written.
     pub durable: Position,
     pub index: u64,
 }
 
-/// Bytes a frame with this payload takes.
+/// The size of a frame with a payload of this length.
 pub(super) fn frame_bytes(payload: usize) -> u64 {
     (HEADER_BYTES + payload.next_multiple_of(ALIGN)) as u64
 }
 
-/// A header's place and meaning, before the payload is measured.
+/// The header fields that do not depend on the payload.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FrameTitle {
     pub kind: Kind,
@@ -103,7 +105,7 @@ pub(super) fn encode(out: &mut Vec<u8>, title: FrameTitle, payload: &[u8], salt:
     out.resize(out.len() + padding, 0);
 }
 
-/// Appends what stands before a payload of two parts, and says how many zeros stand behind it.
+/// Appends the header for a payload in two parts, and returns the number of padding bytes that must follow the payload.
 pub(super) fn encode_header(out: &mut Vec<u8>, title: FrameTitle, parts: [&[u8]; 2], salt: u32) -> usize {
     let (length, mut crc) = (parts[0].len() + parts[1].len(), crc32fast::Hasher::new());
     parts.iter().for_each(|part| crc.update(part));
@@ -132,14 +134,14 @@ pub(super) fn encode_header(out: &mut Vec<u8>, title: FrameTitle, parts: [&[u8];
     frame_bytes(length) as usize - (out.len() - start) - length
 }
 
-/// A segment header carries the identity the salt comes from, so it is not salted itself.
+/// A segment header is not salted, because it holds the identity from which the salt derives.
 fn header_crc(bytes: &[u8], kind: Kind, salt: u32) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(if kind == Kind::Segment { 0 } else { salt });
     hasher.update(bytes);
     hasher.finalize()
 }
 
-/// The header at `at` in `file`, if it is whole, sound, and stands where it says.
+/// Decodes the header at `at`, if it is complete, has a valid checksum and names that position.
 pub(super) fn decode_header(file: &[u8], at: Position, salt: u32) -> Option<FrameHeader> {
     let start = usize::try_from(at.offset).ok()?;
     let bytes = file.get(start..start.checked_add(HEADER_BYTES)?)?;
@@ -164,7 +166,7 @@ pub(super) fn decode_header(file: &[u8], at: Position, salt: u32) -> Option<Fram
     sound.then_some(header)
 }
 
-/// The payload of a header found by [`decode_header`], if it is whole and sound, its padding included.
+/// Returns the payload of a header from [`decode_header`], if it is complete and intact, including its padding.
 pub(super) fn decode_payload<'a>(file: &'a [u8], header: &FrameHeader) -> Option<&'a [u8]> {
     let start = usize::try_from(header.at.offset).ok()?.checked_add(HEADER_BYTES)?;
     let len = header.payload_len as usize;
@@ -174,13 +176,13 @@ pub(super) fn decode_payload<'a>(file: &'a [u8], header: &FrameHeader) -> Option
     sound.then_some(payload)
 }
 
-/// What stands in a segment file, in order.
+/// One item of a segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Item<'a> {
-    /// A sound frame.
+    /// An intact frame and its payload.
     Frame(FrameHeader, &'a [u8]),
-    /// Bytes that are no sound frame, up to the next place where one may begin. With the header, if that is sound: then
-    /// it is known whose they were.
+    /// Bytes that are not an intact frame, up to the next position where one may start. If the header is intact, it
+    /// identifies the affected group.
     Damage { offset: u64, header: Option<FrameHeader> },
 }
 
@@ -200,7 +202,7 @@ impl Item<'_> {
     }
 }
 
-/// Reads a whole file as frames and damage. Never fails: what is not a frame is damage.
+/// Splits a whole file into frames and damage. This cannot fail, because everything that is not a frame is damage.
 pub(super) fn scan(file: &[u8], segment: u64, salt: u32) -> Vec<Item<'_>> {
     let mut items = Vec::new();
     let mut offset = 0u64;
@@ -220,7 +222,7 @@ pub(super) fn scan(file: &[u8], segment: u64, salt: u32) -> Vec<Item<'_>> {
     items
 }
 
-/// The next aligned offset after `from` at which a sound header stands, or the end of the file.
+/// The next aligned offset after `from` that has an intact header, or the end of the file.
 fn next_header(file: &[u8], from: Position, salt: u32) -> u64 {
     let mut at = from;
     loop {
@@ -234,12 +236,12 @@ fn next_header(file: &[u8], from: Position, salt: u32) -> u64 {
     }
 }
 
-/// Eight little-endian bytes at `at`. The caller has measured.
+/// Reads a little-endian `u64`. The caller must have checked the length.
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes were sliced"))
 }
 
-/// Four little-endian bytes at `at`. The caller has measured.
+/// Reads a little-endian `u32`. The caller must have checked the length.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes were sliced"))
 }

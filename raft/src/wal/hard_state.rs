@@ -1,5 +1,5 @@
-//! What the log knows of one group besides its entries. The writer keeps it in memory and writes it at the beginning of
-//! each segment, so that older segments can go.
+//! The state of one group apart from its entries. The writer keeps it in memory and writes it at the start of each
+//! segment, so that older segments can be deleted.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ const HAS_PURGED: u32 = 4;
 const HAS_ENTRIES: u32 = 8;
 const IS_SUSPECT: u32 = 16;
 
-/// Why a group's log cannot be believed.
+/// The evidence that a group's records may be damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Suspicion {
     /// The segment in which the damage was found.
@@ -25,18 +25,19 @@ pub struct Suspicion {
     pub cause: SuspicionCause,
 }
 
-/// What was found.
+/// The kind of damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SuspicionCause {
-    /// A frame of this group is damaged, its header says so.
+    /// A frame is damaged, and its intact header names this group.
     DamagedFrame,
-    /// Bytes that may have held frames of this group.
+    /// Damaged bytes may have held frames of this group.
     UnattributedDamage,
-    /// The group's sequence numbers have a gap or repeat: a frame is missing, or not the one that was written.
+    /// The group's sequence numbers have a gap or a duplicate, so a frame is missing or is not the one that was
+    /// written.
     BrokenSequence,
-    /// Entries that the hard state names are in no segment.
+    /// Entries that the hard state lists are in no segment.
     MissingEntries,
-    /// Found when the log was opened before, and not forgotten since.
+    /// An earlier recovery found damage, and the group has not been removed since.
     CarriedOver,
 }
 
@@ -59,7 +60,7 @@ pub(super) struct HardState {
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,
     pub purged: Option<(u64, Bytes)>,
-    /// The first and the last entry held.
+    /// The indexes of the first and last live entry.
     pub entries: Option<(u64, u64)>,
     /// The sequence number of the group's next frame.
     pub next_sequence: u64,
@@ -104,7 +105,7 @@ impl HardState {
         out
     }
 
-    /// The hard state in a payload; `None` if the payload is not one.
+    /// Decodes a payload. Returns `None` if it is malformed.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         if payload.len() < FIXED_BYTES {
             return None;
@@ -137,30 +138,30 @@ impl HardState {
         })
     }
 
-    /// Whether entry `index` is one of those held.
+    /// Whether the entry at `index` is live.
     pub(super) fn holds(&self, index: u64) -> bool {
         self.entries.is_some_and(|(first, last)| (first..=last).contains(&index))
     }
 
-    /// Entry `index` was appended.
+    /// Records that the entry at `index` was appended.
     pub(super) fn appended(&mut self, index: u64) {
         let first = self.entries.map_or(index, |(first, _)| first.min(index));
         self.entries = Some((first, index));
     }
 
-    /// Entries after `keep` were dropped, all of them if it is none.
+    /// Records that the entries after `keep` were dropped, or all entries for `None`.
     pub(super) fn truncated(&mut self, keep: Option<u64>) {
         self.entries = self.entries.zip(keep).and_then(|((first, last), keep)| range(first, last.min(keep)));
     }
 
-    /// Entries up to `upto` were dropped.
+    /// Records that the entries up to `upto` were dropped.
     pub(super) fn purged(&mut self, upto: u64, id: Bytes) {
         self.purged = Some((upto, id));
         self.entries = self.entries.and_then(|(first, last)| range(first.max(upto.saturating_add(1)), last));
     }
 }
 
-/// The closed range, or none if it is empty.
+/// The inclusive range, or `None` if it is empty.
 fn range(first: u64, last: u64) -> Option<(u64, u64)> {
     (first <= last).then_some((first, last))
 }

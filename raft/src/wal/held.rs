@@ -1,13 +1,14 @@
-//! The segments that recovery keeps in memory because entries lie in them.
+//! Limits the segment buffers that stay in memory after recovery because entries point into them.
 //!
-//! New pages for a copy of each entry would take most of the time of a recovery. But one entry keeps its whole segment, so those of the
-//! emptiest segments are copied until the others have no more than twice the bytes of their entries.
+//! Copying every entry would dominate the recovery time, through page faults. But a single entry keeps its whole
+//! segment in memory. So the entries of the emptiest segments are copied until the remaining segments are at least half
+//! full.
 
 use bytes::Bytes;
 
-/// Smaller entries are copied at once: every quiet group has some, for good.
+/// Smaller entries are always copied, because every idle group keeps a few indefinitely.
 pub(crate) const SHARED_BYTES_MIN: usize = 4 << 10;
-/// So many bytes are read between two looks at all entries.
+/// The bytes to read between two passes over all entries.
 const UNSEEN_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Default)]
@@ -17,14 +18,14 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Notes a segment whose frames have been taken, and says whether it is time to [`thin`](Self::thin).
+    /// Adds a replayed segment, and returns whether it is time to call [`release_sparse`](Self::release_sparse).
     pub fn add(&mut self, segment: Bytes) -> bool {
         self.unseen_bytes += segment.len();
         self.segments.push(segment);
         self.unseen_bytes >= UNSEEN_BYTES_MAX
     }
 
-    /// Lets the emptiest segments go. `entries` are all that are in need.
+    /// Copies the entries of the emptiest segments, which frees those. `entries` must be all live entries.
     pub fn thin<'a>(&mut self, entries: impl Iterator<Item = &'a mut Bytes>) {
         self.unseen_bytes = 0;
         let mut segments: Vec<(Bytes, Vec<&mut Bytes>)> = self.segments.drain(..).map(|of| (of, Vec::new())).collect();
@@ -55,7 +56,7 @@ impl Held {
 mod tests {
     use super::*;
 
-    /// Which of segments with room for ten entries stay, if so many of each are in need.
+    /// Returns which segments stay in memory. Each has space for ten entries, of which `needed` are live.
     fn kept(needed: &[usize]) -> Vec<bool> {
         let segments: Vec<Bytes> = (0..needed.len()).map(|id| vec![id as u8; 10 * SHARED_BYTES_MIN].into()).collect();
         let mut entries = vec![Bytes::from(vec![99; SHARED_BYTES_MIN])];

@@ -1,7 +1,7 @@
-//! A disk whose every operation ends: with what the device answers, or with an error when it is silent for too long.
+//! A disk wrapper that puts a timeout on every operation.
 //!
-//! A device that hangs must not take the log with it in silence. The log ends with the error, and with the log the node;
-//! its groups go on elsewhere.
+//! A hung disk must not stall the log unnoticed. The timeout fails the log, which stops the node, and its groups
+//! continue on other nodes.
 
 use std::future::Future;
 use std::io;
@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::{BoxedDisk, BoxedFile, Disk, DiskFile};
 
-/// How long one operation may take. A device that is silent for so long will hardly answer, and a node that waits for it
-/// leads groups which it can serve no more.
+/// The timeout of one operation. A disk that is silent for this long is unlikely to recover, and meanwhile its node
+/// leads groups that it cannot serve.
 const DEVICE_SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// A disk, or a file of one, in time.
+/// A disk or file whose operations time out.
 #[derive(Clone)]
 pub(super) struct InTime<D>(pub D);
 

@@ -1,4 +1,4 @@
-//! The handle of the log.
+//! [`Wal`], the public interface of the log.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,33 +20,34 @@ use super::room::Room;
 use super::writer::Writer;
 use super::{Suspicion, WalError, WalIdentity, WalOptions, WalStats};
 
-/// One group as the log remembers it.
+/// The recovered state of one group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// The last vote saved.
+    /// The last saved vote.
     pub vote: Option<Bytes>,
-    /// The last commit position saved, or an earlier one: it is not synced by itself.
+    /// The last saved commit index, or an earlier one, because saving it causes no sync.
     pub committed: Option<Bytes>,
-    /// Up to where the group was purged, and the log id given with it.
+    /// The last purged index, and the log ID that was given with it.
     pub purged: Option<(u64, Bytes)>,
-    /// The entries, without gaps. Large ones keep their whole segment in memory: whoever keeps one for long copies it.
+    /// The entries, without gaps. A large entry keeps its whole segment in memory, so copy it before keeping it for
+    /// long.
     pub entries: BTreeMap<u64, Bytes>,
 }
 
-/// What the log remembers.
+/// The result of recovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// The groups whose log is whole.
+    /// The groups whose records are intact.
     pub groups: BTreeMap<u64, RecoveredGroup>,
-    /// The groups whose log is not. Each must be forgotten and rebuilt from its peers; until then the log takes nothing
-    /// for it, and keeps its files as they are.
+    /// The groups whose records may be damaged. Each must be removed with [`Wal::forget`] and rebuilt from its peers.
+    /// Until then, the log accepts no writes for it and keeps the affected files.
     pub suspect: BTreeMap<u64, Suspicion>,
-    /// Durable bytes are damaged that no header attributes: groups may have been there that no frame names any more.
-    /// Whoever knows of a group that is in neither map must treat it as suspect.
+    /// Set if durable bytes are damaged and no header tells whose they were. They may have held the only records of a
+    /// group, so the caller must treat any group that is in neither map as suspect.
     pub unattributed: Option<Suspicion>,
 }
 
-/// What comes of the options.
+/// The limits that follow from the options.
 struct Limits {
     admitted: u64,
     queue: u64,
@@ -55,22 +56,22 @@ struct Limits {
 
 impl Limits {
     fn of(options: &WalOptions) -> Self {
-        // One call is admitted whatever its size when nothing else is under way; the largest is a frame between nodes.
+        // A request of any size is admitted if no other is pending. The largest is one network frame.
         let admitted = options.queue_bytes.max(FRAME_BYTES_MAX as u64);
-        // What nobody admits: a commit position for an entry at the most, and some votes, truncations and purges of groups.
+        // Some records bypass admission: at most one commit index per entry, and a few votes, truncations and purges.
         let queue = 2 * admitted + options.round_bytes;
-        // At the bound nothing is admitted any more, and what was before goes through; a segment is being cleaned
-        // meanwhile. What is in memory is in a segment or on its way there.
+        // At the limit, nothing more is admitted, but admitted entries are still written while a segment is being
+        // cleaned. Every entry in memory is in a segment or in the queue.
         let live = options.max_live_bytes + queue + 2 * options.segment_bytes;
         Self { admitted, queue, live }
     }
 }
 
-/// The write-ahead log of one node. Clones are handles of the same log; when the last is dropped, the writer finishes
-/// what is pending and ends.
+/// The write-ahead log of one node. Clones are handles to the same log. When the last is dropped, the writer finishes
+/// the pending requests and exits.
 ///
-/// All calls go through one queue, in the order in which they are made; a call's place is taken when the call is first
-/// polled, or at once where it is not a future.
+/// All requests go through one queue and keep their order. An async method joins the queue when it is first polled, and
+/// any other when it is called.
 #[derive(Clone)]
 pub struct Wal {
     handle: Arc<Handle>,
@@ -80,7 +81,7 @@ struct Handle {
     queue: Arc<Queue>,
     found: LogHeight,
     bounds: Bounds,
-    /// Counts the entries that groups keep in memory.
+    /// Counts the bytes of the entries that groups keep in memory.
     memory: Gauge,
 }
 
@@ -97,12 +98,12 @@ impl std::fmt::Debug for Wal {
 }
 
 impl Wal {
-    /// Opens the log in `dir` of `disk`, creating it if there is none. When this returns, everything in the answer is
-    /// durable; a crash at any point leaves a log that opens with the same answer.
+    /// Opens the log in `dir`, or creates it. Everything in the result is durable when this returns, and a crash at any
+    /// point leaves a log that opens with the same result.
     ///
     /// # Errors
-    /// Of class stop: the files cannot be read or written, or are another node's, or a later version's. Damage is no
-    /// error: it is in the answer.
+    /// [`Stop`](super::WalErrorClass::Stop) if the files cannot be read or written, or belong to another node or a
+    /// later release. Damage is not an error; the result reports it.
     pub async fn open(
         disk: impl Disk,
         dir: PathBuf,
@@ -145,30 +146,30 @@ impl Wal {
         })
     }
 
-    /// Whether entries would be admitted now.
+    /// Checks whether entries would be admitted now.
     ///
     /// # Errors
-    /// Of class retry: the queue, the device or the log is full. Of class stop: the log has ended.
+    /// As for [`Wal::admit`].
     pub fn reserve_check(&self) -> Result<(), WalError> {
         self.handle.queue.check()
     }
 
-    /// Takes room for an entry or entries of `bytes` in all. Ask before a proposal, or an append of another replica,
-    /// reaches Raft: once Raft has an entry, [`Wal::append`] does not refuse it for want of room. Keep the answer until
-    /// the entries are durable or will never come.
+    /// Reserves space for entries with a total of `bytes`. Call it before a proposal or an incoming append reaches
+    /// Raft, because [`Wal::append`] never rejects entries for lack of space. Keep the reservation until the entries
+    /// are durable or abandoned.
     ///
     /// # Errors
-    /// Of class retry: the queue, the device or the log is full. Of class stop: the log has ended.
+    /// Class `Retry` if the queue, the disk or the log is full. Class `Stop` if the log has closed or failed.
     pub fn admit(&self, bytes: usize) -> Result<Room, WalError> {
         Room::take(&self.handle.queue, frame_bytes(bytes))
     }
 
-    /// Appends entries, consecutive and following the group's last one. `done` is called, by the writer and in order,
-    /// once they are durable or the log has failed; it must not block. Whoever calls has asked [`Wal::admit`] before,
-    /// unless the entries are few and small and must go through whatever happens.
+    /// Appends consecutive entries after the group's last one. The writer calls `done`, in order, once they are durable
+    /// or the log has failed; it must not block. The caller must have called [`Wal::admit`], unless the entries are
+    /// few, small and must never be rejected.
     ///
     /// # Errors
-    /// Of class stop or reject; then nothing was taken and `done` is not called.
+    /// Class `Stop` or `Reject`. Nothing was accepted, and `done` is not called.
     pub fn append(
         &self,
         group: u64,
@@ -179,7 +180,7 @@ impl Wal {
         self.append_parts(group, entries.into_iter().map(whole).collect(), done)
     }
 
-    /// The same, of entries in two parts.
+    /// Like [`Wal::append`], for entries in two parts.
     pub(crate) fn append_parts(
         &self,
         group: u64,
@@ -197,46 +198,46 @@ impl Wal {
         self.ask(group, Request::Append(Vec::new())).await
     }
 
-    /// Saves the group's vote. It is durable when this returns; never refused for want of space in the queue.
+    /// Saves the group's vote, which is durable when this returns. It is never rejected for lack of space in the queue.
     ///
     /// # Errors
-    /// Of class stop or reject.
+    /// Class `Stop` or `Reject`.
     pub async fn save_vote(&self, group: u64, vote: Bytes) -> Result<(), WalError> {
         limit("a vote", vote.len(), SMALL_BYTES_MAX)?;
         self.ask(group, Request::Vote(vote)).await
     }
 
-    /// Saves the group's commit position with the next round; it is durable when anything later is.
+    /// Queues the group's commit index without a sync. It becomes durable with the next request that needs one.
     ///
     /// # Errors
-    /// Of class stop or reject.
+    /// Class `Stop` or `Reject`.
     pub fn save_committed(&self, group: u64, committed: Bytes) -> Result<(), WalError> {
         limit("a commit position", committed.len(), SMALL_BYTES_MAX)?;
         self.handle.queue.put(group, Request::Committed(committed), Completion::new(|_| {}))
     }
 
-    /// Drops the group's entries after `keep`, or all of them. Durable when this returns.
+    /// Drops the group's entries after `keep`, or all of them for `None`. This is durable when it returns.
     ///
     /// # Errors
-    /// Of class stop or reject.
+    /// Class `Stop` or `Reject`.
     pub async fn truncate_after(&self, group: u64, keep: Option<u64>) -> Result<(), WalError> {
         self.ask(group, Request::Truncate(keep)).await
     }
 
-    /// Drops the group's entries up to `upto`, and remembers `log_id` for that point. Written, not synced, when this
-    /// returns; segments that nobody needs any more are deleted, after a sync.
+    /// Drops the group's entries up to `upto`, and stores `log_id` as the purge point. The record is written but not
+    /// synced when this returns. Segments that are no longer needed are deleted after a sync.
     ///
     /// # Errors
-    /// Of class stop or reject.
+    /// Class `Stop` or `Reject`.
     pub async fn purge(&self, group: u64, upto: u64, log_id: Bytes) -> Result<(), WalError> {
         limit("a log ID", log_id.len(), SMALL_BYTES_MAX)?;
         self.ask(group, Request::Purge(upto, log_id)).await
     }
 
-    /// Forgets all of the group, its suspicion too. Durable when this returns.
+    /// Removes all state of the group, including any record of damage. This is durable when it returns.
     ///
     /// # Errors
-    /// Of class stop.
+    /// Class `Stop`.
     pub async fn forget(&self, group: u64) -> Result<(), WalError> {
         self.ask(group, Request::Forget).await
     }
@@ -245,7 +246,7 @@ impl Wal {
     /// [`WalStats::is_rewriting`] is false, no file holds an entry that was dropped before this call.
     ///
     /// # Errors
-    /// Of class stop.
+    /// Class `Stop`.
     pub async fn rewrite(&self) -> Result<(), WalError> {
         self.ask(0, Request::Rewrite).await
     }
@@ -255,38 +256,38 @@ impl Wal {
         self.handle.queue.groups_with_entries()
     }
 
-    /// Writes what is pending and a mark that says that all of it is durable, then ends the log. Every later call gets
-    /// [`WalError::Closed`].
+    /// Writes the pending requests and a mark that attests their durability, and closes the log. Every later call fails
+    /// with [`WalError::Closed`].
     ///
     /// # Errors
-    /// Of class stop.
+    /// Class `Stop`.
     pub async fn close(&self) -> Result<(), WalError> {
         self.ask(0, Request::Close).await
     }
 
-    /// Figures of the log.
+    /// The current statistics.
     pub fn stats(&self) -> WalStats {
         self.handle.queue.stats()
     }
 
-    /// Tells how long each sync takes from now on. Panics if somebody is told already.
+    /// Registers a callback that gets the duration of each sync. Panics if one is already registered.
     pub fn on_sync(&self, tell: impl Fn(std::time::Duration) + Send + Sync + 'static) {
         assert!(self.handle.queue.on_sync.set(Box::new(tell)).is_ok(), "one is told of syncs");
     }
 
-    /// How far the log reaches durably: all that was acknowledged lies below. It rises with all that is acknowledged, and
-    /// with each start.
+    /// The durable end of the log. Every acknowledged record is before it. It advances with each acknowledgement and
+    /// each start.
     pub fn height(&self) -> LogHeight {
         self.stats().height
     }
 
-    /// How far the log reached when it was opened, by what was found of it. If nothing was taken away from it since, that is
-    /// at least as far as [`Wal::height`] said at any time before.
+    /// The end of the log as recovery found it. Unless data was lost, it is at least as high as any earlier
+    /// [`Wal::height`].
     pub fn found_height(&self) -> LogHeight {
         self.handle.found
     }
 
-    /// What the log bounds, and the most of each that there was since it was opened.
+    /// The log's limits, each with its high-water mark since the log was opened.
     pub fn bounded(&self) -> Vec<Bounded> {
         let (limits, stats) = (Limits::of(self.handle.queue.options()), self.stats());
         let mut table = self.handle.bounds.table();
@@ -299,23 +300,24 @@ impl Wal {
         table
     }
 
-    /// Bytes of the entries that groups keep in memory, over all groups.
+    /// The bytes of the entries that all groups keep in memory.
     pub fn bytes_in_memory(&self) -> u64 {
         self.handle.memory.now()
     }
 
-    /// Counts the entries that groups keep in memory, over all groups.
+    /// The gauge behind [`Wal::bytes_in_memory`].
     pub(crate) fn memory(&self) -> &Gauge {
         &self.handle.memory
     }
 
-    /// Whether the log has ended, by a failure or because it was closed.
+    /// Whether the log has failed or was closed.
     pub fn is_ended(&self) -> bool {
         self.handle.queue.is_ended()
     }
 
-    /// Waits until the log has ended, and says why: [`WalError::Failed`] if the device failed, [`WalError::Closed`] if it
-    /// was closed or its writer is gone. Whoever runs a node must watch this: after the end nothing is durable any more.
+    /// Waits until the log has ended, and returns why: [`WalError::Failed`] after a disk failure, or
+    /// [`WalError::Closed`] if it was closed or its writer has exited. A node must watch this, because nothing becomes
+    /// durable afterwards.
     pub async fn ended(&self) -> WalError {
         self.handle.queue.ended().await
     }
@@ -337,7 +339,7 @@ fn limit(what: &'static str, bytes: usize, limit: usize) -> Result<(), WalError>
     Err(WalError::TooLarge { what, bytes: bytes as u64, limit: limit as u64 })
 }
 
-/// The answer for the caller. The writer needs only to know where entries stand and how long they are.
+/// Builds the result for the caller of `open`.
 fn recovered(loaded: &Loaded) -> Recovered {
     let mut recovered = Recovered { unattributed: loaded.unattributed, ..Recovered::default() };
     for (id, group) in &loaded.groups {

@@ -1,28 +1,33 @@
-//! The write-ahead log of a node: one for all its Raft groups, so that one sync acknowledges many groups.
+//! The write-ahead log (WAL) of a node. All Raft groups share it, so that one sync acknowledges writes to many groups.
 //!
-//! It knows groups by number and their entries, votes and positions as bytes. It must never know openraft, the store,
-//! or what an entry says.
+//! Groups are numbers, and their entries, votes and commit indexes are opaque bytes. The WAL knows nothing about
+//! openraft or the store.
 //!
-//! What it promises:
-//! - What was acknowledged is there after any crash. What was written and never synced is either made durable before
-//!   [`Wal::open`] returns, or gone for good: nobody acts on bytes that a second crash may take away.
-//! - Damage below a position that anything later attests as durable is never mistaken for the end of the log. The groups
-//!   it may have hit are reported as [`Recovered::suspect`]; all others open.
-//! - Entries that were admitted ([`Wal::admit`]) are not refused any more; what refuses them for want of room does so before
-//!   anybody counts on them.
-//! - The log's files come down again, whatever its groups do: what a quiet group still needs of an old segment is written
-//!   again into the newest one, and the old one goes.
-//! - A failed append or sync ends the log. After a failed sync nobody knows what the device holds, and asking again
-//!   would get an answer that means nothing.
+//! # Guarantees
 //!
-//! How it does so, in the order of reading: `frame.rs` (bytes that say whose they are, where they stand, and what was
-//! durable before them), `segment.rs` (files; a name that proves a durable beginning), `hard_state.rs` (what lets old
-//! segments go), `queue.rs` and `writer.rs` (group commit), `writer/clean.rs` (old segments go), `replay.rs` and `recovery.rs` (back from bytes), and
-//! [`Wal`] itself in `log.rs`. The bytes are drawn in docs/internals/storage.md.
+//! - Acknowledged data survives any crash. Data that was written but not synced is either made durable before
+//!   [`Wal::open`] returns, or is discarded for good. So nobody acts on data that a second crash could lose.
+//! - Damage before a position that a later record attests as durable is never mistaken for the end of the log. The
+//!   groups that it may affect are reported as [`Recovered::suspect`], and all others open normally.
+//! - Entries that were admitted ([`Wal::admit`]) are never rejected for lack of space.
+//! - Disk usage falls again whatever the groups do. The entries that an idle group still needs are copied from an old
+//!   segment to the newest, and the old one is deleted.
+//! - A failed append or sync ends the log. After a failed sync, the content of the disk is unknown, and the result of a
+//!   retry would be meaningless.
 //!
-//! What it does not do: repair anything from another copy (Raft does), compress, encrypt, or find rot in bytes that it
-//! does not read between two starts. The frames of the last sync before a crash are attested by nothing later; damage
-//! to them looks like a torn tail. [`Wal::close`] writes a mark to close that gap for orderly stops.
+//! # Reading order
+//!
+//! 1. `log.rs`: the interface, [`Wal`].
+//! 2. `frame.rs`, `segment.rs` and `hard_state.rs`: the format, which docs/internals/storage.md illustrates.
+//! 3. `queue.rs` and `writer.rs`: group commit. A *round* is one append and sync of all pending requests.
+//! 4. `writer/clean.rs`: reclaiming old segments.
+//! 5. `recovery.rs` and `replay.rs`: crash recovery.
+//!
+//! # Limitations
+//!
+//! The WAL does not compress or encrypt, and leaves repair from other replicas to Raft. It finds bit rot only in bytes
+//! that it reads. No later record attests the frames of the last sync before a crash, so damage to them looks like a
+//! torn tail. [`Wal::close`] writes a mark that closes this gap for orderly shutdowns.
 
 mod error;
 mod frame;

@@ -1,28 +1,28 @@
-//! The log's identity, its options, and the limits they move within.
+//! The log's identity, options and limits.
 
 use super::WalError;
 
-/// The longest payload of one frame. Entries are batches of rows bounded far below; the bound is here so that a length
-/// read from a file cannot make us allocate more.
+/// The maximum payload of a frame. Real entries are much smaller; this limits what a corrupt length can make us
+/// allocate.
 pub const PAYLOAD_BYTES_MAX: usize = 32 << 20;
 
-/// The longest segment file that is read. A segment outgrows `segment_bytes` by its preamble and one round at most.
+/// The largest segment file that is read. A segment exceeds `segment_bytes` by at most its preamble and one round.
 pub const SEGMENT_FILE_BYTES_MAX: usize = 1 << 30;
 
-/// Bytes of vote, commit position or purge position of one group: openraft's are a few dozen bytes.
+/// The maximum size of a vote, commit index or purge point. Openraft's take a few dozen bytes.
 pub const SMALL_BYTES_MAX: usize = 4 << 10;
 
-/// The smallest segment worth its preamble. Small enough for tests that roll often.
+/// The smallest segment size. It is still larger than a typical preamble, and lets tests roll segments often.
 pub const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 
-/// The largest segment: files are read whole on start.
+/// The largest segment size. Recovery reads each file into memory as a whole.
 pub const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 
-/// Segments with a body up to this are rewritten into the next one when the log is opened, so that a node that restarts
-/// over and over does not leave a trail of small files.
+/// When the log is opened, a last segment with at most this many bytes of records is copied into the new one. So a node
+/// in a restart loop does not accumulate small files.
 pub const SUPERSEDE_BYTES_MAX: u64 = 4 << 20;
 
-/// Groups of one node. The segment header names them all, eight bytes each.
+/// The maximum number of groups on one node. The segment header lists them all, with eight bytes each.
 pub const GROUPS_MAX: usize = 1 << 20;
 
 const _: () = assert!(SEGMENT_BYTES_MIN < SEGMENT_BYTES_MAX);
@@ -31,12 +31,12 @@ const _: () = assert!(GROUPS_MAX * 8 + 1024 < PAYLOAD_BYTES_MAX);
 const _: () = assert!(3 * SMALL_BYTES_MAX + 128 < PAYLOAD_BYTES_MAX);
 const _: () = assert!(SUPERSEDE_BYTES_MAX < SEGMENT_BYTES_MAX);
 
-/// Whose log it is. A log of another cluster or node is refused.
+/// The owner of a log. Opening the log of another cluster or node fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WalIdentity {
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster: u128,
-    /// The node's id in it.
+    /// The node's ID.
     pub node: u64,
 }
 
@@ -47,7 +47,7 @@ impl std::fmt::Display for WalIdentity {
 }
 
 impl WalIdentity {
-    /// The start value of the header checksums: bytes of another log on a recycled block do not pass.
+    /// The initial value of header checksums, so that another log's frames on a recycled block are invalid.
     pub(super) fn salt(self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&self.cluster.to_le_bytes());
@@ -56,19 +56,23 @@ impl WalIdentity {
     }
 }
 
-/// How the log behaves.
+/// The sizes and limits of the write-ahead log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalOptions {
-    /// Bytes after which a new segment is begun. Default 64 MiB: a second of heavy writing, and a unit of deletion.
+    /// The size at which a new segment starts. Segments are the unit of deletion. The default is 64 MiB, about a second
+    /// of heavy writing.
     pub segment_bytes: u64,
-    /// Bytes of entries that may wait for the writer. Default 64 MiB; at the bound appends get [`WalError::Busy`].
+    /// The maximum bytes of entries that wait for the writer. At the limit, new entries get [`WalError::Busy`]. The
+    /// default is 64 MiB.
     pub queue_bytes: u64,
-    /// Bytes taken for one append and sync. Default 8 MiB: some milliseconds of a device's bandwidth.
+    /// The maximum bytes written with one append and sync. The default is 8 MiB, a few milliseconds of a disk's
+    /// bandwidth.
     pub round_bytes: u64,
-    /// Bytes all segments may hold. Default 8 GiB; at the bound appends get [`WalError::Overgrown`].
+    /// The maximum total size of all segments. At the limit, new entries get [`WalError::Overgrown`]. The default is 8
+    /// GiB.
     pub max_live_bytes: u64,
-    /// Bytes of zeros held back for the day the device is full, so that accepted entries and votes go through. Default
-    /// 80 MiB; 0 for none, and then a full device ends the log.
+    /// The size of a file that is deleted when the disk is full, so that admitted entries and votes can still be
+    /// written. The default is 80 MiB. With 0, there is no reserve, and a full disk ends the log.
     pub reserve_bytes: u64,
 }
 
@@ -85,7 +89,7 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Refuses options that contradict each other.
+    /// Rejects options that contradict each other.
     pub(super) fn check(&self) -> Result<(), WalError> {
         let rules = [
             (

@@ -1,4 +1,4 @@
-//! The one ordered queue between the callers and the writer.
+//! The single ordered queue between the callers and the writer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, OnceLock};
@@ -11,7 +11,7 @@ use super::frame::frame_bytes;
 use super::options::GROUPS_MAX;
 use super::{WalError, WalOptions, WalStats};
 
-/// The bytes of an entry in two parts, which come together in its frame.
+/// An encoded entry in two parts, which its frame concatenates. This avoids copying the body.
 #[derive(Debug)]
 pub(crate) struct Payload {
     pub head: Vec<u8>,
@@ -28,7 +28,7 @@ impl Payload {
     }
 }
 
-/// What a caller asks for.
+/// A request to the writer.
 #[derive(Debug)]
 pub(super) enum Request {
     Append(Vec<(u64, Payload)>),
@@ -42,7 +42,7 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// Whether the caller is answered only after a sync.
+    /// Whether the request completes only after a sync.
     pub(super) fn needs_sync(&self) -> bool {
         !matches!(self, Self::Committed(_) | Self::Purge(..))
     }
@@ -58,7 +58,7 @@ impl Request {
 
 type Done = Box<dyn FnOnce(Result<(), WalError>) + Send>;
 
-/// Answers a caller exactly once: if nobody did, because the writer was dropped, it says so itself.
+/// Completes a request exactly once. If it is dropped first, as when the writer has exited, it reports a failure.
 pub(super) struct Completion(Option<Done>);
 
 impl Completion {
@@ -93,36 +93,36 @@ pub(super) struct Op {
     pub done: Completion,
 }
 
-/// The state both sides share.
+/// The state that the callers and the writer share.
 pub(super) struct Queue {
     options: WalOptions,
     state: Mutex<State>,
     wake: Notify,
-    /// Wakes those who wait for the end of the log.
+    /// Wakes the tasks that wait for the log to end.
     end: Notify,
-    /// Is told how long each sync took.
+    /// Called with the duration of each sync.
     pub(super) on_sync: OnceLock<Box<dyn Fn(Duration) + Send + Sync>>,
 }
 
 #[derive(Default)]
 struct State {
     ops: VecDeque<Op>,
-    /// Bytes waiting or being written.
+    /// The bytes that are queued or being written.
     bytes: u64,
-    /// Bytes that were admitted and are not durable yet, whether they wait here or are still on their way.
+    /// The bytes that were admitted and are not durable yet, including those not yet queued.
     admitted: u64,
-    /// Per group, the index that must be appended next, where that is known.
+    /// The index that each group must append next, if it is known.
     next: BTreeMap<u64, Option<u64>>,
     suspects: std::collections::BTreeSet<u64>,
-    /// Why nothing is taken any more.
+    /// Why the queue accepts no more requests.
     ended: Option<WalError>,
-    /// All handles are gone.
+    /// Whether all handles have been dropped.
     abandoned: bool,
     full: bool,
     stats: WalStats,
 }
 
-/// What the writer finds when it looks.
+/// The result of polling the queue.
 pub(super) enum Taken {
     Ops(Vec<Op>),
     Nothing,
@@ -144,7 +144,7 @@ impl Queue {
         self.lock().check(&self.options, 0)
     }
 
-    /// Takes `bytes` of what may be under way, or refuses.
+    /// Reserves `bytes` of the queue's capacity, or fails.
     pub(super) fn admit(&self, bytes: u64) -> Result<(), WalError> {
         let mut state = self.lock();
         state.check(&self.options, bytes)?;
@@ -153,7 +153,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Gives back what [`Queue::admit`] took.
+    /// Returns the capacity that [`Queue::admit`] reserved.
     pub(super) fn leave(&self, bytes: u64) {
         self.lock().admitted -= bytes;
     }
@@ -186,13 +186,13 @@ impl Queue {
                 Ok(())
             }
             Some((error, mut done)) => {
-                done.0 = None; // a refusal is the answer; the callback is for what was accepted
+                done.0 = None; // The error is returned instead: only accepted requests are called back.
                 Err(error)
             }
         }
     }
 
-    /// Takes what is pending, at most about `round_bytes` of it.
+    /// Removes pending requests, up to about `round_bytes`.
     pub(super) fn take(&self) -> Taken {
         let mut state = self.lock();
         let (mut bytes, mut ops) = (0, Vec::new());
@@ -210,7 +210,7 @@ impl Queue {
         }
     }
 
-    /// Requests that wait for a sync, or `usize::MAX` if they fill a round.
+    /// The number of requests that wait for a sync, or `usize::MAX` if the queue fills a round.
     pub(super) fn pending(&self) -> usize {
         let state = self.lock();
         match state.bytes < self.options.round_bytes {
@@ -223,7 +223,7 @@ impl Queue {
         self.wake.notified().await;
     }
 
-    /// Waits until there is more than commit positions, for which nobody waits, or nothing at all.
+    /// Waits while the queue holds only commit indexes, which no caller waits for.
     pub(super) async fn gather(&self) {
         let can_wait = || {
             let state = self.lock();
@@ -234,11 +234,11 @@ impl Queue {
         while can_wait() {
             self.wait().await;
         }
-        // Groups that are ready to run add their entries.
+        // Let runnable groups add their entries.
         stoa_env::task::let_others_run().await;
     }
 
-    /// Bytes that were taken are written.
+    /// Records that the writer has finished with `bytes` of the requests that it took.
     pub(super) fn release(&self, bytes: u64) {
         self.lock().bytes -= bytes;
     }
@@ -248,7 +248,7 @@ impl Queue {
         self.wake.notify_one();
     }
 
-    /// Ends the log: everything pending and everything later gets `error`.
+    /// Ends the log. All pending and later requests fail with `error`.
     pub(super) fn end(&self, error: WalError) {
         let pending = {
             let mut state = self.lock();
@@ -261,11 +261,11 @@ impl Queue {
         self.end.notify_waiters();
     }
 
-    /// Waits until nothing is taken any more, and says why.
+    /// Waits until the queue accepts no more requests, and returns why.
     pub(super) async fn ended(&self) -> WalError {
         loop {
             let mut woken = std::pin::pin!(self.end.notified());
-            woken.as_mut().enable(); // before the look, so that an end between the two is not missed
+            woken.as_mut().enable(); // Register before the check, so that no notification is missed.
             if let Some(error) = self.lock().ended.clone() {
                 return error;
             }
@@ -310,17 +310,17 @@ impl State {
         if self.stats.live_bytes >= options.max_live_bytes {
             return Err(WalError::Overgrown { live: self.stats.live_bytes, limit: options.max_live_bytes });
         }
-        // One call is always admitted when nothing else is under way: it may be larger than the bound, and must not be
-        // refused for ever.
+        // Always admit a request if no other is pending. One that is larger than the limit must not be rejected
+        // forever.
         if self.admitted > 0 && self.admitted.saturating_add(more) > options.queue_bytes {
             return Err(WalError::Busy { queued: self.admitted, limit: options.queue_bytes });
         }
         Ok(())
     }
 
-    /// Refuses what is wrong, or notes what the group's next entry must be. Never refuses for want of room: that was
-    /// decided when the entries were admitted, and what nobody admits (votes, a leader's first entry, memberships,
-    /// truncations and purges) is small and must go through.
+    /// Validates a request, and tracks the group's next index. This never rejects for lack of space. Entries were
+    /// admitted earlier, and everything else (votes, a leader's first entry, memberships, truncations and purges) is
+    /// small and must succeed.
     fn accept(&mut self, group: u64, request: &Request) -> Result<(), WalError> {
         if let Some(error) = &self.ended {
             return Err(error.clone());

@@ -1,5 +1,5 @@
-//! From the files of a log to the state of its groups. The rules are numbered in docs/internals/storage.md; the numbers below
-//! refer to them.
+//! Crash recovery: reads the segment files and rebuilds the state of each group. The rule numbers below refer to
+//! docs/internals/storage.md.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,26 +16,26 @@ use super::replay::{Copied, GroupReplay, Replay};
 use super::segment::{self, HeaderRefusal, Name, SegmentHeader, segment_name};
 use super::{Suspicion, WalError, WalIdentity};
 
-/// What the files say, and what must be written and removed before anybody may believe it.
+/// The recovered state, and the files that must be written and removed before it may be used.
 #[derive(Debug)]
 pub(super) struct Loaded {
     pub groups: BTreeMap<u64, GroupReplay>,
     pub unattributed: Option<Suspicion>,
-    /// Up to where sound bytes were found.
+    /// The end of the intact data.
     pub found: Position,
-    /// The id of the segment to be written now.
+    /// The ID of the segment to create.
     pub next_segment: u64,
-    /// Where the new segment continues: all before is valid.
+    /// The position that the new segment continues from. Everything before it is valid.
     pub continues: Position,
-    /// The hard state of all groups there.
+    /// The hard state of all groups at that position.
     pub base: BTreeMap<u64, HardState>,
-    /// The frames after it, to be written again.
+    /// The frames after that position, which are copied into the new segment.
     pub copied: Vec<Copied>,
-    /// The segments that stay, oldest first.
+    /// The segments to keep, oldest first.
     pub segments: Vec<LoadedSegment>,
-    /// Files that are of no use already, once the names in the directory are durable.
+    /// The files that can be deleted as soon as the directory is synced.
     pub useless: Vec<PathBuf>,
-    /// The segment that is of no use once the new one is durable.
+    /// The segment that can be deleted once the new one is durable.
     pub replaced: Option<PathBuf>,
 }
 
@@ -46,17 +46,17 @@ struct File {
     header: Option<SegmentHeader>,
 }
 
-/// A segment file that stays.
+/// A segment file to keep.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LoadedSegment {
     pub id: u64,
-    /// Of the whole file.
+    /// The size of the file.
     pub bytes: u64,
-    /// Of its beginning, which says how things stood when it was begun.
+    /// The size of its preamble, which holds the state at the time that it was created.
     pub preamble: u64,
 }
 
-/// Reads the log in `dir`, changing nothing.
+/// Reads the log in `dir` without modifying it.
 pub(super) async fn load(disk: &WalDisk, dir: &Path, identity: WalIdentity) -> Result<Loaded, WalError> {
     let (ids, drafts, highest) = names(disk, dir).await?;
     let next_segment = highest.checked_add(1).ok_or_else(|| {
@@ -118,24 +118,24 @@ async fn read(disk: &WalDisk, dir: &Path, id: u64, identity: WalIdentity) -> Res
         Some(Err(HeaderRefusal::Version(found))) => {
             return Err(WalError::Version { path, found, supported: segment::FORMAT });
         }
-        // What comes before a segment has a lower number: whatever says otherwise, no program of ours wrote it.
+        // A predecessor always has a lower ID. Stoa cannot have written a header that says otherwise.
         Some(Ok(header)) => Some(header).filter(|header| header.previous < id),
         Some(Err(HeaderRefusal::Malformed)) | None => None,
     };
     Ok(File { id, bytes, header })
 }
 
-/// The walk over the segments, oldest first.
+/// The pass over all segments, oldest first.
 struct Walk {
     salt: u32,
     next_segment: u64,
     replay: Replay,
-    /// Segments walked since the chain began.
+    /// The segments since the start of the chain.
     chain: Vec<LoadedSegment>,
-    /// Segments that a later one replaces, or that lie before a break of the chain.
+    /// The segments that a later one replaces. `stale` has those before a break in the chain.
     superseded: Vec<u64>,
     stale: Vec<u64>,
-    /// The last segment, if it is written again whole.
+    /// The last segment, if it is copied into the new one completely.
     replaced: Option<u64>,
     found: Position,
     continues: Position,
@@ -160,7 +160,7 @@ impl Walk {
         }
     }
 
-    /// Rule 3: a segment with a later one, whose header says how much of this one is valid.
+    /// Rule 3: replays a segment that has a successor, whose header says how much of this one is valid.
     fn sealed(&mut self, file: &File, next: &File) {
         if next.header.as_ref().is_some_and(|header| header.previous < file.id) {
             self.superseded.push(file.id);
@@ -169,14 +169,14 @@ impl Walk {
         let items = frame::scan(&file.bytes, file.id, self.salt);
         let valid = match &next.header {
             Some(header) if header.previous == file.id => header.previous_valid,
-            // The next header is damaged, or speaks of a segment that is gone: what is sound here is all there is.
+            // The next header is damaged or refers to a missing segment, so rely on what is attested or intact here.
             _ => attested(file, &items).max(sound_prefix(&items, file.bytes.len())),
         };
         let first = self.enter(file);
         self.durable(file, &items, valid, first);
     }
 
-    /// Rules 4 and 5: the last segment; what is not attested as durable is a tail.
+    /// Rules 4 and 5: replays the last segment. Anything that is not attested as durable may be a torn tail.
     fn last(&mut self, file: &File) {
         let items = frame::scan(&file.bytes, file.id, self.salt);
         let durable = attested(file, &items);
@@ -188,7 +188,7 @@ impl Walk {
         let first = self.enter(file);
         let body: u64 = items.iter().filter_map(Copied::wanted).map(|(_, bytes)| frame::frame_bytes(bytes.len())).sum();
         let split = match &file.header {
-            // Rule 6: a small sound segment is written again whole, and goes.
+            // Rule 6: a small intact segment is copied into the new one and deleted.
             Some(header) if whole && body <= SUPERSEDE_BYTES_MAX => {
                 self.continues = Position { segment: header.previous, offset: header.previous_valid };
                 self.chain.pop();
@@ -206,14 +206,14 @@ impl Walk {
         for item in items.iter().filter(|item| (split..end).contains(&item.offset())) {
             let Item::Frame(header, payload) = item else { continue };
             let mut header = *header;
-            header.at.segment = self.next_segment; // where it will stand
+            header.at.segment = self.next_segment; // The frame is copied to the new segment.
             self.replay.frame(&header, payload, &file.bytes, first);
             self.copied.extend(Copied::of(item));
         }
     }
 
-    /// Begins a segment; true if it is the first of its chain. Rule 2: a break in the chain begins it anew, and the
-    /// hard state at the new beginning tells whether anything needed is gone.
+    /// Starts a segment, and returns whether it is the first of its chain. Rule 2: a break starts a new chain, whose
+    /// first hard state reveals whether any needed entries are missing.
     fn enter(&mut self, file: &File) -> bool {
         let before = self.chain.last().map_or(0, |segment| segment.id);
         let continues = file.header.as_ref().is_none_or(|header| header.previous == before);
@@ -226,7 +226,7 @@ impl Walk {
         self.chain.len() == 1
     }
 
-    /// Takes what must be there: everything below `valid`. Damage in it is rot.
+    /// Replays the durable part of a segment, before the offset `valid`. Damage there is corruption, not a torn write.
     fn durable(&mut self, file: &File, items: &[Item<'_>], valid: u64, first: bool) {
         let named = file.header.as_ref().map_or(&[][..], |header| &header.groups);
         let mut unattributed = None;
@@ -249,14 +249,14 @@ impl Walk {
             unattributed.get_or_insert(file.bytes.len() as u64);
             self.replay.damage(file.id, file.bytes.len() as u64, None, named);
         }
-        // Once more at the end: groups that came after the damage are groups of this segment too.
+        // Repeat at the end, because groups that first appear after the damage may also have had frames in it.
         if let Some(offset) = unattributed {
             self.replay.damage(file.id, offset, None, &[]);
         }
     }
 
     fn finish(mut self, dir: &Path, drafts: Vec<PathBuf>) -> Loaded {
-        // A log of one segment has no chain: that segment is written anew, as the one after it.
+        // The chain is empty if the only segment is being copied into the new one.
         let oldest = self.chain.first().map_or(self.next_segment - 1, |segment| segment.id);
         self.replay.finish(oldest);
         for (id, state) in &mut self.base {
@@ -265,7 +265,7 @@ impl Walk {
         }
         let sound =
             self.replay.unattributed.is_none() && self.replay.groups.values().all(|g| g.state.suspect.is_none());
-        // Where there is damage, an older copy may be what somebody looks for.
+        // Keep superseded segments if there is damage, because an operator may need the older copy.
         let mut useless = drafts;
         if sound {
             let older = self.superseded.iter().chain(&self.stale);
@@ -286,8 +286,8 @@ impl Walk {
     }
 }
 
-/// How much of a segment is attested as durable: its preamble, by the name of the file, and whatever any sound header in
-/// it says, be it before or behind some damage.
+/// The length of a segment that is attested as durable. The file's name attests its preamble, and every intact header
+/// attests its durable position, whether it comes before or after any damage.
 fn attested(file: &File, items: &[Item<'_>]) -> u64 {
     let preamble = file.header.as_ref().map_or(0, |header| header.preamble);
     if planted!(TruncateMiddle) {
@@ -297,12 +297,12 @@ fn attested(file: &File, items: &[Item<'_>]) -> u64 {
     said.filter(|durable| durable.segment == file.id).map(|durable| durable.offset).max().unwrap_or(0).max(preamble)
 }
 
-/// The end of the sound frames from the beginning of a file.
+/// The end of the intact frames at the start of a file.
 fn sound_prefix(items: &[Item<'_>], len: usize) -> u64 {
     tail_end(items, 0, len)
 }
 
-/// The first damage at or above `from`, or the end of the file.
+/// The offset of the first damage at or after `from`, or the end of the file.
 fn tail_end(items: &[Item<'_>], from: u64, len: usize) -> u64 {
     let damage = items.iter().find(|item| item.offset() >= from && matches!(item, Item::Damage { .. }));
     damage.map_or(len as u64, Item::offset)

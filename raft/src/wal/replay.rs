@@ -1,5 +1,5 @@
-//! What the frames of a log, taken in order, say about each group. Pure: bytes in, state out; the files are opened in
-//! `recovery.rs`, which also decides which bytes count as durable.
+//! Replays frames in order to rebuild the state of each group. This module does no I/O: `recovery.rs` reads the files
+//! and decides which bytes are durable.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,24 @@ use super::frame::{FrameHeader, Item, Kind};
 use super::hard_state::{HardState, Suspicion, SuspicionCause};
 use super::held::SHARED_BYTES_MIN;
 
-/// One group while its frames are replayed.
+/// The state of one group during replay.
 #[derive(Debug, Default, Clone)]
 pub(super) struct GroupReplay {
     pub state: HardState,
-    /// Entries with the segment each stands in.
+    /// The entries by index, each with the ID of its segment.
     pub entries: BTreeMap<u64, (u64, Bytes)>,
 }
 
-/// All groups while the log is replayed.
+/// The state of all groups during replay.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     pub groups: BTreeMap<u64, GroupReplay>,
-    /// Damage that no header attributes: groups may have been in it that no frame names any more.
+    /// Damage without an intact header. It may have held the only frames of some group.
     pub unattributed: Option<Suspicion>,
 }
 
 impl Replay {
-    /// Takes one sound frame in its turn; its payload lies in `segment`.
+    /// Replays the next intact frame. `payload` is a slice of `segment`.
     pub(super) fn frame(&mut self, header: &FrameHeader, payload: &[u8], segment: &Bytes, first_segment: bool) {
         match header.kind {
             Kind::Segment | Kind::Mark => {}
@@ -47,17 +47,17 @@ impl Replay {
         }
     }
 
-    /// Takes durable bytes that are no sound frame. `named` are the groups the segment's header lists.
+    /// Records durable bytes that are not an intact frame. `named` has the groups that the segment's header lists.
     pub(super) fn damage(&mut self, segment: u64, offset: u64, header: Option<&FrameHeader>, named: &[u64]) {
         match header {
-            Some(header) if header.kind == Kind::Mark => {} // it said nothing of any group
+            Some(header) if header.kind == Kind::Mark => {} // A mark belongs to no group.
             Some(header) if header.kind != Kind::Segment => {
                 self.suspect(header.group, header, SuspicionCause::DamagedFrame);
                 self.group(header.group).state.next_sequence = header.sequence.wrapping_add(1);
             }
             _ => {
                 let found = Suspicion { segment, offset, cause: SuspicionCause::UnattributedDamage };
-                // Also of a group that is new in this segment, and that no frame but the damaged one names.
+                // This also covers a group that is new in this segment and appears only in the damaged frame.
                 self.unattributed.get_or_insert(found);
                 for group in named {
                     self.groups.entry(*group).or_default();
@@ -69,11 +69,11 @@ impl Replay {
         }
     }
 
-    /// States what must hold once all frames are taken: the entries named at the log's first hard state are there.
+    /// Call after the last frame. Marks a group as suspect if entries that its hard state lists are missing.
     pub(super) fn finish(&mut self, segment: u64) {
         for group in self.groups.values_mut() {
             let Some((first, last)) = group.state.entries else { continue };
-            // `HardState::decode` has seen that they end after they begin, and what changes them keeps that.
+            // `HardState::decode` has checked that `first <= last`, and all updates preserve that.
             let held = group.entries.range(first..=last).count() as u64;
             let expected = (last - first).saturating_add(1);
             if held != expected {
@@ -100,7 +100,7 @@ impl Replay {
         self.group(group).state.suspect.get_or_insert(found);
     }
 
-    /// Checks the frame's number against the group's, and counts on from the frame.
+    /// Checks the frame's sequence number against the group's, and continues from the frame's.
     fn advance(&mut self, header: &FrameHeader) {
         if self.group(header.group).state.next_sequence != header.sequence {
             self.suspect(header.group, header, SuspicionCause::BrokenSequence);
@@ -108,7 +108,8 @@ impl Replay {
         self.group(header.group).state.next_sequence = header.sequence.wrapping_add(1);
     }
 
-    /// The first segment's hard state is all there is to know of what came before; later ones repeat what is known.
+    /// The hard state in the first segment is the only record of earlier segments. Later ones must agree with the
+    /// replayed state.
     fn hard_state(&mut self, header: &FrameHeader, state: HardState, first_segment: bool) {
         if first_segment {
             self.groups.insert(header.group, GroupReplay { state, entries: BTreeMap::new() });
@@ -131,7 +132,7 @@ impl GroupReplay {
                 self.state.appended(header.index);
                 self.entries.insert(header.index, (header.at.segment, payload));
             }
-            // What it says again was live when it was written; if it is not now, a purge or truncation came after.
+            // The entry was live when it was copied. If it no longer is, a purge or truncation has removed it.
             Kind::Moved if self.state.holds(header.index) => {
                 self.entries.insert(header.index, (header.at.segment, payload));
             }
@@ -161,7 +162,7 @@ impl GroupReplay {
     }
 }
 
-/// The frame as the writer would write it again, elsewhere.
+/// A frame to copy into the new segment.
 #[derive(Debug, Clone)]
 pub(super) struct Copied {
     pub kind: Kind,
@@ -172,13 +173,13 @@ pub(super) struct Copied {
 }
 
 impl Copied {
-    /// A frame that speaks of a group; the others are of no use elsewhere.
+    /// Returns the frame if it changes a group. No other frames need to be copied.
     pub(super) fn wanted<'a>(item: &Item<'a>) -> Option<(FrameHeader, &'a [u8])> {
         let Item::Frame(header, payload) = *item else { return None };
         (!matches!(header.kind, Kind::Segment | Kind::HardState | Kind::Mark)).then_some((header, payload))
     }
 
-    /// A copy of such a frame.
+    /// Copies the frame if it changes a group.
     pub(super) fn of(item: &Item<'_>) -> Option<Self> {
         Self::wanted(item).map(|(header, payload)| Self {
             kind: header.kind,

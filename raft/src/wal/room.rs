@@ -1,11 +1,12 @@
-//! Room in the log for entries that are on their way to it.
+//! Reserved space for entries that have not reached the log yet.
 
 use std::sync::Arc;
 
 use super::WalError;
 use super::queue::Queue;
 
-/// Bytes that were admitted to the log; dropping it gives them back. It travels with the entries until they are durable.
+/// Bytes that the log has admitted. It accompanies the entries until they are durable, and dropping it releases the
+/// bytes.
 pub struct Room {
     queue: Arc<Queue>,
     bytes: u64,

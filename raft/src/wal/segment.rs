@@ -1,4 +1,4 @@
-//! Segment files: their names, and the payload of the frame that begins each.
+//! The names of segment files, and the payload of their first frame.
 
 use std::path::PathBuf;
 
@@ -6,24 +6,24 @@ use super::WalIdentity;
 use super::frame::{u32_at, u64_at};
 use super::options::GROUPS_MAX;
 
-/// The version of the layout. A change that an older program would misread raises it.
+/// The format version. Increment it for any change that an older release would misread.
 pub(super) const FORMAT: u32 = 1;
 
-/// Payload bytes before the list of groups.
+/// The size of the payload before the list of groups.
 const FIXED_BYTES: usize = 56;
 
-/// The name of a segment whose preamble is durable. The name itself says so: a segment is written under
-/// [`draft_name`], synced, and renamed only then.
+/// The final name of a segment. It proves that the preamble is durable, because a segment is written under
+/// [`draft_name`] and renamed only after a sync.
 pub(super) fn segment_name(id: u64) -> PathBuf {
     PathBuf::from(format!("{id:016x}.wal"))
 }
 
-/// The name of a segment in the making; worth nothing after a crash.
+/// The name of a segment that is being created. Recovery discards such files.
 pub(super) fn draft_name(id: u64) -> PathBuf {
     PathBuf::from(format!("{id:016x}.new"))
 }
 
-/// What a name in the log's directory is.
+/// The kind of a file in the log's directory.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Name {
     Segment(u64),
@@ -41,21 +41,21 @@ pub(super) fn parse_name(name: &std::path::Path) -> Name {
     }
 }
 
-/// What a segment says of itself and of the one before it.
+/// Describes a segment and its predecessor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub identity: WalIdentity,
-    /// The segment this one continues, 0 for none. Segments between the two are superseded.
+    /// The segment that this one continues, or 0 for none. Segments between the two are superseded.
     pub previous: u64,
-    /// How many bytes of it are valid, and durable; whatever follows there is not to be believed.
+    /// The valid and durable length of that segment. Anything after it must be ignored.
     pub previous_valid: u64,
-    /// Bytes of this segment that were durable before it got its name.
+    /// The bytes of this segment that were durable before it got its final name.
     pub preamble: u64,
-    /// The groups whose hard state follows, ascending.
+    /// The groups whose hard state follows, in ascending order.
     pub groups: Vec<u64>,
 }
 
-/// Why a segment header is not taken.
+/// Why a segment header cannot be decoded.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum HeaderRefusal {
     Version(u32),

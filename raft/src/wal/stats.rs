@@ -1,42 +1,42 @@
-//! What the log says about itself.
+//! The statistics of the log.
 
 use stoa_protocol::message::LogHeight;
 
-/// Figures of the log since it was opened.
+/// The log's statistics. Counters and maximums start when it is opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WalStats {
-    /// Bytes in segment files.
+    /// The bytes in segment files.
     pub live_bytes: u64,
-    /// The most there ever were.
+    /// The maximum of `live_bytes`.
     pub live_bytes_worst: u64,
-    /// Segment files.
+    /// The number of segment files.
     pub segments: u64,
-    /// Groups that need the oldest segment, the first few: a snapshot and a purge of these frees space.
+    /// The first few groups that need the oldest segment. Compacting their logs frees space.
     pub pinning: Vec<u64>,
-    /// Syncs done.
+    /// The number of syncs.
     pub syncs: u64,
-    /// Frames they made durable; divided by `syncs`, how well the group commit works.
+    /// The number of frames that they made durable. The ratio to `syncs` shows how well group commit works.
     pub frames_synced: u64,
-    /// Bytes waiting in the queue now, or being written.
+    /// The bytes that are queued or being written.
     pub queue_bytes: u64,
-    /// The most there ever were.
+    /// The maximum of `queue_bytes`.
     pub queue_bytes_worst: u64,
-    /// Bytes that were admitted and are not durable yet.
+    /// The bytes that were admitted and are not durable yet.
     pub admitted_bytes: u64,
-    /// The most there ever were.
+    /// The maximum of `admitted_bytes`.
     pub admitted_bytes_worst: u64,
-    /// The most groups that there ever were.
+    /// The maximum number of groups.
     pub groups_worst: u64,
-    /// Segments whose live entries were written again so that they could go.
+    /// The number of segments whose live entries were copied so that they could be deleted.
     pub segments_cleaned: u64,
-    /// Groups that were forgotten. Their entries stay in the segments until those are deleted.
+    /// The number of removed groups. Their entries stay in the segments until those are deleted.
     pub groups_forgotten: u64,
     /// Whether a segment from before the last [rewrite](super::Wal::rewrite) is left.
     pub is_rewriting: bool,
     /// Whether that segment is retained because of damage.
     pub is_rewrite_blocked: bool,
-    /// Whether the device is full and entries are refused.
+    /// Whether the disk is full, so that entries are rejected.
     pub full: bool,
-    /// How far the log reaches durably.
+    /// The durable end of the log.
     pub height: LogHeight,
 }

@@ -1,12 +1,13 @@
-//! The writer: one task that owns the current segment and turns rounds of requests into one append and one sync.
+//! The writer task. It owns the current segment, and commits the pending requests of all groups with one append and one
+//! sync.
 //!
-//! A round, where the order matters:
-//! 1. Take what is pending, in order; encode it, rolling to a new segment where the old one is full.
-//! 2. Append the frames. Only then do they exist for anybody.
-//! 3. Sync, if anyone waits for it. Only then is the durable position moved.
-//! 4. Answer, in order.
-//! 5. Delete the oldest segments if nothing in them is needed any more. What made them dispensable (a purge) was synced
-//!    in step 3, so a crash between cannot leave a group without both its entries and the purge of them.
+//! Each round has these steps, in this order:
+//! 1. Take the pending requests and encode them in order, rolling to a new segment when the current one is full.
+//! 2. Append the frames to the file.
+//! 3. Sync if any request needs it, and only then advance the durable position.
+//! 4. Complete the requests in order.
+//! 5. Delete the oldest segments if none of their entries is needed. The purge that released them was synced in step 3,
+//!    so no crash can lose both the entries and the record of their purge.
 
 mod clean;
 mod unwritten;
@@ -32,44 +33,45 @@ use super::replay::Copied;
 use super::segment::{SegmentHeader, draft_name, segment_name};
 use super::{WalError, WalIdentity, WalOptions, is_full};
 
-/// The name of the file of zeros that is given up when the device is full.
+/// The name of the reserve file, which is deleted to free space when the disk is full.
 const RESERVE: &str = "reserve";
-/// The reserve in the making.
+/// The name of the reserve file while it is being written.
 const RESERVE_DRAFT: &str = "reserve.new";
-/// Bytes of zeros written at once.
+/// The bytes of zeros per write.
 const RESERVE_CHUNK: usize = 1 << 20;
-/// How long the writer waits before it tries to reserve space again. Writing the reserve is the test of whether there
-/// is space, and a second of refused proposals more is nothing to a device that was full.
+/// How long the writer waits before it tries to recreate the reserve, which is its test for free space. After a full
+/// disk, one more second of rejected proposals hardly matters.
 const RESERVE_RETRY: Duration = Duration::from_secs(1);
-/// How long commit positions wait for a round that has to be made anyway.
+/// How long commit indexes wait to share a round with other requests.
 const COMMITTED_LINGER: Duration = Duration::from_millis(10);
-/// Groups named in the statistics as holding the oldest segment: enough to begin with, few enough to print.
+/// The maximum number of groups in [`WalStats::pinning`](super::WalStats::pinning): enough to act on, and few enough to
+/// print.
 const PINNING_MAX: usize = 16;
 
-/// A segment file, as far as its deletion is concerned.
+/// What the writer must know about a segment file to decide when to delete it.
 struct Segment {
     id: u64,
     bytes: u64,
-    /// Of these, how many are of its beginning.
+    /// The size of its preamble, which is part of `bytes`.
     preamble: u64,
-    /// Per group, what stands here.
+    /// The entries of each group in this segment.
     held: BTreeMap<u64, Held>,
 }
 
-/// What a segment holds of one group.
+/// The entries of one group in one segment.
 #[derive(Debug, Clone, Copy)]
 struct Held {
-    /// The first entry that stands here.
+    /// The lowest index in this segment.
     first: u64,
-    /// The last entry that stands here and was not dropped.
+    /// The highest index in this segment that was not truncated.
     last: u64,
-    /// Bytes of the frames of its entries here, dropped and purged ones among them.
+    /// The bytes of the group's entry frames, including truncated and purged ones.
     bytes: u64,
 }
 
 impl Held {
-    /// About how many of the bytes are of entries above `purged`, as if all entries were of one size. To know it, the
-    /// size of every entry would have to be kept.
+    /// Estimates the bytes of the entries after `purged`, assuming that all entries have the same size. An exact answer
+    /// would need the size of every entry.
     fn live_bytes(&self, purged: Option<u64>) -> u64 {
         let entries = self.last.saturating_sub(self.first).saturating_add(1);
         let below = purged.map_or(0, |upto| upto.saturating_add(1).saturating_sub(self.first));
@@ -83,13 +85,14 @@ impl Segment {
         Self { id, bytes, preamble, held: BTreeMap::new() }
     }
 
-    /// What it was filled with beyond its beginning. The first segment after a start has entries in its beginning, too.
+    /// The bytes of its records, excluding the preamble. The first segment after a start also has entries in its
+    /// preamble, and those count.
     fn filling(&self) -> u64 {
         let held = self.held.values().map(|held| held.bytes).sum();
         self.bytes.saturating_sub(self.preamble).max(held)
     }
 
-    /// Entry `index`, just written here, is live.
+    /// Records that the entry at `index` was just written to this segment.
     fn hold(&mut self, group: u64, index: u64, payload: usize) {
         let held = self.held.entry(group).or_insert(Held { first: index, last: index, bytes: 0 });
         held.first = held.first.min(index);
@@ -107,7 +110,7 @@ pub(super) struct Writer {
     clock: Arc<dyn Clock>,
     queue: Arc<Queue>,
     file: WalFile,
-    /// Frames encoded and not yet appended; the first will stand at `at`.
+    /// The frames that are encoded but not yet appended. The first will be written at `at`.
     buffer: Unwritten,
     frames: u64,
     at: Position,
@@ -116,15 +119,15 @@ pub(super) struct Writer {
     preamble: u64,
     groups: BTreeMap<u64, HardState>,
     segments: VecDeque<Segment>,
-    /// A damaged segment that no group answers for stays for ever.
+    /// The oldest segment with damage that belongs to no known group. It is never deleted.
     kept: Option<u64>,
-    /// Segments before this one are cleaned, however much of them is live.
+    /// Segments before this one are cleaned regardless of how much of them is live.
     rewrite_before: u64,
     reserve: bool,
 }
 
 impl Writer {
-    /// Writes the segment that makes what was loaded durable, and removes what it replaces.
+    /// Writes a new segment that makes the recovered state durable, and removes the files that it replaces.
     pub(super) async fn start(
         disk: WalDisk,
         dir: PathBuf,
@@ -134,8 +137,8 @@ impl Writer {
         queue: Arc<Queue>,
         loaded: Loaded,
     ) -> Result<Self, WalError> {
-        // The name of the segment that replaced them may be in the cache alone: first make it durable. They go before
-        // anything new is written, so that a start that fails over and over leaves no trail.
+        // The name of the segment that superseded these files may not be durable yet, so sync it first. Delete them
+        // before writing anything, so that repeatedly failing starts do not accumulate files.
         disk.sync_dir(&dir).await.map_err(|e| WalError::io(&dir, e))?;
         for path in &loaded.useless {
             disk.remove(path).await.map_err(|e| WalError::io(path, e))?;
@@ -157,7 +160,7 @@ impl Writer {
         };
         let file = file.map_err(|e| WalError::io(dir.join(draft_name(loaded.next_segment)), e))?;
 
-        // From here on the new segment is what counts; the one it replaces is only space.
+        // The new segment is durable, so the one that it replaces is no longer needed.
         if let Some(path) = &loaded.replaced {
             disk.remove(path).await.map_err(|e| WalError::io(path, e))?;
         }
@@ -200,7 +203,7 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Works until the log is closed, fails, or is abandoned.
+    /// Runs until the log is closed, fails, or has no handles left.
     pub(super) async fn run(mut self) {
         let _end = EndOnDrop(self.queue.clone());
         let mut gatherer = Gatherer::default();
@@ -219,7 +222,7 @@ impl Writer {
                     }
                 }
                 Taken::Abandoned => return,
-                // One segment at a time, so that what came meanwhile is taken in between.
+                // Clean one segment at a time, so that new requests are served in between.
                 Taken::Nothing if self.wants_cleaning() => {
                     if !self.clean_if_pressed().await {
                         return;
@@ -242,7 +245,7 @@ impl Writer {
         }
     }
 
-    /// One round; false if the log ended with it.
+    /// Runs one round. Returns `false` if the log has failed.
     async fn round(&mut self, mut ops: Vec<Op>) -> bool {
         match self.write(&mut ops).await {
             Ok(()) => {
@@ -269,7 +272,7 @@ impl Writer {
         true
     }
 
-    /// Lets the oldest segment go if the log is pressed; false if the log ended with it.
+    /// Cleans the oldest segment if that is due. Returns `false` if the log has failed.
     async fn clean_if_pressed(&mut self) -> bool {
         if !self.wants_cleaning() {
             return true;
@@ -341,7 +344,8 @@ impl Writer {
                 self.publish();
             }
             Request::Close => {
-                // All before must be durable for the mark to say so: then damage below it is known as rot.
+                // The mark can only attest frames that are already durable. Recovery then recognizes damage before it
+                // as corruption.
                 self.flush().await?;
                 self.sync().await?;
                 self.push(Kind::Mark, 0, 0, &[]).await?;
@@ -391,7 +395,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends what is encoded.
+    /// Appends the encoded frames to the file.
     async fn flush(&mut self) -> Result<(), WalError> {
         let length = self.buffer.bytes();
         if length == 0 {
@@ -401,7 +405,8 @@ impl Writer {
         match self.file.append_parts(parts.clone()).await {
             Ok(()) => {}
             Err(error) if is_full(&error) && self.reserve => {
-                // Nothing of it was synced or answered: cut the torn part away, and write it again into the reserve.
+                // None of this was synced or acknowledged. Truncate the partial write, and repeat it in the space of
+                // the reserve.
                 self.give_up_reserve().await?;
                 self.cut_back().await?;
                 self.file.append_parts(parts).await.map_err(|e| WalError::failed("appending to reserved space", e))?;
@@ -414,7 +419,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Cuts the current segment back to its last whole append.
+    /// Truncates the current segment to the end of its last complete append.
     async fn cut_back(&mut self) -> Result<(), WalError> {
         let doing = "truncating a segment after the disk filled up";
         let length = self.file.len().await.map_err(|e| WalError::failed(doing, e))?;
@@ -432,7 +437,7 @@ impl Writer {
         let took = self.clock.boot().since(began);
         self.durable = self.at;
         let frames = std::mem::take(&mut self.frames);
-        // Before anybody is answered: nobody may count on more than the log says it has.
+        // Publish before completing any request, so that nothing acknowledged is beyond the reported height.
         let height = self.durable.height();
         self.queue.update_stats(|stats| {
             stats.height = height;
@@ -443,7 +448,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Seals the current segment and begins the next.
+    /// Seals the current segment and starts the next.
     async fn roll(&mut self) -> Result<(), WalError> {
         self.flush().await?;
         self.sync().await?;
@@ -466,22 +471,22 @@ impl Writer {
         Ok(())
     }
 
-    /// How many of the oldest segments nobody needs: every entry in them is purged, and no damage pins them.
+    /// The number of oldest segments that can be deleted: all their entries are purged, and no damage pins them.
     fn dispensable(&self) -> usize {
-        // Each round asks, and the pin takes a look at every group.
+        // Computed lazily, because this runs in every round and visits every group.
         let pin = std::cell::LazyCell::new(|| self.pinned_from());
         let older = self.segments.len() - 1;
         let free = |segment: &&Segment| self.needing(segment).next().is_none() && segment.id < *pin;
         self.segments.iter().take(older).take_while(free).count()
     }
 
-    /// From this segment on, damage keeps all.
+    /// The oldest damaged segment. It and all later segments must be kept.
     fn pinned_from(&self) -> u64 {
         let damaged = self.groups.values().filter_map(|state| state.suspect.map(|found| found.segment));
         damaged.chain(self.kept).min().unwrap_or(u64::MAX)
     }
 
-    /// The groups that need a segment, and what it holds of them.
+    /// The groups that still need a segment, with their entries in it.
     fn needing<'a>(&'a self, segment: &'a Segment) -> impl Iterator<Item = (u64, Held)> + 'a {
         segment.held.iter().filter_map(|(group, held)| {
             let state = self.groups.get(group)?;
@@ -494,7 +499,7 @@ impl Writer {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Step 5 of a round. Oldest first: what is left is the newer part of the chain, at any crash.
+    /// Step 5 of a round. It deletes the oldest first, so that a crash always leaves a contiguous chain.
     async fn delete_dispensable(&mut self) -> io::Result<()> {
         let count = self.dispensable();
         if count == 0 {
@@ -541,7 +546,8 @@ impl Writer {
         self.disk.remove(&path).await.map_err(|e| WalError::failed("releasing reserved space", e))
     }
 
-    /// Creates the reserve, never sparse, unless it exists. A full device is no error: entries are refused meanwhile.
+    /// Creates the reserve file, never sparse, unless it exists. A full disk is not an error, but entries are rejected
+    /// until this succeeds.
     async fn fill_reserve(&mut self) -> Result<(), WalError> {
         if self.options.reserve_bytes == 0 {
             return Ok(());
@@ -595,7 +601,7 @@ impl Writer {
     }
 }
 
-/// However the writer ends, by a panic too, nobody waits for it.
+/// Ends the log when the writer exits, even by a panic, so that no caller waits forever.
 struct EndOnDrop(Arc<Queue>);
 
 impl Drop for EndOnDrop {
@@ -604,7 +610,7 @@ impl Drop for EndOnDrop {
     }
 }
 
-/// The beginning of a segment, which is durable before the segment has its name.
+/// The start of a segment, which is durable before the segment gets its final name.
 struct Preamble<'a> {
     identity: WalIdentity,
     id: u64,
@@ -619,7 +625,7 @@ impl Preamble<'_> {
         let payloads = self.groups.values().map(HardState::payload_bytes);
         let payloads = payloads.chain(self.copied.iter().map(|copied| copied.payload.len()));
         let length = frame_bytes(header_bytes) + payloads.map(frame_bytes).sum::<u64>();
-        // What could not be read again must not be written.
+        // Never write a segment that recovery would refuse to read.
         let limit = (SEGMENT_FILE_BYTES_MAX as u64) - SEGMENT_BYTES_MAX - frame_bytes(PAYLOAD_BYTES_MAX);
         if length > limit {
             return Err(WalError::TooLarge { what: "a segment preamble", bytes: length, limit });
@@ -650,17 +656,17 @@ impl Preamble<'_> {
     }
 }
 
-/// Creates a segment so that its name alone proves its preamble durable:
-/// 1. write the preamble under the draft name, and sync it;
-/// 2. rename it to its own name;
-/// 3. sync the directory.
+/// Creates a segment so that its name alone proves that its preamble is durable:
+/// 1. Write the preamble under the draft name, and sync it.
+/// 2. Rename the file to its final name.
+/// 3. Sync the directory.
 ///
-/// A crash before 3 leaves a draft, or the whole segment.
+/// A crash before step 3 leaves either a draft or the complete segment.
 async fn create_segment(disk: &WalDisk, dir: &std::path::Path, id: u64, bytes: Vec<u8>) -> io::Result<WalFile> {
     let draft = dir.join(draft_name(id));
     let written = write_draft(disk, &draft, bytes).await;
     if written.is_err() {
-        // It may be what fills the device. If it stays, the next start removes it.
+        // The draft may be what fills the disk. If this fails, the next start removes it.
         let _best_effort = disk.remove(&draft).await;
     }
     let file = written?;

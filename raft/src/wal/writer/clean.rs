@@ -1,15 +1,17 @@
-//! Old segments go, whatever their groups do. A group purges only what its snapshots cover and keeps some entries beyond;
-//! one that is quiet, or has lost its quorum, would pin the oldest segment for ever, and all behind it: the live bytes
-//! would rise to their maximum, and the node would take no write any more. So when the log is pressed, what is still
-//! needed of an old segment is written again into the current one (frames of kind Moved).
+//! Segment cleaning: copies the live entries of an old segment to the current one, as `Moved` frames, so that the old
+//! one can be deleted.
 //!
-//! The order, for a crash at any point:
+//! A group purges only entries that its snapshot covers, and keeps some of those. An idle group, or one without a
+//! quorum, would therefore pin the oldest segment and all later ones forever. The log would reach its size limit, and
+//! the node would reject all writes. So the writer cleans segments when space runs low.
+//!
+//! A crash is safe after each step:
 //! 1. Read the old segment, and append its live entries to the current one.
-//! 2. Sync. Now each of them stands twice, which a replay takes as once.
-//! 3. Nothing needs the old segment: the next deletion takes it, oldest first, as always.
+//! 2. Sync. Each entry now exists twice, which replay tolerates.
+//! 3. Delete the old segment like any other that is no longer needed, oldest first.
 //!
-//! At most half of what goes is written again, so the log is written twice at the worst; and while the live entries are
-//! less than a quarter of the maximum, there is always something that may go.
+//! At most half of the freed bytes are copied, so cleaning at most doubles the bytes written. While the live entries
+//! take less than a quarter of the size limit, some segments can always be freed.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,7 @@ use crate::wal::options::SEGMENT_FILE_BYTES_MAX;
 use crate::wal::segment::segment_name;
 
 impl Writer {
-    /// Whether it is time to make old segments go: half of the maximum is reached, or the device is full.
+    /// Whether the log has reached half of its size limit, or the disk is full.
     fn is_pressed(&self) -> bool {
         self.live_bytes() > self.options.max_live_bytes / 2 || self.lacks_reserve()
     }
@@ -33,8 +35,8 @@ impl Writer {
         self.segments.front().map(|oldest| oldest.id).filter(|id| *id < self.rewrite_before)
     }
 
-    /// Whether the oldest segment should be cleaned now. It is if some run of the oldest segments takes at most half of
-    /// its bytes to be written again. Their beginnings do not count: the segment that takes the copies has one, too.
+    /// Whether to clean the oldest segment now. When space is low, that is worthwhile if at most half of some run of
+    /// oldest segments is live. Preambles do not count, because the segment that receives the copies has one too.
     pub(super) fn wants_cleaning(&self) -> bool {
         if self.segment_to_rewrite().is_some_and(|id| id < self.pinned_from() && !self.lacks_reserve()) {
             return true;
@@ -47,7 +49,7 @@ impl Writer {
         let (mut moved, mut freed) = (0, 0);
         for segment in older {
             let live: u64 = self.needing(segment).map(|(group, held)| held.live_bytes(self.purged(group))).sum();
-            // On a full device the copy must fit what the reserve gave back, with room for votes.
+            // On a full disk, the copy must fit in the space of the released reserve and leave some for votes.
             if self.lacks_reserve() && live > self.options.reserve_bytes / 16 {
                 return false;
             }
@@ -60,7 +62,7 @@ impl Writer {
         false
     }
 
-    /// Writes what is still needed of the oldest segment again, and lets it go.
+    /// Copies the live entries of the oldest segment, and deletes it.
     pub(super) async fn clean_oldest(&mut self) -> Result<(), WalError> {
         let doing = "reading an old segment to reclaim it";
         let oldest = self.segments.front().expect("there is always a current segment");
@@ -68,7 +70,8 @@ impl Writer {
         let path = self.dir.join(segment_name(id));
         let file = self.disk.read(&path, SEGMENT_FILE_BYTES_MAX).await.map_err(|e| WalError::failed(doing, e))?;
         let Some(entries) = live_entries(&file, id, self.salt, &wanted) else {
-            // Rot: the file is the only witness. It stays; the next start finds out whose it is.
+            // The file is corrupt, and is the only evidence of that. Keep it, so that the next recovery finds the
+            // affected groups.
             tracing::error!(
                 segment = id,
                 "an old write-ahead log segment is damaged; it and all later segments are retained"
@@ -95,20 +98,20 @@ impl Writer {
         Ok(())
     }
 
-    /// Per group, which entries of a segment are needed: those above the first number, up to the second.
+    /// The live entries of each group in a segment, as an exclusive lower and an inclusive upper index.
     fn wanted(&self, segment: &super::Segment) -> BTreeMap<u64, (Option<u64>, u64)> {
         let needing = self.needing(segment).map(|(group, Held { last, .. })| (group, (self.purged(group), last)));
         needing.collect()
     }
 
-    /// Up to where a group's entries are purged.
+    /// The group's last purged index.
     fn purged(&self, group: u64) -> Option<u64> {
         self.groups.get(&group)?.purged.as_ref().map(|(upto, _)| *upto)
     }
 }
 
-/// The entries of a segment that are needed; `None` if the file holds damage. What was appended, dropped and appended
-/// again in the same segment counts as it was last.
+/// The live entries of a segment, or `None` if the file is damaged. If an index was truncated and appended again in the
+/// same segment, the last version counts.
 fn live_entries(
     file: &Bytes,
     segment: u64,

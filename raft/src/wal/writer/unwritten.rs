@@ -1,16 +1,16 @@
-//! Frames that are encoded and not yet appended. A large batch stays where it is, and the kernel takes it from there.
+//! Buffers encoded frames until they are appended. Large entries are not copied; they become parts of a vectored write.
 
 use bytes::Bytes;
 
 use crate::wal::frame::{self, FrameTitle, frame_bytes};
 
-/// From this size on the body of an entry is a part of its own. Below it, a copy costs less.
+/// The body of an entry of at least this size becomes its own part. Copying a smaller one is cheaper.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
 #[derive(Default)]
 pub(super) struct Unwritten {
     parts: Vec<Bytes>,
-    /// What follows the parts.
+    /// The bytes that follow the last part.
     copied: Vec<u8>,
     bytes: u64,
 }
@@ -32,7 +32,7 @@ impl Unwritten {
         self.copied.resize(self.copied.len() + padding, 0);
     }
 
-    /// All of it, in order.
+    /// Removes and returns all buffered bytes, in order.
     pub fn take(&mut self) -> Vec<Bytes> {
         let Self { mut parts, copied, .. } = std::mem::take(self);
         parts.push(copied.into());
