@@ -8,12 +8,12 @@ use stoa_env::{OsEntropy, RealClock, RealDisk};
 use stoa_protocol::{ClusterId, PartitionId};
 use tempfile::TempDir;
 
-use crate::log::GroupLog;
-use crate::root::RootMachine;
+use crate::log::group_log::GroupLog;
+use crate::log::types::StoaTypes;
+use crate::machine::adapter::StateMachine;
+use crate::machine::metadata::RootMachine;
 use crate::runtime::{NodeContext, StoaRuntime};
-use crate::snapshots::SnapshotStore;
-use crate::state_machine::StateMachine;
-use crate::types::StoaTypes;
+use crate::snapshot::store::SnapshotStore;
 use crate::wal::{Wal, WalIdentity, WalOptions};
 
 struct Builder;

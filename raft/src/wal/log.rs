@@ -12,11 +12,11 @@ use stoa_protocol::message::LogHeight;
 use tokio::sync::oneshot;
 
 use super::frame::frame_bytes;
-use super::in_time::{InTime, WalDisk};
 use super::options::{GROUPS_MAX, PAYLOAD_BYTES_MAX, SMALL_BYTES_MAX};
 use super::queue::{Completion, Payload, Queue, Request};
 use super::recovery::{self, Loaded};
-use super::room::Room;
+use super::reservation::Room;
+use super::timeout_disk::{InTime, WalDisk};
 use super::writer::Writer;
 use super::{Suspicion, WalError, WalIdentity, WalOptions, WalStats};
 

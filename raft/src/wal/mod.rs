@@ -32,26 +32,26 @@
 mod error;
 mod frame;
 mod hard_state;
-mod held;
-mod in_time;
 mod log;
 mod options;
 mod queue;
 mod recovery;
 mod replay;
-mod room;
+mod reservation;
+mod retained;
 mod segment;
 mod stats;
+mod timeout_disk;
 mod writer;
 
 pub(crate) use error::is_full;
 pub use error::{WalError, WalErrorClass};
 pub use hard_state::{Suspicion, SuspicionCause};
-pub(crate) use held::SHARED_BYTES_MIN;
 pub use log::{Recovered, RecoveredGroup, Wal};
 pub use options::{
     GROUPS_MAX, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SMALL_BYTES_MAX, WalIdentity, WalOptions,
 };
 pub(crate) use queue::Payload;
-pub use room::Room;
+pub use reservation::Room;
+pub(crate) use retained::SHARED_BYTES_MIN;
 pub use stats::WalStats;

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::in_time::WalDisk;
+use super::timeout_disk::WalDisk;
 use bytes::Bytes;
 use stoa_env::{Disk, planted};
 
 use super::frame::{self, Item, Kind, Position};
 use super::hard_state::HardState;
-use super::held::Held;
 use super::options::{SEGMENT_FILE_BYTES_MAX, SUPERSEDE_BYTES_MAX};
 use super::replay::{Copied, GroupReplay, Replay};
+use super::retained::Held;
 use super::segment::{self, HeaderRefusal, Name, SegmentHeader, segment_name};
 use super::{Suspicion, WalError, WalIdentity};
 

@@ -8,7 +8,7 @@ use stoa_env::planted;
 
 use super::frame::{FrameHeader, Item, Kind};
 use super::hard_state::{HardState, Suspicion, SuspicionCause};
-use super::held::SHARED_BYTES_MIN;
+use super::retained::SHARED_BYTES_MIN;
 
 /// The state of one group during replay.
 #[derive(Debug, Default, Clone)]

@@ -9,8 +9,8 @@
 //! 5. Delete the oldest segments if none of their entries is needed. The purge that released them was synced in step 3,
 //!    so no crash can lose both the entries and the record of their purge.
 
+mod buffer;
 mod clean;
-mod unwritten;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -18,12 +18,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::in_time::{WalDisk, WalFile};
+use super::timeout_disk::{WalDisk, WalFile};
 use bytes::Bytes;
 use stoa_env::task::Gatherer;
 use stoa_env::{Clock, Disk, DiskFile, planted};
 
-use self::unwritten::Unwritten;
+use self::buffer::Unwritten;
 use super::frame::{self, FrameTitle, Kind, Position, frame_bytes};
 use super::hard_state::HardState;
 use super::options::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_FILE_BYTES_MAX};

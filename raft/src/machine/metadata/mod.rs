@@ -1,0 +1,124 @@
+//! Replication of the cluster metadata ([`stoa_cluster`]). [`MetadataMachine`] is the state machine of the metadata
+//! group, and [`diff`] encodes changes for nodes that keep a copy.
+
+pub mod diff;
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use stoa_protocol::codec::{DecodeError, Wire};
+use stoa_protocol::{ClusterId, LogIndex};
+use tokio::sync::watch;
+
+pub use stoa_cluster::{RootCommand, RootState, command, followers, moves, repartitions, state};
+
+use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
+use crate::snapshot::store::CHUNK_BYTES_MAX;
+
+/// The minimum size of every snapshot chunk but the last. Encoding one takes a few milliseconds.
+const CHUNK_BYTES_MIN: usize = 1 << 20;
+
+/// Applies log entries to the cluster metadata, and publishes each new version.
+pub struct RootMachine {
+    state: RootState,
+    /// The highest cluster version that this node supports.
+    speaks: u32,
+    publish: watch::Sender<Arc<RootState>>,
+}
+
+impl RootMachine {
+    /// Creates the state machine of an unformed cluster, and a receiver for its future states. Commands and snapshots
+    /// that need a cluster version above `version_max` halt the replica.
+    pub fn new(cluster: ClusterId, speaks: u32) -> (Self, watch::Receiver<Arc<RootState>>) {
+        let state = RootState::new(cluster);
+        let (publish, watch) = watch::channel(Arc::new(state.clone()));
+        (Self { state, speaks, publish }, watch)
+    }
+
+    /// A state machine with this state that belongs to no replica.
+    pub(crate) fn of(state: &RootState) -> Self {
+        Self { state: state.clone(), ..Self::new(state.map.cluster, stoa_protocol::versions::SPOKEN_VERSIONS.1).0 }
+    }
+
+    /// The applied state.
+    pub fn state(&self) -> &RootState {
+        &self.state
+    }
+
+    fn understands(&self, version: u32) -> Result<(), DecodeError> {
+        match version <= self.speaks {
+            true => Ok(()),
+            false => Err(DecodeError::invalid("the cluster version", version, format_args!("up to {}", self.speaks))),
+        }
+    }
+
+    fn publish(&self) {
+        self.publish.send_replace(Arc::new(self.state.versioned()));
+    }
+}
+
+impl Machine for RootMachine {
+    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError> {
+        let command = RootCommand::from_bytes(command).map_err(ApplyError::Unreadable)?;
+        self.understands(command.version()).map_err(ApplyError::Unreadable)?;
+        if let RootCommand::ReportSources(report) = &command {
+            // Reports are frequent and cannot fail, so the state is not copied, versioned or published.
+            return Ok(self.state.record_progress(report).into());
+        }
+        if let RootCommand::ReportCounts((report, counts)) = &command {
+            return Ok(self.state.record_counts(report, counts).into());
+        }
+        if let RootCommand::Record(record) = &command {
+            // The same holds for records, except that they can be rejected. A rejected record changes nothing.
+            self.state.check_version(&command)?;
+            return Ok(self.state.record(record)?.into());
+        }
+        // Apply to a copy, so that a failed command changes nothing. The copy shares the catalog with the original.
+        let mut next = self.state.clone();
+        let answer = next.apply(&command)?;
+        self.understands(next.cluster_version).map_err(ApplyError::Unreadable)?;
+        if next != self.state {
+            next.raise_version();
+            next.check();
+            self.state = next;
+            self.publish();
+        }
+        Ok(answer.into())
+    }
+
+    fn skip(&mut self, _index: LogIndex) {}
+
+    fn snapshot(&self, _base: Option<&SnapshotEnds>) -> Box<dyn Iterator<Item = io::Result<SnapshotPart>> + Send> {
+        let mut pieces = self.state.clone().pieces();
+        let mut left = Vec::new();
+        Box::new(std::iter::from_fn(move || {
+            while left.len() < CHUNK_BYTES_MIN
+                && let Some(piece) = pieces.next()
+            {
+                left.extend_from_slice(&piece);
+            }
+            let rest = left.split_off(left.len().min(CHUNK_BYTES_MAX));
+            let chunk = Bytes::from(std::mem::replace(&mut left, rest));
+            (!chunk.is_empty()).then_some(Ok(SnapshotPart::Chunk(chunk)))
+        }))
+    }
+
+    fn restore(&mut self, chunks: Vec<SnapshotChunk>) -> io::Result<()> {
+        let all = chunks.iter().map(|chunk| chunk.source.bytes()).collect::<Vec<_>>().concat();
+        let bad = |why: String| {
+            std::io::Error::new(
+                std::io::ErrorKind::InvalidData,
+                format!("cannot load the cluster metadata snapshot: {why}"),
+            )
+        };
+        let state = RootState::from_bytes(&all).map_err(|error| bad(error.to_string()))?;
+        if state.map.cluster != self.state.map.cluster {
+            return Err(bad(format!("it belongs to cluster {}, not {}", state.map.cluster, self.state.map.cluster)));
+        }
+        self.understands(state.cluster_version).map_err(|error| bad(error.to_string()))?;
+        self.state = state;
+        self.publish();
+        Ok(())
+    }
+}

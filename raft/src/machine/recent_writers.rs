@@ -1,0 +1,80 @@
+//! Tracks which sessions wrote to each feature group last. This is not replicated state, and no snapshot has it.
+
+use std::collections::BTreeMap;
+
+use stoa_protocol::generation::FILL_SCHEMA;
+use stoa_protocol::message::SessionStep;
+use stoa_protocol::recent_writes::RecentWrites;
+use stoa_protocol::{FeatureGroupId, RowBatch};
+use stoa_store::{Command, Outcome};
+
+use crate::machine::partition::PartitionView;
+
+/// A command that loads more files than this is repeated in full.
+const SESSIONS_MAX: usize = 64;
+
+#[derive(Default)]
+pub(crate) struct RecentWriters(BTreeMap<FeatureGroupId, RecentWrites>);
+
+impl RecentWriters {
+    pub fn of(&self, group: FeatureGroupId) -> RecentWrites {
+        self.0.get(&group).cloned().unwrap_or_default()
+    }
+
+    /// `view` must still have the definitions from before the command.
+    pub fn record(&mut self, command: &Command, outcome: &Outcome, view: &PartitionView) {
+        match (command, outcome) {
+            (Command::Packed(pack), Outcome::Packed(outcomes)) => {
+                pack.writes().iter().zip(outcomes).for_each(|(write, outcome)| self.record(write, outcome, view));
+            }
+            (_, Outcome::Wrote(answer)) if answer.repeated => {}
+            (Command::Write { step, batch, .. }, Outcome::Wrote(answer)) => {
+                let is_final = step.is_none() || answer.older.is_empty() || stays_superseded(batch.group(), view);
+                self.write(batch, step.filter(|_| is_final));
+            }
+            (Command::WriteRemainder { step, batch: Some(batch), .. }, Outcome::Wrote(_)) => {
+                self.write(batch, step.filter(|_| stays_superseded(batch.group(), view)));
+            }
+            // The entry does not name its feature group.
+            (Command::WriteRemainder { step: Some(_), batch: None, .. }, Outcome::Wrote(_)) => self.0.clear(),
+            (Command::WriteCopied { batch, copy, .. }, _) => {
+                self.0.remove(&batch.group());
+                self.0.remove(&copy.0.group);
+            }
+            (Command::WriteByRow { batch, .. }, _) => _ = self.0.remove(&batch.group()),
+            (Command::Restore { group, .. } | Command::Replace { group, .. } | Command::Insert { group, .. }, _) => {
+                _ = self.0.remove(group)
+            }
+            (Command::Rewind { .. } | Command::RewindClock { .. } | Command::Transfer { .. }, _) => self.0.clear(),
+            (Command::Define(group), _) if group.has_ended() => _ = self.0.remove(&group.id),
+            (Command::Define(group), Outcome::Defined) => {
+                let (known, recent) = (view.definitions(), self.0.entry(group.id).or_default());
+                match known.iter().find(|known| known.id == group.id) {
+                    None => recent.has_only_fill = true,
+                    Some(known) if known.schema_version < group.schema_version => recent.sessions.clear(),
+                    Some(_) => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn write(&mut self, batch: &RowBatch, step: Option<SessionStep>) {
+        let RecentWrites { sessions, has_only_fill, .. } = self.0.entry(batch.group()).or_default();
+        *has_only_fill &= step.is_some() && batch.schema_version() == FILL_SCHEMA;
+        match step {
+            Some(SessionStep { session, sequence: 1 }) => {
+                sessions.drain(..sessions.len().saturating_sub(SESSIONS_MAX - 1));
+                sessions.push(session);
+            }
+            Some(step) if sessions.last() == Some(&step.session) => {}
+            _ => sessions.clear(),
+        }
+    }
+}
+
+/// Whether rows that had no effect would have none in a later load. A load time advances, and tombstones expire.
+fn stays_superseded(id: FeatureGroupId, view: &PartitionView) -> bool {
+    view.definitions().iter().any(|group| group.id == id && group.event_time.is_some())
+        && view.reader().memory_by_group().1.iter().all(|(group, memory)| *group != id || memory.tombstones == 0)
+}

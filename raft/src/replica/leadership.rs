@@ -1,0 +1,131 @@
+//! Leader changes that writers barely notice: leadership transfer under load, and elections with a single candidate.
+
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use stoa_env::planted;
+use stoa_protocol::{ErrorBody, ErrorCode, NodeId, ReplicaId};
+
+use crate::log::types::LogId;
+use crate::replica::Replica;
+
+/// A transfer starts only if its target lacks at most this many entries, about what a busy leader has in flight.
+const LAG_MAX: u64 = 128;
+
+impl Replica {
+    /// Transfers leadership to a voter, and returns whether the transfer began. Under a write load, no follower ever
+    /// has the whole log, so this pauses proposals. They resume if the target does not catch up, and are otherwise
+    /// redirected to the new leader.
+    pub async fn hand_over(&self, to: ReplicaId) -> bool {
+        if !self.leads() || self.lag_of(to).is_none_or(|lag| lag > LAG_MAX) || !self.hears(to).await {
+            return false;
+        }
+        let Ok(_closed) = stoa_env::timeout(self.timing.heartbeat, self.door.write()).await else { return false };
+        let is_level = || {
+            self.proposals.is_empty() && self.lag_of(to) == Some(0) && {
+                let status = self.status();
+                status.applied == status.last
+            }
+        };
+        self.until(self.timing.heartbeat * 2, is_level).await;
+        let begun = self.transfer_leader(to).await;
+        if begun {
+            self.until(self.timing.election_min, || !self.leads() && self.leader().is_some()).await;
+        }
+        begun
+    }
+
+    /// Rejects requests on a leader that has transferred leadership and has been stuck since. If its disk hangs, Raft
+    /// cannot save the vote for the successor, so it still claims to be the leader but answers nothing.
+    pub(crate) fn check_succeeded(&self) -> Result<(), ErrorBody> {
+        let term = self.metrics().current_term;
+        let is_old = |acked| self.context.clock.boot().since(acked) > self.timing.heartbeat * 3;
+        if self.hands_over(term) && self.quorum_acked().is_some_and(is_old) {
+            return Err(ErrorBody::new(
+                ErrorCode::NotLeader,
+                format!("this node has transferred leadership of partition {}", self.partition()),
+            ));
+        }
+        Ok(())
+    }
+
+    /// The leader's node, unless its heartbeat is overdue.
+    pub fn heard_leader(&self) -> Option<NodeId> {
+        self.leader().filter(|_| self.leads() || !self.with_rest(|rest, now| rest.doubts_leader(now)))
+    }
+
+    /// Waits for at most `limit` until there is a [`live_leader`](Self::live_leader) or a new leader.
+    pub async fn wait_for_leader(&self, limit: Duration) {
+        let known = self.leader();
+        self.until(limit, || {
+            self.leader().is_some_and(|leader| Some(leader) != known) || self.heard_leader().is_some()
+        })
+        .await;
+    }
+
+    /// Call once per tick. When the leader's lease has expired, one designated follower campaigns before any Raft timer
+    /// fires. With random timeouts alone, some of the dozens of groups that lose their leader together would split the
+    /// vote and need a second election.
+    pub async fn campaign_if_first(&self, may_campaign: impl FnOnce() -> bool) {
+        if !self.with_rest(|rest, now| rest.has_lost_leader(now)) || self.leads() || self.is_silent() || self.is_out() {
+            return;
+        }
+        if self.leader().is_some_and(|leader| self.successors(leader).first() == Some(&self.id())) && may_campaign() {
+            self.campaign().await;
+        }
+    }
+
+    /// Call after a pre-vote request, with the last entries of both logs. A candidate with the shorter log cannot win,
+    /// so this replica campaigns instead of making the group wait for its timer.
+    pub(crate) async fn campaign_if_ahead(&self, theirs: Option<LogId>, ours: Option<LogId>) {
+        if theirs < ours && self.with_rest(|rest, now| rest.may_step_in(now)) && !self.leads() {
+            self.campaign().await;
+        }
+    }
+
+    async fn campaign(&self) {
+        self.with_rest(|rest, now| rest.on_campaign(now));
+        let _halted_meanwhile = self.context.run(self.raft.trigger().elect(true)).await;
+    }
+
+    /// The voters that may succeed the leader on node `leader`, in order of preference. The order alternates between
+    /// partitions, so that two nodes share the leaderships of a third.
+    pub fn successors(&self, leader: NodeId) -> Vec<ReplicaId> {
+        let mut others: Vec<_> =
+            self.voters().into_iter().filter(|(_, node)| *node != leader).map(|(id, _)| id).collect();
+        if self.partition().0.is_multiple_of(2) {
+            others.reverse();
+        }
+        others
+    }
+
+    /// Whether a voter responds now. Its match index is not enough: a voter that has died can still have all of an idle
+    /// log.
+    async fn hears(&self, voter: ReplicaId) -> bool {
+        if planted!(HandOverUnheard) {
+            return true;
+        }
+        let asked = self.context.clock.boot();
+        let has_answered = || {
+            let sent = self.metrics().heartbeat.as_ref().and_then(|all| *all.get(&voter.0)?);
+            sent.is_some_and(|sent| sent.into_inner().boot() >= asked)
+        };
+        let began = self.barrier(self.timing.heartbeat * 2).await;
+        began.is_ok() && self.until(self.timing.heartbeat * 2, has_answered).await
+    }
+
+    fn lag_of(&self, voter: ReplicaId) -> Option<u64> {
+        let metrics = self.metrics();
+        let matched = (*metrics.replication.as_ref()?.get(&voter.0)?)?;
+        Some(metrics.last_log_index?.saturating_sub(matched.index))
+    }
+
+    /// Waits for at most `limit` until `condition` holds, checking whenever Raft's metrics change. Returns whether it
+    /// holds.
+    pub(crate) async fn until(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
+        let mut metrics = self.raft.metrics();
+        let looks = async { while !holds() && metrics.changed().await.is_ok() {} };
+        let _elapsed = stoa_env::timeout(limit, looks).await;
+        holds()
+    }
+}

@@ -1,0 +1,100 @@
+//! Proposes commands in their order of arrival, and packs concurrent writes into one log entry.
+//!
+//! A Raft group has at most one partly filled entry of writes in flight. Writes that arrive meanwhile share the next one.
+//! Nothing else waits: a lone write, a full pack and any other command go to Raft immediately.
+
+pub(crate) mod budget;
+mod proposer;
+mod queue;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use stoa_protocol::versions::PACKING_VERSION;
+use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_store::{Command, Pack};
+use tokio::sync::oneshot;
+
+pub(crate) use self::proposer::Proposer;
+use self::queue::Content;
+pub(crate) use self::queue::Queue;
+use crate::log::types::Reply;
+use crate::machine::metadata::RootState;
+use crate::machine::partition::partition_entry;
+use crate::replica::Replica;
+
+/// How long Raft may take to report why it has dropped a proposal.
+const STOP_LIMIT: Duration = Duration::from_secs(1);
+
+/// The result of one write of a log entry.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Proposed {
+    /// The entry's index, and this write's outcome.
+    pub reply: Reply,
+    /// The number of writes before it in the entry.
+    pub position: usize,
+}
+
+impl Replica {
+    /// Proposes a command, and waits until this replica has applied it as the leader. After the error `OutcomeUnknown`,
+    /// the command may or may not take effect. After any other error, it does not.
+    pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Reply, ErrorBody> {
+        self.propose_behind(None, command, limit).await
+    }
+
+    /// Like [`propose`](Self::propose), with another command before it, usually in the same round trip and sync. The
+    /// outcome of `first` is not reported: Raft may reject it and accept the second.
+    pub async fn propose_behind(
+        &self,
+        first: Option<Bytes>,
+        command: Bytes,
+        limit: Duration,
+    ) -> Result<Reply, ErrorBody> {
+        Ok(self.enqueue(Content::Encoded { first, command }, limit).await?.reply)
+    }
+
+    /// Like [`propose_behind`](Self::propose_behind), for a write that may share its entry with others. `metadata` is
+    /// the state that it was validated against.
+    pub fn propose_write(
+        &self,
+        first: Option<Bytes>,
+        write: Command,
+        metadata: &RootState,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Proposed, ErrorBody>> {
+        let proposal =
+            match first.is_none() && metadata.cluster_version >= PACKING_VERSION && Pack::is_candidate(&write) {
+                true => Content::Writes(Box::new(write), metadata.map.version),
+                false => Content::Encoded { first, command: partition_entry(write, metadata.cluster_version) },
+            };
+        self.enqueue(proposal, limit)
+    }
+
+    async fn enqueue(&self, proposal: Content<Box<Command>>, limit: Duration) -> Result<Proposed, ErrorBody> {
+        self.check_trouble()?;
+        let (first_bytes, bytes) = match &proposal {
+            Content::Encoded { first, command } => (first.as_ref().map(Bytes::len), command.len()),
+            Content::Writes(write, _) => (None, write.write_bytes()),
+        };
+        let _places = (first_bytes.map(|bytes| self.budget.take(bytes)).transpose()?, self.budget.take(bytes)?);
+        let (limit, waking) = self.rouse(limit).await?;
+        let end = self.context.clock.boot().plus(limit);
+        let (caller, result) = oneshot::channel();
+        let ticket = self.proposals.push(proposal, caller);
+        let (code, step) = match self.while_waking(waking, stoa_env::timeout(limit, result)).await {
+            // Timers stop while a machine is suspended. After the deadline, the voters' acknowledgements may no longer
+            // hold.
+            Ok(Ok(result)) if result.is_err() || self.context.clock.boot() <= end => return result,
+            Ok(Err(_dropped)) => {
+                Box::pin(self.until(STOP_LIMIT, || self.ended().is_some())).await;
+                return Err(self.halted(self.ended().unwrap_or_else(|| "its Raft core has stopped".into())));
+            }
+            _ if ticket.withdraw() => (ErrorCode::NoQuorum, "proposed"),
+            _ => (ErrorCode::OutcomeUnknown, "confirmed"),
+        };
+        Err(ErrorBody::new(code, format!("partition {}: the write was not {step} within {limit:?}", self.partition())))
+    }
+}

@@ -1,0 +1,866 @@
+//! Stores each snapshot of a group as a directory of chunk files with a manifest.
+//!
+//! ```text
+//! snapshots/<partition>/<index>-<term>-<n>/     n increases, so that no name is used twice
+//!     00000000.chunk …                          the state machine's chunks; a long one spans several files
+//!     manifest
+//! manifest: "STOASNP1", u64 partition, bytes meta, u32 files, each u32 length, u32 CRC-32; u32 CRC-32 of all before
+//!           the highest bit of a length is set if the chunk continues in the next file
+//! ```
+//!
+//! The newest snapshot is the one whose manifest covers the most of the log, regardless of when it was written. A crash
+//! between any two of these steps leaves either the old or the new snapshot intact:
+//! 1. Create the directory with the prefix `new-`. Startup removes such directories.
+//! 2. Write and sync each chunk, or hard-link an unchanged one from the previous snapshot. Then write and sync the
+//!    manifest, and sync the directory.
+//! 3. If a snapshot that covers at least as much has appeared meanwhile (an installation during a build), remove this
+//!    one and stop.
+//! 4. Rename the directory to its final name and sync its parent. It is now the newest snapshot.
+//! 5. Once the previous snapshot has no readers, rename it with the prefix `old-`, sync the parent, and then delete its
+//!    files. Startup also removes `old-` directories. Without the rename, a crash could leave a partial snapshot under
+//!    a valid name.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt};
+use stoa_env::{Bounds, BoxedDisk, Disk, DiskFile, DiskMap, Gauge};
+use stoa_protocol::PartitionId;
+use stoa_protocol::codec::{Reader, Wire, put_bytes};
+use stoa_protocol::limits::FRAME_BYTES_MAX;
+use stoa_store::ChunkSource;
+use tokio::sync::Mutex;
+
+use crate::log::types::{LogId, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta};
+use crate::machine::{SnapshotChunk, SnapshotEnds};
+use crate::snapshot::checksum::checksum;
+
+const MAGIC: &[u8; 8] = b"STOASNP1";
+/// Set in a length in the manifest if the chunk continues in the next file.
+const CONTINUED: u32 = 1 << 31;
+
+/// The maximum size of a chunk file, which must fit in one frame. A longer chunk, as from one very large row, is split.
+pub const CHUNK_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
+/// The maximum number of chunk files in a snapshot. At the store's smallest target size of 0.5 MiB, that is 128 GiB,
+/// twice the largest partition. Their lengths and checksums must fit in one frame.
+pub const CHUNKS_MAX: usize = 1 << 18;
+/// The maximum number of superseded snapshots of a group that are still being read. Each can be as large as the
+/// partition. Transfers to six other replicas can each read a different one, and a build and an installation may finish
+/// together. At the limit, no new snapshot starts until one is released.
+const LEAVING_MAX: usize = 8;
+/// A reused file is verified again by one in this many of the snapshots that reuse it.
+const KEPT_CHECKED_EVERY: u64 = 8;
+/// Verification becomes rarer if a snapshot would otherwise read more than this on average. Its cost should follow the
+/// amount of change, not the size of the partition.
+const KEPT_CHECKED_BYTES: u64 = 512 << 10;
+/// The number of hard links that are requested concurrently. One at a time, each would wait for a disk thread and then
+/// for a runtime thread.
+const LINKS_AT_ONCE: usize = 16;
+/// The maximum number of snapshot files that a process maps at once. It is a quarter of Linux's default limit of
+/// 65,530, because row memory is mapped too. Further files are read into memory instead.
+pub const MAPPED_MAX: usize = 16_384;
+/// The number of files that are mapped concurrently. On a busy machine, the round trip to a disk thread takes longer
+/// than the mapping.
+const MAPPED_AT_ONCE: usize = 32;
+/// An upper bound on the bytes per chunk in the first message of a transfer.
+const CHUNK_INFO_WIRE_BYTES: usize = 12;
+const META_BYTES_MAX: usize = 1 << 20;
+const MANIFEST_BYTES_MAX: usize = 64 + META_BYTES_MAX + CHUNKS_MAX * 8;
+
+const _: () = assert!(CHUNK_BYTES_MAX < CONTINUED as usize, "the highest bit of a length is free");
+const _: () =
+    assert!(CHUNKS_MAX * CHUNK_INFO_WIRE_BYTES + META_BYTES_MAX < FRAME_BYTES_MAX, "a list of chunks fits a frame");
+
+/// The length and checksum of one chunk file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct ChunkInfo {
+    /// The length in bytes.
+    pub bytes: u32,
+    /// The CRC-32 of the file.
+    pub crc: u32,
+    /// Whether the state machine's chunk continues in the next file.
+    pub continued: bool,
+}
+
+/// A complete snapshot on disk. Its files are not deleted while a handle exists.
+#[derive(Clone)]
+pub struct SnapshotHandle {
+    disk: BoxedDisk,
+    /// Identifies the store that holds it, by pointer equality.
+    home: Arc<AtomicU64>,
+    dir: PathBuf,
+    in_use: Arc<()>,
+    /// Set once a chunk is found damaged, so that no later snapshot reuses any of its files.
+    rotten: Arc<AtomicBool>,
+    /// The last log entry that it covers, and the membership at that entry.
+    pub meta: SnapshotMeta,
+    /// Its chunk files.
+    pub chunks: Arc<Vec<ChunkInfo>>,
+}
+
+/// The snapshots of one group. Clones share them.
+#[derive(Clone)]
+pub struct SnapshotStore {
+    disk: BoxedDisk,
+    partition: PartitionId,
+    dir: PathBuf,
+    next: Arc<AtomicU64>,
+    shelf: Arc<Mutex<Shelf>>,
+}
+
+/// The complete snapshots of a group. Renaming a snapshot directory requires this lock.
+struct Shelf {
+    newest: Option<SnapshotHandle>,
+    /// The snapshots that a newer one has replaced, until they have no readers.
+    leaving: Vec<SnapshotHandle>,
+    /// Set when the replica has stopped. No snapshot is started or completed afterwards.
+    closed: bool,
+    /// Tracks the number of superseded snapshots.
+    counted: Gauge,
+}
+
+/// A snapshot being written.
+pub struct SnapshotWriter {
+    store: SnapshotStore,
+    dir: PathBuf,
+    number: u64,
+    meta: SnapshotMeta,
+    chunks: Vec<ChunkInfo>,
+    /// Shared with the snapshot whose files this one reuses.
+    rotten: Arc<AtomicBool>,
+}
+
+/// The number of snapshot files that this process has mapped.
+static MAPPED: AtomicUsize = AtomicUsize::new(0);
+
+/// Counts one file toward [`MAPPED_MAX`] until it is dropped.
+struct MappedRoom;
+
+impl MappedRoom {
+    fn take() -> Option<Self> {
+        let room = |count: usize| (count < MAPPED_MAX).then_some(count + 1);
+        MAPPED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, room).ok().map(|_| Self)
+    }
+}
+
+impl Drop for MappedRoom {
+    fn drop(&mut self) {
+        MAPPED.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// A mapped file and its permit.
+struct Mapped<M> {
+    map: Arc<M>,
+    _room: MappedRoom,
+}
+
+impl<M: AsRef<[u8]>> AsRef<[u8]> for Mapped<M> {
+    fn as_ref(&self) -> &[u8] {
+        (*self.map).as_ref()
+    }
+}
+
+/// A sort key for committed log IDs of one group: the index, then the term.
+pub fn reach(covered: Option<&LogId>) -> Option<(u64, u64)> {
+    covered.map(|id| (id.index, id.leader_id.term))
+}
+
+impl SnapshotStore {
+    /// Opens the group's snapshots under `dir`, and returns the newest complete one. Leftovers of interrupted writes
+    /// and removals are deleted.
+    ///
+    /// A damaged manifest is an error unless an intact snapshot covers at least as much, because the entries that it
+    /// covered may have been purged from the log.
+    pub async fn open(
+        disk: BoxedDisk,
+        dir: &Path,
+        partition: PartitionId,
+        bounds: &Bounds,
+    ) -> io::Result<(Self, Option<SnapshotHandle>)> {
+        let dir = dir.join(partition.to_string());
+        disk.create_dir(&dir).await?;
+        // The directory and its parent may be new. Files in it are only durable if the whole path is.
+        for parent in dir.ancestors().skip(1).take(2) {
+            disk.sync_dir(parent).await?;
+        }
+        let counted = bounds.gauge("replaced snapshots of a group that are still read", LEAVING_MAX as u64);
+        let shelf = Arc::new(Mutex::new(Shelf { newest: None, leaving: Vec::new(), closed: false, counted }));
+        let store = Self { disk, partition, dir, next: Arc::new(AtomicU64::new(1)), shelf };
+        let mut whole: Vec<SnapshotHandle> = Vec::new();
+        let mut damaged: Vec<(u64, PathBuf, io::Error)> = Vec::new();
+        for name in store.disk.list(&store.dir).await? {
+            let text = name.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
+            let path = store.dir.join(&text);
+            match parse_name(&text) {
+                Name::Snapshot { index, number } => {
+                    store.next.fetch_max(number + 1, Ordering::Relaxed);
+                    match store.read_manifest(&path).await {
+                        Ok(handle) => whole.push(handle),
+                        Err(error) => damaged.push((index, path, error)),
+                    }
+                }
+                Name::Remains { number } => {
+                    store.next.fetch_max(number + 1, Ordering::Relaxed);
+                    store.disk.remove(&path).await?;
+                }
+                Name::Other => {}
+            }
+        }
+        whole.sort_by_key(|handle| reach(handle.meta.last_log_id.as_ref()));
+        let newest = whole.pop();
+        let reached = newest.as_ref().and_then(|handle| handle.meta.last_log_id).map(|id| id.index);
+        for (index, path, error) in damaged {
+            if reached.is_none_or(|reached| index > reached) {
+                return Err(error);
+            }
+            store.retire(&mut path.clone()).await?;
+        }
+        for mut handle in whole {
+            store.retire(&mut handle.dir).await?;
+        }
+        store.disk.sync_dir(&store.dir).await?;
+        store.shelf.lock().await.newest = newest.clone();
+        Ok((store, newest))
+    }
+
+    /// The directory of the group.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Prevents further writes: a build or installation in progress fails when it tries to finish. Call this before
+    /// erasing the directory.
+    pub async fn close(&self) {
+        self.shelf.lock().await.closed = true;
+    }
+
+    /// Removes the superseded snapshots that have no readers.
+    pub async fn tidy(&self) {
+        self.sweep(&mut *self.shelf.lock().await).await;
+    }
+
+    /// Like [`Self::remove_superseded`], but does nothing if the store is locked. It is for periodic callers, which
+    /// must not wait for another task's disk I/O.
+    pub async fn tidy_unless_busy(&self) {
+        if let Ok(mut shelf) = self.shelf.try_lock() {
+            self.sweep(&mut shelf).await;
+        }
+    }
+
+    /// The disk that holds the snapshots.
+    pub fn disk(&self) -> &BoxedDisk {
+        &self.disk
+    }
+
+    async fn read_manifest(&self, dir: &Path) -> io::Result<SnapshotHandle> {
+        let path = dir.join("manifest");
+        let bytes = self.disk.read(&path, MANIFEST_BYTES_MAX).await?;
+        let bad = |why: &dyn std::fmt::Display| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("the snapshot manifest {} is damaged: {why}", path.display()),
+            )
+        };
+        let split = bytes.len().checked_sub(4).ok_or_else(|| bad(&"it is too short"))?;
+        let (body, crc) = bytes.split_at(split);
+        if crc32fast::hash(body).to_le_bytes() != crc {
+            return Err(bad(&"checksum mismatch"));
+        }
+        let parse = || {
+            let mut input = Reader::new(body);
+            let magic_fits = input.take(8, "magic")? == MAGIC;
+            let partition = PartitionId::get(&mut input)?;
+            let meta = decode_snapshot_meta(&Vec::<u8>::get(&mut input)?)?;
+            let count = input.count(8, "chunks")?;
+            let mut chunks = Vec::with_capacity(count);
+            for _ in 0..count {
+                let (length, crc) = (u32::get(&mut input)?, u32::get(&mut input)?);
+                let (bytes, continued) = (length & !CONTINUED, length & CONTINUED != 0);
+                chunks.push(ChunkInfo { bytes, crc, continued });
+            }
+            input.finish()?;
+            Ok::<_, stoa_protocol::DecodeError>((magic_fits && partition == self.partition, meta, chunks))
+        };
+        let (ours, meta, chunks) = parse().map_err(|e| bad(&e))?;
+        if !ours {
+            return Err(bad(&format!("it does not belong to partition {}", self.partition)));
+        }
+        Ok(self.handle(dir.to_owned(), meta, chunks))
+    }
+
+    fn handle(&self, dir: PathBuf, meta: SnapshotMeta, chunks: Vec<ChunkInfo>) -> SnapshotHandle {
+        let (disk, home) = (self.disk.clone(), self.next.clone());
+        SnapshotHandle { disk, home, dir, in_use: Arc::new(()), rotten: Arc::default(), meta, chunks: Arc::new(chunks) }
+    }
+
+    /// A placeholder that covers nothing, for a call that must return a snapshot when there is none.
+    pub fn nothing(&self) -> SnapshotHandle {
+        self.handle(self.dir.join("none"), SnapshotMeta::default(), Vec::new())
+    }
+
+    /// Starts a new snapshot. Fails with `ResourceBusy` if too many superseded snapshots are still being read.
+    pub async fn create(&self, meta: SnapshotMeta) -> io::Result<SnapshotWriter> {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let dir = self.dir.join(format!("new-{number}"));
+        let mut shelf = self.shelf.lock().await;
+        shelf.check_open()?;
+        if !shelf.has_room() {
+            self.sweep(&mut shelf).await;
+        }
+        if !shelf.has_room() {
+            let message = format!(
+                "{} superseded snapshots of partition {} are still being read or cannot be removed; new snapshots are \
+                 deferred until one is removed",
+                shelf.leaving.len(),
+                self.partition
+            );
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+        }
+        self.disk.create_dir(&dir).await?;
+        drop(shelf);
+        Ok(SnapshotWriter { store: self.clone(), dir, number, meta, chunks: Vec::new(), rotten: Arc::default() })
+    }
+
+    /// Copies a snapshot into this store, unless it is already here. Returns it, or a snapshot that covers more.
+    pub async fn adopt(&self, handle: SnapshotHandle) -> io::Result<SnapshotHandle> {
+        if Arc::ptr_eq(&handle.home, &self.next) {
+            return Ok(handle);
+        }
+        let mut writer = self.create(handle.meta.clone()).await?;
+        for (number, chunk) in handle.chunks.iter().enumerate() {
+            writer.write_file(handle.read_chunk(number).await?, chunk.continued).await?;
+        }
+        writer.finish().await
+    }
+
+    /// Removes a superseded snapshot (step 5). After a failure, `dir` is its current path, and the call can be
+    /// repeated.
+    async fn retire(&self, dir: &mut PathBuf) -> io::Result<()> {
+        let name = dir.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        if !matches!(parse_name(&name), Name::Remains { .. }) {
+            let old = self.dir.join(format!("old-{name}"));
+            self.disk.rename(dir, &old).await?;
+            *dir = old;
+        }
+        self.disk.sync_dir(&self.dir).await?;
+        self.disk.remove(dir).await
+    }
+
+    /// Removes the superseded snapshots that have no readers. A failure does not affect the new snapshot; the removal
+    /// is retried by a later sweep or at startup.
+    async fn sweep(&self, shelf: &mut Shelf) {
+        for mut handle in std::mem::take(&mut shelf.leaving) {
+            if Arc::strong_count(&handle.in_use) > 1 {
+                shelf.leaving.push(handle);
+            } else if let Err(error) = self.retire(&mut handle.dir).await
+                // If the directory is gone, it was removed, even if an earlier call reported an error.
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::warn!(dir = %handle.dir.display(), %error, "an old snapshot could not be removed");
+                shelf.leaving.push(handle);
+            }
+        }
+    }
+}
+
+impl Shelf {
+    /// Whether another snapshot may start. It may finish together with a second one, and each can supersede a snapshot
+    /// that is being read.
+    fn has_room(&self) -> bool {
+        self.leaving.len() + 2 <= LEAVING_MAX
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        match self.closed {
+            true => Err(io::Error::other("the replica has shut down")),
+            false => Ok(()),
+        }
+    }
+}
+
+enum Name {
+    /// A snapshot up to `index`.
+    Snapshot { index: u64, number: u64 },
+    /// The leftover of an interrupted write or removal.
+    Remains { number: u64 },
+    /// Another file, which must not be removed.
+    Other,
+}
+
+/// Whether a directory entry is a snapshot from before a log index, or part of an unknown one.
+pub(crate) fn may_precede(name: &str, before: u64) -> bool {
+    match parse_name(name) {
+        Name::Snapshot { index, .. } => index < before,
+        Name::Remains { .. } => true,
+        Name::Other => false,
+    }
+}
+
+fn parse_name(text: &str) -> Name {
+    let number = || text.rsplit('-').next().and_then(|n| n.parse::<u64>().ok());
+    if text.starts_with("new-") || text.starts_with("old-") {
+        return Name::Remains { number: number().unwrap_or(0) };
+    }
+    let parts: Vec<Option<u64>> = text.split('-').map(|part| part.parse().ok()).collect();
+    match parts[..] {
+        [Some(index), Some(_term), Some(number)] => Name::Snapshot { index, number },
+        _ => Name::Other,
+    }
+}
+
+impl SnapshotHandle {
+    /// The total size of its chunks.
+    pub fn bytes(&self) -> u64 {
+        self.chunks.iter().map(|chunk| u64::from(chunk.bytes)).sum()
+    }
+}
+
+impl SnapshotHandle {
+    /// Reads one chunk file and verifies it.
+    pub async fn read_chunk(&self, number: usize) -> io::Result<Bytes> {
+        let info = self.chunks[number];
+        let path = chunk_path(&self.dir, number);
+        let bytes =
+            self.disk.read(&path, CHUNK_BYTES_MAX).await.inspect_err(|_| self.rotten.store(true, Ordering::Relaxed))?;
+        if bytes.len() != info.bytes as usize || checksum(&bytes).await != info.crc {
+            self.rotten.store(true, Ordering::Relaxed);
+            let message = format!("the snapshot chunk {} is damaged", path.display());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        Ok(bytes)
+    }
+
+    /// Reads and verifies all of the state machine's chunks.
+    pub async fn read_all(&self) -> io::Result<Vec<SnapshotChunk>> {
+        let mut chunks = Vec::new();
+        for files in self.files()? {
+            let file = chunk_path(&self.dir, files.start);
+            chunks.push(SnapshotChunk { source: self.read_files(files).await?.into(), file });
+        }
+        Ok(chunks)
+    }
+
+    /// Maps all of the state machine's chunks without reading or verifying them. Chunks that span several files, and
+    /// those beyond [`MAPPED_MAX`], are read and verified instead. All stay readable after the snapshot is removed.
+    pub async fn map_all(&self) -> io::Result<Vec<SnapshotChunk>> {
+        let one = |files: Range<usize>| async move {
+            let room = if files.len() == 1 { MappedRoom::take() } else { None };
+            let file = chunk_path(&self.dir, files.start);
+            let source = match room {
+                Some(room) => self.map_file(files.start, room).await?,
+                None => self.read_files(files).await?.into(),
+            };
+            Ok(SnapshotChunk { source, file })
+        };
+        futures_util::stream::iter(self.files()?).map(one).buffered(MAPPED_AT_ONCE).try_collect().await
+    }
+
+    /// Reads and verifies the state machine's first and last chunk. Returns `None` if there are no chunks.
+    pub async fn ends(&self) -> io::Result<Option<SnapshotEnds>> {
+        let files = self.files()?;
+        let (Some(first), Some(last)) = (files.first(), files.last()) else { return Ok(None) };
+        let ends =
+            SnapshotEnds { first: self.read_files(first.clone()).await?, last: self.read_files(last.clone()).await? };
+        Ok(Some(ends))
+    }
+
+    /// Whether one of its chunks was found damaged.
+    pub fn is_rotten(&self) -> bool {
+        self.rotten.load(Ordering::Relaxed)
+    }
+
+    /// The range of file numbers for each of the state machine's chunks.
+    pub fn files(&self) -> io::Result<Vec<Range<usize>>> {
+        let (mut files, mut begins) = (Vec::new(), 0);
+        for (number, info) in self.chunks.iter().enumerate() {
+            if !info.continued {
+                files.push(begins..number + 1);
+                begins = number + 1;
+            }
+        }
+        match begins == self.chunks.len() {
+            true => Ok(files),
+            false => Err(io::Error::new(io::ErrorKind::InvalidData, "the last chunk of the snapshot is not a trailer")),
+        }
+    }
+
+    async fn map_file(&self, number: usize, room: MappedRoom) -> io::Result<ChunkSource> {
+        let path = chunk_path(&self.dir, number);
+        let map = Arc::new(self.disk.map(&path).await?);
+        let bytes = Bytes::from_owner(Mapped { map: map.clone(), _room: room });
+        if bytes.len() != self.chunks[number].bytes as usize {
+            let message = format!("the snapshot chunk {} is damaged: length mismatch", path.display());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        Ok(ChunkSource::mapped(bytes, move || map.fetch()))
+    }
+
+    async fn read_files(&self, files: Range<usize>) -> io::Result<Bytes> {
+        if files.len() == 1 {
+            return self.read_chunk(files.start).await;
+        }
+        let mut all = Vec::new();
+        for number in files {
+            all.extend_from_slice(&self.read_chunk(number).await?);
+        }
+        Ok(all.into())
+    }
+}
+
+impl SnapshotWriter {
+    /// Durably adds a chunk of the state machine, in as many files as it needs.
+    pub async fn write(&mut self, chunk: Bytes) -> io::Result<()> {
+        let mut rest = chunk;
+        loop {
+            let file = rest.split_to(rest.len().min(CHUNK_BYTES_MAX));
+            let continued = !rest.is_empty();
+            self.write_file(file, continued).await?;
+            if !continued {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Adds files of another snapshot in this store as hard links, or as copies if linking fails. A sample of the files
+    /// is verified first, so that bit rot is found and repaired from memory before a restart needs the file.
+    pub async fn keep(&mut self, of: &SnapshotHandle, files: Range<usize>) -> io::Result<()> {
+        if self.chunks.len() + files.len() > CHUNKS_MAX {
+            return Err(io::Error::other(format!("the snapshot exceeds the limit of {CHUNKS_MAX} chunk files")));
+        }
+        self.rotten = of.rotten.clone();
+        // Sample by checksum, so that a file keeps its schedule when its position changes or the snapshot grows.
+        let every = KEPT_CHECKED_EVERY.max(of.bytes() / KEPT_CHECKED_BYTES).next_power_of_two();
+        let has_turn =
+            |number: &usize| u64::from(of.chunks[*number].crc).wrapping_add(self.number).is_multiple_of(every);
+        for number in files.clone().filter(has_turn) {
+            of.read_chunk(number).await?;
+        }
+        for first in files.clone().step_by(LINKS_AT_ONCE) {
+            let some = first..files.end.min(first + LINKS_AT_ONCE);
+            let links = some.clone().zip(self.chunks.len()..).map(|(from, to)| {
+                let (disk, from, to) = (&self.store.disk, chunk_path(&of.dir, from), chunk_path(&self.dir, to));
+                async move { disk.link(&from, &to).await }
+            });
+            for (number, linked) in some.zip(join_all(links).await) {
+                match linked {
+                    Ok(()) => self.chunks.push(of.chunks[number]),
+                    Err(_no_second_name) => {
+                        self.write_file(of.read_chunk(number).await?, of.chunks[number].continued).await?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Durably adds one chunk file.
+    pub async fn write_file(&mut self, bytes: Bytes, continued: bool) -> io::Result<()> {
+        if bytes.len() > CHUNK_BYTES_MAX || self.chunks.len() >= CHUNKS_MAX {
+            return Err(io::Error::other(format!("a chunk of {} bytes is over the limit", bytes.len())));
+        }
+        let info = ChunkInfo { bytes: bytes.len() as u32, crc: checksum(&bytes).await, continued };
+        let mut file = self.store.disk.create(&chunk_path(&self.dir, self.chunks.len())).await?;
+        file.append(bytes).await?;
+        file.sync().await?;
+        self.chunks.push(info);
+        Ok(())
+    }
+
+    /// The chunk files written so far.
+    pub fn chunks(&self) -> &[ChunkInfo] {
+        &self.chunks
+    }
+
+    /// The metadata of the snapshot being written.
+    pub fn meta(&self) -> &SnapshotMeta {
+        &self.meta
+    }
+
+    /// Writes the manifest and gives the snapshot its final name. If an existing snapshot covers at least as much, it
+    /// removes this one and returns that one instead.
+    pub async fn finish(self) -> io::Result<SnapshotHandle> {
+        if let Err(error) = self.write_manifest().await {
+            self.abandon().await?;
+            return Err(error);
+        }
+        let store = self.store;
+        let mut shelf = store.shelf.lock().await;
+        shelf.check_open()?;
+        let covered = reach(self.meta.last_log_id.as_ref());
+        if let Some(newest) = shelf.newest.as_ref().filter(|n| reach(n.meta.last_log_id.as_ref()) >= covered) {
+            let newest = newest.clone();
+            store.disk.remove(&self.dir).await?;
+            return Ok(newest);
+        }
+        let (index, term) = covered.unwrap_or((0, 0));
+        let dir = store.dir.join(format!("{index}-{term}-{}", self.number));
+        store.disk.rename(&self.dir, &dir).await?;
+        let synced = store.disk.sync_dir(&store.dir).await;
+        let handle = SnapshotHandle { rotten: self.rotten, ..store.handle(dir, self.meta, self.chunks) };
+        if let Err(error) = synced {
+            // The snapshot may not be durable, so it must not be used. Otherwise it would stay until the next start.
+            shelf.leaving.push(handle);
+            store.sweep(&mut shelf).await;
+            shelf.counted.note_len(shelf.leaving.len());
+            return Err(error);
+        }
+        if let Some(replaced) = shelf.newest.replace(handle.clone()) {
+            shelf.leaving.push(replaced);
+        }
+        store.sweep(&mut shelf).await;
+        shelf.counted.note_len(shelf.leaving.len());
+        Ok(handle)
+    }
+
+    async fn write_manifest(&self) -> io::Result<()> {
+        let mut out = MAGIC.to_vec();
+        self.store.partition.put(&mut out);
+        put_bytes(&encode_snapshot_meta(&self.meta), &mut out);
+        (self.chunks.len() as u32).put(&mut out);
+        for chunk in &self.chunks {
+            let mark = if chunk.continued { CONTINUED } else { 0 };
+            (chunk.bytes | mark).put(&mut out);
+            chunk.crc.put(&mut out);
+        }
+        crc32fast::hash(&out).put(&mut out);
+        let disk = &self.store.disk;
+        let mut file = disk.create(&self.dir.join("manifest")).await?;
+        file.append(out.into()).await?;
+        file.sync().await?;
+        disk.sync_dir(&self.dir).await
+    }
+
+    /// Removes what was written.
+    pub async fn abandon(self) -> io::Result<()> {
+        self.store.disk.remove(&self.dir).await
+    }
+}
+
+fn chunk_path(dir: &Path, number: usize) -> PathBuf {
+    dir.join(format!("{number:08}.chunk"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::types::log_id;
+    use stoa_env::RealDisk;
+
+    fn meta(term: u64, index: u64) -> SnapshotMeta {
+        SnapshotMeta { last_log_id: Some(log_id(term, index)), ..SnapshotMeta::default() }
+    }
+
+    fn bytes(chunks: io::Result<Vec<SnapshotChunk>>) -> Vec<Bytes> {
+        let read = |chunk: SnapshotChunk| Bytes::copy_from_slice(chunk.source.bytes());
+        chunks.unwrap().into_iter().map(read).collect()
+    }
+
+    async fn open(dir: &tempfile::TempDir) -> (SnapshotStore, Option<SnapshotHandle>) {
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
+        SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &Bounds::default()).await.unwrap()
+    }
+
+    async fn write(store: &SnapshotStore, term: u64, index: u64) -> SnapshotWriter {
+        let mut writer = store.create(meta(term, index)).await.unwrap();
+        writer.write(Bytes::from(format!("state at {index}"))).await.unwrap();
+        writer
+    }
+
+    fn names(dir: &tempfile::TempDir) -> Vec<String> {
+        let names = std::fs::read_dir(dir.path().join("snapshots/3")).unwrap();
+        let mut names: Vec<_> = names.map(|name| name.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    #[tokio::test]
+    async fn a_build_that_ends_after_a_newer_install_is_discarded_and_a_newer_one_replaces() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        let (built, installed) = (write(&store, 1, 10).await, write(&store, 2, 20).await);
+        let installed = installed.finish().await.unwrap();
+        let found = built.finish().await.unwrap();
+        assert_eq!(found.meta, installed.meta, "the answer is the newer one");
+        assert_eq!(names(&dir), ["20-2-2"]);
+        drop((installed, found));
+        let (store, newest) = open(&dir).await;
+        assert_eq!(bytes(newest.unwrap().map_all().await), ["state at 20"]);
+        write(&store, 2, 30).await.finish().await.unwrap();
+        assert_eq!(names(&dir), ["30-2-3"]);
+    }
+
+    #[tokio::test]
+    async fn the_newest_is_what_covers_most_whatever_was_written_last() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        write(&store, 2, 20).await.finish().await.unwrap();
+        let lagging = write(&store, 1, 10).await;
+        // An older snapshot with a higher number, as a release that ordered them by number could have left it.
+        lagging.write_manifest().await.unwrap();
+        store.disk.rename(&lagging.dir, &store.dir.join("10-1-2")).await.unwrap();
+        let (_, newest) = open(&dir).await;
+        assert_eq!(newest.unwrap().meta, meta(2, 20));
+        assert_eq!(names(&dir), ["20-2-1"]);
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_stays_while_it_is_read_and_goes_afterwards() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        let sent = write(&store, 1, 10).await.finish().await.unwrap();
+        write(&store, 1, 20).await.finish().await.unwrap();
+        assert_eq!(sent.read_chunk(0).await.unwrap(), "state at 10");
+        drop(sent);
+        store.tidy().await;
+        assert_eq!(names(&dir), ["20-1-2"]);
+    }
+
+    #[tokio::test]
+    async fn one_that_cannot_be_removed_is_tried_again_and_one_that_is_gone_takes_no_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        let place = dir.path().join("snapshots/3");
+        write(&store, 1, 10).await.finish().await.unwrap();
+        std::fs::create_dir_all(place.join("old-10-1-1/in-the-way")).unwrap();
+        write(&store, 1, 20).await.finish().await.unwrap();
+        assert_eq!(names(&dir), ["10-1-1", "20-1-2", "old-10-1-1"]);
+        std::fs::remove_dir_all(place.join("old-10-1-1")).unwrap();
+        store.tidy().await;
+        assert_eq!(names(&dir), ["20-1-2"]);
+        for index in 30..30 + 2 * LEAVING_MAX as u64 {
+            let read = store.shelf.lock().await.newest.clone().unwrap();
+            write(&store, 1, index).await.finish().await.unwrap();
+            std::fs::remove_dir_all(dir.path().join(&read.dir)).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn none_is_begun_while_too_many_that_were_replaced_are_still_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, bounds) = (stoa_env::BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), Bounds::default());
+        let opened = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await;
+        let (store, _) = opened.unwrap();
+        let mut read = Vec::new();
+        for index in 1..LEAVING_MAX as u64 {
+            read.push(write(&store, 1, index).await.finish().await.unwrap());
+        }
+        let (one, other) = (write(&store, 1, 20).await, write(&store, 1, 21).await);
+        read.extend([one.finish().await.unwrap(), other.finish().await.unwrap()]);
+        let refused = store.create(meta(1, 30)).await.err().unwrap();
+        assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy, "{refused}");
+        assert_eq!(bounds.table()[0].high, LEAVING_MAX as u64, "two that were begun at once fill it");
+        read.drain(..3);
+        write(&store, 1, 30).await.finish().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn what_an_interrupted_write_or_removal_left_goes_and_other_files_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        write(&store, 1, 10).await.finish().await.unwrap();
+        for name in ["new-7", "old-5-1-6", "replica"] {
+            std::fs::create_dir(dir.path().join("snapshots/3").join(name)).unwrap();
+        }
+        let (store, newest) = open(&dir).await;
+        assert_eq!(newest.unwrap().meta, meta(1, 10));
+        assert_eq!(names(&dir), ["10-1-1", "replica"]);
+        write(&store, 1, 11).await.finish().await.unwrap();
+        assert_eq!(names(&dir), ["11-1-8", "replica"], "no number is used twice");
+    }
+
+    #[tokio::test]
+    async fn a_damaged_manifest_is_an_error_unless_a_whole_snapshot_covers_as_much() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        write(&store, 1, 10).await.finish().await.unwrap();
+        let place = dir.path().join("snapshots/3");
+        std::fs::create_dir(place.join("9-1-5")).unwrap();
+        assert_eq!(open(&dir).await.1.unwrap().meta, meta(1, 10));
+        std::fs::create_dir(place.join("11-1-6")).unwrap();
+        let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
+        assert!(SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &Bounds::default()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn chunks_that_are_kept_outlive_the_snapshot_they_come_from() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        let long = Bytes::from(vec![7; CHUNK_BYTES_MAX + 9]);
+        let mut first = write(&store, 1, 10).await;
+        first.write(long.clone()).await.unwrap();
+        let base = first.finish().await.unwrap();
+        let mut second = store.create(meta(1, 20)).await.unwrap();
+        let files = base.files().unwrap();
+        assert_eq!(files, [0..1, 1..3]);
+        second.keep(&base, files[1].clone()).await.unwrap();
+        second.write(Bytes::from_static(b"new")).await.unwrap();
+        second.keep(&base, files[0].clone()).await.unwrap();
+        let second = second.finish().await.unwrap();
+        drop(base);
+        store.tidy().await;
+        assert_eq!(names(&dir), ["20-1-2"]);
+        let wanted = [long, Bytes::from_static(b"new"), Bytes::from_static(b"state at 10")];
+        assert_eq!(bytes(second.map_all().await), wanted);
+        assert_eq!(bytes(second.read_all().await), wanted);
+        let ends = second.ends().await.unwrap().unwrap();
+        assert_eq!([ends.first, ends.last], [wanted[0].clone(), wanted[2].clone()]);
+        drop(second);
+        let (_, newest) = open(&dir).await;
+        assert_eq!(bytes(newest.unwrap().map_all().await), wanted);
+    }
+
+    #[tokio::test]
+    async fn a_chunk_that_rots_is_found_by_one_of_the_snapshots_that_keep_it_and_kept_no_more() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        let mut base = write(&store, 1, 10).await.finish().await.unwrap();
+        std::fs::write(dir.path().join("snapshots/3/10-1-1/00000000.chunk"), "state at 11").unwrap();
+        for round in 1..=KEPT_CHECKED_EVERY {
+            let mut next = store.create(meta(1, 10 + round)).await.unwrap();
+            if let Err(error) = next.keep(&base, 0..1).await {
+                assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+                assert!(base.is_rotten());
+                return;
+            }
+            base = next.finish().await.unwrap();
+        }
+        panic!("none of so many has looked");
+    }
+
+    #[tokio::test]
+    async fn a_file_that_cannot_be_read_is_not_kept_again_by_the_snapshot_that_kept_it_meanwhile() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        let base = write(&store, 1, 10).await.finish().await.unwrap();
+        let mut next = store.create(meta(1, 11)).await.unwrap();
+        next.keep(&base, 0..1).await.unwrap();
+        std::fs::remove_file(chunk_path(&dir.path().join(&base.dir), 0)).unwrap();
+        base.read_chunk(0).await.unwrap_err();
+        assert!(next.finish().await.unwrap().is_rotten());
+    }
+
+    #[tokio::test]
+    async fn a_chunk_longer_than_a_file_comes_back_in_one_piece() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, _) = open(&dir).await;
+        let chunks = [
+            Bytes::from_static(b"small"),
+            Bytes::from(vec![1; 2 * CHUNK_BYTES_MAX + 1]),
+            Bytes::from(vec![2; CHUNK_BYTES_MAX]),
+            Bytes::new(),
+        ];
+        let mut writer = store.create(meta(1, 1)).await.unwrap();
+        for chunk in &chunks {
+            writer.write(chunk.clone()).await.unwrap();
+        }
+        assert_eq!(writer.finish().await.unwrap().chunks.len(), 6);
+        let (_, newest) = open(&dir).await;
+        assert_eq!(bytes(newest.unwrap().map_all().await), chunks);
+    }
+}
