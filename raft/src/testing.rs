@@ -13,7 +13,7 @@ use crate::machine::metadata::RootMachine;
 use crate::network::peers::Peers;
 use crate::network::rollback_checks::Vouched;
 use crate::replica::Replica;
-use crate::replica::ReplicaEnvironment;
+use crate::replica::environment::ReplicaEnvironment;
 use crate::replica::proposals::budget::NodeBudget;
 use crate::runtime::NodeContext;
 use crate::runtime::timing::RaftTiming;

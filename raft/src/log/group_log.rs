@@ -21,12 +21,11 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use stoa_env::{Gauge, planted};
 use stoa_protocol::{PartitionId, ReplicaId};
 
+use crate::log::LogPlace;
 use crate::log::types::{
     Entry, LogId, StoaTypes, Vote, decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote,
     entry_payload,
 };
-use crate::replica::forgets_leases;
-use crate::replica::startup_check::Ends;
 use crate::wal::{RecoveredGroup, Room, SHARED_BYTES_MIN, Wal, WalError};
 
 /// The maximum bytes of entries that replication reads at once. It is half a frame, so that an append always fits in
@@ -88,6 +87,22 @@ pub struct LogSize {
     pub bytes: u64,
     /// The last entry's index; 0 if there is none.
     pub last: u64,
+}
+
+/// The parts of a group's log that the startup check examines.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Ends {
+    pub vote: Option<Vote>,
+    pub purged: Option<LogId>,
+    /// The first entry.
+    pub first: Option<LogId>,
+    /// The last entry, or the purge point if the log is empty.
+    pub last: Option<LogId>,
+    pub committed: Option<LogId>,
+    /// The entry at the snapshot's last index, if the log has it.
+    pub at_snapshot: Option<LogId>,
+    /// The entry at the commit index, if the log has it.
+    pub at_committed: Option<LogId>,
 }
 
 impl GroupLog {
@@ -187,7 +202,7 @@ impl GroupLog {
 
     /// Whether the log ends at `position` and the current term is that entry's. If so, this replica has acknowledged no
     /// later entry that could be committed.
-    pub(crate) fn ends_at(&self, place: crate::log::LogPlace) -> bool {
+    pub(crate) fn ends_at(&self, place: LogPlace) -> bool {
         let state = self.lock();
         state.vote.is_some_and(|vote| vote.leader_id.term == place.term)
             && state.last().is_some_and(|last| (last.leader_id.term, last.index) == (place.term, place.index))
@@ -262,6 +277,11 @@ impl GroupLog {
         // A panic under this lock could leave the entries and their byte counts inconsistent, so propagate it.
         self.state.lock().expect("no code panics while it holds a group's log")
     }
+}
+
+/// The injected bug in which a restart forgets a granted lease, both in the voting delay and in openraft's stored vote.
+pub(crate) fn forgets_leases() -> bool {
+    planted!(VoteAfterRestart)
 }
 
 /// An uncommitted vote for the replica itself in term 0. Openraft assumes the same if no vote is stored.

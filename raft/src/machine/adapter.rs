@@ -16,6 +16,7 @@ use stoa_protocol::LogIndex;
 use tokio::sync::Notify;
 
 use crate::log::types::{LogId, Reply, SnapshotMeta, StoaTypes, StoredMembership};
+use crate::machine::apply_results::Verdicts;
 use crate::machine::apply_time::ApplyTime;
 use crate::machine::scheduler::ApplyTurns;
 use crate::machine::{ApplyError, Machine, SnapshotPart};
@@ -274,7 +275,7 @@ pub struct SnapshotBuilder {
     snapshots: SnapshotStore,
     newest: Arc<Mutex<Option<SnapshotHandle>>>,
     builds: Arc<Builds>,
-    verdicts: Arc<crate::machine::apply_results::Verdicts>,
+    verdicts: Arc<Verdicts>,
     background: Background,
     meta: SnapshotMeta,
 }

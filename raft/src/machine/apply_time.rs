@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::replica::Replica;
 use crate::runtime::boot_time;
 
 /// The total in nanoseconds. Clones share it.
@@ -20,11 +19,8 @@ impl ApplyTime {
         }
         result
     }
-}
 
-impl Replica {
-    /// The time spent applying entries since this replica started.
-    pub fn apply_time(&self) -> Duration {
-        Duration::from_nanos(self.apply_time.0.load(Ordering::Relaxed))
+    pub fn total(&self) -> Duration {
+        Duration::from_nanos(self.0.load(Ordering::Relaxed))
     }
 }

@@ -8,37 +8,21 @@ pub(crate) mod apply_results;
 pub(crate) mod apply_time;
 pub mod metadata;
 pub(crate) mod partition;
-pub(crate) mod partition_time;
-pub(crate) mod recent_writers;
+mod partition_time;
+mod recent_writers;
 pub(crate) mod scheduler;
 
 use std::any::Any;
 use std::io;
-use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use stoa_protocol::codec::DecodeError;
 use stoa_protocol::{ErrorBody, LogIndex};
-use stoa_store::ChunkSource;
 pub use stoa_store::SnapshotPart;
 
-/// The first and the last chunk of a snapshot on disk.
-#[derive(Debug, Clone)]
-pub struct SnapshotEnds {
-    /// The first chunk.
-    pub first: Bytes,
-    /// The last chunk.
-    pub last: Bytes,
-}
-
-/// A snapshot chunk from which a state machine is restored.
-#[derive(Debug, Clone)]
-pub struct SnapshotChunk {
-    /// The bytes that the state machine produced, read or memory-mapped.
-    pub source: ChunkSource,
-    /// The chunk's file, or the first of its files, for error messages.
-    pub file: PathBuf,
-}
+use crate::machine::apply_results::Verdicts;
+use crate::snapshot::{SnapshotChunk, SnapshotEnds};
 
 /// Why a committed command was not applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,8 +77,8 @@ pub trait Machine: Any + Send + Sync {
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError>;
 
     /// The record of rejected and duplicate entries. Only a state machine with change streams needs one.
-    fn verdicts(&self) -> std::sync::Arc<crate::machine::apply_results::Verdicts> {
-        std::sync::Arc::default()
+    fn verdicts(&self) -> Arc<Verdicts> {
+        Arc::default()
     }
 
     /// Records that the entry at `index` has no command.
@@ -141,8 +125,7 @@ mod tests {
     #[test]
     fn what_cannot_be_read_is_told_from_what_every_replica_refuses() {
         let newer = Bytes::from_static(&[0xff; 24]);
-        let (mut partition, view) =
-            PartitionMachine::new(StoreOptions::default(), 1, std::sync::Arc::new(stoa_env::RealClock));
+        let (mut partition, view) = PartitionMachine::new(StoreOptions::default(), 1, Arc::new(stoa_env::RealClock));
         let (mut root, state) = RootMachine::new(ClusterId(1), 1);
         let before = (view.digest(), state.borrow().clone());
         for error in [partition.apply(LogIndex(1), &newer), root.apply(LogIndex(1), &newer)].map(Result::unwrap_err) {

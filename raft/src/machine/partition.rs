@@ -13,9 +13,11 @@ use stoa_protocol::recent_writes::RecentWrites;
 use stoa_protocol::{ErrorBody, Feature, FeatureGroup, FeatureGroupId, LogIndex};
 use stoa_store::{Command, Outcome, Partition, PartitionReader, RestoreError, SnapshotBase, StoreOptions};
 
+use crate::machine::apply_results::Verdicts;
 use crate::machine::partition_time::PartitionTime;
 use crate::machine::recent_writers::RecentWriters;
-use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
+use crate::machine::{ApplyError, Machine, SnapshotPart};
+use crate::snapshot::{SnapshotChunk, SnapshotEnds};
 use stoa_protocol::versions::{
     BACKUP_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, REPARTITION_VERSION,
     STORAGE_VERSION, VALUE_TIMES_VERSION, WRITES_VERSION,
@@ -95,7 +97,7 @@ pub(crate) fn unpack_results(packed: &Bytes) -> Result<Vec<Result<Bytes, ErrorBo
 pub struct PartitionView {
     shared: Arc<RwLock<Shared>>,
     time: Arc<PartitionTime>,
-    verdicts: Arc<crate::machine::apply_results::Verdicts>,
+    verdicts: Arc<Verdicts>,
 }
 
 struct Shared {
@@ -258,7 +260,7 @@ impl Machine for PartitionMachine {
         self.respond(outcome)
     }
 
-    fn verdicts(&self) -> Arc<crate::machine::apply_results::Verdicts> {
+    fn verdicts(&self) -> Arc<Verdicts> {
         self.view.verdicts.clone()
     }
 

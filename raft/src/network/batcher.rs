@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::task::Gatherer;
-use stoa_env::{Channel, TaskGroup, Transport};
+use stoa_env::{Channel, TaskGroup};
 use stoa_protocol::NodeId;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::message::Kind;

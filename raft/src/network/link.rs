@@ -36,7 +36,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
-use stoa_env::{Channel, Gauge, planted};
+use stoa_env::{Bounds, Channel, Gauge, planted};
 use stoa_protocol::{NodeId, PartitionId, ReplicaId};
 
 use crate::log::group_log::REPLICATION_BYTES_MAX;
@@ -49,11 +49,7 @@ use crate::network::pacing::{Pacing, Schedule};
 use crate::network::peers::Peers;
 use crate::network::rollback_checks::Vouched;
 use crate::network::throttle::RESERVE_WAIT;
-use crate::replica::ReplicaEnvironment;
 use crate::snapshot::store::SnapshotHandle;
-
-/// The snapshot timeout that openraft is given. The effective timeouts are those of `network::link`.
-pub const SNAPSHOT_CHUNK_LIMIT: Duration = Duration::from_secs(10);
 
 /// How long the sender waits for a snapshot to be installed before it asks again, in case the response was lost. The
 /// receiver continues the installation, and answers the new request when it has finished.
@@ -120,10 +116,17 @@ pub struct GroupNetwork {
 
 impl GroupNetwork {
     /// Creates the network of the replica `from`.
-    pub(crate) fn new(env: &ReplicaEnvironment, partition: PartitionId, from: ReplicaId, pacing: Arc<Pacing>) -> Self {
-        let (peers, couriers, vouched) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
+    pub(crate) fn new(
+        partition: PartitionId,
+        from: ReplicaId,
+        peers: Peers,
+        couriers: Couriers,
+        vouched: Vouched,
+        pacing: Arc<Pacing>,
+        bounds: &Bounds,
+    ) -> Self {
         let (transfers, acknowledged) = Default::default();
-        let appended = env.context.bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
+        let appended = bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
         Self {
             peers,
             couriers,

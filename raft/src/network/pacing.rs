@@ -18,7 +18,6 @@ use stoa_protocol::ReplicaId;
 use crate::log::group_log::GroupLog;
 use crate::log::types::StoaTypes;
 use crate::network::throttle::Throttle;
-use crate::replica::ReplicaEnvironment;
 
 /// A transfer may always run this many times as fast as the log grows.
 const SPEEDUP_MIN: u64 = 2;
@@ -46,8 +45,7 @@ pub(crate) struct Schedule {
 }
 
 impl Pacing {
-    pub fn new(env: &ReplicaEnvironment, log: GroupLog) -> Self {
-        let (throttle, clock) = (env.budget.throttle.clone(), env.context.clock.clone());
+    pub fn new(throttle: Throttle, clock: Arc<dyn Clock>, log: GroupLog) -> Self {
         Self { throttle, clock, log, metrics: OnceLock::new(), retained_bytes: AtomicU64::new(u64::MAX) }
     }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use stoa_env::{Background, BootTime, Clock};
 use tokio::sync::Mutex;
 
-use crate::replica::ReplicaEnvironment;
 use crate::snapshot::store::CHUNK_BYTES_MAX;
 
 /// Unused time that carries over, to make up for timers that fire late.
@@ -35,29 +34,17 @@ struct Shared {
     next_receive: Mutex<BootTime>,
 }
 
-impl ReplicaEnvironment {
-    /// Limits the bytes per second that this node sends to learners, and that its learners receive, over all groups.
-    /// Zero, the initial value, means no limit. A transfer exceeds the limit if it could not otherwise catch up with
-    /// the writes to its group.
-    pub fn limit_transfers(&self, bytes_per_s: u64) {
-        self.budget.throttle.0.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
-    }
-
-    /// Waits until the limit allows this node to send these bytes.
-    pub fn wait_to_send(&self, bytes: usize) -> impl Future<Output = ()> + Send {
-        self.budget.throttle.send(&*self.context.clock, bytes)
-    }
-
-    /// Declares that all nodes understand reservations and snapshot slices. Until then only senders apply their limit,
-    /// to whole chunks.
-    pub fn enable_flow_control(&self) {
-        self.budget.throttle.0.flow_control.store(true, Ordering::Relaxed);
-    }
-}
-
 impl Throttle {
     pub fn new(background: Background) -> Self {
         Self(Arc::new(Shared { background, ..Shared::default() }))
+    }
+
+    pub fn set_rate(&self, bytes_per_s: u64) {
+        self.0.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
+    }
+
+    pub fn enable_flow_control(&self) {
+        self.0.flow_control.store(true, Ordering::Relaxed);
     }
 
     pub fn has_flow_control(&self) -> bool {

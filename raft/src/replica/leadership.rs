@@ -1,5 +1,6 @@
 //! Leader changes that writers barely notice: leadership transfer under load, and elections with a single candidate.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -33,6 +34,33 @@ impl Replica {
             self.until(self.timing.election_min, || !self.leads() && self.leader().is_some()).await;
         }
         begun
+    }
+
+    /// Asks Raft to transfer leadership, and returns whether it did so. This replica must be the leader, and `to` a
+    /// voter with the whole log: Raft accepts no proposals during a transfer, and would wait forever for a lagging
+    /// target. If the target dies meanwhile, the group holds an election.
+    pub async fn transfer_leader(&self, to: ReplicaId) -> bool {
+        self.stir();
+        let ready = {
+            let metrics = self.metrics();
+            let matched = metrics.replication.as_ref().and_then(|all| all.get(&to.0)).and_then(|id| *id);
+            let voter = metrics.membership_config.membership().voter_ids().any(|id| id == to.0);
+            let ready = voter && to != self.id && matched.is_some_and(|id| Some(id.index) >= metrics.last_log_index);
+            if ready {
+                self.handed_over.store(metrics.current_term, Ordering::Relaxed);
+            }
+            ready
+        };
+        if ready && let Err(fatal) = self.context.run(self.raft.trigger().transfer_leader(to.0)).await {
+            self.halted(fatal.to_string());
+            return false;
+        }
+        ready
+    }
+
+    /// Whether this replica has begun a leadership transfer in `term`. It may remain the leader if the transfer fails.
+    pub(crate) fn hands_over(&self, term: u64) -> bool {
+        self.handed_over.load(Ordering::Relaxed) == term
     }
 
     /// Rejects requests on a leader that has transferred leadership and has been stuck since. If its disk hangs, Raft

@@ -29,7 +29,7 @@ use stoa_env::{BoxedDisk, Disk, DiskFile};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::{PartitionId, ReplicaId};
 
-use crate::replica::ReplicaEnvironment;
+use crate::replica::environment::ReplicaEnvironment;
 
 /// The older format, which has only an ID and means that this replica is active.
 const MAGIC_LIVES: &[u8; 8] = b"STOARPL1";

@@ -7,7 +7,8 @@ use stoa_env::Disk;
 use stoa_protocol::{LogIndex, NodeId, PartitionId};
 
 use crate::log::types::LogId;
-use crate::replica::{Replica, ReplicaEnvironment};
+use crate::replica::Replica;
+use crate::replica::environment::ReplicaEnvironment;
 use crate::snapshot::store::may_precede;
 
 fn reaches(id: Option<LogId>, index: LogIndex) -> bool {

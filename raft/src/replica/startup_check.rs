@@ -43,26 +43,10 @@ use std::path::Path;
 use stoa_env::BoxedDisk;
 use stoa_protocol::{PartitionId, ReplicaId};
 
-use crate::log::group_log::GroupLog;
-use crate::log::types::{LogId, SnapshotMeta, Vote};
+use crate::log::group_log::{Ends, GroupLog};
+use crate::log::types::{LogId, SnapshotMeta};
 use crate::replica::lifecycle::{Life, read_life, write_life};
 use crate::snapshot::store::reach;
-
-/// The parts of a group's log that the startup check examines.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Ends {
-    pub vote: Option<Vote>,
-    pub purged: Option<LogId>,
-    /// The first entry.
-    pub first: Option<LogId>,
-    /// The last entry, or the purge point if the log is empty.
-    pub last: Option<LogId>,
-    pub committed: Option<LogId>,
-    /// The entry at the snapshot's last index, if the log has it.
-    pub at_snapshot: Option<LogId>,
-    /// The entry at the commit index, if the log has it.
-    pub at_committed: Option<LogId>,
-}
 
 /// What to do with a log that has passed the check.
 #[derive(Debug, PartialEq, Eq)]
@@ -165,7 +149,7 @@ pub(crate) async fn check_seam(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::types::log_id;
+    use crate::log::types::{Vote, log_id};
 
     fn ends(vote: u64, purged: Option<(u64, u64)>, entries: &[(u64, u64)], committed: Option<(u64, u64)>) -> Ends {
         let id = |(term, index)| log_id(term, index);

@@ -1,9 +1,10 @@
-//! A snapshot of a replica's Raft state, for operators and for the simulator's checkers.
+//! Reports on a replica's state, for operators and for the simulator's checkers.
 
 use std::time::Duration;
 
 use openraft::ServerState;
-use stoa_protocol::{PartitionId, ReplicaId};
+use stoa_protocol::message::ReplicaStatus;
+use stoa_protocol::{LogIndex, PartitionId, ReplicaId};
 
 use crate::log::LogPlace;
 use crate::log::types::LogId;
@@ -55,5 +56,38 @@ impl Replica {
             snapshot: place(&metrics.snapshot),
             purged: place(&metrics.purged),
         }
+    }
+
+    /// The status for operators. The caller fills in `rows` and `bytes` from the state machine.
+    pub fn status(&self) -> ReplicaStatus {
+        let leader = self.leader();
+        let metrics = self.metrics();
+        let index = |id: &Option<LogId>| LogIndex(id.as_ref().map_or(0, |id| id.index));
+        ReplicaStatus {
+            partition: self.partition,
+            leader,
+            term: metrics.current_term,
+            last: LogIndex(metrics.last_log_index.unwrap_or(0)),
+            committed: index(&metrics.local_committed),
+            applied: index(&metrics.last_applied),
+            rows: 0,
+            bytes: 0,
+            trouble: self.trouble().unwrap_or_else(|| match self.is_caught_up() {
+                true => String::new(),
+                false => "catching up".into(),
+            }),
+        }
+    }
+
+    /// The number of entries that the slowest follower lacks, or 0 if this replica is not the leader.
+    pub fn followers_lack(&self) -> u64 {
+        let metrics = self.metrics();
+        let reached = metrics.replication.iter().flatten().map(|(_, id)| id.as_ref().map_or(0, |id| id.index)).min();
+        metrics.last_log_index.zip(reached).map_or(0, |(last, reached)| last.saturating_sub(reached))
+    }
+
+    /// The time spent applying entries since this replica started.
+    pub fn apply_time(&self) -> Duration {
+        self.apply_time.total()
     }
 }

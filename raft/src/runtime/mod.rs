@@ -8,9 +8,9 @@
 //! monotonic clock: they end late after a suspension, and early if the two clocks drift apart. That is safe because
 //! openraft reads `now` again after each sleep.
 
-pub(crate) mod channel;
+mod channel;
 pub(crate) mod timing;
-pub(crate) mod watch;
+mod watch;
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -63,7 +63,7 @@ impl Ticks {
 
 /// Runs `start`, which creates a group's Raft core, with the timer instants for this timing and replica.
 pub(crate) fn with_timing<F: Future>(
-    timing: crate::runtime::timing::RaftTiming,
+    timing: timing::RaftTiming,
     replica: stoa_protocol::ReplicaId,
     start: F,
 ) -> impl Future<Output = F::Output> {
@@ -197,8 +197,8 @@ impl AsyncRuntime for StoaRuntime {
     type TimeoutError = stoa_env::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = stoa_env::timer::Timeout<T>;
     type ThreadLocalRng = NodeRng;
-    type Mpsc = crate::runtime::channel::Boxes;
-    type Watch = crate::runtime::watch::Watches;
+    type Mpsc = channel::Boxes;
+    type Watch = watch::Watches;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 

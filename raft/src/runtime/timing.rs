@@ -8,6 +8,9 @@ use stoa_env::planted;
 /// confirmed by heartbeat can be delayed by as much.
 const HEARTBEAT_SPARED_MAX: Duration = Duration::from_millis(50);
 
+/// The snapshot timeout that openraft is given. The effective timeouts are those of `network::link`.
+const SNAPSHOT_CHUNK_LIMIT: Duration = Duration::from_secs(10);
+
 /// The timing of all Raft groups on a node. All nodes should use the same values. Only lease reads depend on that for
 /// safety.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,7 +141,7 @@ impl RaftTiming {
             heartbeat_min_interval: Some((self.heartbeat / 2).min(HEARTBEAT_SPARED_MAX).as_millis() as u64),
             election_timeout_min: self.election_min.as_millis() as u64,
             election_timeout_max: self.election_max.as_millis() as u64,
-            install_snapshot_timeout: crate::network::link::SNAPSHOT_CHUNK_LIMIT.as_millis() as u64,
+            install_snapshot_timeout: SNAPSHOT_CHUNK_LIMIT.as_millis() as u64,
             max_payload_entries: 256,
             // `Replica::compact_log` triggers snapshots by the bytes of the log. Entries vary too much in size to count
             // them.

@@ -5,3 +5,26 @@
 
 pub(crate) mod checksum;
 pub(crate) mod store;
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use stoa_store::ChunkSource;
+
+/// The first and the last chunk of a snapshot on disk.
+#[derive(Debug, Clone)]
+pub struct SnapshotEnds {
+    /// The first chunk.
+    pub first: Bytes,
+    /// The last chunk.
+    pub last: Bytes,
+}
+
+/// A snapshot chunk from which a state machine is restored.
+#[derive(Debug, Clone)]
+pub struct SnapshotChunk {
+    /// The bytes that the state machine produced, read or memory-mapped.
+    pub source: ChunkSource,
+    /// The chunk's file, or the first of its files, for error messages.
+    pub file: PathBuf,
+}

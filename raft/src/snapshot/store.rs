@@ -37,8 +37,8 @@ use stoa_store::ChunkSource;
 use tokio::sync::Mutex;
 
 use crate::log::types::{LogId, SnapshotMeta, decode_snapshot_meta, encode_snapshot_meta};
-use crate::machine::{SnapshotChunk, SnapshotEnds};
 use crate::snapshot::checksum::checksum;
+use crate::snapshot::{SnapshotChunk, SnapshotEnds};
 
 const MAGIC: &[u8; 8] = b"STOASNP1";
 /// Set in a length in the manifest if the chunk continues in the next file.

@@ -13,8 +13,9 @@ use tokio::sync::watch;
 
 pub use stoa_cluster::{RootCommand, RootState, command, followers, moves, repartitions, state};
 
-use crate::machine::{ApplyError, Machine, SnapshotChunk, SnapshotEnds, SnapshotPart};
+use crate::machine::{ApplyError, Machine, SnapshotPart};
 use crate::snapshot::store::CHUNK_BYTES_MAX;
+use crate::snapshot::{SnapshotChunk, SnapshotEnds};
 
 /// The minimum size of every snapshot chunk but the last. Encoding one takes a few milliseconds.
 const CHUNK_BYTES_MIN: usize = 1 << 20;

@@ -1,0 +1,101 @@
+//! Linearizable reads. The leader confirms a commit index, by ReadIndex or by its lease, and the reading replica waits
+//! until it has applied that index.
+
+use std::time::Duration;
+
+use openraft::LinearizerOption;
+use openraft::errors::RaftError;
+use stoa_env::{BootTime, planted};
+use stoa_protocol::read::ConfirmBy;
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
+
+use crate::replica::Replica;
+use crate::runtime::NodeInstant;
+
+impl Replica {
+    /// ReadIndex: returns a commit index that a quorum has confirmed after this call began. It fails on any replica but
+    /// the leader.
+    pub async fn barrier(&self, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        self.confirm(ConfirmBy::ReadIndex, limit).await
+    }
+
+    /// Returns a commit index that covers every write acknowledged before this call. The leader first confirms, for
+    /// this call specifically, that no other leader has been elected.
+    ///
+    /// A new leader returns at least the index of the first entry of its term. Until that entry commits, it does not
+    /// know which entries its predecessor committed.
+    pub async fn confirm(&self, by: ConfirmBy, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        self.check_trouble()?;
+        self.check_succeeded()?;
+        if planted!(StrongReadWithoutQuorum) && self.leads() {
+            return Ok(self.status().committed);
+        }
+        // Once it has had a lease, it serves reads for as long as it believes that it leads.
+        if planted!(CachedLeaseVerdict) && by == ConfirmBy::Lease && self.leads() {
+            return Ok(self.status().committed);
+        }
+        // Counts the lease from the response, which arrives up to one heartbeat interval after the request was sent.
+        if planted!(LeaseFromReceiveTime)
+            && by == ConfirmBy::Lease
+            && let Some(asked) = self.quorum_acked().filter(|_| self.leads())
+            && self.context.clock.boot().since(asked) < self.timing.lease_read_age_max() + self.timing.heartbeat
+        {
+            return Ok(self.status().committed);
+        }
+        let age_max = match by {
+            ConfirmBy::ReadIndex | ConfirmBy::Heartbeat => Duration::ZERO,
+            ConfirmBy::Lease => self.timing.lease_read_age_max(),
+        };
+        // If the last acknowledgement is too old, Raft sends a heartbeat or waits for the next one, for no longer than
+        // `limit`.
+        let (_waits, may_rest) = self.await_heartbeat();
+        let asks = by != ConfirmBy::Heartbeat || may_rest;
+        // Staleness refreshes confirm by heartbeat, and must not keep a group awake.
+        if by != ConfirmBy::Heartbeat {
+            self.stir();
+        }
+        let option = LinearizerOption::new(Some(age_max), asks).with_wait_timeout(limit);
+        let asked = self.context.run(self.raft.get_read_linearizer(option));
+        match stoa_env::timeout(limit, asked).await {
+            // A transfer's target does not wait for the lease. Checking after the confirmation is safe: an earlier
+            // transfer is seen here, and a later one cannot have elected a leader before the confirmation.
+            Ok(Ok(_)) if by == ConfirmBy::Lease && self.hands_over(self.metrics().current_term) => {
+                let message = format!("partition {}: a leadership transfer is in progress", self.partition);
+                Err(ErrorBody::new(ErrorCode::NoQuorum, message))
+            }
+            Ok(Ok(linearizer)) => Ok(LogIndex(linearizer.read_log_id().index())),
+            Ok(Err(RaftError::APIError(openraft::errors::LinearizableReadError::ForwardToLeader(forward)))) => {
+                let message = format!("this node is not the leader of partition {}", self.partition);
+                Err(ErrorBody {
+                    leader: forward.leader_node.map(|member| member.node()),
+                    ..ErrorBody::new(ErrorCode::NotLeader, message)
+                })
+            }
+            Ok(Err(RaftError::Fatal(fatal))) => Err(self.halted(fatal.to_string())),
+            Ok(Err(error)) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),
+            Err(_elapsed) => {
+                let message = format!("partition {}: no quorum confirmed the leader within {limit:?}", self.partition);
+                Err(ErrorBody::new(ErrorCode::NoQuorum, message))
+            }
+        }
+    }
+
+    /// On the leader, the send time of the last message that a quorum acknowledged. It is `None` on other replicas and
+    /// before the first acknowledgement. Coalesced heartbeats count, so this does not prove a lease.
+    pub fn quorum_acked(&self) -> Option<BootTime> {
+        let resting = self.with_rest(|rest, _| rest.confirmed());
+        let metrics = self.metrics();
+        let acked = metrics.last_quorum_acked.as_deref().copied().map(NodeInstant::boot)?;
+        resting.max(Some(acked))
+    }
+
+    /// Waits until this replica has applied `index`.
+    pub async fn wait_applied(&self, index: LogIndex, limit: Duration) -> Result<(), ErrorBody> {
+        let wait = self.raft.wait(Some(limit));
+        let waited = wait.applied_index_at_least(Some(index.0), "catching up");
+        self.context.run(waited).await.map(drop).map_err(|_| {
+            let message = format!("partition {}: index {index} was not applied within {limit:?}", self.partition);
+            ErrorBody::new(ErrorCode::NotCaughtUp, message)
+        })
+    }
+}
