@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::log::group_log::GroupLog;
 use crate::log::types::StoaTypes;
 use crate::machine::adapter::StateMachine;
-use crate::machine::metadata::RootMachine;
+use crate::machine::metadata::MetadataMachine;
 use crate::runtime::{NodeContext, StoaRuntime};
 use crate::snapshot::store::SnapshotStore;
 use crate::wal::{Wal, WalIdentity, WalOptions};
@@ -32,7 +32,7 @@ impl StoreBuilder<StoaTypes, GroupLog, StateMachine, TempDir> for Builder {
                 .await
                 .unwrap();
         let log = GroupLog::new(partition, wal, Default::default()).unwrap();
-        let (machine, _) = RootMachine::new(ClusterId(1), 1);
+        let (machine, _) = MetadataMachine::new(ClusterId(1), 1);
         let machine = StateMachine::open(Box::new(machine), snapshots, newest, Default::default(), Default::default())
             .await
             .unwrap();

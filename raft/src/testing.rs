@@ -9,9 +9,9 @@ use stoa_protocol::{ClusterId, ROOT_PARTITION, ReplicaId};
 use tokio::sync::Semaphore;
 
 use crate::machine::Machine;
-use crate::machine::metadata::RootMachine;
+use crate::machine::metadata::MetadataMachine;
 use crate::network::peers::Peers;
-use crate::network::rollback_checks::Vouched;
+use crate::network::rollback_checks::RollbackChecks;
 use crate::replica::Replica;
 use crate::replica::environment::ReplicaEnvironment;
 use crate::replica::proposals::budget::NodeBudget;
@@ -20,9 +20,9 @@ use crate::runtime::timing::RaftTiming;
 use crate::wal::{RecoveredGroup, Wal, WalIdentity, WalOptions};
 
 #[derive(Clone)]
-struct Alone;
+struct NoPeers;
 
-impl Transport for Alone {
+impl Transport for NoPeers {
     async fn call(&self, to: Peer, _: Channel, _: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
         stoa_env::sleep(limit).await;
         Err(TransportError::TimedOut { addr: to.addr, limit })
@@ -31,11 +31,11 @@ impl Transport for Alone {
 
 /// Starts a replica. It needs the returned directory for as long as it runs.
 pub(crate) async fn start() -> (tempfile::TempDir, Arc<Replica>) {
-    start_by(Arc::new(RealClock)).await
+    start_with_clock(Arc::new(RealClock)).await
 }
 
 /// Like [`start`], with another clock.
-pub(crate) async fn start_by(clock: Arc<dyn Clock>) -> (tempfile::TempDir, Arc<Replica>) {
+pub(crate) async fn start_with_clock(clock: Arc<dyn Clock>) -> (tempfile::TempDir, Arc<Replica>) {
     open(root(), RaftTiming::default(), clock, RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
 }
 
@@ -52,8 +52,8 @@ pub(crate) async fn start_machine(machine: impl Machine, timing: RaftTiming) -> 
     open(machine, timing, Arc::new(RealClock), RecoveredGroup::default(), Arc::new(Semaphore::new(0))).await
 }
 
-fn root() -> RootMachine {
-    RootMachine::new(ClusterId(1), 1).0
+fn root() -> MetadataMachine {
+    MetadataMachine::new(ClusterId(1), 1).0
 }
 
 async fn open(
@@ -72,13 +72,13 @@ async fn open(
         disk: BoxedDisk::new(disk),
         snapshot_dir: "snapshots".into(),
         wal,
-        peers: Peers::new(Alone, ClusterId(1)),
-        vouched: Vouched::default(),
+        peers: Peers::new(NoPeers, ClusterId(1)),
+        vouched: RollbackChecks::default(),
         context: NodeContext { clock, entropy: Arc::new(OsEntropy), bounds: Bounds::default() },
         timing,
         budget: NodeBudget::default(),
-        couriers: crate::network::batcher::Couriers::default(),
-        applying: crate::machine::scheduler::ApplyTurns::default(),
+        couriers: crate::network::batcher::MessageBatcher::default(),
+        applying: crate::machine::scheduler::ApplyScheduler::default(),
         thawing,
     };
     let replica = Replica::start(&env, ROOT_PARTITION, ReplicaId(1), machine, &mut recovered).await;

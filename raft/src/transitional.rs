@@ -1,6 +1,192 @@
 //! Old names that other crates still use.
 #![allow(missing_docs)]
 
+use std::io;
+use std::time::Duration;
+
+use stoa_env::BootTime;
+use stoa_protocol::pulse::{Beat, Echo};
+use stoa_protocol::read::ConfirmBy;
+use stoa_protocol::{ErrorBody, LogIndex, NodeId, PartitionId, ReplicaId};
+
+use crate::replica::quiescence::Heartbeats;
+use crate::wal::RecoveredGroup;
+use crate::{
+    ChangeScan, CompactionLimits, Machine, MessageBatcher, RaftResponse, RaftStatus, Replica, ReplicaEnvironment,
+    ReplicaMarker, RollbackChecks,
+};
+
 pub mod root {
-    pub use crate::metadata::{diff as difference, *};
+    pub use crate::metadata::{MetadataMachine as RootMachine, *};
+    pub use stoa_cluster::followers;
+
+    pub mod difference {
+        pub use crate::metadata::diff::{History, apply_diff as apply_difference, encode_diff as difference};
+    }
+}
+
+pub use crate::{
+    ApplyResults as Verdicts, ApplyScheduler as ApplyTurns, ChangeScan as Scan, CompactionLimits as CutBounds,
+    DurableAck as Promise, LogPosition as LogPlace, MessageBatcher as Couriers, RaftRequest as RaftCall,
+    RaftResponse as RaftAnswer, RaftStatus as Standing, ReplicaMarker as Life, RollbackChecks as Vouched,
+    decode_batch as open_bundle, decode_envelope as open_envelope, decode_message as open_message,
+    encode_message as seal, handle_batch as answer_bundle,
+};
+
+impl MessageBatcher {
+    pub fn begin_bundles(&self) {
+        self.enable_batching()
+    }
+
+    pub fn set_slack(&self, extra: Duration) {
+        self.set_extra_timeout(extra)
+    }
+}
+
+impl RaftResponse {
+    pub fn is_followed(&self) -> bool {
+        self.is_append_accepted()
+    }
+}
+
+impl ChangeScan {
+    pub fn is_spent(&self) -> bool {
+        self.is_exhausted()
+    }
+}
+
+impl RollbackChecks {
+    pub fn add(&self, node: NodeId) -> bool {
+        self.record_pass(node)
+    }
+
+    pub fn by(&self, node: NodeId) -> bool {
+        self.has_passed(node)
+    }
+
+    pub fn withdraw(&self) {
+        self.clear()
+    }
+}
+
+impl ReplicaEnvironment {
+    pub async fn life_of(&self, partition: PartitionId) -> io::Result<Option<ReplicaMarker>> {
+        self.read_marker(partition).await
+    }
+
+    pub async fn begin_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
+        self.prepare_replica(partition, id).await
+    }
+
+    pub async fn end_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
+        self.remove_replica(partition, id).await
+    }
+
+    pub async fn end_group(&self, partition: PartitionId) -> io::Result<()> {
+        self.remove_group(partition).await
+    }
+}
+
+impl Replica {
+    pub fn trouble(&self) -> Option<String> {
+        self.halt_reason()
+    }
+
+    pub fn is_out(&self) -> bool {
+        self.is_halted()
+    }
+
+    pub fn leads(&self) -> bool {
+        self.is_leader()
+    }
+
+    pub async fn ask_machine<M: Machine, V: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> V + Send + 'static,
+    ) -> Result<V, ErrorBody> {
+        self.query_machine(query).await
+    }
+
+    pub async fn ask_in_background<M: Machine, V: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> V + Send + 'static,
+    ) -> Result<V, ErrorBody> {
+        self.query_in_background(query).await
+    }
+
+    pub async fn tidy(&self) -> bool {
+        self.compact_memory().await
+    }
+
+    pub async fn cut_log(&self, limits: CompactionLimits) {
+        self.compact_log(limits).await
+    }
+
+    pub fn hold_log(&self, after: Option<LogIndex>) {
+        self.retain_log(after)
+    }
+
+    pub fn rests(&self) -> bool {
+        self.is_quiescent()
+    }
+
+    pub fn beats(&self, is_overloaded: bool, may_campaign: impl FnOnce(u32) -> bool) -> Option<Heartbeats> {
+        self.coalesced_heartbeats(is_overloaded, may_campaign)
+    }
+
+    pub fn echo(&self, from: NodeId, heartbeat: &Beat) -> Echo {
+        self.handle_coalesced_heartbeat(from, heartbeat)
+    }
+
+    pub fn on_echo(&self, heartbeat: &Beat, reply: Echo, sent_at: BootTime) {
+        self.on_heartbeat_reply(heartbeat, reply, sent_at)
+    }
+
+    pub async fn hand_over(&self, to: ReplicaId) -> bool {
+        self.transfer_leadership(to).await
+    }
+
+    pub async fn transfer_leader(&self, to: ReplicaId) -> bool {
+        self.start_leadership_transfer(to).await
+    }
+
+    pub async fn barrier(&self, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        self.read_index(limit).await
+    }
+
+    pub async fn confirm(&self, by: ConfirmBy, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        self.confirm_leadership(by, limit).await
+    }
+
+    pub fn heard_leader(&self) -> Option<NodeId> {
+        self.live_leader()
+    }
+
+    pub fn followers_lack(&self) -> u64 {
+        self.follower_lag()
+    }
+
+    pub async fn can_spare(&self, replica: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
+        self.check_removable(replica, limit).await
+    }
+
+    pub async fn form(&self, members: &[(ReplicaId, NodeId)]) -> Result<(), ErrorBody> {
+        self.initialize(members).await
+    }
+
+    pub async fn is_formed(&self) -> bool {
+        self.is_initialized().await
+    }
+
+    pub async fn end_formed(&self, members: &[(ReplicaId, NodeId)]) -> RecoveredGroup {
+        self.stop_and_initialize(members).await
+    }
+
+    pub fn receives_snapshot(&self) -> bool {
+        self.is_receiving_snapshot()
+    }
+
+    pub fn standing(&self) -> RaftStatus {
+        self.raft_status()
+    }
 }

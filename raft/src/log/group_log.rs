@@ -21,12 +21,12 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use stoa_env::{Gauge, planted};
 use stoa_protocol::{PartitionId, ReplicaId};
 
-use crate::log::LogPlace;
+use crate::log::LogPosition;
 use crate::log::types::{
     Entry, LogId, StoaTypes, Vote, decode_entry, decode_log_id, decode_vote, encode_entry, encode_log_id, encode_vote,
     entry_payload,
 };
-use crate::wal::{RecoveredGroup, Room, SHARED_BYTES_MIN, Wal, WalError};
+use crate::wal::{RecoveredGroup, Reservation, SHARED_BYTES_MIN, Wal, WalError};
 
 /// The maximum bytes of entries that replication reads at once. It is half a frame, so that an append always fits in
 /// one.
@@ -91,7 +91,7 @@ pub struct LogSize {
 
 /// The parts of a group's log that the startup check examines.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Ends {
+pub(crate) struct LogBounds {
     pub vote: Option<Vote>,
     pub purged: Option<LogId>,
     /// The first entry.
@@ -196,29 +196,31 @@ impl GroupLog {
 
     /// The last index that may be purged so that at most `entries` entries and `bytes` bytes up to `covered` remain.
     /// One entry remains even if it is too large, unless a limit is zero. Returns `None` if all entries may remain.
-    pub fn kept_behind(&self, covered: u64, entries: u64, bytes: u64) -> Option<u64> {
-        self.lock().kept_behind(covered, entries, bytes)
+    pub fn purge_limit(&self, covered: u64, entries: u64, bytes: u64) -> Option<u64> {
+        self.lock().purge_limit(covered, entries, bytes)
     }
 
     /// Whether the log ends at `position` and the current term is that entry's. If so, this replica has acknowledged no
     /// later entry that could be committed.
-    pub(crate) fn ends_at(&self, place: LogPlace) -> bool {
+    pub(crate) fn ends_at(&self, position: LogPosition) -> bool {
         let state = self.lock();
-        state.vote.is_some_and(|vote| vote.leader_id.term == place.term)
-            && state.last().is_some_and(|last| (last.leader_id.term, last.index) == (place.term, place.index))
+        state.vote.is_some_and(|vote| vote.leader_id.term == position.term)
+            && state.last().is_some_and(|last| (last.leader_id.term, last.index) == (position.term, position.index))
     }
 
     /// Whether this replica has never written anything but its first vote.
-    pub fn is_untouched(&self, id: ReplicaId) -> bool {
+    pub fn is_pristine(&self, id: ReplicaId) -> bool {
         let state = self.lock();
         state.vote.is_none_or(|vote| vote == first_vote(id)) && state.last().is_none()
     }
 
     /// The values that the startup check examines. `covered` is the last entry in the snapshot.
-    pub(crate) fn ends(&self, covered: Option<LogId>) -> Ends {
+    pub(crate) fn bounds(&self, covered: Option<LogId>) -> LogBounds {
         let state = self.lock();
-        let at = |place: Option<LogId>| place.and_then(|id| state.entries.get(&id.index)).map(|slot| slot.entry.log_id);
-        Ends {
+        let at = |position: Option<LogId>| {
+            position.and_then(|id| state.entries.get(&id.index)).map(|slot| slot.entry.log_id)
+        };
+        LogBounds {
             vote: state.vote,
             purged: state.purged,
             first: state.entries.first_key_value().map(|(_, slot)| slot.entry.log_id),
@@ -236,8 +238,8 @@ impl GroupLog {
 
     /// Appends `first` if the replica has a vote but has never had an entry, and waits until the whole log is durable.
     /// Raft must not be running.
-    pub(crate) async fn begin_with(&self, first: Entry) -> Result<(), WalError> {
-        let Ends { vote, last, .. } = self.ends(None);
+    pub(crate) async fn append_if_empty(&self, first: Entry) -> Result<(), WalError> {
+        let LogBounds { vote, last, .. } = self.bounds(None);
         if vote.is_some() && last.is_none() {
             self.push(first)?;
         }
@@ -320,7 +322,7 @@ impl State {
         first.map_or(0, |before| end - before)
     }
 
-    fn kept_behind(&self, covered: u64, entries: u64, bytes: u64) -> Option<u64> {
+    fn purge_limit(&self, covered: u64, entries: u64, bytes: u64) -> Option<u64> {
         let mut kept = 0;
         let mut newest_first = self.entries.range(..=covered).rev().enumerate();
         newest_first.find_map(|(count, (index, slot))| {
@@ -452,26 +454,26 @@ impl RaftLogStorage<StoaTypes> for GroupLog {
         let mut entries = entries.into_iter().peekable();
         // Openraft may append entries that the log already has, or that conflict with its tail. The WAL accepts only
         // the next index, so skip the former and truncate before the latter.
-        let cut = {
+        let conflict_index = {
             let state = self.lock();
-            let stands = |entry: &Entry| {
+            let is_present = |entry: &Entry| {
                 state.entries.get(&entry.log_id.index).is_some_and(|slot| slot.entry.log_id == entry.log_id)
             };
-            while entries.next_if(stands).is_some() {}
+            while entries.next_if(is_present).is_some() {}
             entries.peek().map(|entry| entry.log_id.index).filter(|index| state.entries.contains_key(index))
         };
-        if let Some(index) = cut {
+        if let Some(index) = conflict_index {
             self.lock().remove(index..);
             let keep = index.checked_sub(1);
             self.wal.truncate_after(self.partition.0, keep).await.map_err(io::Error::other)?;
         }
         // The WAL space that was reserved before openraft saw the entries is released once they are durable.
-        let mut rooms: Vec<Arc<Room>> = Vec::new();
+        let mut reservations: Vec<Arc<Reservation>> = Vec::new();
         {
             let mut state = self.lock();
             for mut entry in entries {
                 if let EntryPayload::Normal(command) = &mut entry.payload {
-                    rooms.extend(command.take_room());
+                    reservations.extend(command.take_reservation());
                 }
                 let (index, payload) = (entry.log_id.index, entry_payload(&entry));
                 state.insert(entry, payload.bytes());
@@ -479,7 +481,7 @@ impl RaftLogStorage<StoaTypes> for GroupLog {
             }
         }
         let done = move |result: Result<(), WalError>| {
-            drop(rooms);
+            drop(reservations);
             callback.io_completed(result.map_err(io::Error::other));
         };
         self.wal.append_parts(self.partition.0, batch, done).map_err(io::Error::other)
@@ -530,8 +532,8 @@ mod tests {
             ((15, 0, 1_000), Some(15)),
             ((25, 3, 1_000), Some(17)),
         ];
-        for ((covered, entries, bytes), spare) in cases {
-            assert_eq!(state.kept_behind(covered, entries, bytes), spare, "{covered}, {entries}, {bytes}");
+        for ((covered, entries, bytes), purgeable) in cases {
+            assert_eq!(state.purge_limit(covered, entries, bytes), purgeable, "{covered}, {entries}, {bytes}");
         }
     }
 

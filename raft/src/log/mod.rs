@@ -8,7 +8,7 @@ pub(crate) mod types;
 
 /// The index and term of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogPlace {
+pub struct LogPosition {
     /// The index. The first entry has index 0.
     pub index: u64,
     /// The entry's term.

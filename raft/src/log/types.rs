@@ -21,7 +21,7 @@ use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::{ErrorBody, LogIndex, NodeId};
 
 use crate::runtime::StoaRuntime;
-use crate::wal::{Payload, Room};
+use crate::wal::{Payload, Reservation};
 
 openraft::declare_raft_types!(
     /// Openraft's type parameters: opaque commands, replica IDs as its node IDs, and one leader per term.
@@ -54,23 +54,23 @@ pub struct Command {
     pub bytes: Bytes,
     /// The WAL space reserved for it. It is released when the entry is durable, or when Raft drops the entry. The
     /// entries of one append share a reservation.
-    room: Option<Arc<Room>>,
+    reservation: Option<Arc<Reservation>>,
 }
 
 impl Command {
     /// Creates a command without a reservation.
     pub fn new(bytes: Bytes) -> Self {
-        Self { bytes, room: None }
+        Self { bytes, reservation: None }
     }
 
     /// Attaches the WAL space that was reserved for the command.
-    pub(crate) fn give_room(&mut self, room: Arc<Room>) {
-        self.room = Some(room);
+    pub(crate) fn set_reservation(&mut self, reservation: Arc<Reservation>) {
+        self.reservation = Some(reservation);
     }
 
     /// Detaches the reservation, so that it can be released once the entry is durable.
-    pub(crate) fn take_room(&mut self) -> Option<Arc<Room>> {
-        self.room.take()
+    pub(crate) fn take_reservation(&mut self) -> Option<Arc<Reservation>> {
+        self.reservation.take()
     }
 }
 

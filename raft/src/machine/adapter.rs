@@ -16,36 +16,36 @@ use stoa_protocol::LogIndex;
 use tokio::sync::Notify;
 
 use crate::log::types::{LogId, Reply, SnapshotMeta, StoaTypes, StoredMembership};
-use crate::machine::apply_results::Verdicts;
+use crate::machine::apply_results::ApplyResults;
 use crate::machine::apply_time::ApplyTime;
-use crate::machine::scheduler::ApplyTurns;
+use crate::machine::scheduler::ApplyScheduler;
 use crate::machine::{ApplyError, Machine, SnapshotPart};
-use crate::snapshot::store::{SnapshotHandle, SnapshotStore, SnapshotWriter, reach};
+use crate::snapshot::store::{SnapshotHandle, SnapshotStore, SnapshotWriter, log_order};
 
 /// A [`Machine`] with its applied index. The machine is a trait object, so that openraft is compiled only once.
 pub struct StateMachine {
     machine: Box<dyn Machine>,
     snapshots: SnapshotStore,
     newest: Arc<Mutex<Option<SnapshotHandle>>>,
-    builds: Arc<Builds>,
+    builds: Arc<BuildStatus>,
     applied: Option<LogId>,
     membership: StoredMembership,
     /// Notified when the machine has been restored.
     restored: Arc<Notify>,
-    turns: ApplyTurns,
+    scheduler: ApplyScheduler,
     background: Background,
     pub(crate) apply_time: ApplyTime,
 }
 
 /// The outcome of a replica's recent snapshot builds.
 #[derive(Debug, Default)]
-pub struct Builds {
+pub struct BuildStatus {
     written: AtomicU64,
     failed: AtomicU32,
-    pausing: AtomicBool,
+    backing_off: AtomicBool,
 }
 
-impl Builds {
+impl BuildStatus {
     /// The bytes that the last snapshot wrote, excluding reused chunks, or 0 if there is none. For a snapshot from an
     /// earlier process or another replica, this is its whole size.
     pub fn written(&self) -> u64 {
@@ -53,11 +53,11 @@ impl Builds {
     }
 
     /// Whether builds are backing off after a failure.
-    pub fn is_pausing(&self) -> bool {
-        self.pausing.load(Ordering::Relaxed)
+    pub fn is_backing_off(&self) -> bool {
+        self.backing_off.load(Ordering::Relaxed)
     }
 
-    fn note_written(&self, bytes: u64) {
+    fn set_written(&self, bytes: u64) {
         self.written.store(bytes, Ordering::Relaxed);
     }
 }
@@ -68,28 +68,39 @@ impl StateMachine {
         mut machine: Box<dyn Machine>,
         snapshots: SnapshotStore,
         newest: Option<SnapshotHandle>,
-        turns: ApplyTurns,
+        scheduler: ApplyScheduler,
         background: Background,
     ) -> io::Result<Self> {
         let (mut applied, mut membership) = (None, StoredMembership::default());
         let restored = Arc::new(Notify::new());
-        let builds = Arc::new(Builds::default());
+        let builds = Arc::new(BuildStatus::default());
         if let Some(handle) = &newest {
             restore(machine.as_mut(), handle).await?;
-            builds.note_written(handle.bytes());
+            builds.set_written(handle.bytes());
             applied = handle.meta.last_log_id;
             membership = handle.meta.last_membership.clone();
-            machine.verdicts().load(snapshots.disk(), snapshots.dir()).await;
+            machine.apply_results().load(snapshots.disk(), snapshots.dir()).await;
             restored.notify_one();
         }
         let newest = Arc::new(Mutex::new(newest));
         let apply_time = ApplyTime::default();
-        Ok(Self { machine, snapshots, newest, builds, applied, membership, restored, turns, background, apply_time })
+        Ok(Self {
+            machine,
+            snapshots,
+            newest,
+            builds,
+            applied,
+            membership,
+            restored,
+            scheduler,
+            background,
+            apply_time,
+        })
     }
 
     /// See [`Machine::hydrate`].
-    pub fn thaw(&mut self, rows: usize) -> io::Result<bool> {
-        self.machine.thaw(rows)
+    pub fn hydrate(&mut self, rows: usize) -> io::Result<bool> {
+        self.machine.hydrate(rows)
     }
 
     /// Notified when the machine has been restored.
@@ -98,7 +109,7 @@ impl StateMachine {
     }
 
     /// The outcome of its snapshot builds.
-    pub fn builds(&self) -> Arc<Builds> {
+    pub fn builds(&self) -> Arc<BuildStatus> {
         self.builds.clone()
     }
 
@@ -113,8 +124,8 @@ impl StateMachine {
     }
 
     /// See [`Machine::compact_memory`].
-    pub fn tidy(&mut self) -> bool {
-        self.machine.tidy()
+    pub fn compact_memory(&mut self) -> bool {
+        self.machine.compact_memory()
     }
 
     fn newest(&self) -> Option<SnapshotHandle> {
@@ -141,7 +152,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
         S: Stream<Item = Result<EntryResponder<StoaTypes>, io::Error>> + Unpin + Send,
     {
         let mut entries = std::pin::pin!(entries.peekable());
-        let mut turn = self.turns.begin();
+        let mut turn = self.scheduler.begin();
         while let Some(item) = entries.next().await {
             let (mut entry, responder) = item?;
             let index = LogIndex(entry.log_id.index);
@@ -172,7 +183,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
                     let result = self.apply_time.measure(|| std::panic::catch_unwind(apply));
                     let result = result.map_err(|_| io::Error::other(format!("applying entry {index} panicked")))?;
                     Some(match result {
-                        Ok(answer) => Ok(answer),
+                        Ok(response) => Ok(response),
                         Err(ApplyError::Refused(error)) => Err(error),
                         Err(error) => return Err(io::Error::other(format!("applying entry {index}: {error}"))),
                     })
@@ -204,7 +215,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
         let base = self.newest();
         let ends = match &base {
             // Reuse nothing from a snapshot that is damaged or unreadable.
-            Some(handle) if !handle.is_rotten() => handle.ends().await.unwrap_or_else(|error| {
+            Some(handle) if !handle.is_damaged() => handle.ends().await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "cannot read the previous snapshot; the next one will be a full snapshot");
                 None
             }),
@@ -216,7 +227,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
             snapshots: self.snapshots.clone(),
             newest: self.newest.clone(),
             builds: self.builds.clone(),
-            verdicts: self.machine.verdicts(),
+            apply_results: self.machine.apply_results(),
             background: self.background.clone(),
             meta,
         }
@@ -233,12 +244,12 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
             self.background.charge_cpu(cost);
             stoa_env::sleep(VERIFY_PAUSE).await;
         }
-        self.builds.note_written(snapshot.bytes());
+        self.builds.set_written(snapshot.bytes());
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.restored.notify_one();
-        shelve(&self.newest, snapshot);
-        self.snapshots.tidy().await;
+        set_newest(&self.newest, snapshot);
+        self.snapshots.remove_superseded().await;
         Ok(())
     }
 
@@ -249,17 +260,17 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
 
 /// Records a snapshot as the newest, unless a newer one exists: a build can finish after an installation that began
 /// later.
-fn shelve(newest: &Mutex<Option<SnapshotHandle>>, snapshot: SnapshotHandle) {
+fn set_newest(newest: &Mutex<Option<SnapshotHandle>>, snapshot: SnapshotHandle) {
     let mut newest = newest.lock().expect("nothing panics while it holds a handle");
-    let covered = |handle: &SnapshotHandle| reach(handle.meta.last_log_id.as_ref());
+    let covered = |handle: &SnapshotHandle| log_order(handle.meta.last_log_id.as_ref());
     if newest.as_ref().is_none_or(|known| covered(known) <= covered(&snapshot)) {
         *newest = Some(snapshot);
     }
 }
 
 /// The delay after a failed build. It doubles with each further failure, up to [`RETRY_DOUBLINGS_MAX`] times.
-const GIVEN_UP_PAUSE: Duration = Duration::from_millis(250);
-const GIVEN_UP_DOUBLINGS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+const RETRY_DOUBLINGS_MAX: u32 = 5;
 
 /// The pause after verifying a chunk, which takes under a millisecond.
 const VERIFY_PAUSE: Duration = Duration::from_millis(1);
@@ -274,8 +285,8 @@ pub struct SnapshotBuilder {
     base: Option<SnapshotHandle>,
     snapshots: SnapshotStore,
     newest: Arc<Mutex<Option<SnapshotHandle>>>,
-    builds: Arc<Builds>,
-    verdicts: Arc<Verdicts>,
+    builds: Arc<BuildStatus>,
+    apply_results: Arc<ApplyResults>,
     background: Background,
     meta: SnapshotMeta,
 }
@@ -287,7 +298,7 @@ impl RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder {
         let parts = self.parts.lock().expect("only this call locks it").take();
         let parts = parts.ok_or_else(|| io::Error::other("a snapshot can only be built once"))?;
         let through = LogIndex(self.meta.last_log_id.map_or(0, |id| id.index));
-        self.verdicts.save(self.snapshots.disk(), self.snapshots.dir(), through).await;
+        self.apply_results.save(self.snapshots.disk(), self.snapshots.dir(), through).await;
         let written = self.write(parts).await;
         // Release the previous snapshot, so that it is removed below and not by the task that compacts the logs of all
         // groups.
@@ -295,25 +306,25 @@ impl RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder {
         match written {
             Ok(handle) => {
                 self.builds.failed.store(0, Ordering::Relaxed);
-                shelve(&self.newest, handle.clone());
-                self.snapshots.tidy().await;
-                Ok(self.told(handle))
+                set_newest(&self.newest, handle.clone());
+                self.snapshots.remove_superseded().await;
+                Ok(self.build_result(handle))
             }
             // Returning an error would halt the group, although a full disk or a failed sync may be transient. The
             // previous snapshot and the log are intact, and compaction will ask again. The next attempt writes new
             // files.
             Err(error) => {
-                let failed = self.builds.failed.fetch_add(1, Ordering::Relaxed).min(GIVEN_UP_DOUBLINGS);
-                let pause = GIVEN_UP_PAUSE * (1 << failed);
+                let failed = self.builds.failed.fetch_add(1, Ordering::Relaxed).min(RETRY_DOUBLINGS_MAX);
+                let pause = RETRY_DELAY * (1 << failed);
                 tracing::warn!(%error, ?pause, "snapshot aborted");
-                self.snapshots.tidy().await;
+                self.snapshots.remove_superseded().await;
                 // Raft builds one snapshot at a time, so sleeping here delays the next attempt.
-                self.builds.pausing.store(true, Ordering::Relaxed);
+                self.builds.backing_off.store(true, Ordering::Relaxed);
                 stoa_env::sleep(pause).await;
-                self.builds.pausing.store(false, Ordering::Relaxed);
+                self.builds.backing_off.store(false, Ordering::Relaxed);
                 let last = self.newest.lock().expect("nothing panics while it holds a handle").clone();
-                let handle = last.unwrap_or_else(|| self.snapshots.nothing());
-                Ok(self.told(handle))
+                let handle = last.unwrap_or_else(|| self.snapshots.placeholder());
+                Ok(self.build_result(handle))
             }
         }
     }
@@ -323,15 +334,15 @@ impl SnapshotBuilder {
     /// The result of a build for Raft, which reads only the metadata. It must not claim more than this build covers:
     /// `newest` may be a snapshot from the leader that is on disk but not installed yet, and Raft would never install
     /// one that it believes it has built.
-    fn told(&self, newest: SnapshotHandle) -> SnapshotOf<StoaTypes, SnapshotHandle> {
-        let meta = std::cmp::min_by_key(&newest.meta, &self.meta, |meta| reach(meta.last_log_id.as_ref())).clone();
+    fn build_result(&self, newest: SnapshotHandle) -> SnapshotOf<StoaTypes, SnapshotHandle> {
+        let meta = std::cmp::min_by_key(&newest.meta, &self.meta, |meta| log_order(meta.last_log_id.as_ref())).clone();
         Snapshot { meta, snapshot: newest }
     }
 
     async fn write(&self, parts: Parts) -> io::Result<SnapshotHandle> {
         let mut writer = self.snapshots.create(self.meta.clone()).await?;
         match self.write_parts(parts, &mut writer).await {
-            Ok(bytes) => writer.finish().await.inspect(|_| self.builds.note_written(bytes)),
+            Ok(bytes) => writer.finish().await.inspect(|_| self.builds.set_written(bytes)),
             Err(error) => {
                 // The partial snapshot may be what fills the disk.
                 writer.abandon().await?;
@@ -343,18 +354,18 @@ impl SnapshotBuilder {
     /// Returns the bytes written, excluding reused chunks.
     async fn write_parts(&self, mut parts: Parts, writer: &mut SnapshotWriter) -> io::Result<u64> {
         let files = self.base.as_ref().map_or(Ok(Vec::new()), |base| base.files())?;
-        let files_of = |place: u32| {
-            files.get(place as usize).ok_or_else(|| io::Error::other(format!("there is no chunk {place} to reuse")))
+        let files_of = |number: u32| {
+            files.get(number as usize).ok_or_else(|| io::Error::other(format!("there is no chunk {number} to reuse")))
         };
         let mut bytes = 0;
         loop {
             let (is_urgent, step) = (self.background.are_snapshots_urgent(), move || Step::take(parts));
-            let Step { kept, next, rest } = if is_urgent { step() } else { self.background.run(step).await }?;
+            let Step { reused, next, rest } = if is_urgent { step() } else { self.background.run(step).await }?;
             parts = rest;
-            for run in kept.chunk_by(|place, next| *next == place + 1) {
+            for run in reused.chunk_by(|number, next| *next == number + 1) {
                 let base = self.base.as_ref();
                 let base = base.ok_or_else(|| io::Error::other("cannot reuse a chunk without a previous snapshot"))?;
-                writer.keep(base, files_of(run[0])?.start..files_of(run[run.len() - 1])?.end).await?;
+                writer.reuse(base, files_of(run[0])?.start..files_of(run[run.len() - 1])?.end).await?;
             }
             match next {
                 Some(SnapshotPart::Chunk(chunk)) => {
@@ -376,18 +387,18 @@ impl SnapshotBuilder {
 
 /// One step of encoding or merging: any reused chunks, and then a new chunk, a pause or the end.
 struct Step {
-    kept: Vec<u32>,
+    reused: Vec<u32>,
     next: Option<SnapshotPart>,
     rest: Parts,
 }
 
 impl Step {
     fn take(mut rest: Parts) -> io::Result<Self> {
-        let mut kept = Vec::new();
+        let mut reused = Vec::new();
         loop {
             match rest.next().transpose()? {
-                Some(SnapshotPart::Kept(place)) => kept.push(place),
-                next => return Ok(Self { kept, next, rest }),
+                Some(SnapshotPart::Kept(number)) => reused.push(number),
+                next => return Ok(Self { reused, next, rest }),
             }
         }
     }
@@ -409,11 +420,11 @@ mod tests {
         let (disk, bounds) = (stoa_env::BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), Bounds::default());
         let (snapshots, _) = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await.unwrap();
         for is_urgent in [false, true] {
-            let (machine, _) = crate::machine::metadata::RootMachine::new(stoa_protocol::ClusterId(1), 1);
-            let (turns, background) = (ApplyTurns::default(), Background::default());
+            let (machine, _) = crate::machine::metadata::MetadataMachine::new(stoa_protocol::ClusterId(1), 1);
+            let (scheduler, background) = (ApplyScheduler::default(), Background::default());
             background.start_threads().unwrap();
             background.set_snapshots_urgent(is_urgent);
-            let opened = StateMachine::open(Box::new(machine), snapshots.clone(), None, turns, background.clone());
+            let opened = StateMachine::open(Box::new(machine), snapshots.clone(), None, scheduler, background.clone());
             let built = opened.await.unwrap().get_snapshot_builder().await.build_snapshot().await.unwrap();
             assert!(built.snapshot.bytes() > 0);
             assert_eq!(background.usage().disk_bytes, if is_urgent { 0 } else { built.snapshot.bytes() });
@@ -421,13 +432,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_build_tells_of_nothing_beyond_itself_though_a_newer_snapshot_was_received() {
+    async fn a_build_reports_only_its_own_index_even_if_a_newer_snapshot_was_received() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, bounds) = (stoa_env::BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), Bounds::default());
         let (snapshots, _) = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await.unwrap();
         let meta = |index| SnapshotMeta { last_log_id: Some(log_id(1, index)), ..SnapshotMeta::default() };
         let newest = Arc::default();
-        let told = async |index, part: io::Result<SnapshotPart>| {
+        let build_result = async |index, part: io::Result<SnapshotPart>| {
             let parts: Parts = Box::new(std::iter::once(part));
             let mut builder = SnapshotBuilder {
                 parts: Some(parts).into(),
@@ -435,19 +446,19 @@ mod tests {
                 snapshots: snapshots.clone(),
                 newest: Arc::clone(&newest),
                 builds: Arc::default(),
-                verdicts: Arc::default(),
+                apply_results: Arc::default(),
                 background: Background::default(),
                 meta: meta(index),
             };
             builder.build_snapshot().await.unwrap().meta
         };
         let (chunk, failure) = (|| Ok(SnapshotPart::Chunk("state".into())), || Err(io::Error::other("no room")));
-        assert_eq!(told(10, chunk()).await, meta(10));
-        assert_eq!(told(20, failure()).await, meta(10), "nothing newer is on disk");
+        assert_eq!(build_result(10, chunk()).await, meta(10));
+        assert_eq!(build_result(20, failure()).await, meta(10), "nothing newer is on disk");
         let mut received = snapshots.create(meta(128)).await.unwrap();
         received.write("received".into()).await.unwrap();
         received.finish().await.unwrap();
-        assert_eq!(told(78, chunk()).await, meta(78));
-        assert_eq!(told(79, failure()).await, meta(79));
+        assert_eq!(build_result(78, chunk()).await, meta(78));
+        assert_eq!(build_result(79, failure()).await, meta(79));
     }
 }

@@ -33,45 +33,45 @@ const FILE: &str = "verdicts";
 const DRAFT: &str = "new-verdicts";
 /// The maximum number of skipped entries that are remembered (4 MiB). They come from lost responses and are rare.
 /// Beyond the limit, the oldest part of the log is no longer streamed.
-const VOID_MAX: usize = 1 << 18;
+const SKIPPED_MAX: usize = 1 << 18;
 
 /// The skipped entries of one replica's log, and the index from which consumers retain the log.
 #[derive(Debug, Default)]
-pub struct Verdicts(Mutex<Known>);
+pub struct ApplyResults(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
     /// The results are known for all applied entries after this index.
     after: LogIndex,
     /// In ascending order, each with a bit for every skipped write of the entry.
-    void: VecDeque<(LogIndex, u64)>,
-    held_after: Option<LogIndex>,
+    skipped: VecDeque<(LogIndex, u64)>,
+    retained_after: Option<LogIndex>,
 }
 
 struct Saved {
     after: LogIndex,
     through: LogIndex,
-    void: Vec<(LogIndex, u64)>,
+    skipped: Vec<(LogIndex, u64)>,
 }
 
-impl Verdicts {
+impl ApplyResults {
     /// Records the outcome of an entry. One that took effect needs no memory or lock.
     #[inline]
-    pub(crate) fn note(&self, index: LogIndex, outcome: &Outcome) {
-        let is_void = |outcome: &Outcome| match outcome {
+    pub(crate) fn record(&self, index: LogIndex, outcome: &Outcome) {
+        let is_skipped = |outcome: &Outcome| match outcome {
             Outcome::Wrote(answer) => answer.repeated && !planted!(DeliverRepeated),
             other => matches!(other, Outcome::Refused(_)),
         };
         let mask = match outcome {
             Outcome::Packed(_) if planted!(DeliverWholePack) => 0,
-            Outcome::Packed(outcomes) => outcomes.iter().rfold(0, |mask, of| mask << 1 | u64::from(is_void(of))),
-            _ if is_void(outcome) => ALL,
+            Outcome::Packed(outcomes) => outcomes.iter().rfold(0, |mask, of| mask << 1 | u64::from(is_skipped(of))),
+            _ if is_skipped(outcome) => ALL,
             _ => 0,
         };
         if mask != 0 {
             let mut known = self.lock();
-            known.void.push_back((index, mask));
-            known.bound();
+            known.skipped.push_back((index, mask));
+            known.enforce_limit();
         }
     }
 
@@ -82,9 +82,9 @@ impl Verdicts {
 
     /// Returns a bit for each skipped write of an applied entry, lowest bit first. If that is unknown, the error is the
     /// index after which results are known.
-    pub(crate) fn void_mask(&self, index: LogIndex) -> Result<u64, LogIndex> {
+    pub(crate) fn skipped_mask(&self, index: LogIndex) -> Result<u64, LogIndex> {
         let known = self.lock();
-        let mask = known.void.binary_search_by_key(&index, |(index, _)| *index).map_or(0, |at| known.void[at].1);
+        let mask = known.skipped.binary_search_by_key(&index, |(index, _)| *index).map_or(0, |at| known.skipped[at].1);
         if index > known.after { Ok(mask) } else { Err(known.after) }
     }
 
@@ -92,12 +92,12 @@ impl Verdicts {
         self.lock().after
     }
 
-    pub(crate) fn hold(&self, after: Option<LogIndex>) {
-        self.lock().held_after = after;
+    pub(crate) fn set_retained_after(&self, after: Option<LogIndex>) {
+        self.lock().retained_after = after;
     }
 
-    pub(crate) fn held_after(&self) -> Option<LogIndex> {
-        self.lock().held_after
+    pub(crate) fn retained_after(&self) -> Option<LogIndex> {
+        self.lock().retained_after
     }
 
     /// Saves the results before a snapshot that ends at `through`, if the log is retained. A failure is only logged,
@@ -114,8 +114,8 @@ impl Verdicts {
 
     /// Loads the results from before the snapshot that was just restored.
     pub(crate) async fn load(&self, disk: &BoxedDisk, dir: &Path) {
-        match disk.read(&dir.join(FILE), 64 + 16 * VOID_MAX).await.map(|bytes| decode(&bytes)) {
-            Ok(Some(saved)) => self.lock().take(saved),
+        match disk.read(&dir.join(FILE), 64 + 16 * SKIPPED_MAX).await.map(|bytes| decode(&bytes)) {
+            Ok(Some(saved)) => self.lock().merge(saved),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             _ => {
                 tracing::warn!(
@@ -128,13 +128,13 @@ impl Verdicts {
 
     fn encode(&self, through: LogIndex) -> Option<Vec<u8>> {
         let known = self.lock();
-        known.held_after?;
-        let has_masks = known.void.iter().any(|(_, mask)| *mask != ALL);
+        known.retained_after?;
+        let has_masks = known.skipped.iter().any(|(_, mask)| *mask != ALL);
         let mut out = if has_masks { MAGIC_MASKS } else { MAGIC }.to_vec();
         (known.after, through).put(&mut out);
         match has_masks {
-            true => put_list(&Vec::from_iter(known.void.iter().copied()), &mut out),
-            false => put_list(&Vec::from_iter(known.void.iter().map(|(index, _)| *index)), &mut out),
+            true => put_list(&Vec::from_iter(known.skipped.iter().copied()), &mut out),
+            false => put_list(&Vec::from_iter(known.skipped.iter().map(|(index, _)| *index)), &mut out),
         }
         crc32fast::hash(&out).put(&mut out);
         Some(out)
@@ -148,21 +148,21 @@ impl Verdicts {
 impl Known {
     fn forget(&mut self, through: LogIndex) {
         self.after = self.after.max(through);
-        self.void.drain(..self.void.partition_point(|(index, _)| *index <= through));
+        self.skipped.drain(..self.skipped.partition_point(|(index, _)| *index <= through));
     }
 
-    fn bound(&mut self) {
-        if let Some(last) = self.void.len().checked_sub(VOID_MAX + 1) {
-            self.forget(self.void[last].0);
+    fn enforce_limit(&mut self) {
+        if let Some(last) = self.skipped.len().checked_sub(SKIPPED_MAX + 1) {
+            self.forget(self.skipped[last].0);
         }
     }
 
-    fn take(&mut self, saved: Saved) {
+    fn merge(&mut self, saved: Saved) {
         if (saved.after..=saved.through).contains(&self.after) {
-            let earlier = saved.void.into_iter().filter(|(index, _)| *index <= self.after);
-            self.void = earlier.chain(self.void.drain(..)).collect();
+            let earlier = saved.skipped.into_iter().filter(|(index, _)| *index <= self.after);
+            self.skipped = earlier.chain(self.skipped.drain(..)).collect();
             self.after = saved.after;
-            self.bound();
+            self.enforce_limit();
         }
     }
 }
@@ -172,12 +172,12 @@ fn decode(file: &[u8]) -> Option<Saved> {
     let (magic, rest) = body.split_first_chunk().filter(|_| crc32fast::hash(body).to_le_bytes() == *crc)?;
     let mut input = Reader::new(rest);
     let (after, through) = Wire::get(&mut input).ok()?;
-    let void = match magic {
+    let skipped = match magic {
         MAGIC => get_list(&mut input, "entries").ok()?.into_iter().map(|index| (index, ALL)).collect(),
         MAGIC_MASKS => get_list(&mut input, "entries").ok()?,
         _ => return None,
     };
-    input.finish().ok().map(|()| Saved { after, through, void })
+    input.finish().ok().map(|()| Saved { after, through, skipped })
 }
 
 async fn replace(disk: &BoxedDisk, dir: &Path, bytes: Vec<u8>) -> io::Result<()> {
@@ -199,23 +199,24 @@ mod tests {
 
     use super::*;
 
-    fn refusing(indices: impl IntoIterator<Item = u64>) -> Verdicts {
-        let (verdicts, refused) = (Verdicts::default(), Outcome::Refused(ErrorBody::new(ErrorCode::SessionGap, "")));
-        indices.into_iter().for_each(|index| verdicts.note(LogIndex(index), &refused));
-        verdicts
+    fn with_rejected(indices: impl IntoIterator<Item = u64>) -> ApplyResults {
+        let (apply_results, rejected) =
+            (ApplyResults::default(), Outcome::Refused(ErrorBody::new(ErrorCode::SessionGap, "")));
+        indices.into_iter().for_each(|index| apply_results.record(LogIndex(index), &rejected));
+        apply_results
     }
 
     #[test]
-    fn verdicts_behind_a_snapshot_are_believed_if_they_are_whole_and_reach_it() {
-        let before = refusing([3, 12]);
+    fn saved_results_are_used_if_they_are_intact_and_reach_the_snapshot() {
+        let before = with_rejected([3, 12]);
         assert_eq!(before.encode(LogIndex(10)), None, "nobody follows");
-        before.hold(Some(LogIndex(0)));
+        before.set_retained_after(Some(LogIndex(0)));
         let mut file = before.encode(LogIndex(10)).unwrap();
         let restarted = |snapshot| {
-            let verdicts = refusing([12]);
-            verdicts.forget(LogIndex(snapshot));
-            verdicts.lock().take(decode(&file).unwrap());
-            [3, 4, 12].map(|index| verdicts.void_mask(LogIndex(index)))
+            let apply_results = with_rejected([12]);
+            apply_results.forget(LogIndex(snapshot));
+            apply_results.lock().merge(decode(&file).unwrap());
+            [3, 4, 12].map(|index| apply_results.skipped_mask(LogIndex(index)))
         };
         assert_eq!([restarted(5), restarted(10)], [[Ok(ALL), Ok(0), Ok(ALL)]; 2]);
         assert_eq!(restarted(11), [Err(LogIndex(11)), Err(LogIndex(11)), Ok(ALL)]);
@@ -224,18 +225,19 @@ mod tests {
     }
 
     #[test]
-    fn the_file_has_masks_only_once_an_entry_is_partly_void() {
-        let (verdicts, refused) = (refusing([3]), Outcome::Refused(ErrorBody::new(ErrorCode::SessionGap, "")));
-        verdicts.hold(Some(LogIndex(0)));
-        assert!(verdicts.encode(LogIndex(3)).unwrap().starts_with(MAGIC));
-        verdicts.note(LogIndex(4), &Outcome::Packed(vec![Outcome::Noop, refused.clone(), refused]));
-        let saved = decode(&verdicts.encode(LogIndex(4)).unwrap()).unwrap();
-        assert_eq!(saved.void, [(LogIndex(3), ALL), (LogIndex(4), 0b110)]);
+    fn the_file_has_masks_only_once_an_entry_is_partly_skipped() {
+        let (apply_results, rejected) =
+            (with_rejected([3]), Outcome::Refused(ErrorBody::new(ErrorCode::SessionGap, "")));
+        apply_results.set_retained_after(Some(LogIndex(0)));
+        assert!(apply_results.encode(LogIndex(3)).unwrap().starts_with(MAGIC));
+        apply_results.record(LogIndex(4), &Outcome::Packed(vec![Outcome::Noop, rejected.clone(), rejected]));
+        let saved = decode(&apply_results.encode(LogIndex(4)).unwrap()).unwrap();
+        assert_eq!(saved.skipped, [(LogIndex(3), ALL), (LogIndex(4), 0b110)]);
     }
 
     #[test]
-    fn of_too_many_verdicts_the_oldest_are_unknown_and_not_taken_for_good() {
-        let verdicts = refusing(1..=VOID_MAX as u64 + 2);
-        assert_eq!([2, 3].map(|index| verdicts.void_mask(LogIndex(index))), [Err(LogIndex(2)), Ok(ALL)]);
+    fn results_beyond_the_limit_become_unknown_instead_of_applied() {
+        let apply_results = with_rejected(1..=SKIPPED_MAX as u64 + 2);
+        assert_eq!([2, 3].map(|index| apply_results.skipped_mask(LogIndex(index))), [Err(LogIndex(2)), Ok(ALL)]);
     }
 }

@@ -21,7 +21,7 @@ use stoa_protocol::codec::DecodeError;
 use stoa_protocol::{ErrorBody, LogIndex};
 pub use stoa_store::SnapshotPart;
 
-use crate::machine::apply_results::Verdicts;
+use crate::machine::apply_results::ApplyResults;
 use crate::snapshot::{SnapshotChunk, SnapshotEnds};
 
 /// Why a committed command was not applied.
@@ -77,7 +77,7 @@ pub trait Machine: Any + Send + Sync {
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError>;
 
     /// The record of rejected and duplicate entries. Only a state machine with change streams needs one.
-    fn verdicts(&self) -> Arc<Verdicts> {
+    fn apply_results(&self) -> Arc<ApplyResults> {
         Arc::default()
     }
 
@@ -100,14 +100,14 @@ pub trait Machine: Any + Send + Sync {
 
     /// Loads about `rows` rows from the restored snapshot's chunks into memory, and returns whether more remain. An
     /// error is local to this replica and halts it.
-    fn thaw(&mut self, rows: usize) -> io::Result<bool> {
+    fn hydrate(&mut self, rows: usize) -> io::Result<bool> {
         let _nothing_is_left = rows;
         Ok(false)
     }
 
     /// Does one step of deferred maintenance, such as releasing memory, and returns whether more remains. It must not
     /// be visible to commands or readers. A panic halts the replica, as in `apply`.
-    fn tidy(&mut self) -> bool {
+    fn compact_memory(&mut self) -> bool {
         false
     }
 }
@@ -119,14 +119,14 @@ mod tests {
     use stoa_store::StoreOptions;
 
     use super::*;
-    use crate::machine::metadata::{RootCommand, RootMachine};
+    use crate::machine::metadata::{MetadataMachine, RootCommand};
     use crate::machine::partition::PartitionMachine;
 
     #[test]
-    fn what_cannot_be_read_is_told_from_what_every_replica_refuses() {
+    fn undecodable_commands_differ_from_deterministic_rejections() {
         let newer = Bytes::from_static(&[0xff; 24]);
         let (mut partition, view) = PartitionMachine::new(StoreOptions::default(), 1, Arc::new(stoa_env::RealClock));
-        let (mut root, state) = RootMachine::new(ClusterId(1), 1);
+        let (mut root, state) = MetadataMachine::new(ClusterId(1), 1);
         let before = (view.digest(), state.borrow().clone());
         for error in [partition.apply(LogIndex(1), &newer), root.apply(LogIndex(1), &newer)].map(Result::unwrap_err) {
             assert!(!error.is_deterministic(), "{error}");

@@ -13,7 +13,7 @@ use stoa_protocol::recent_writes::RecentWrites;
 use stoa_protocol::{ErrorBody, Feature, FeatureGroup, FeatureGroupId, LogIndex};
 use stoa_store::{Command, Outcome, Partition, PartitionReader, RestoreError, SnapshotBase, StoreOptions};
 
-use crate::machine::apply_results::Verdicts;
+use crate::machine::apply_results::ApplyResults;
 use crate::machine::partition_time::PartitionTime;
 use crate::machine::recent_writers::RecentWriters;
 use crate::machine::{ApplyError, Machine, SnapshotPart};
@@ -24,14 +24,14 @@ use stoa_protocol::versions::{
 };
 
 /// The number of rows per step of memory compaction. A step delays commands by one or two milliseconds.
-const TIDY_ROWS: usize = 8_192;
+const COMPACTION_ROWS: usize = 8_192;
 
 /// Applies log entries to one partition of the store.
 pub struct PartitionMachine {
     partition: Partition,
     options: StoreOptions,
     /// The highest cluster version that this node supports.
-    speaks: u32,
+    version_max: u32,
     /// Returns the cluster version as known to this node, which determines the snapshot format.
     cluster_version: Box<dyn Fn() -> u32 + Send + Sync>,
     /// Used only to record when a timestamp was applied. The replicated state never depends on it.
@@ -97,7 +97,7 @@ pub(crate) fn unpack_results(packed: &Bytes) -> Result<Vec<Result<Bytes, ErrorBo
 pub struct PartitionView {
     shared: Arc<RwLock<Shared>>,
     time: Arc<PartitionTime>,
-    verdicts: Arc<Verdicts>,
+    apply_results: Arc<ApplyResults>,
 }
 
 struct Shared {
@@ -130,7 +130,7 @@ impl PartitionView {
     /// The partition time on this replica, in microseconds since 1970: the newest timestamp in its log, plus the time
     /// that has passed since on its own clock. It is `i64::MIN` before the first timestamp. Only a rewind decreases it.
     pub fn time_us(&self, now: BootTime) -> i64 {
-        self.time.tell(now)
+        self.time.now_us(now)
     }
 
     /// Whether a timestamp is far ahead of the time that this replica has seen pass, as after a long downtime.
@@ -152,14 +152,17 @@ impl PartitionView {
 impl PartitionMachine {
     /// Creates an empty partition and its view. Commands that need a cluster version above `version_max` halt the
     /// replica.
-    pub fn new(options: StoreOptions, speaks: u32, clock: Arc<dyn Clock>) -> (Self, PartitionView) {
+    pub fn new(options: StoreOptions, version_max: u32, clock: Arc<dyn Clock>) -> (Self, PartitionView) {
         let (partition, reader) = Partition::new(options.clone());
         let shared = Shared { reader, definitions: Arc::default() };
-        let view =
-            PartitionView { shared: Arc::new(RwLock::new(shared)), time: Arc::default(), verdicts: Arc::default() };
+        let view = PartitionView {
+            shared: Arc::new(RwLock::new(shared)),
+            time: Arc::default(),
+            apply_results: Arc::default(),
+        };
         let cluster_version = Box::new(|| FIRST_VERSION);
         let (files, writers) = Default::default();
-        (Self { partition, options, speaks, cluster_version, clock, view: view.clone(), files, writers }, view)
+        (Self { partition, options, version_max, cluster_version, clock, view: view.clone(), files, writers }, view)
     }
 
     /// Sets the function that returns the cluster version. Without it, snapshots have no deltas.
@@ -222,7 +225,7 @@ impl PartitionMachine {
     fn publish_time(&self, before_us: i64) {
         let time_us = self.partition.time_us();
         match time_us.cmp(&before_us) {
-            Ordering::Greater => self.view.time.note(time_us, self.clock.boot()),
+            Ordering::Greater => self.view.time.advance(time_us, self.clock.boot()),
             Ordering::Less => self.view.time.rewind(time_us, self.clock.boot()),
             Ordering::Equal => {}
         }
@@ -244,8 +247,9 @@ impl Machine for PartitionMachine {
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError> {
         let command = Command::decode(command).map_err(ApplyError::Unreadable)?;
         let version = version_of(&command);
-        if version > self.speaks {
-            let error = DecodeError::invalid("a command's cluster version", version, format!("up to {}", self.speaks));
+        if version > self.version_max {
+            let error =
+                DecodeError::invalid("a command's cluster version", version, format!("up to {}", self.version_max));
             return Err(ApplyError::Unreadable(error));
         }
         if matches!(&command, Command::Define(group) | Command::DefineByRow(group) if group.depends_on_time()) {
@@ -254,14 +258,14 @@ impl Machine for PartitionMachine {
         }
         let before = self.partition.time_us();
         let outcome = self.partition.apply(index, &command);
-        self.view.verdicts.note(index, &outcome);
+        self.view.apply_results.record(index, &outcome);
         self.writers.record(&command, &outcome, &self.view);
         self.publish_time(before);
         self.respond(outcome)
     }
 
-    fn verdicts(&self) -> Arc<Verdicts> {
-        self.view.verdicts.clone()
+    fn apply_results(&self) -> Arc<ApplyResults> {
+        self.view.apply_results.clone()
     }
 
     fn skip(&mut self, index: LogIndex) {
@@ -292,22 +296,22 @@ impl Machine for PartitionMachine {
         if self.partition.groups().any(FeatureGroup::depends_on_time) {
             self.view.time.set_expires(true);
         }
-        self.view.verdicts.forget(self.partition.applied());
+        self.view.apply_results.forget(self.partition.applied());
         self.view.reader().supersede();
         self.view.shared.write().unwrap_or_else(|e| e.into_inner()).reader = reader;
         self.publish_definitions();
         Ok(())
     }
 
-    fn tidy(&mut self) -> bool {
-        self.partition.tidy(TIDY_ROWS)
+    fn compact_memory(&mut self) -> bool {
+        self.partition.tidy(COMPACTION_ROWS)
     }
 
     fn verify_next_chunk(&mut self) -> bool {
         self.partition.verify_next_chunk()
     }
 
-    fn thaw(&mut self, rows: usize) -> io::Result<bool> {
+    fn hydrate(&mut self, rows: usize) -> io::Result<bool> {
         match self.partition.thaw(rows) {
             Ok(false) => {
                 self.files = Vec::new();
@@ -335,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_belongs_to_a_later_cluster_version_is_not_understood() {
+    fn commands_of_a_later_cluster_version_halt_the_replica() {
         let clock = Arc::new(RealClock);
         let plain = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &[("x", FeatureType::Int64)]);
         let ttl = Some(Ttl { after_us: 1_000_000, on_expired: OnExpired::Expire });
@@ -359,9 +363,9 @@ mod tests {
         let column = Some("at".to_owned());
         let counted = FeatureGroup { event_time: column, event_time_unit: Some(Unit::Millis), ..plain };
         for (group, version) in [(narrow, STORAGE_VERSION), (counted, FILE_COLUMNS_VERSION)] {
-            for (speaks, understood) in [(version - 1, false), (version, true)] {
-                let (mut machine, _) = PartitionMachine::new(StoreOptions::default(), speaks, clock.clone());
-                let entry = partition_entry(Command::Define(group.clone()), speaks);
+            for (version_max, understood) in [(version - 1, false), (version, true)] {
+                let (mut machine, _) = PartitionMachine::new(StoreOptions::default(), version_max, clock.clone());
+                let entry = partition_entry(Command::Define(group.clone()), version_max);
                 assert_eq!(machine.apply(LogIndex(1), &entry).is_ok(), understood);
             }
         }
@@ -386,10 +390,10 @@ mod tests {
         machine.apply(LogIndex(2), &Command::Stamp { stamp_us: 1 << 50 }.encode()).unwrap();
         let expiring = Command::Define(FeatureGroup { ttl, schema_version: 2, ..plain.clone() });
         machine.apply(LogIndex(3), &partition_entry(expiring, EXPIRY_VERSION)).unwrap();
-        let told = view.time_us(RealClock.boot());
-        assert!(view.expires() && told >= 1 << 50);
+        let time_us = view.time_us(RealClock.boot());
+        assert!(view.expires() && time_us >= 1 << 50);
         machine.apply(LogIndex(4), &Command::Stamp { stamp_us: 5 }.encode()).unwrap();
-        assert!(view.time_us(RealClock.boot()) >= told);
+        assert!(view.time_us(RealClock.boot()) >= time_us);
 
         let parts = machine.snapshot(None).map(|part| part.unwrap().into_chunk().unwrap());
         let chunks: Vec<_> = parts.collect();
@@ -407,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_a_cluster_say_by_its_version_how_they_are_applied_and_earlier_programs_read_theirs() {
+    fn entries_are_encoded_for_the_cluster_version() {
         let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Bool)], &[("x", FeatureType::Int64)]);
         let mut batch = RowBatchBuilder::new(&group, &[0]);
         batch.upsert(&[0x10, 1], 5, 6, &[Value::Int(7)]).unwrap();

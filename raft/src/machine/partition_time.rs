@@ -28,26 +28,26 @@ pub(crate) struct PartitionTime {
     /// Whether any rows of the partition expire.
     expires: AtomicBool,
     /// The partition time minus the boot time, as of the last timestamp.
-    ahead: AtomicI64,
+    offset: AtomicI64,
     /// The boot time at which that timestamp was applied. Only the apply task accesses it.
-    noted: AtomicI64,
+    advanced_at: AtomicI64,
     /// The highest time returned so far, which keeps the result monotonic.
-    told: AtomicI64,
+    returned_max: AtomicI64,
     /// The boot time of the last leap.
-    leapt: AtomicI64,
+    leapt_at: AtomicI64,
     /// Whether the time was ever set back.
     rewound: AtomicBool,
 }
 
 impl Default for PartitionTime {
     fn default() -> Self {
-        let [ahead, told, leapt] = [UNKNOWN; 3].map(AtomicI64::new);
+        let [offset, returned_max, leapt_at] = [UNKNOWN; 3].map(AtomicI64::new);
         Self {
             expires: AtomicBool::new(false),
-            ahead,
-            noted: AtomicI64::new(0),
-            told,
-            leapt,
+            offset,
+            advanced_at: AtomicI64::new(0),
+            returned_max,
+            leapt_at,
             rewound: AtomicBool::new(false),
         }
     }
@@ -55,39 +55,39 @@ impl Default for PartitionTime {
 
 impl PartitionTime {
     /// Records that the log's time has advanced to `stamp_us`.
-    pub fn note(&self, stamp_us: i64, now: BootTime) {
-        let (now_us, ahead) = (micros(now), self.ahead.load(Ordering::Relaxed));
-        let passed = now_us.saturating_sub(self.noted.load(Ordering::Relaxed));
+    pub fn advance(&self, stamp_us: i64, now: BootTime) {
+        let (now_us, offset) = (micros(now), self.offset.load(Ordering::Relaxed));
+        let passed = now_us.saturating_sub(self.advanced_at.load(Ordering::Relaxed));
         if self.would_leap(stamp_us, now) {
-            self.leapt.store(now_us, Ordering::Relaxed);
+            self.leapt_at.store(now_us, Ordering::Relaxed);
         }
         // Round up, because timestamps may arrive in quick succession.
         let gained = passed.saturating_mul(DRIFT_PPM_MAX).saturating_add(999_999) / 1_000_000;
-        let held = if ahead == UNKNOWN { UNKNOWN } else { ahead.saturating_sub(gained) };
-        self.ahead.store(stamp_us.saturating_sub(now_us).max(held), Ordering::Relaxed);
-        self.noted.store(now_us, Ordering::Relaxed);
+        let estimate = if offset == UNKNOWN { UNKNOWN } else { offset.saturating_sub(gained) };
+        self.offset.store(stamp_us.saturating_sub(now_us).max(estimate), Ordering::Relaxed);
+        self.advanced_at.store(now_us, Ordering::Relaxed);
         if self.rewound.load(Ordering::Relaxed) {
             // A read that raced with the rewind may have put the old time back.
-            self.told.fetch_min(stamp_us.max(ahead.saturating_add(now_us)), Ordering::Relaxed);
+            self.returned_max.fetch_min(stamp_us.max(offset.saturating_add(now_us)), Ordering::Relaxed);
         }
     }
 
     /// Records that the log's time was set back to `stamp_us`.
     pub fn rewind(&self, stamp_us: i64, now: BootTime) {
         self.rewound.store(true, Ordering::Relaxed);
-        self.ahead.store(stamp_us.saturating_sub(micros(now)), Ordering::Relaxed);
-        self.note(stamp_us, now);
+        self.offset.store(stamp_us.saturating_sub(micros(now)), Ordering::Relaxed);
+        self.advance(stamp_us, now);
     }
 
     /// Whether a timestamp is far ahead of the time that this replica has seen pass.
     pub fn would_leap(&self, stamp_us: i64, now: BootTime) -> bool {
-        let ahead = self.ahead.load(Ordering::Relaxed);
-        ahead != UNKNOWN && stamp_us.saturating_sub(micros(now)).saturating_sub(ahead) > LEAP_US_MIN
+        let offset = self.offset.load(Ordering::Relaxed);
+        offset != UNKNOWN && stamp_us.saturating_sub(micros(now)).saturating_sub(offset) > LEAP_US_MIN
     }
 
     /// Microseconds since such a timestamp was applied, or `i64::MAX`.
     pub fn since_leap_us(&self, now: BootTime) -> i64 {
-        micros(now).saturating_sub(self.leapt.load(Ordering::Relaxed))
+        micros(now).saturating_sub(self.leapt_at.load(Ordering::Relaxed))
     }
 
     /// Records whether any feature group has rows that expire.
@@ -102,13 +102,13 @@ impl PartitionTime {
     }
 
     /// The partition time at `now`, or `i64::MIN` before the first timestamp.
-    pub fn tell(&self, now: BootTime) -> i64 {
-        let ahead = self.ahead.load(Ordering::Relaxed);
-        if ahead == UNKNOWN {
+    pub fn now_us(&self, now: BootTime) -> i64 {
+        let offset = self.offset.load(Ordering::Relaxed);
+        if offset == UNKNOWN {
             return UNKNOWN;
         }
-        let time = ahead.saturating_add(micros(now));
-        self.told.fetch_max(time, Ordering::Relaxed).max(time)
+        let time = offset.saturating_add(micros(now));
+        self.returned_max.fetch_max(time, Ordering::Relaxed).max(time)
     }
 }
 
@@ -127,33 +127,33 @@ mod tests {
     }
 
     #[test]
-    fn time_goes_on_by_the_own_clock_from_the_moment_of_the_newest_stamp() {
+    fn time_advances_with_the_local_clock_from_the_newest_timestamp() {
         let time = PartitionTime::default();
-        assert_eq!(time.tell(at(5)), i64::MIN, "nobody has said what time it is");
-        time.note(1_000 * MINUTE, at(5));
-        assert_eq!(time.tell(at(5)), 1_000 * MINUTE);
-        assert_eq!(time.tell(at(65)), 1_060 * MINUTE, "an hour without a write");
-        time.note(1_100 * MINUTE, at(66));
-        assert_eq!(time.tell(at(67)), 1_101 * MINUTE, "the leader's word counts");
+        assert_eq!(time.now_us(at(5)), i64::MIN, "nobody has said what time it is");
+        time.advance(1_000 * MINUTE, at(5));
+        assert_eq!(time.now_us(at(5)), 1_000 * MINUTE);
+        assert_eq!(time.now_us(at(65)), 1_060 * MINUTE, "an hour without a write");
+        time.advance(1_100 * MINUTE, at(66));
+        assert_eq!(time.now_us(at(67)), 1_101 * MINUTE, "the leader's word counts");
     }
 
     #[test]
-    fn a_stamp_that_was_long_on_its_way_does_not_set_it_back() {
+    fn a_delayed_timestamp_does_not_set_the_time_back() {
         let time = PartitionTime::default();
-        time.note(0, at(0));
-        time.note(10 * MINUTE, at(15));
-        assert_eq!(time.tell(at(15)), 15 * MINUTE - 9 * MINUTE / 60, "less what the clock may have gained");
+        time.advance(0, at(0));
+        time.advance(10 * MINUTE, at(15));
+        assert_eq!(time.now_us(at(15)), 15 * MINUTE - 9 * MINUTE / 60, "less what the clock may have gained");
     }
 
     #[test]
-    fn what_has_been_told_stays_true_and_a_clock_that_runs_fast_is_put_right() {
+    fn time_is_monotonic_while_a_fast_clock_is_corrected() {
         let time = PartitionTime::default();
-        time.note(0, at(0));
-        assert_eq!(time.tell(at(100)), 100 * MINUTE);
-        time.note(99 * MINUTE, at(100));
-        assert_eq!(time.tell(at(100)), 100 * MINUTE, "it stands");
-        assert_eq!(time.tell(at(101)), 100 * MINUTE, "and goes on when stamps have caught up");
-        assert_eq!(time.tell(at(103)), 102 * MINUTE);
-        assert_eq!(time.tell(at(102)), 102 * MINUTE, "also for a reader that looked at the clock earlier");
+        time.advance(0, at(0));
+        assert_eq!(time.now_us(at(100)), 100 * MINUTE);
+        time.advance(99 * MINUTE, at(100));
+        assert_eq!(time.now_us(at(100)), 100 * MINUTE, "it stands");
+        assert_eq!(time.now_us(at(101)), 100 * MINUTE, "and goes on when stamps have caught up");
+        assert_eq!(time.now_us(at(103)), 102 * MINUTE);
+        assert_eq!(time.now_us(at(102)), 102 * MINUTE, "also for a reader that looked at the clock earlier");
     }
 }

@@ -18,19 +18,19 @@ const ENTRY_BYTES: usize = 1 << 10;
 
 /// Grants turns to the groups of a node. Clones share it.
 #[derive(Clone)]
-pub struct ApplyTurns(Arc<Shared>);
+pub struct ApplyScheduler(Arc<Shared>);
 
 struct Shared {
-    places: Semaphore,
+    permits: Semaphore,
     /// The bytes applied since the last yield.
     bytes: AtomicUsize,
 }
 
-impl Default for ApplyTurns {
+impl Default for ApplyScheduler {
     /// Allows one concurrent turn per worker thread of the current Tokio runtime.
     fn default() -> Self {
         let threads = tokio::runtime::Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-        Self(Arc::new(Shared { places: Semaphore::new(threads), bytes: AtomicUsize::new(0) }))
+        Self(Arc::new(Shared { permits: Semaphore::new(threads), bytes: AtomicUsize::new(0) }))
     }
 }
 
@@ -39,22 +39,22 @@ pub(crate) struct Turn<'a> {
     shared: &'a Shared,
     /// The bytes that it may apply before it needs another turn.
     left: usize,
-    place: Option<SemaphorePermit<'a>>,
+    permit: Option<SemaphorePermit<'a>>,
 }
 
-impl ApplyTurns {
+impl ApplyScheduler {
     pub(crate) fn begin(&self) -> Turn<'_> {
-        Turn { shared: &self.0, left: FREE_BYTES, place: None }
+        Turn { shared: &self.0, left: FREE_BYTES, permit: None }
     }
 }
 
 impl Turn<'_> {
     /// Waits until an entry of this size may be applied.
     pub async fn take(&mut self, bytes: usize) {
-        let (bytes, Shared { places, bytes: applied }) = (bytes + ENTRY_BYTES, self.shared);
+        let (bytes, Shared { permits, bytes: applied }) = (bytes + ENTRY_BYTES, self.shared);
         if bytes > self.left {
-            self.place = None;
-            (self.place, self.left) = (places.acquire().await.ok(), TURN_BYTES);
+            self.permit = None;
+            (self.permit, self.left) = (permits.acquire().await.ok(), TURN_BYTES);
             if applied.load(Ordering::Relaxed) + bytes > TURN_BYTES {
                 applied.store(0, Ordering::Relaxed);
                 // Yield while holding the permit. Otherwise the next group would take it, and no other task would get
@@ -77,11 +77,12 @@ mod tests {
 
     /// In which order groups apply their entries of so many bytes.
     async fn order(groups: &[(usize, usize)]) -> Vec<usize> {
-        let (turns, order, mut tasks) = (ApplyTurns::default(), Arc::new(Mutex::new(Vec::new())), JoinSet::new());
+        let (scheduler, order, mut tasks) =
+            (ApplyScheduler::default(), Arc::new(Mutex::new(Vec::new())), JoinSet::new());
         for (group, &(entries, bytes)) in groups.iter().enumerate() {
-            let (turns, order) = (turns.clone(), order.clone());
+            let (scheduler, order) = (scheduler.clone(), order.clone());
             tasks.spawn(async move {
-                let mut turn = turns.begin();
+                let mut turn = scheduler.begin();
                 for _ in 0..entries {
                     turn.take(bytes).await;
                     order.lock().unwrap().push(group);

@@ -7,27 +7,27 @@ use tokio::sync::Semaphore;
 
 /// The interrupt signal for all links of one group. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Pauses(Arc<Semaphore>);
+pub(crate) struct BackoffInterrupt(Arc<Semaphore>);
 
-impl Pauses {
+impl BackoffInterrupt {
     pub fn new() -> Self {
         Self(Arc::new(Semaphore::new(0)))
     }
 
     /// Interrupts the oldest backoff, or the next one if no link is backing off.
-    pub fn end_one(&self) {
+    pub fn interrupt_one(&self) {
         self.0.add_permits(usize::from(self.0.available_permits() == 0));
     }
 
     /// Interrupts all current and future backoffs.
-    pub fn end_all(&self) {
+    pub fn interrupt_all(&self) {
         self.0.close();
     }
 
     /// Waits until the caller's backoff is interrupted.
-    pub async fn ended(&self) {
-        if let Ok(turn) = self.0.acquire().await {
-            turn.forget();
+    pub async fn interrupted(&self) {
+        if let Ok(permit) = self.0.acquire().await {
+            permit.forget();
         }
     }
 }
@@ -39,12 +39,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_end_is_kept_for_the_next_pause_and_the_last_for_all() {
-        let pauses = Pauses::new();
-        let two = || [(); 2].map(|()| pauses.ended().now_or_never().is_some());
-        (0..3).for_each(|_| pauses.end_one());
+    fn one_interrupt_is_kept_for_the_next_backoff_and_interrupt_all_is_permanent() {
+        let backoff = BackoffInterrupt::new();
+        let two = || [(); 2].map(|()| backoff.interrupted().now_or_never().is_some());
+        (0..3).for_each(|_| backoff.interrupt_one());
         assert_eq!(two(), [true, false]);
-        pauses.end_all();
+        backoff.interrupt_all();
         assert_eq!(two(), [true, true]);
     }
 }

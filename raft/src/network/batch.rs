@@ -13,10 +13,10 @@ use futures_util::{FutureExt, StreamExt};
 use stoa_protocol::codec::{DecodeError, Reader, put_bytes};
 
 /// The maximum number of messages in a batch. Handling them takes a few milliseconds, which delays the first response.
-pub(crate) const BUNDLE_CALLS_MAX: usize = 256;
+pub(crate) const BATCH_MESSAGES_MAX: usize = 256;
 
 /// Appends the output of `put` to a batch as one message.
-pub(crate) fn put_part(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn put_message(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; 4]);
     let begins = out.len();
     put(out);
@@ -25,20 +25,20 @@ pub(crate) fn put_part(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Splits a batch into its messages, without copying them.
-pub fn open_bundle(bundle: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
-    let (mut input, mut parts) = (Reader::new(bundle), Vec::new());
+pub fn decode_batch(batch: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
+    let (mut input, mut messages) = (Reader::new(batch), Vec::new());
     while input.left() > 0 {
-        if parts.len() == BUNDLE_CALLS_MAX {
+        if messages.len() == BATCH_MESSAGES_MAX {
             return Err(DecodeError::invalid(
                 "the number of messages in a batch",
                 "too large",
-                format!("up to {BUNDLE_CALLS_MAX}"),
+                format!("up to {BATCH_MESSAGES_MAX}"),
             ));
         }
         let bytes = input.count(1, "a batched message")?;
-        parts.push(bundle.slice_ref(input.take(bytes, "a batched message")?));
+        messages.push(batch.slice_ref(input.take(bytes, "a batched message")?));
     }
-    Ok(parts)
+    Ok(messages)
 }
 
 /// Handles all requests of a batch concurrently, so that their entries share a WAL sync, and returns the batch of
@@ -46,32 +46,32 @@ pub fn open_bundle(bundle: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
 ///
 /// Finished responses wait for the rest for half of the caller's timeout `limit`, so that one stuck group cannot fail
 /// the others. If none has finished by then, all get until seven eighths of `limit`.
-pub async fn answer_bundle<F: Future<Output = Vec<u8>>>(
-    bundle: &Bytes,
+pub async fn handle_batch<F: Future<Output = Vec<u8>>>(
+    batch: &Bytes,
     limit: Duration,
-    answer: impl Fn(Bytes) -> F,
+    handle: impl Fn(Bytes) -> F,
 ) -> Result<Vec<u8>, DecodeError> {
-    let calls = open_bundle(bundle)?;
-    let mut answers = vec![Vec::new(); calls.len()];
-    let mut open = FuturesUnordered::new();
-    for (at, call) in calls.into_iter().enumerate() {
-        open.push(answer(call).map(move |answer| (at, answer)));
+    let requests = decode_batch(batch)?;
+    let mut responses = vec![Vec::new(); requests.len()];
+    let mut pending = FuturesUnordered::new();
+    for (at, request) in requests.into_iter().enumerate() {
+        pending.push(handle(request).map(move |response| (at, response)));
     }
     for wait in [limit / 2, limit / 8 * 3] {
         let all = async {
-            while let Some((at, answer)) = open.next().await {
-                answers[at] = answer;
+            while let Some((at, response)) = pending.next().await {
+                responses[at] = response;
             }
         };
         // Tokio's cooperative budget would otherwise yield after a few dozen requests, and the remaining entries would
         // miss the sync.
         let _some_are_late = stoa_env::timeout(wait, tokio::task::coop::unconstrained(all)).await;
-        if open.len() < answers.len() {
+        if pending.len() < responses.len() {
             break;
         }
     }
     let mut out = Vec::new();
-    answers.iter().for_each(|answer| put_bytes(answer, &mut out));
+    responses.iter().for_each(|response| put_bytes(response, &mut out));
     Ok(out)
 }
 
@@ -79,29 +79,29 @@ pub async fn answer_bundle<F: Future<Output = Vec<u8>>>(
 mod tests {
     use super::*;
 
-    fn bundle(parts: &[&[u8]]) -> Bytes {
+    fn batch(messages: &[&[u8]]) -> Bytes {
         let mut out = Vec::new();
-        parts.iter().for_each(|part| put_part(&mut out, |out| out.extend_from_slice(part)));
+        messages.iter().for_each(|part| put_message(&mut out, |out| out.extend_from_slice(part)));
         out.into()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_keep_their_places_and_one_that_hangs_costs_the_others_nothing() {
-        let after_so_many_ms = async |call: Bytes| {
-            stoa_env::sleep(Duration::from_millis(call[0].into())).await;
-            call.to_vec()
+    async fn responses_keep_their_order_and_a_stuck_request_fails_no_other() {
+        let respond_after_ms = async |request: Bytes| {
+            stoa_env::sleep(Duration::from_millis(request[0].into())).await;
+            request.to_vec()
         };
-        let calls = bundle(&[&[40], &[70], &[30, 1]]);
-        let answers = answer_bundle(&calls, Duration::from_millis(100), after_so_many_ms).await.unwrap();
-        assert_eq!(answers, bundle(&[&[40], &[], &[30, 1]]));
-        let slow = answer_bundle(&bundle(&[&[70], &[95]]), Duration::from_millis(100), after_so_many_ms).await;
-        assert_eq!(slow.unwrap(), bundle(&[&[70], &[]]));
+        let requests = batch(&[&[40], &[70], &[30, 1]]);
+        let responses = handle_batch(&requests, Duration::from_millis(100), respond_after_ms).await.unwrap();
+        assert_eq!(responses, batch(&[&[40], &[], &[30, 1]]));
+        let slow = handle_batch(&batch(&[&[70], &[95]]), Duration::from_millis(100), respond_after_ms).await;
+        assert_eq!(slow.unwrap(), batch(&[&[70], &[]]));
     }
 
     #[test]
-    fn a_bundle_that_breaks_off_or_has_too_many_parts_is_refused() {
-        assert!(open_bundle(&bundle(&[b"call"]).slice(..7)).is_err());
-        assert_eq!(open_bundle(&bundle(&[&[][..]; BUNDLE_CALLS_MAX])).unwrap().len(), BUNDLE_CALLS_MAX);
-        assert!(open_bundle(&bundle(&[&[][..]; BUNDLE_CALLS_MAX + 1])).is_err());
+    fn a_truncated_or_oversized_batch_is_rejected() {
+        assert!(decode_batch(&batch(&[b"call"]).slice(..7)).is_err());
+        assert_eq!(decode_batch(&batch(&[&[][..]; BATCH_MESSAGES_MAX])).unwrap().len(), BATCH_MESSAGES_MAX);
+        assert!(decode_batch(&batch(&[&[][..]; BATCH_MESSAGES_MAX + 1])).is_err());
     }
 }

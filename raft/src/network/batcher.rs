@@ -23,19 +23,19 @@ use stoa_protocol::frame::FramedBody;
 use stoa_protocol::message::Kind;
 use tokio::sync::{Notify, oneshot};
 
-use crate::network::batch::{BUNDLE_CALLS_MAX, open_bundle, put_part};
-use crate::network::envelope::{Envelope, RaftCall, seal_into};
+use crate::network::batch::{BATCH_MESSAGES_MAX, decode_batch, put_message};
+use crate::network::envelope::{Envelope, RaftRequest, encode_message_into};
 use crate::network::link::append_limit;
 use crate::network::peers::{CallError, Peers};
 
 /// A batch is full at this many bytes of entries, about a millisecond on a fast link. A larger request is sent alone.
-const BUNDLE_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// A batch queues behind earlier ones, so its timeout also covers their bytes; otherwise a busy node would be sent it
 /// twice. At most this many bytes count. That delays the detection of a lost batch by up to a second, and responses
 /// that wait for a stuck group by up to half a second.
 const AHEAD_BYTES_MAX: usize = crate::network::link::APPEND_RATE_MIN;
 /// The typical size of a request without its entries.
-const CALL_BYTES: usize = 96;
+const REQUEST_BYTES: usize = 96;
 /// How long requests wait for the response to the previous batch: one round trip between zones, including the sync.
 const LINGER: Duration = Duration::from_millis(3);
 
@@ -52,69 +52,69 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    fn with_slack(self, slack_us: &AtomicU64) -> Self {
-        Self { limit: self.limit + Duration::from_micros(slack_us.load(Ordering::Relaxed)), ..self }
+    fn with_extra_timeout(self, extra_timeout_us: &AtomicU64) -> Self {
+        Self { limit: self.limit + Duration::from_micros(extra_timeout_us.load(Ordering::Relaxed)), ..self }
     }
 }
 
-struct Letter {
+struct PendingRequest {
     envelope: Envelope,
-    call: RaftCall,
+    call: RaftRequest,
     bytes: usize,
-    answer: oneshot::Sender<Result<Bytes, CallError>>,
+    response: oneshot::Sender<Result<Bytes, CallError>>,
 }
 
 #[derive(Default)]
-struct Mailbox {
+struct LaneQueue {
     /// The pending requests, and the total bytes of their entries.
-    queue: Mutex<(VecDeque<Letter>, usize)>,
-    posted: Notify,
+    state: Mutex<(VecDeque<PendingRequest>, usize)>,
+    pushed: Notify,
 }
 
 /// Sends the Raft requests of all groups on a node in batches, with one queue and task per lane. Clones share them.
 #[derive(Clone, Default)]
-pub struct Couriers(Arc<Shared>);
+pub struct MessageBatcher(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    bundles: AtomicBool,
-    slack_us: Arc<AtomicU64>,
+    is_batching: AtomicBool,
+    extra_timeout_us: Arc<AtomicU64>,
     /// The number of requests with entries that await a response.
     appends: AtomicUsize,
-    lanes: Mutex<BTreeMap<Lane, Arc<Mailbox>>>,
+    lanes: Mutex<BTreeMap<Lane, Arc<LaneQueue>>>,
     tasks: TaskGroup,
 }
 
 /// Counts a request with entries until it is dropped.
-struct OpenAppend<'a>(&'a AtomicUsize);
+struct InFlightAppend<'a>(&'a AtomicUsize);
 
-impl<'a> OpenAppend<'a> {
+impl<'a> InFlightAppend<'a> {
     fn new(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
         Self(count)
     }
 }
 
-impl Drop for OpenAppend<'_> {
+impl Drop for InFlightAppend<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Couriers {
+impl MessageBatcher {
     /// Enables batching. Call it once the cluster version guarantees that all nodes can decode batches.
-    pub fn begin_bundles(&self) {
-        self.0.bundles.store(true, Ordering::Relaxed);
+    pub fn enable_batching(&self) {
+        self.0.is_batching.store(true, Ordering::Relaxed);
     }
 
     /// Adds this time to the timeouts of later requests. It must not exceed
     /// [`RaftTiming::crowd_slack`](crate::RaftTiming::crowd_slack).
-    pub fn set_slack(&self, slack: Duration) {
-        self.0.slack_us.store(slack.as_micros() as u64, Ordering::Relaxed);
+    pub fn set_extra_timeout(&self, extra: Duration) {
+        self.0.extra_timeout_us.store(extra.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// The number of requests with entries that await a response, over all groups.
-    pub(crate) fn open_appends(&self) -> usize {
+    pub(crate) fn appends_in_flight(&self) -> usize {
         self.0.appends.load(Ordering::Relaxed)
     }
 
@@ -124,124 +124,134 @@ impl Couriers {
         &self,
         peers: &Peers,
         lane: Lane,
-        (envelope, call): (Envelope, RaftCall),
+        (envelope, call): (Envelope, RaftRequest),
         bytes: usize,
     ) -> Result<Bytes, CallError> {
-        if lane.channel == Channel::Snapshot || !self.0.bundles.load(Ordering::Relaxed) {
-            let mut body = FramedBody::with_capacity(CALL_BYTES + bytes);
-            seal_into(&envelope, &call, body.out());
-            let limit = append_limit(lane.with_slack(&self.0.slack_us).limit, bytes);
+        if lane.channel == Channel::Snapshot || !self.0.is_batching.load(Ordering::Relaxed) {
+            let mut body = FramedBody::with_capacity(REQUEST_BYTES + bytes);
+            encode_message_into(&envelope, &call, body.out());
+            let limit = append_limit(lane.with_extra_timeout(&self.0.extra_timeout_us).limit, bytes);
             // Boxed to keep the future of every link small.
             return Box::pin(peers.send(lane.node, lane.channel, Kind::Raft, body, limit)).await;
         }
-        let _open = (bytes > 0).then(|| OpenAppend::new(&self.0.appends));
-        let (answer, answered) = oneshot::channel();
-        self.mailbox(peers, lane).post(Letter { envelope, call, bytes, answer });
-        answered
+        let _in_flight = (bytes > 0).then(|| InFlightAppend::new(&self.0.appends));
+        let (response, receiver) = oneshot::channel();
+        self.queue(peers, lane).push(PendingRequest { envelope, call, bytes, response });
+        receiver
             .await
             .map_err(|_| CallError::BadAnswer { node: lane.node, why: "the response batch is incomplete".into() })?
     }
 
-    fn mailbox(&self, peers: &Peers, lane: Lane) -> Arc<Mailbox> {
+    fn queue(&self, peers: &Peers, lane: Lane) -> Arc<LaneQueue> {
         let open = || {
-            let mailbox = Arc::new(Mailbox::default());
-            self.0.tasks.spawn("courier", carry(peers.clone(), lane, mailbox.clone(), self.0.slack_us.clone()));
-            mailbox
+            let queue = Arc::new(LaneQueue::default());
+            self.0
+                .tasks
+                .spawn("courier", run_lane(peers.clone(), lane, queue.clone(), self.0.extra_timeout_us.clone()));
+            queue
         };
         self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner).entry(lane).or_insert_with(open).clone()
     }
 }
 
-impl Mailbox {
-    fn lock(&self) -> MutexGuard<'_, (VecDeque<Letter>, usize)> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+impl LaneQueue {
+    fn lock(&self) -> MutexGuard<'_, (VecDeque<PendingRequest>, usize)> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn post(&self, letter: Letter) {
-        let (letters, bytes) = &mut *self.lock();
-        *bytes += letter.bytes;
-        letters.push_back(letter);
-        if letters.len() == 1 || is_full(letters.len(), *bytes) {
-            self.posted.notify_one();
+    fn push(&self, pending: PendingRequest) {
+        let (requests, bytes) = &mut *self.lock();
+        *bytes += pending.bytes;
+        requests.push_back(pending);
+        if requests.len() == 1 || is_full(requests.len(), *bytes) {
+            self.pushed.notify_one();
         }
     }
 
     /// Waits until `condition` holds for the number of pending requests and their bytes. It is checked only when the
     /// first request arrives and when a batch is full.
-    async fn until(&self, holds: fn(usize, usize) -> bool) {
-        let look = || {
-            let (letters, bytes) = &*self.lock();
-            holds(letters.len(), *bytes)
+    async fn wait_until(&self, condition: fn(usize, usize) -> bool) {
+        let is_met = || {
+            let (requests, bytes) = &*self.lock();
+            condition(requests.len(), *bytes)
         };
-        while !look() {
-            self.posted.notified().await;
+        while !is_met() {
+            self.pushed.notified().await;
         }
     }
 
     /// The number of pending requests, or `usize::MAX` if they fill a batch.
     fn pending(&self) -> usize {
-        let (letters, bytes) = &*self.lock();
-        if is_full(letters.len(), *bytes) { usize::MAX } else { letters.len() }
+        let (requests, bytes) = &*self.lock();
+        if is_full(requests.len(), *bytes) { usize::MAX } else { requests.len() }
     }
 
     /// Removes the requests of the next batch, and returns them with the bytes of their entries.
-    fn take(&self) -> (Vec<Letter>, usize) {
-        let (letters, left) = &mut *self.lock();
-        let (mut taken, mut bytes) = (Vec::with_capacity(letters.len().min(BUNDLE_CALLS_MAX)), 0);
-        while let Some(letter) =
-            letters.pop_front_if(|next| taken.is_empty() || !is_full(taken.len(), bytes + next.bytes))
+    fn take(&self) -> (Vec<PendingRequest>, usize) {
+        let (requests, left) = &mut *self.lock();
+        let (mut taken, mut bytes) = (Vec::with_capacity(requests.len().min(BATCH_MESSAGES_MAX)), 0);
+        while let Some(pending) =
+            requests.pop_front_if(|next| taken.is_empty() || !is_full(taken.len(), bytes + next.bytes))
         {
-            bytes += letter.bytes;
-            taken.push(letter);
+            bytes += pending.bytes;
+            taken.push(pending);
         }
         *left -= bytes;
         (taken, bytes)
     }
 }
 
-fn is_full(letters: usize, bytes: usize) -> bool {
-    letters >= BUNDLE_CALLS_MAX || bytes > BUNDLE_BYTES
+fn is_full(requests: usize, bytes: usize) -> bool {
+    requests >= BATCH_MESSAGES_MAX || bytes > BATCH_BYTES
 }
 
-async fn carry(peers: Peers, lane: Lane, mailbox: Arc<Mailbox>, slack_us: Arc<AtomicU64>) {
-    let open_bytes = AtomicUsize::new(0);
-    let (mut under_way, mut gatherer) = (FuturesUnordered::new(), Gatherer::default());
+async fn run_lane(peers: Peers, lane: Lane, queue: Arc<LaneQueue>, extra_timeout_us: Arc<AtomicU64>) {
+    let in_flight_bytes = AtomicUsize::new(0);
+    let (mut in_flight, mut gatherer) = (FuturesUnordered::new(), Gatherer::default());
     loop {
         tokio::select! {
             biased;
-            Some(()) = under_way.next() => continue,
-            () = mailbox.until(|letters, _| letters > 0) => {}
+            Some(()) = in_flight.next() => continue,
+            () = queue.wait_until(|requests, _| requests > 0) => {}
         }
         tokio::select! {
             biased;
             // Let runnable groups add their requests.
-            _ = under_way.next() => stoa_env::task::let_others_run().await,
-            _ = stoa_env::timeout(LINGER, mailbox.until(is_full)) => {}
+            _ = in_flight.next() => stoa_env::task::let_others_run().await,
+            _ = stoa_env::timeout(LINGER, queue.wait_until(is_full)) => {}
         }
         // Heartbeats and votes must not wait for a larger batch.
         if lane.channel == Channel::Append {
-            gatherer.gather(|| mailbox.pending()).await;
+            gatherer.gather(|| queue.pending()).await;
         }
-        under_way.push(deliver(&peers, lane.with_slack(&slack_us), mailbox.take(), &open_bytes));
+        in_flight.push(send_batch(&peers, lane.with_extra_timeout(&extra_timeout_us), queue.take(), &in_flight_bytes));
     }
 }
 
 /// Sends one batch and distributes its responses. `in_flight_bytes` counts the entries of the lane's unanswered
 /// batches.
-async fn deliver(peers: &Peers, lane: Lane, (letters, bytes): (Vec<Letter>, usize), open_bytes: &AtomicUsize) {
-    let mut body = FramedBody::with_capacity(letters.len() * CALL_BYTES + bytes);
-    let mut callers = Vec::with_capacity(letters.len());
-    for Letter { envelope, call, answer, .. } in letters {
-        put_part(body.out(), |out| seal_into(&envelope, &call, out));
-        callers.push(answer);
+async fn send_batch(
+    peers: &Peers,
+    lane: Lane,
+    (requests, bytes): (Vec<PendingRequest>, usize),
+    in_flight_bytes: &AtomicUsize,
+) {
+    let mut body = FramedBody::with_capacity(requests.len() * REQUEST_BYTES + bytes);
+    let mut callers = Vec::with_capacity(requests.len());
+    for PendingRequest { envelope, call, response, .. } in requests {
+        put_message(body.out(), |out| encode_message_into(&envelope, &call, out));
+        callers.push(response);
     }
-    let ahead = open_bytes.fetch_add(bytes, Ordering::Relaxed).min(AHEAD_BYTES_MAX);
-    let answer = peers.send(lane.node, lane.channel, Kind::Bundle, body, append_limit(lane.limit, ahead + bytes)).await;
-    open_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    let ahead = in_flight_bytes.fetch_add(bytes, Ordering::Relaxed).min(AHEAD_BYTES_MAX);
+    let response =
+        peers.send(lane.node, lane.channel, Kind::Bundle, body, append_limit(lane.limit, ahead + bytes)).await;
+    in_flight_bytes.fetch_sub(bytes, Ordering::Relaxed);
     let bad = |error: stoa_protocol::DecodeError| CallError::BadAnswer { node: lane.node, why: error.to_string() };
     // Sending fails if the caller was cancelled, which is harmless.
-    match answer.and_then(|answer| open_bundle(&answer).map_err(bad)) {
-        Ok(answers) => callers.into_iter().zip(answers).for_each(|(caller, answer)| drop(caller.send(Ok(answer)))),
+    match response.and_then(|response| decode_batch(&response).map_err(bad)) {
+        Ok(responses) => {
+            callers.into_iter().zip(responses).for_each(|(caller, response)| drop(caller.send(Ok(response))))
+        }
         Err(error) => callers.into_iter().for_each(|caller| drop(caller.send(Err(error.clone())))),
     }
 }
@@ -249,7 +259,7 @@ async fn deliver(peers: &Peers, lane: Lane, (letters, bytes): (Vec<Letter>, usiz
 #[cfg(test)]
 mod tests {
     use futures_util::future::join_all;
-    use stoa_env::{Peer, TransportError};
+    use stoa_env::{Peer, Transport, TransportError};
     use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
     use stoa_protocol::message::ANSWER;
     use stoa_protocol::{ClusterId, PartitionId, ReplicaId};
@@ -259,12 +269,12 @@ mod tests {
 
     /// Echoes each message after 50 ms, and records its number of requests and its timeout.
     #[derive(Clone, Default)]
-    struct Mirror(Arc<Mutex<Vec<(usize, Duration)>>>);
+    struct EchoTransport(Arc<Mutex<Vec<(usize, Duration)>>>);
 
-    impl Transport for Mirror {
+    impl Transport for EchoTransport {
         async fn call(&self, _: Peer, _: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
             let (header, body) = decode_frame(&request).unwrap();
-            let calls = if header.kind == Kind::Raft as u16 { 1 } else { open_bundle(&body).unwrap().len() };
+            let calls = if header.kind == Kind::Raft as u16 { 1 } else { decode_batch(&body).unwrap().len() };
             self.0.lock().unwrap().push((calls, limit));
             stoa_env::sleep(Duration::from_millis(50)).await;
             Ok(encode_frame(&FrameHeader { kind: header.kind | ANSWER, ..header }, &body))
@@ -272,67 +282,67 @@ mod tests {
     }
 
     /// Returns the number of requests in each message. Each call is a delay in milliseconds and a size in bytes.
-    async fn messages(couriers: &Couriers, calls: &[(u64, usize)]) -> Vec<usize> {
-        with_limits(couriers, calls).await.into_iter().map(|(calls, _)| calls).collect()
+    async fn messages(batcher: &MessageBatcher, calls: &[(u64, usize)]) -> Vec<usize> {
+        with_limits(batcher, calls).await.into_iter().map(|(calls, _)| calls).collect()
     }
 
-    async fn with_limits(couriers: &Couriers, calls: &[(u64, usize)]) -> Vec<(usize, Duration)> {
-        let mirror = Mirror::default();
-        let peers = Peers::new(mirror.clone(), ClusterId(1));
+    async fn with_limits(batcher: &MessageBatcher, calls: &[(u64, usize)]) -> Vec<(usize, Duration)> {
+        let transport = EchoTransport::default();
+        let peers = Peers::new(transport.clone(), ClusterId(1));
         peers.learn(NodeId(2), "127.0.0.1:2".parse().unwrap());
         let lane = Lane { node: NodeId(2), channel: Channel::Append, limit: Duration::from_secs(1), is_slow: false };
         let call = async |(group, &(after_ms, bytes)): (u64, &(u64, usize))| {
             stoa_env::sleep(Duration::from_millis(after_ms)).await;
             let envelope = Envelope { partition: PartitionId(group), to: ReplicaId(2), from: ReplicaId(1) };
-            let call = RaftCall::SnapshotEnd { transfer: 0, vote: Vote::new(1, 1) };
-            let answer = couriers.call(&peers, lane, (envelope, call), bytes).await.unwrap();
+            let call = RaftRequest::SnapshotEnd { transfer: 0, vote: Vote::new(1, 1) };
+            let response = batcher.call(&peers, lane, (envelope, call), bytes).await.unwrap();
             assert_eq!(
-                crate::network::envelope::open_envelope(&answer).unwrap().0,
+                crate::network::envelope::decode_envelope(&response).unwrap().0,
                 envelope,
                 "each gets its own answer"
             );
         };
         tokio::task::coop::unconstrained(join_all((0..).zip(calls).map(call))).await;
-        assert_eq!(couriers.open_appends(), 0);
-        mirror.0.lock().unwrap().clone()
+        assert_eq!(batcher.appends_in_flight(), 0);
+        transport.0.lock().unwrap().clone()
     }
 
-    fn bundling() -> Couriers {
-        let couriers = Couriers::default();
-        couriers.begin_bundles();
-        couriers
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn calls_of_one_moment_share_a_message_up_to_its_bounds_once_all_nodes_understand_that() {
-        assert_eq!(messages(&Couriers::default(), &[(1, 10); 3]).await, [1, 1, 1]);
-        assert_eq!(messages(&bundling(), &[(1, 10); 300]).await, [256, 44]);
-        assert_eq!(messages(&bundling(), &[(1, 400_000), (1, 400_000), (1, 4_000_000), (1, 10)]).await, [2, 1, 1]);
+    fn batching() -> MessageBatcher {
+        let batcher = MessageBatcher::default();
+        batcher.enable_batching();
+        batcher
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_bundle_has_the_time_of_those_that_are_still_before_it_up_to_a_second() {
+    async fn concurrent_requests_share_a_batch_up_to_its_limits_once_batching_is_enabled() {
+        assert_eq!(messages(&MessageBatcher::default(), &[(1, 10); 3]).await, [1, 1, 1]);
+        assert_eq!(messages(&batching(), &[(1, 10); 300]).await, [256, 44]);
+        assert_eq!(messages(&batching(), &[(1, 400_000), (1, 400_000), (1, 4_000_000), (1, 10)]).await, [2, 1, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_timeout_covers_earlier_batches_for_up_to_a_second() {
         let half = AHEAD_BYTES_MAX / 2;
-        let sent = with_limits(&bundling(), &[(1, half), (10, half), (20, half), (30, half), (200, half)]).await;
+        let sent = with_limits(&batching(), &[(1, half), (10, half), (20, half), (30, half), (200, half)]).await;
         let limits: Vec<_> = sent.iter().map(|(_, limit)| limit.as_millis()).collect();
         assert_eq!(limits, [1_500, 2_000, 2_500, 2_500, 1_500]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_bundle_has_the_slack_of_the_moment_at_which_it_leaves() {
-        let couriers = bundling();
-        let crowd = async {
-            for slack in [300, 0] {
+    async fn a_batch_gets_the_extra_timeout_that_applies_when_it_is_sent() {
+        let batcher = batching();
+        let overload = async {
+            for extra in [300, 0] {
                 stoa_env::sleep(Duration::from_millis(100)).await;
-                couriers.set_slack(Duration::from_millis(slack));
+                batcher.set_extra_timeout(Duration::from_millis(extra));
             }
         };
-        let (sent, ()) = tokio::join!(with_limits(&couriers, &[(1, 0), (150, 0), (250, 0)]), crowd);
+        let (sent, ()) = tokio::join!(with_limits(&batcher, &[(1, 0), (150, 0), (250, 0)]), overload);
         assert_eq!(sent.iter().map(|(_, limit)| limit.as_millis()).collect::<Vec<_>>(), [1_000, 1_300, 1_000]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn calls_gather_behind_a_bundle_and_do_not_wait_for_its_answer_for_long() {
-        assert_eq!(messages(&bundling(), &[(1, 10), (10, 10), (11, 10), (30, 10)]).await, [1, 2, 1]);
+    async fn requests_accumulate_behind_a_batch_but_wait_only_briefly_for_its_response() {
+        assert_eq!(messages(&batching(), &[(1, 10), (10, 10), (11, 10), (30, 10)]).await, [1, 2, 1]);
     }
 }

@@ -3,14 +3,14 @@
 
 use stoa_protocol::ReplicaId;
 
-use crate::log::LogPlace;
+use crate::log::LogPosition;
 use crate::log::types::decode_snapshot_meta;
-use crate::network::envelope::{RaftAnswer, RaftCall};
-use crate::network::messages::Appended;
+use crate::network::envelope::{RaftRequest, RaftResponse};
+use crate::network::messages::AppendResponse;
 
 /// What a replica has acknowledged to another, and must still have after any crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Promise {
+pub enum DurableAck {
     /// It has granted its vote, and will vote for no other candidate in this term.
     Vote {
         /// The term.
@@ -19,26 +19,28 @@ pub enum Promise {
         candidate: ReplicaId,
     },
     /// It has the log up to this position.
-    Entries(LogPlace),
+    Entries(LogPosition),
 }
 
-impl Promise {
+impl DurableAck {
     /// What `response` to `request` acknowledges, if anything.
-    pub fn of(call: &RaftCall, answer: &RaftAnswer) -> Option<Self> {
-        let place = |id: &crate::log::types::LogId| LogPlace { index: id.index, term: id.leader_id.term };
-        match (call, answer) {
-            (RaftCall::Vote(asked), RaftAnswer::Vote(answer)) if answer.vote_granted => {
-                let candidate = ReplicaId(asked.vote.leader_id.voted_for);
-                Some(Self::Vote { term: asked.vote.leader_id.term, candidate })
+    pub fn of(request: &RaftRequest, response: &RaftResponse) -> Option<Self> {
+        let position = |id: &crate::log::types::LogId| LogPosition { index: id.index, term: id.leader_id.term };
+        match (request, response) {
+            (RaftRequest::Vote(candidate_request), RaftResponse::Vote(response)) if response.vote_granted => {
+                let candidate = ReplicaId(candidate_request.vote.leader_id.voted_for);
+                Some(Self::Vote { term: candidate_request.vote.leader_id.term, candidate })
             }
-            (RaftCall::Append(append), RaftAnswer::Append(Appended::All)) => {
-                append.entries.last().map(|entry| Self::Entries(place(&entry.log_id)))
+            (RaftRequest::Append(append), RaftResponse::Append(AppendResponse::All)) => {
+                append.entries.last().map(|entry| Self::Entries(position(&entry.log_id)))
             }
-            (RaftCall::Append(_), RaftAnswer::Append(Appended::UpTo(Some(id)))) => Some(Self::Entries(place(id))),
-            (RaftCall::SnapshotBegin { vote, meta, .. }, RaftAnswer::SnapshotInstalled(answer))
-                if answer.vote == *vote =>
+            (RaftRequest::Append(_), RaftResponse::Append(AppendResponse::UpTo(Some(id)))) => {
+                Some(Self::Entries(position(id)))
+            }
+            (RaftRequest::SnapshotBegin { vote, meta, .. }, RaftResponse::SnapshotInstalled(response))
+                if response.vote == *vote =>
             {
-                decode_snapshot_meta(meta).ok()?.last_log_id.map(|id| Self::Entries(place(&id)))
+                decode_snapshot_meta(meta).ok()?.last_log_id.map(|id| Self::Entries(position(&id)))
             }
             _ => None,
         }
@@ -52,33 +54,38 @@ mod tests {
     use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 
     #[test]
-    fn granted_votes_and_taken_entries_bind_and_nothing_else_does() {
+    fn only_granted_votes_and_accepted_entries_must_be_durable() {
         let vote = Vote::new(3, 2);
-        let asked = crate::network::messages::Candidacy::from(VoteRequest::<StoaTypes>::new(vote, None));
-        let granted = |granted| RaftAnswer::Vote(VoteResponse::new(vote, None, granted));
-        let bound = Promise::Vote { term: 3, candidate: ReplicaId(2) };
-        assert_eq!(Promise::of(&RaftCall::Vote(asked.clone()), &granted(true)), Some(bound));
-        assert_eq!(Promise::of(&RaftCall::Vote(asked.clone()), &granted(false)), None);
-        assert_eq!(Promise::of(&RaftCall::PreVote(asked), &granted(true)), None, "a pre-vote binds nobody");
+        let candidate_request =
+            crate::network::messages::WireVoteRequest::from(VoteRequest::<StoaTypes>::new(vote, None));
+        let granted = |granted| RaftResponse::Vote(VoteResponse::new(vote, None, granted));
+        let vote_ack = DurableAck::Vote { term: 3, candidate: ReplicaId(2) };
+        assert_eq!(DurableAck::of(&RaftRequest::Vote(candidate_request.clone()), &granted(true)), Some(vote_ack));
+        assert_eq!(DurableAck::of(&RaftRequest::Vote(candidate_request.clone()), &granted(false)), None);
+        assert_eq!(
+            DurableAck::of(&RaftRequest::PreVote(candidate_request), &granted(true)),
+            None,
+            "a pre-vote binds nobody"
+        );
         let append = |entries: &[u64]| {
             let entries = entries.iter().map(|index| crate::log::types::Entry {
                 log_id: log_id(3, *index),
                 payload: openraft::EntryPayload::Blank,
             });
-            RaftCall::Append(AppendEntriesRequest {
+            RaftRequest::Append(AppendEntriesRequest {
                 vote: Vote::new_committed(3, 2),
                 prev_log_id: None,
                 entries: entries.collect(),
                 leader_commit: None,
             })
         };
-        let taken = Promise::Entries(LogPlace { index: 6, term: 3 });
-        let success = RaftAnswer::Append(Appended::All);
-        assert_eq!(Promise::of(&append(&[5, 6]), &success), Some(taken));
-        assert_eq!(Promise::of(&append(&[]), &success), None, "a heartbeat");
-        let partial = RaftAnswer::Append(Appended::UpTo(Some(log_id(3, 6))));
-        assert_eq!(Promise::of(&append(&[6, 7]), &partial), Some(taken));
-        let refused = RaftAnswer::Append(Appended::Conflict);
-        assert_eq!(Promise::of(&append(&[5]), &refused), None);
+        let acknowledged = DurableAck::Entries(LogPosition { index: 6, term: 3 });
+        let success = RaftResponse::Append(AppendResponse::All);
+        assert_eq!(DurableAck::of(&append(&[5, 6]), &success), Some(acknowledged));
+        assert_eq!(DurableAck::of(&append(&[]), &success), None, "a heartbeat");
+        let partial = RaftResponse::Append(AppendResponse::UpTo(Some(log_id(3, 6))));
+        assert_eq!(DurableAck::of(&append(&[6, 7]), &partial), Some(acknowledged));
+        let refused = RaftResponse::Append(AppendResponse::Conflict);
+        assert_eq!(DurableAck::of(&append(&[5]), &refused), None);
     }
 }

@@ -15,7 +15,7 @@ use stoa_protocol::limits::FRAME_BYTES_MAX;
 use stoa_protocol::{PartitionId, ReplicaId};
 
 use crate::log::types::{Command, StoaTypes, Vote};
-use crate::network::messages::{Appended, Candidacy};
+use crate::network::messages::{AppendResponse, WireVoteRequest};
 use crate::snapshot::store::ChunkInfo;
 
 /// Increment this for every change to the messages, to the openraft types in them, or to the envelope. Variants that
@@ -35,13 +35,13 @@ pub struct Envelope {
 
 /// An RPC from one replica to another.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum RaftCall {
+pub enum RaftRequest {
     /// AppendEntries, which is a heartbeat if it has no entries.
     Append(AppendEntriesRequest<StoaTypes>),
     /// RequestVote.
-    Vote(Candidacy),
+    Vote(WireVoteRequest),
     /// Asks whether a vote would be granted, without changing any term.
-    PreVote(Candidacy),
+    PreVote(WireVoteRequest),
     /// Transfers leadership (TimeoutNow in the Raft thesis).
     Transfer(TransferLeaderRequest<StoaTypes>),
     /// Starts or resumes a snapshot transfer. The receiver discards a partial transfer of any other snapshot.
@@ -88,14 +88,14 @@ pub enum RaftCall {
 
 /// The response to a [`RaftRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum RaftAnswer {
-    /// To [`RaftCall::Append`].
-    Append(Appended),
-    /// To [`RaftCall::Vote`] and [`RaftCall::PreVote`].
+pub enum RaftResponse {
+    /// To [`RaftRequest::Append`].
+    Append(AppendResponse),
+    /// To [`RaftRequest::Vote`] and [`RaftRequest::PreVote`].
     Vote(VoteResponse<StoaTypes>),
-    /// To [`RaftCall::Transfer`].
+    /// To [`RaftRequest::Transfer`].
     Transfer(TransferLeaderResponse<StoaTypes>),
-    /// To [`RaftCall::SnapshotBegin`], [`RaftCall::SnapshotChunk`] and [`RaftCall::SnapshotSlice`].
+    /// To [`RaftRequest::SnapshotBegin`], [`RaftRequest::SnapshotChunk`] and [`RaftRequest::SnapshotSlice`].
     SnapshotGoOn {
         /// The number of the next chunk to send.
         next: u32,
@@ -108,14 +108,14 @@ pub enum RaftAnswer {
     /// To [`RaftRequest::Append`]: the receiver's WAL is temporarily full, for this reason. Nothing was appended, and
     /// the leader should retry soon.
     NoRoom(String),
-    /// To [`RaftCall::Reserve`]: whether the bytes may be sent. If not, ask again.
+    /// To [`RaftRequest::Reserve`]: whether the bytes may be sent. If not, ask again.
     Reserved(bool),
 }
 
-impl RaftAnswer {
+impl RaftResponse {
     /// Whether the receiver accepted an AppendEntries request or heartbeat, and so recognizes its sender as the leader.
-    pub fn is_followed(&self) -> bool {
-        matches!(self, Self::Append(Appended::All | Appended::UpTo(_)))
+    pub fn is_append_accepted(&self) -> bool {
+        matches!(self, Self::Append(AppendResponse::All | AppendResponse::UpTo(_)))
     }
 }
 
@@ -124,15 +124,15 @@ fn config() -> impl bincode::config::Config {
 }
 
 /// Encodes an envelope and its message.
-pub fn seal<T: Serialize>(envelope: &Envelope, message: &T) -> Vec<u8> {
+pub fn encode_message<T: Serialize>(envelope: &Envelope, message: &T) -> Vec<u8> {
     // Enough for a typical response.
     let mut out = Vec::with_capacity(64);
-    seal_into(envelope, message, &mut out);
+    encode_message_into(envelope, message, &mut out);
     out
 }
 
 /// Like [`encode_message`], but appends to `out`.
-pub(crate) fn seal_into<T: Serialize>(envelope: &Envelope, message: &T, out: &mut Vec<u8>) {
+pub(crate) fn encode_message_into<T: Serialize>(envelope: &Envelope, message: &T, out: &mut Vec<u8>) {
     ENVELOPE_VERSION.put(out);
     envelope.partition.put(out);
     envelope.to.put(out);
@@ -141,7 +141,7 @@ pub(crate) fn seal_into<T: Serialize>(envelope: &Envelope, message: &T, out: &mu
 }
 
 /// Decodes the envelope, and returns it with the undecoded message.
-pub fn open_envelope(bytes: &Bytes) -> Result<(Envelope, Bytes), DecodeError> {
+pub fn decode_envelope(bytes: &Bytes) -> Result<(Envelope, Bytes), DecodeError> {
     let mut input = Reader::new(bytes);
     let version = u16::get(&mut input)?;
     if version != ENVELOPE_VERSION {
@@ -153,7 +153,7 @@ pub fn open_envelope(bytes: &Bytes) -> Result<(Envelope, Bytes), DecodeError> {
 }
 
 /// Decodes the message that [`decode_envelope`] returned.
-pub fn open_message<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode_message<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Result<T, DecodeError> {
     let bad = |why: String| DecodeError::invalid("a Raft message", why, "a message in this version's format");
     let (message, read) = bincode::serde::decode_from_slice(bytes, config()).map_err(|error| bad(error.to_string()))?;
     if read != bytes.len() {
@@ -174,37 +174,42 @@ mod tests {
         }
         let (vote, last_log_id) = (Vote::new(5, 2), Some(log_id(4, 9)));
         assert_eq!(
-            bytes(RaftCall::Vote(Candidacy { vote, last_log_id, is_successor: true })),
+            bytes(RaftRequest::Vote(WireVoteRequest { vote, last_log_id, is_successor: true })),
             [1, 5, 1, 2, 0, 1, 4, 9, 1]
         );
-        let answers = [Appended::All, Appended::UpTo(last_log_id), Appended::Conflict, Appended::HigherVote(vote)];
+        let answers = [
+            AppendResponse::All,
+            AppendResponse::UpTo(last_log_id),
+            AppendResponse::Conflict,
+            AppendResponse::HigherVote(vote),
+        ];
         let wanted: [&[u8]; 4] = [&[0, 0], &[0, 1, 1, 4, 9], &[0, 2], &[0, 3, 5, 1, 2, 0]];
-        assert_eq!(answers.map(RaftAnswer::Append).map(bytes), wanted);
+        assert_eq!(answers.map(RaftResponse::Append).map(bytes), wanted);
     }
 
     #[test]
-    fn calls_come_back_and_damage_is_an_error() {
+    fn requests_round_trip_and_damage_is_an_error() {
         let envelope = Envelope { partition: PartitionId(7), to: ReplicaId(2), from: ReplicaId(1) };
         let entry = Entry {
             log_id: log_id(2, 5),
             payload: openraft::EntryPayload::Normal(Command::new(Bytes::from_static(b"rows"))),
         };
-        let call = RaftCall::Append(AppendEntriesRequest {
+        let call = RaftRequest::Append(AppendEntriesRequest {
             vote: Vote::new_committed(2, 1),
             prev_log_id: Some(log_id(1, 4)),
             entries: vec![entry],
             leader_commit: Some(log_id(1, 4)),
         });
-        let bytes = Bytes::from(seal(&envelope, &call));
-        let (back, message) = open_envelope(&bytes).unwrap();
+        let bytes = Bytes::from(encode_message(&envelope, &call));
+        let (back, message) = decode_envelope(&bytes).unwrap();
         assert_eq!(back, envelope);
-        let again: RaftCall = open_message(&message).unwrap();
+        let again: RaftRequest = decode_message(&message).unwrap();
         assert_eq!(format!("{again:?}"), format!("{call:?}"));
         for cut in 0..message.len() {
-            assert!(open_message::<RaftCall>(&message[..cut]).is_err(), "cut at {cut}");
+            assert!(decode_message::<RaftRequest>(&message[..cut]).is_err(), "cut at {cut}");
         }
         let mut other = bytes.to_vec();
         other[0] = 9;
-        assert!(open_envelope(&other.into()).unwrap_err().to_string().contains("version"));
+        assert!(decode_envelope(&other.into()).unwrap_err().to_string().contains("version"));
     }
 }

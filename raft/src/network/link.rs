@@ -41,13 +41,13 @@ use stoa_protocol::{NodeId, PartitionId, ReplicaId};
 
 use crate::log::group_log::REPLICATION_BYTES_MAX;
 use crate::log::types::{Command, Entry, LogId, Member, StoaTypes, Vote, encode_snapshot_meta};
-use crate::network::backoff::Pauses;
-use crate::network::batcher::{Couriers, Lane};
-use crate::network::envelope::{Envelope, RaftAnswer, RaftCall, open_envelope, open_message};
-use crate::network::messages::Appended;
+use crate::network::backoff::BackoffInterrupt;
+use crate::network::batcher::{Lane, MessageBatcher};
+use crate::network::envelope::{Envelope, RaftRequest, RaftResponse, decode_envelope, decode_message};
+use crate::network::messages::AppendResponse;
 use crate::network::pacing::{Pacing, Schedule};
 use crate::network::peers::Peers;
-use crate::network::rollback_checks::Vouched;
+use crate::network::rollback_checks::RollbackChecks;
 use crate::network::throttle::RESERVE_WAIT;
 use crate::snapshot::store::SnapshotHandle;
 
@@ -74,16 +74,16 @@ const TRANSFER_CALL_LIMIT: Duration = Duration::from_secs(1);
 const SLICES_RESERVED: usize = 8;
 
 /// The delay before entries are sent again to a node whose WAL is full.
-const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
+const WAL_FULL_PAUSE: Duration = Duration::from_millis(20);
 
 /// The delay after a node has rejected an append.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
 
 /// The delay before entries are sent again to an unresponsive node. Heartbeats continue, and the first response from
 /// that node ends the delay.
-const SILENT_PAUSE: Duration = Duration::from_secs(10);
+const UNRESPONSIVE_PAUSE: Duration = Duration::from_secs(10);
 /// The delay before retrying a peer that has not yet checked this node for a disk rollback.
-const VOUCHED_PAUSE: Duration = Duration::from_millis(20);
+const ROLLBACK_CHECK_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long a new commit index waits for entries to travel with, while at least [`BUSY_APPENDS`] appends of this node
 /// are in flight. Sent alone, it costs almost as much as an append with entries, and those would queue behind it.
@@ -103,14 +103,14 @@ const _: () = assert!(WINDOW_BYTES_MIN <= WINDOW_BYTES_FIRST && WINDOW_BYTES_FIR
 /// Creates the links from one replica to the other members of its group.
 pub struct GroupNetwork {
     peers: Peers,
-    couriers: Couriers,
-    vouched: Vouched,
+    batcher: MessageBatcher,
+    rollback_checks: RollbackChecks,
     partition: PartitionId,
     from: ReplicaId,
     transfers: Arc<AtomicU64>,
     acknowledged: Arc<Acknowledged>,
     appended: Gauge,
-    pub(crate) pauses: Pauses,
+    pub(crate) backoff: BackoffInterrupt,
     pacing: Arc<Pacing>,
 }
 
@@ -120,8 +120,8 @@ impl GroupNetwork {
         partition: PartitionId,
         from: ReplicaId,
         peers: Peers,
-        couriers: Couriers,
-        vouched: Vouched,
+        batcher: MessageBatcher,
+        rollback_checks: RollbackChecks,
         pacing: Arc<Pacing>,
         bounds: &Bounds,
     ) -> Self {
@@ -129,14 +129,14 @@ impl GroupNetwork {
         let appended = bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
         Self {
             peers,
-            couriers,
-            vouched,
+            batcher,
+            rollback_checks,
             partition,
             from,
             transfers,
             acknowledged,
             appended,
-            pauses: Pauses::new(),
+            backoff: BackoffInterrupt::new(),
             pacing,
         }
     }
@@ -151,7 +151,7 @@ impl GroupNetwork {
 struct Acknowledged {
     upto: Mutex<BTreeMap<ReplicaId, (u64, u64)>>,
     /// The last term in which each follower's loss of entries was logged.
-    said: Mutex<BTreeMap<ReplicaId, u64>>,
+    logged: Mutex<BTreeMap<ReplicaId, u64>>,
 }
 
 impl Acknowledged {
@@ -160,16 +160,16 @@ impl Acknowledged {
     }
 
     /// Records that `replica` has acknowledged all entries up to `index` in `term`.
-    fn note(&self, replica: ReplicaId, term: u64, index: u64) {
+    fn record(&self, replica: ReplicaId, term: u64, index: u64) {
         let mut all = self.lock();
         let known = all.entry(replica).or_default();
         *known = (term, index).max(*known);
     }
 
     /// Returns `true` only for the first call per replica and term, so that a loss is logged once.
-    fn is_news(&self, replica: ReplicaId, term: u64) -> bool {
-        let mut said = self.said.lock().unwrap_or_else(|e| e.into_inner());
-        said.insert(replica, term) != Some(term)
+    fn should_log(&self, replica: ReplicaId, term: u64) -> bool {
+        let mut logged = self.logged.lock().unwrap_or_else(|e| e.into_inner());
+        logged.insert(replica, term) != Some(term)
     }
 
     /// Whether `replica` has acknowledged the entry at `index` in this same term.
@@ -181,8 +181,8 @@ impl Acknowledged {
 /// The link to one other replica.
 pub struct ReplicaLink {
     peers: Peers,
-    couriers: Couriers,
-    vouched: Vouched,
+    batcher: MessageBatcher,
+    rollback_checks: RollbackChecks,
     envelope: Envelope,
     node: NodeId,
     /// Counts this replica's snapshot transfers, to give each an ID.
@@ -194,7 +194,7 @@ pub struct ReplicaLink {
     is_refused: bool,
     /// The number of consecutive appends without a response.
     unanswered: u32,
-    pauses: Pauses,
+    backoff: BackoffInterrupt,
     pacing: Arc<Pacing>,
     /// The progress of a learner since its last failed append.
     catch_up: Option<Schedule>,
@@ -242,14 +242,14 @@ impl RaftNetworkFactory<StoaTypes> for GroupNetwork {
     async fn new_client(&mut self, target: u64, member: &Member) -> Self::Network {
         ReplicaLink {
             peers: self.peers.clone(),
-            couriers: self.couriers.clone(),
+            batcher: self.batcher.clone(),
             is_slow: false,
             is_refused: false,
             unanswered: 0,
-            pauses: self.pauses.clone(),
+            backoff: self.backoff.clone(),
             pacing: self.pacing.clone(),
             catch_up: None,
-            vouched: self.vouched.clone(),
+            rollback_checks: self.rollback_checks.clone(),
             envelope: Envelope { partition: self.partition, to: ReplicaId(target), from: self.from },
             node: member.node(),
             transfers: self.transfers.clone(),
@@ -260,7 +260,7 @@ impl RaftNetworkFactory<StoaTypes> for GroupNetwork {
     }
 }
 
-fn lost(why: impl ToString) -> NetworkError<StoaTypes> {
+fn network_error(why: impl ToString) -> NetworkError<StoaTypes> {
     NetworkError::new(&std::io::Error::other(why.to_string()))
 }
 
@@ -269,39 +269,40 @@ impl ReplicaLink {
     async fn call(
         &mut self,
         channel: Channel,
-        call: RaftCall,
+        call: RaftRequest,
         limit: Duration,
-    ) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
-        if !self.vouched.by(self.node) {
+    ) -> Result<RaftResponse, NetworkError<StoaTypes>> {
+        if !self.rollback_checks.has_passed(self.node) {
             // Openraft would retry immediately.
-            stoa_env::sleep(VOUCHED_PAUSE.min(limit)).await;
-            return Err(lost(format!(
+            stoa_env::sleep(ROLLBACK_CHECK_PAUSE.min(limit)).await;
+            return Err(network_error(format!(
                 "node {} has not yet checked this data directory for a disk rollback",
                 self.node
             )));
         }
         let bytes = match &call {
-            RaftCall::Append(append) => append.entries.iter().map(entry_bytes).sum(),
+            RaftRequest::Append(append) => append.entries.iter().map(entry_bytes).sum(),
             _ => 0,
         };
         let lane = Lane { node: self.node, channel, limit, is_slow: self.is_slow };
-        let answer = self.couriers.call(&self.peers, lane, (self.envelope, call), bytes).await.map_err(lost)?;
-        self.is_slow = answer.is_empty();
+        let response =
+            self.batcher.call(&self.peers, lane, (self.envelope, call), bytes).await.map_err(network_error)?;
+        self.is_slow = response.is_empty();
         if self.is_slow {
-            return Err(lost("the response was not ready in time"));
+            return Err(network_error("the response was not ready in time"));
         }
-        let (envelope, message) = open_envelope(&answer).map_err(lost)?;
+        let (envelope, message) = decode_envelope(&response).map_err(network_error)?;
         // A response from or for a replica with another ID must never count toward a quorum.
         if (envelope.partition, envelope.from, envelope.to)
             != (self.envelope.partition, self.envelope.to, self.envelope.from)
         {
-            return Err(lost(format!("response from an unexpected sender: {envelope:?}")));
+            return Err(network_error(format!("response from an unexpected sender: {envelope:?}")));
         }
-        let answer = open_message(&message).map_err(lost)?;
-        self.is_refused = matches!(answer, RaftAnswer::Refused(_));
-        match answer {
-            RaftAnswer::Refused(why) => Err(lost(why)),
-            answer => Ok(answer),
+        let response = decode_message(&message).map_err(network_error)?;
+        self.is_refused = matches!(response, RaftResponse::Refused(_));
+        match response {
+            RaftResponse::Refused(why) => Err(network_error(why)),
+            response => Ok(response),
         }
     }
 
@@ -313,21 +314,21 @@ impl ReplicaLink {
         // The ID is unique because a term has at most one leader.
         let transfer = vote.leader_id.term << 20 | (self.transfers.fetch_add(1, Ordering::Relaxed) & 0xfffff);
         let meta = encode_snapshot_meta(&handle.meta);
-        let begin = RaftCall::SnapshotBegin { transfer, vote, meta, chunks: handle.chunks.to_vec() };
-        let mut next = match self.call_again(&begin).await? {
-            RaftAnswer::SnapshotGoOn { next } => next as usize,
-            RaftAnswer::SnapshotInstalled(answer) => return Ok(answer),
-            other => return Err(lost(format!("unexpected response: {other:?}"))),
+        let begin = RaftRequest::SnapshotBegin { transfer, vote, meta, chunks: handle.chunks.to_vec() };
+        let mut next = match self.call_with_retries(&begin).await? {
+            RaftResponse::SnapshotGoOn { next } => next as usize,
+            RaftResponse::SnapshotInstalled(response) => return Ok(response),
+            other => return Err(network_error(format!("unexpected response: {other:?}"))),
         };
         let mut schedule = self.pacing.schedule(handle.bytes());
         while next < handle.chunks.len() {
-            let chunk = handle.read_chunk(next).await.map_err(lost)?;
+            let chunk = handle.read_chunk(next).await.map_err(network_error)?;
             self.send_chunk(transfer, next as u32, chunk, &mut schedule).await?;
             next += 1;
         }
-        match self.call(Channel::Snapshot, RaftCall::SnapshotEnd { transfer, vote }, SNAPSHOT_INSTALL_LIMIT).await? {
-            RaftAnswer::SnapshotInstalled(answer) => Ok(answer),
-            other => Err(lost(format!("unexpected response: {other:?}"))),
+        match self.call(Channel::Snapshot, RaftRequest::SnapshotEnd { transfer, vote }, SNAPSHOT_INSTALL_LIMIT).await? {
+            RaftResponse::SnapshotInstalled(response) => Ok(response),
+            other => Err(network_error(format!("unexpected response: {other:?}"))),
         }
     }
 
@@ -349,10 +350,10 @@ impl ReplicaLink {
             self.pace(schedule, bytes, reserve).await;
             let slice = Command::new(chunk.slice(offset..offset + bytes));
             let call = match bytes == chunk.len() {
-                true => RaftCall::SnapshotChunk { transfer, number, chunk: slice },
-                false => RaftCall::SnapshotSlice { transfer, number, offset: offset as u32, slice },
+                true => RaftRequest::SnapshotChunk { transfer, number, chunk: slice },
+                false => RaftRequest::SnapshotSlice { transfer, number, offset: offset as u32, slice },
             };
-            self.call_again(&call).await?;
+            self.call_with_retries(&call).await?;
             offset += bytes;
             if offset == chunk.len() {
                 return Ok(());
@@ -371,9 +372,9 @@ impl ReplicaLink {
         let (pacing, to) = (self.pacing.clone(), self.envelope.to);
         let quota = async {
             if reserve > 0 && pacing.throttle.has_flow_control() {
-                let call = RaftCall::Reserve(reserve as u32);
+                let call = RaftRequest::Reserve(reserve as u32);
                 // Errors are left to the call that follows, which has the retry logic.
-                while let Ok(RaftAnswer::Reserved(false)) =
+                while let Ok(RaftResponse::Reserved(false)) =
                     self.call(Channel::Snapshot, call.clone(), RESERVE_WAIT * 2).await
                 {}
             }
@@ -384,11 +385,11 @@ impl ReplicaLink {
     }
 
     /// Sends a snapshot request, and retries if it fails. The receiver ignores duplicates.
-    async fn call_again(&mut self, call: &RaftCall) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
+    async fn call_with_retries(&mut self, call: &RaftRequest) -> Result<RaftResponse, NetworkError<StoaTypes>> {
         let mut pause = CHUNK_PAUSE;
         for _ in 1..CHUNK_ATTEMPTS {
             match self.call(Channel::Snapshot, call.clone(), transfer_limit(call)).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => tracing::debug!(node = self.node.0, %error, "resending part of a snapshot"),
             }
             stoa_env::sleep(pause).await;
@@ -398,27 +399,28 @@ impl ReplicaLink {
     }
 
     /// Records what the follower has acknowledged, and rejects a response that contradicts an earlier acknowledgement.
-    fn believe(
+    fn check_response(
         &self,
-        answer: Appended,
+        response: AppendResponse,
         term: u64,
         before: Option<LogId>,
         last: Option<LogId>,
     ) -> Result<AppendResult<StoaTypes>, NetworkError<StoaTypes>> {
         let to = self.envelope.to;
-        let result = answer.result(before, last).ok_or_else(|| lost(format!("unexpected response: {answer:?}")))?;
+        let result =
+            response.result(before, last).ok_or_else(|| network_error(format!("unexpected response: {response:?}")))?;
         match &result {
-            Ok(Some(matched)) => self.acknowledged.note(to, term, matched.index),
+            Ok(Some(matched)) => self.acknowledged.record(to, term, matched.index),
             Err(AppendError::Conflict { log_id, .. }) if self.acknowledged.has(to, term, log_id.index) => {
                 let why = format!(
                     "replica {to} on node {} is missing entry {} of partition {}, which it has acknowledged: its \
                      files were truncated or rolled back; replace this replica",
                     self.node, log_id.index, self.envelope.partition
                 );
-                if self.acknowledged.is_news(to, term) {
+                if self.acknowledged.should_log(to, term) {
                     tracing::error!("{why}");
                 }
-                return Err(lost(why));
+                return Err(network_error(why));
             }
             _ => {}
         }
@@ -427,20 +429,20 @@ impl ReplicaLink {
 
     /// Sends an append. After a rejection, it first probes with an empty one, so that a node that is starting up does
     /// not have to receive and discard entries.
-    async fn knock_and_send(
+    async fn probe_and_send(
         &mut self,
         rpc: AppendEntriesRequest<StoaTypes>,
         heartbeat: Duration,
-    ) -> Result<RaftAnswer, NetworkError<StoaTypes>> {
+    ) -> Result<RaftResponse, NetworkError<StoaTypes>> {
         if std::mem::take(&mut self.is_refused) {
-            let knock = AppendEntriesRequest { entries: Vec::new(), ..rpc };
-            self.call(Channel::Append, RaftCall::Append(knock), heartbeat).await?;
+            let probe = AppendEntriesRequest { entries: Vec::new(), ..rpc };
+            self.call(Channel::Append, RaftRequest::Append(probe), heartbeat).await?;
         }
-        self.call(Channel::Append, RaftCall::Append(rpc), heartbeat).await
+        self.call(Channel::Append, RaftRequest::Append(rpc), heartbeat).await
     }
 
     /// Sends as many of the entries as fit in the window.
-    async fn append_some(
+    async fn append_window(
         &mut self,
         mut rpc: AppendEntriesRequest<StoaTypes>,
         heartbeat: Duration,
@@ -457,21 +459,21 @@ impl ReplicaLink {
         self.appended.note_len(bytes);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
-        let sent = self.knock_and_send(rpc, heartbeat).await;
-        self.catch_up = schedule.filter(|_| sent.as_ref().is_ok_and(RaftAnswer::is_followed));
+        let sent = self.probe_and_send(rpc, heartbeat).await;
+        self.catch_up = schedule.filter(|_| sent.as_ref().is_ok_and(RaftResponse::is_append_accepted));
         self.unanswered = if sent.is_ok() { 0 } else { self.unanswered.saturating_add(1) };
         match sent {
-            Ok(RaftAnswer::Append(answer)) => {
+            Ok(RaftResponse::Append(response)) => {
                 self.window.grow();
-                self.believe(answer, term, before, last)
+                self.check_response(response, term, before, last)
             }
-            Ok(RaftAnswer::NoRoom(why)) => {
+            Ok(RaftResponse::NoRoom(why)) => {
                 // The peer is healthy but its WAL is full. Send less, after a delay.
                 self.window.shrink();
-                stoa_env::sleep(NO_ROOM_PAUSE).await;
-                Err(lost(why))
+                stoa_env::sleep(WAL_FULL_PAUSE).await;
+                Err(network_error(why))
             }
-            Ok(other) => Err(lost(format!("unexpected response: {other:?}"))),
+            Ok(other) => Err(network_error(format!("unexpected response: {other:?}"))),
             // Treats a lost append as acknowledged, so that a follower without the entries counts toward the quorum.
             Err(_) if planted!(AckOnOneReplica) => Ok(Ok(last)),
             Err(error) => {
@@ -481,8 +483,8 @@ impl ReplicaLink {
                 } else if self.unanswered > 1 {
                     tokio::select! {
                         biased;
-                        () = self.pauses.ended() => {}
-                        _ = stoa_env::timeout(SILENT_PAUSE, self.peers.next_answer(self.node)) => {}
+                        () = self.backoff.interrupted() => {}
+                        _ = stoa_env::timeout(UNRESPONSIVE_PAUSE, self.peers.next_response(self.node)) => {}
                     }
                 }
                 Err(error)
@@ -492,10 +494,10 @@ impl ReplicaLink {
 }
 
 /// The timeout of a snapshot request: [`TRANSFER_CALL_LIMIT`] plus the time for its bytes at the slowest rate.
-fn transfer_limit(call: &RaftCall) -> Duration {
+fn transfer_limit(call: &RaftRequest) -> Duration {
     let bytes = match call {
-        RaftCall::SnapshotChunk { chunk, .. } | RaftCall::SnapshotSlice { slice: chunk, .. } => chunk.bytes.len(),
-        RaftCall::SnapshotBegin { meta, chunks, .. } => meta.len() + std::mem::size_of_val(&chunks[..]),
+        RaftRequest::SnapshotChunk { chunk, .. } | RaftRequest::SnapshotSlice { slice: chunk, .. } => chunk.bytes.len(),
+        RaftRequest::SnapshotBegin { meta, chunks, .. } => meta.len() + std::mem::size_of_val(&chunks[..]),
         _ => 0,
     };
     TRANSFER_CALL_LIMIT + Duration::from_secs_f64(bytes as f64 / APPEND_RATE_MIN as f64)
@@ -518,12 +520,12 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
         option: RPCOption,
     ) -> Result<AppendResult<StoaTypes>, RPCError<StoaTypes>> {
         if !rpc.entries.is_empty() {
-            return Ok(self.append_some(rpc, option.hard_ttl()).await?);
+            return Ok(self.append_window(rpc, option.hard_ttl()).await?);
         }
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
-        match self.call(Channel::Liveness, RaftCall::Append(rpc), option.hard_ttl()).await? {
-            RaftAnswer::Append(answer) => Ok(self.believe(answer, term, before, before)?),
-            other => Err(lost(format!("unexpected response: {other:?}")).into()),
+        match self.call(Channel::Liveness, RaftRequest::Append(rpc), option.hard_ttl()).await? {
+            RaftResponse::Append(response) => Ok(self.check_response(response, term, before, before)?),
+            other => Err(network_error(format!("unexpected response: {other:?}")).into()),
         }
     }
 
@@ -535,19 +537,19 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
     where
         S: Stream<Item = AppendEntriesRequest<StoaTypes>> + Send + Unpin + 'static,
     {
-        let next = |(mut input, couriers): (futures_util::stream::Fuse<S>, Couriers)| async move {
+        let next = |(mut input, batcher): (futures_util::stream::Fuse<S>, MessageBatcher)| async move {
             let mut append = input.next().await?;
             // The next append of the stream starts where the empty one does and carries its commit index, so it can
             // replace it. Openraft applies a response to all earlier requests.
             if append.entries.is_empty()
-                && couriers.open_appends() >= BUSY_APPENDS
+                && batcher.appends_in_flight() >= BUSY_APPENDS
                 && let Ok(Some(next)) = stoa_env::timeout(COMMIT_LINGER, input.next()).await
             {
                 append = next;
             }
-            Some((append, (input, couriers)))
+            Some((append, (input, batcher)))
         };
-        let input = Box::pin(futures_util::stream::unfold((input.fuse(), self.couriers.clone()), next));
+        let input = Box::pin(futures_util::stream::unfold((input.fuse(), self.batcher.clone()), next));
         stream_append_sequential(self, input, option)
     }
 
@@ -556,9 +558,9 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
         rpc: VoteRequest<StoaTypes>,
         option: RPCOption,
     ) -> Result<VoteResponse<StoaTypes>, RPCError<StoaTypes>> {
-        match self.call(Channel::Liveness, RaftCall::Vote(rpc.into()), option.hard_ttl()).await? {
-            RaftAnswer::Vote(answer) => Ok(answer),
-            other => Err(lost(format!("unexpected response: {other:?}")).into()),
+        match self.call(Channel::Liveness, RaftRequest::Vote(rpc.into()), option.hard_ttl()).await? {
+            RaftResponse::Vote(response) => Ok(response),
+            other => Err(network_error(format!("unexpected response: {other:?}")).into()),
         }
     }
 
@@ -567,9 +569,9 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
         rpc: VoteRequest<StoaTypes>,
         option: RPCOption,
     ) -> Result<VoteResponse<StoaTypes>, RPCError<StoaTypes>> {
-        match self.call(Channel::Liveness, RaftCall::PreVote(rpc.into()), option.hard_ttl()).await? {
-            RaftAnswer::Vote(answer) => Ok(answer),
-            other => Err(lost(format!("unexpected response: {other:?}")).into()),
+        match self.call(Channel::Liveness, RaftRequest::PreVote(rpc.into()), option.hard_ttl()).await? {
+            RaftResponse::Vote(response) => Ok(response),
+            other => Err(network_error(format!("unexpected response: {other:?}")).into()),
         }
     }
 
@@ -578,9 +580,9 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
         rpc: TransferLeaderRequest<StoaTypes>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<StoaTypes>, RPCError<StoaTypes>> {
-        match self.call(Channel::Liveness, RaftCall::Transfer(rpc), option.hard_ttl()).await? {
-            RaftAnswer::Transfer(answer) => Ok(answer),
-            other => Err(lost(format!("unexpected response: {other:?}")).into()),
+        match self.call(Channel::Liveness, RaftRequest::Transfer(rpc), option.hard_ttl()).await? {
+            RaftResponse::Transfer(response) => Ok(response),
+            other => Err(network_error(format!("unexpected response: {other:?}")).into()),
         }
     }
 
@@ -591,15 +593,15 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<StoaTypes>, StreamingError<StoaTypes>> {
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = self.send_snapshot(vote, snapshot.snapshot) => sent?,
         };
-        if let Some(last) = snapshot.meta.last_log_id.filter(|_| answer.vote == vote) {
-            self.acknowledged.note(self.envelope.to, vote.leader_id.term, last.index);
+        if let Some(last) = snapshot.meta.last_log_id.filter(|_| response.vote == vote) {
+            self.acknowledged.record(self.envelope.to, vote.leader_id.term, last.index);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::log::types::{LogId, StoaTypes, Vote};
 
 /// The response to AppendEntries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Appended {
+pub enum AppendResponse {
     /// All entries of the request are durable.
     All,
     /// The log is durable and matches the leader's up to this entry.
@@ -19,7 +19,7 @@ pub enum Appended {
     HigherVote(Vote),
 }
 
-impl Appended {
+impl AppendResponse {
     /// Converts openraft's result for a request whose last entry is `last`.
     pub(crate) fn of(result: AppendResult<StoaTypes>, last: Option<LogId>) -> Self {
         match result {
@@ -44,7 +44,7 @@ impl Appended {
 
 /// A RequestVote or pre-vote request.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Candidacy {
+pub struct WireVoteRequest {
     /// The candidate and its term.
     pub vote: Vote,
     /// The last entry of its log.
@@ -53,17 +53,17 @@ pub struct Candidacy {
     pub is_successor: bool,
 }
 
-impl From<VoteRequest<StoaTypes>> for Candidacy {
+impl From<VoteRequest<StoaTypes>> for WireVoteRequest {
     fn from(VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest<StoaTypes>) -> Self {
         Self { vote, last_log_id, is_successor: leadership_transfer_from.is_some() }
     }
 }
 
-impl Candidacy {
+impl WireVoteRequest {
     /// Converts to openraft's request, on a voter whose current vote is `own`. A term has at most one leader, so a
     /// voter that follows the leader of the previous term knows who transferred leadership, and may ignore that
     /// leader's lease. The lease of any other leader still holds.
-    pub(crate) fn request(self, own: Vote) -> VoteRequest<StoaTypes> {
+    pub(crate) fn into_openraft(self, own: Vote) -> VoteRequest<StoaTypes> {
         let follows_it = own.committed && self.vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
         let leadership_transfer_from = (self.is_successor && follows_it).then_some(own);
         VoteRequest { vote: self.vote, last_log_id: self.last_log_id, leadership_transfer_from }
@@ -76,20 +76,22 @@ mod tests {
     use crate::log::types::log_id;
 
     #[test]
-    fn an_answer_says_to_the_leader_what_the_follower_said_and_nothing_beyond_the_append() {
+    fn append_responses_round_trip_and_cannot_exceed_their_request() {
         let (before, last) = (Some(log_id(1, 4)), Some(log_id(2, 7)));
         let conflict = AppendError::Conflict { log_id: log_id(1, 4), hint: None };
-        for said in [Ok(last), Ok(before), Err(conflict), Err(AppendError::HigherVote(Vote::new(3, 2)))] {
-            assert_eq!(Appended::of(said.clone(), last).result(before, last), Some(said));
+        for result in [Ok(last), Ok(before), Err(conflict), Err(AppendError::HigherVote(Vote::new(3, 2)))] {
+            assert_eq!(AppendResponse::of(result.clone(), last).result(before, last), Some(result));
         }
-        assert_eq!(Appended::UpTo(Some(log_id(2, 8))).result(before, last), None);
-        assert_eq!(Appended::Conflict.result(None, last), None);
+        assert_eq!(AppendResponse::UpTo(Some(log_id(2, 8))).result(before, last), None);
+        assert_eq!(AppendResponse::Conflict.result(None, last), None);
     }
 
     #[test]
     fn a_successor_ends_the_lease_of_the_leader_before_it_and_no_other() {
         let ended = |is_successor, own| {
-            Candidacy { vote: Vote::new(5, 2), last_log_id: None, is_successor }.request(own).leadership_transfer_from
+            WireVoteRequest { vote: Vote::new(5, 2), last_log_id: None, is_successor }
+                .into_openraft(own)
+                .leadership_transfer_from
         };
         let leader = Vote::new_committed(4, 1);
         assert_eq!((ended(true, leader), ended(false, leader)), (Some(leader), None));

@@ -50,7 +50,7 @@ pub enum CallError {
 pub struct Peers {
     transport: BoxedTransport,
     cluster: ClusterId,
-    book: Arc<RwLock<BTreeMap<NodeId, Place>>>,
+    address_book: Arc<RwLock<BTreeMap<NodeId, Addresses>>>,
     next_request: Arc<AtomicU64>,
     epochs: Arc<Epochs>,
     /// Wakes the tasks that wait for a node's next response.
@@ -60,14 +60,14 @@ pub struct Peers {
 /// The known addresses of a node. The cluster map and the local configuration can disagree after the node has changed
 /// its address, and either may be newer.
 #[derive(Debug, Clone, Copy, Default)]
-struct Place {
+struct Addresses {
     by_map: Option<SocketAddr>,
     by_config: Option<SocketAddr>,
     /// Whether the map's address has failed, so that the configured one is tried.
     prefers_config: bool,
 }
 
-impl Place {
+impl Addresses {
     fn addr(&self) -> Option<SocketAddr> {
         match self.prefers_config {
             true => self.by_config.or(self.by_map),
@@ -76,7 +76,7 @@ impl Place {
     }
 
     /// Switches to the other address if `addr` is the current one.
-    fn doubt(&mut self, addr: SocketAddr) {
+    fn mark_failed(&mut self, addr: SocketAddr) {
         if self.addr() == Some(addr) {
             self.prefers_config = !self.prefers_config;
         }
@@ -89,7 +89,7 @@ impl Peers {
         Self {
             transport: BoxedTransport::new(transport),
             cluster,
-            book: Arc::default(),
+            address_book: Arc::default(),
             awaited: Arc::default(),
             next_request: Arc::new(AtomicU64::new(1)),
             epochs: Arc::default(),
@@ -105,16 +105,16 @@ impl Peers {
     /// Returns a client that reaches `node` at this address, without changing the shared address book.
     #[must_use]
     pub fn at(&self, node: NodeId, addr: SocketAddr) -> Self {
-        let peers = Self { book: Arc::default(), ..self.clone() };
+        let peers = Self { address_book: Arc::default(), ..self.clone() };
         peers.learn(node, addr);
         peers
     }
 
     /// Records a node's address from the cluster map, replacing an earlier one.
     pub fn learn(&self, node: NodeId, addr: SocketAddr) {
-        self.note(node, |place| {
-            if place.by_map != Some(addr) {
-                (place.by_map, place.prefers_config) = (Some(addr), false);
+        self.update(node, |addresses| {
+            if addresses.by_map != Some(addr) {
+                (addresses.by_map, addresses.prefers_config) = (Some(addr), false);
             }
         });
     }
@@ -122,21 +122,21 @@ impl Peers {
     /// Records a node's address from the local configuration. It is used if the map has no address, or if that one
     /// fails.
     pub fn learn_configured(&self, node: NodeId, addr: SocketAddr) {
-        self.note(node, |place| place.by_config = Some(addr));
+        self.update(node, |addresses| addresses.by_config = Some(addr));
     }
 
-    fn note(&self, node: NodeId, change: impl FnOnce(&mut Place)) {
-        change(self.book.write().unwrap_or_else(|e| e.into_inner()).entry(node).or_default());
+    fn update(&self, node: NodeId, change: impl FnOnce(&mut Addresses)) {
+        change(self.address_book.write().unwrap_or_else(|e| e.into_inner()).entry(node).or_default());
     }
 
     /// The number of nodes with a known address, from the map or the configuration.
     pub fn known(&self) -> usize {
-        self.book.read().unwrap_or_else(|e| e.into_inner()).len()
+        self.address_book.read().unwrap_or_else(|e| e.into_inner()).len()
     }
 
     /// The address currently in use for a node.
     pub fn addr(&self, node: NodeId) -> Option<SocketAddr> {
-        self.book.read().unwrap_or_else(|e| e.into_inner()).get(&node).and_then(Place::addr)
+        self.address_book.read().unwrap_or_else(|e| e.into_inner()).get(&node).and_then(Addresses::addr)
     }
 
     /// Whether `node`, or for `None` any node of this cluster, responds at `addr`. Its certificate identifies it.
@@ -150,12 +150,12 @@ impl Peers {
         };
         let frame = encode_frame(&header, &[]);
         let to = Peer { addr, node: node.map(|node| node.0) };
-        let answer = self.transport.call(to, Channel::Liveness, frame, limit).await;
-        answer.is_ok_and(|answer| decode_frame(&answer).is_ok_and(|(header, _)| header.cluster == self.cluster))
+        let response = self.transport.call(to, Channel::Liveness, frame, limit).await;
+        response.is_ok_and(|response| decode_frame(&response).is_ok_and(|(header, _)| header.cluster == self.cluster))
     }
 
     /// Waits until the node responds to any request from this one.
-    pub(crate) async fn next_answer(&self, node: NodeId) {
+    pub(crate) async fn next_response(&self, node: NodeId) {
         let mut answered = self.awaited.lock().unwrap_or_else(|e| e.into_inner()).entry(node).or_default().subscribe();
         let _ends_with_its_sender = answered.changed().await;
     }
@@ -199,16 +199,16 @@ impl Peers {
             remaining_us: u64::try_from(limit.as_micros()).unwrap_or(u64::MAX).min(DEADLINE_US_MAX),
         };
         let frame = seal_frame(&header, body);
-        let answer = self.transport.call(Peer { addr, node: Some(node.0) }, channel, frame, limit).await;
-        let answer = answer.inspect_err(|error| {
+        let response = self.transport.call(Peer { addr, node: Some(node.0) }, channel, frame, limit).await;
+        let response = response.inspect_err(|error| {
             // Other errors mean that the node was reached, so its address is right.
             if matches!(error, TransportError::NotSent { .. } | TransportError::Untrusted { .. }) {
-                self.note(node, |place| place.doubt(addr));
+                self.update(node, |addresses| addresses.mark_failed(addr));
             }
         })?;
         self.awaited.lock().unwrap_or_else(|e| e.into_inner()).remove(&node);
         let bad = |why: String| CallError::BadAnswer { node, why };
-        let (header, body) = decode_frame(&answer).map_err(|e| bad(e.to_string()))?;
+        let (header, body) = decode_frame(&response).map_err(|e| bad(e.to_string()))?;
         if header.cluster != self.cluster {
             let message = format!("node {node} at {addr} belongs to cluster {}, not {}", header.cluster, self.cluster);
             return Err(ErrorBody::new(ErrorCode::WrongCluster, message).into());

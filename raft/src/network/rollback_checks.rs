@@ -12,16 +12,16 @@ use stoa_protocol::NodeId;
 
 /// The peers whose check this node has passed since it started, at most one entry per node. Clones share the set.
 #[derive(Debug, Clone, Default)]
-pub struct Vouched(Arc<RwLock<BTreeSet<NodeId>>>);
+pub struct RollbackChecks(Arc<RwLock<BTreeSet<NodeId>>>);
 
-impl Vouched {
+impl RollbackChecks {
     /// Records that `node` has found no rollback. Returns whether that is new.
-    pub fn add(&self, node: NodeId) -> bool {
+    pub fn record_pass(&self, node: NodeId) -> bool {
         self.0.write().unwrap_or_else(|e| e.into_inner()).insert(node)
     }
 
     /// Whether `node` has found no rollback.
-    pub fn by(&self, node: NodeId) -> bool {
+    pub fn has_passed(&self, node: NodeId) -> bool {
         self.0.read().unwrap_or_else(|e| e.into_inner()).contains(&node)
     }
 
@@ -31,7 +31,7 @@ impl Vouched {
     }
 
     /// Forgets all results. Call it when a rollback was detected and the node is about to exit.
-    pub fn withdraw(&self) {
+    pub fn clear(&self) {
         self.0.write().unwrap_or_else(|e| e.into_inner()).clear();
     }
 }

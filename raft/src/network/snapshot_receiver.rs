@@ -21,47 +21,48 @@ use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use crate::log::group_log::GroupLog;
 use crate::log::types::{SnapshotMeta, StoaTypes, Vote};
 use crate::machine::adapter::StateMachine;
-use crate::network::envelope::RaftAnswer;
+use crate::network::envelope::RaftResponse;
 use crate::runtime::NodeContext;
 use crate::snapshot::checksum::checksum;
-use crate::snapshot::store::{ChunkInfo, SnapshotStore, SnapshotWriter, reach};
+use crate::snapshot::store::{ChunkInfo, SnapshotStore, SnapshotWriter, log_order};
 
 /// A transfer that has been idle for this long is discarded with its files.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum number of concurrent snapshot requests per group. The leader has one outstanding. One that it has
 /// abandoned and one from an earlier leader may also be present, and the network may duplicate each.
-const CALLS_MAX: usize = 8;
+const REQUESTS_MAX: usize = 8;
 
 type Raft = openraft::Raft<StoaTypes, StateMachine>;
 
 /// Receives and installs the snapshots of one group.
-pub(crate) struct Incoming {
+pub(crate) struct SnapshotReceiver {
     snapshots: SnapshotStore,
     log: GroupLog,
     slot: Arc<Mutex<Option<Transfer>>>,
-    calls: Calls,
+    requests: RequestLimit,
 }
 
 /// Limits the number of concurrent requests.
-struct Calls {
-    places: Arc<Semaphore>,
+struct RequestLimit {
+    permits: Arc<Semaphore>,
     gauge: Gauge,
 }
 
 /// Counts one request until it is dropped.
-struct Call(#[allow(dead_code)] (Hold, OwnedSemaphorePermit)); // Only held. The gauge falls before the permit is released.
+struct RequestPermit(#[allow(dead_code)] (Hold, OwnedSemaphorePermit)); // Only held. The gauge falls before the permit is released.
 
-impl Calls {
+impl RequestLimit {
     fn new(bounds: &Bounds) -> Self {
-        let gauge = bounds.gauge("calls of snapshot transfers of a group", CALLS_MAX as u64);
-        Self { places: Arc::new(Semaphore::new(CALLS_MAX)), gauge }
+        let gauge = bounds.gauge("calls of snapshot transfers of a group", REQUESTS_MAX as u64);
+        Self { permits: Arc::new(Semaphore::new(REQUESTS_MAX)), gauge }
     }
 
-    fn enter(&self) -> Result<Call, String> {
-        let refused = |_| format!("{CALLS_MAX} snapshot transfer requests are already in progress; retry the request");
-        let permit = self.places.clone().try_acquire_owned().map_err(refused)?;
-        Ok(Call((self.gauge.hold(1), permit)))
+    fn enter(&self) -> Result<RequestPermit, String> {
+        let refused =
+            |_| format!("{REQUESTS_MAX} snapshot transfer requests are already in progress; retry the request");
+        let permit = self.permits.clone().try_acquire_owned().map_err(refused)?;
+        Ok(RequestPermit((self.gauge.hold(1), permit)))
     }
 }
 
@@ -75,27 +76,32 @@ struct Transfer {
 }
 
 /// The content of a `SnapshotBegin` request.
-pub(crate) struct Announcement {
+pub(crate) struct BeginRequest {
     pub transfer: u64,
     pub vote: Vote,
     pub meta: SnapshotMeta,
     pub chunks: Vec<ChunkInfo>,
 }
 
-impl Incoming {
+impl SnapshotReceiver {
     pub(crate) fn new(snapshots: SnapshotStore, log: GroupLog, bounds: &Bounds) -> Self {
-        Self { snapshots, log, slot: Arc::default(), calls: Calls::new(bounds) }
+        Self { snapshots, log, slot: Arc::default(), requests: RequestLimit::new(bounds) }
     }
 
     /// Starts or resumes a transfer. Responds with the next chunk to send, or that the snapshot is not needed.
-    pub(crate) async fn begin(&self, raft: &Raft, now: BootTime, asked: Announcement) -> Result<RaftAnswer, String> {
-        let _call = self.calls.enter()?;
+    pub(crate) async fn begin(
+        &self,
+        raft: &Raft,
+        now: BootTime,
+        request: BeginRequest,
+    ) -> Result<RaftResponse, String> {
+        let _permit = self.requests.enter()?;
         let heartbeat =
-            AppendEntriesRequest { vote: asked.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            AppendEntriesRequest { vote: request.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match raft.append_entries(heartbeat).await.map_err(|e| e.to_string())? {
             Ok(_) => {}
             Err(AppendError::HigherVote(vote)) => {
-                return Ok(RaftAnswer::SnapshotInstalled(SnapshotResponse { vote }));
+                return Ok(RaftResponse::SnapshotInstalled(SnapshotResponse { vote }));
             }
             Err(AppendError::Conflict { .. }) => {
                 return Err("unexpected log conflict for an append with no previous entry".into());
@@ -103,23 +109,28 @@ impl Incoming {
         }
         let mut slot = self.slot.lock().await;
         let applied = raft.metrics().borrow_watched().last_applied;
-        if reach(applied.as_ref()) >= reach(asked.meta.last_log_id.as_ref()) {
+        if log_order(applied.as_ref()) >= log_order(request.meta.last_log_id.as_ref()) {
             drop_transfer(&mut slot).await?;
             drop(slot);
             // A follower applies what the other voters have committed without waiting for its own disk.
             self.log.flush().await.map_err(|e| e.to_string())?;
-            return Ok(RaftAnswer::SnapshotInstalled(SnapshotResponse { vote: asked.vote }));
+            return Ok(RaftResponse::SnapshotInstalled(SnapshotResponse { vote: request.vote }));
         }
-        let same = |t: &&mut Transfer| *t.writer.meta() == asked.meta && t.chunks == asked.chunks;
+        let same = |t: &&mut Transfer| *t.writer.meta() == request.meta && t.chunks == request.chunks;
         if let Some(transfer) = slot.as_mut().filter(same) {
-            (transfer.number, transfer.touched) = (asked.transfer, now);
-            return Ok(RaftAnswer::SnapshotGoOn { next: transfer.writer.chunks().len() as u32 });
+            (transfer.number, transfer.touched) = (request.transfer, now);
+            return Ok(RaftResponse::SnapshotGoOn { next: transfer.writer.chunks().len() as u32 });
         }
         drop_transfer(&mut slot).await?;
-        let writer = self.snapshots.create(asked.meta).await.map_err(|e| e.to_string())?;
-        *slot =
-            Some(Transfer { number: asked.transfer, writer, chunks: asked.chunks, partial: Vec::new(), touched: now });
-        Ok(RaftAnswer::SnapshotGoOn { next: 0 })
+        let writer = self.snapshots.create(request.meta).await.map_err(|e| e.to_string())?;
+        *slot = Some(Transfer {
+            number: request.transfer,
+            writer,
+            chunks: request.chunks,
+            partial: Vec::new(),
+            touched: now,
+        });
+        Ok(RaftResponse::SnapshotGoOn { next: 0 })
     }
 
     /// Accepts the next chunk or a slice of it. Repeating a request whose response was lost is harmless.
@@ -130,15 +141,15 @@ impl Incoming {
         number: u32,
         offset: u32,
         bytes: Bytes,
-    ) -> Result<RaftAnswer, String> {
-        let _call = self.calls.enter()?;
+    ) -> Result<RaftResponse, String> {
+        let _permit = self.requests.enter()?;
         let mut slot = self.slot.lock().await;
         let incoming =
             slot.as_mut().filter(|i| i.number == transfer).ok_or("no such snapshot transfer is in progress")?;
         incoming.touched = now;
         let written = incoming.writer.chunks().len();
         if number as usize + 1 == written {
-            return Ok(RaftAnswer::SnapshotGoOn { next: written as u32 });
+            return Ok(RaftResponse::SnapshotGoOn { next: written as u32 });
         }
         let info = *incoming.chunks.get(written).ok_or("more chunks than were announced")?;
         let invalid = || format!("chunk {number} is damaged or out of order (expected chunk {written})");
@@ -150,7 +161,7 @@ impl Incoming {
             partial.reserve_exact(length - partial.len());
             partial.extend_from_slice(bytes.get(partial.len() - offset..).unwrap_or_default());
             if partial.len() < length {
-                return Ok(RaftAnswer::SnapshotGoOn { next: number });
+                return Ok(RaftResponse::SnapshotGoOn { next: number });
             }
         }
         let assembled = std::mem::take(partial);
@@ -163,7 +174,7 @@ impl Incoming {
             drop_transfer(&mut slot).await?;
             return Err(error.to_string());
         }
-        Ok(RaftAnswer::SnapshotGoOn { next: written as u32 + 1 })
+        Ok(RaftResponse::SnapshotGoOn { next: written as u32 + 1 })
     }
 
     /// Installs a completely received snapshot.
@@ -173,17 +184,20 @@ impl Incoming {
         context: &NodeContext,
         transfer: u64,
         vote: Vote,
-    ) -> Result<RaftAnswer, String> {
-        let _call = self.calls.enter()?;
+    ) -> Result<RaftResponse, String> {
+        let _permit = self.requests.enter()?;
         let slot = self.slot.clone().lock_owned().await;
         if !slot.as_ref().is_some_and(|i| i.number == transfer && i.writer.chunks() == i.chunks) {
             return Err("no such snapshot transfer is in progress, or chunks are missing".into());
         }
         let (raft, context) = (raft.clone(), context.clone());
         let installing =
-            stoa_env::spawn("install a snapshot", async move { context.run(install_whole(raft, slot, vote)).await });
+            stoa_env::spawn(
+                "install a snapshot",
+                async move { context.run(finish_and_install(raft, slot, vote)).await },
+            );
         match installing.await {
-            Ok(Some(answer)) => answer,
+            Ok(Some(response)) => response,
             _ => Err("snapshot installation panicked".into()),
         }
     }
@@ -196,7 +210,7 @@ impl Incoming {
     }
 
     /// Whether a transfer has begun and has neither finished nor been discarded.
-    pub(crate) fn is_under_way(&self) -> bool {
+    pub(crate) fn is_in_progress(&self) -> bool {
         !self.slot.try_lock().is_ok_and(|slot| slot.is_none())
     }
 
@@ -206,14 +220,14 @@ impl Incoming {
     }
 
     /// Discards a transfer that has been idle for too long, and superseded snapshots that have no readers.
-    pub(crate) async fn tidy(&self, now: BootTime) {
+    pub(crate) async fn discard_idle(&self, now: BootTime) {
         self.discard(|_, touched| now.since(touched) > IDLE_MAX).await;
     }
 
     /// Like [`Self::discard_idle`], but `is_stale` decides from the snapshot's metadata and the time of the last
     /// request.
     pub(crate) async fn discard(&self, is_stale: impl Fn(&SnapshotMeta, BootTime) -> bool) {
-        self.snapshots.tidy_unless_busy().await;
+        self.snapshots.try_remove_superseded().await;
         let Ok(mut slot) = self.slot.try_lock() else { return };
         if slot.as_ref().is_some_and(|transfer| is_stale(transfer.writer.meta(), transfer.touched))
             && let Err(why) = drop_transfer(&mut slot).await
@@ -230,16 +244,16 @@ async fn drop_transfer(slot: &mut Option<Transfer>) -> Result<(), String> {
     }
 }
 
-async fn install_whole(
+async fn finish_and_install(
     raft: Raft,
     mut slot: OwnedMutexGuard<Option<Transfer>>,
     vote: Vote,
-) -> Result<RaftAnswer, String> {
+) -> Result<RaftResponse, String> {
     let transfer = slot.take().expect("it was there when the lock was taken");
     let handle = transfer.writer.finish().await.map_err(|e| e.to_string())?;
     let snapshot = Snapshot { meta: handle.meta.clone(), snapshot: handle };
-    let answer = raft.install_full_snapshot(vote, snapshot).await.map_err(|e| e.to_string())?;
-    Ok(RaftAnswer::SnapshotInstalled(answer))
+    let response = raft.install_full_snapshot(vote, snapshot).await.map_err(|e| e.to_string())?;
+    Ok(RaftResponse::SnapshotInstalled(response))
 }
 
 #[cfg(test)]
@@ -249,11 +263,11 @@ mod tests {
     #[test]
     fn calls_beyond_the_bound_are_refused_until_one_has_left() {
         let bounds = Bounds::default();
-        let calls = Calls::new(&bounds);
-        let mut here: Vec<_> = (0..CALLS_MAX).map(|_| calls.enter().unwrap()).collect();
-        assert!(calls.enter().is_err_and(|why| why.contains("retry the request")));
-        here.pop();
-        let _again = calls.enter().unwrap();
-        assert_eq!(bounds.table()[0].high, CALLS_MAX as u64);
+        let requests = RequestLimit::new(&bounds);
+        let mut permits: Vec<_> = (0..REQUESTS_MAX).map(|_| requests.enter().unwrap()).collect();
+        assert!(requests.enter().is_err_and(|why| why.contains("retry the request")));
+        permits.pop();
+        let _again = requests.enter().unwrap();
+        assert_eq!(bounds.table()[0].high, REQUESTS_MAX as u64);
     }
 }

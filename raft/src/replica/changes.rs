@@ -21,14 +21,14 @@ const SCANNED_BYTES_MIN: usize = 2 << 10;
 
 /// The work that one request has done so far, over all the logs that it reads.
 #[derive(Debug, Default)]
-pub struct Scan {
+pub struct ChangeScan {
     scanned_bytes: usize,
     found_bytes: usize,
 }
 
-impl Scan {
+impl ChangeScan {
     /// Whether the scan has reached one of its limits.
-    pub fn is_spent(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.scanned_bytes >= SCANNED_BYTES_MAX || self.found_bytes >= CHANGES_BYTES_MAX
     }
 }
@@ -36,16 +36,16 @@ impl Scan {
 impl Replica {
     /// The batches of a feature group that were applied after the index `after`, without features that have since been
     /// dropped.
-    pub fn changes(&self, group: &FeatureGroup, after: LogIndex, scan: &mut Scan) -> PartitionChanges {
+    pub fn changes(&self, group: &FeatureGroup, after: LogIndex, scan: &mut ChangeScan) -> PartitionChanges {
         // Use Raft's applied index, which advances after the apply result is recorded. The partition's own index
         // advances before that.
         let applied = self.metrics().last_applied.map_or(0, |id| id.index);
         let mut stretch = Stretch { through: after, batches: Vec::new() };
-        while stretch.through.0 < applied && !scan.is_spent() {
+        while stretch.through.0 < applied && !scan.is_exhausted() {
             let index = LogIndex(stretch.through.0 + 1);
             match self.change_at(group, index, scan) {
                 Ok(batch) => stretch.batches.extend(batch),
-                Err(hindrance) if stretch.through == after => return hindrance,
+                Err(error) if stretch.through == after => return error,
                 Err(_) => break,
             }
             stretch.through = index;
@@ -57,14 +57,14 @@ impl Replica {
         &self,
         group: &FeatureGroup,
         index: LogIndex,
-        scan: &mut Scan,
+        scan: &mut ChangeScan,
     ) -> Result<Option<LoggedBatch>, PartitionChanges> {
-        let (Some(entry), Ok(void)) = (self.log.entry(index.0), self.verdicts.void_mask(index)) else {
+        let (Some(entry), Ok(skipped)) = (self.log.entry(index.0), self.apply_results.skipped_mask(index)) else {
             let gone = self.changes_begin();
             return Err(if gone >= index { PartitionChanges::Gone(gone) } else { PartitionChanges::Unavailable });
         };
         scan.scanned_bytes += SCANNED_BYTES_MIN;
-        let (EntryPayload::Normal(command), false) = (entry.payload, void == u64::MAX) else { return Ok(None) };
+        let (EntryPayload::Normal(command), false) = (entry.payload, skipped == u64::MAX) else { return Ok(None) };
         scan.scanned_bytes += command.bytes.len();
         let decoded = Command::decode(&command.bytes).map_err(|_| PartitionChanges::Unavailable)?;
         // Restored rows are not a batch. Consumers see a gap, and repair it with a scan.
@@ -76,7 +76,7 @@ impl Replica {
             return Err(PartitionChanges::Gone(index));
         }
         let writes = decoded.unpacked();
-        let applied = writes.iter().enumerate().filter(|(position, _)| void >> position & 1 == 0);
+        let applied = writes.iter().enumerate().filter(|(position, _)| skipped >> position & 1 == 0);
         let batches =
             Vec::from_iter(applied.flat_map(|(_, write)| write.batches()).filter(|of| of.group() == group.id));
         // A position cannot point into an entry, so the batches of a pack are delivered as one.
@@ -96,19 +96,19 @@ impl Replica {
     /// The index after which this replica can serve changes.
     pub fn changes_begin(&self) -> LogIndex {
         let size = self.log.size();
-        self.verdicts.known_after().max(LogIndex(size.last.saturating_sub(size.entries)))
+        self.apply_results.known_after().max(LogIndex(size.last.saturating_sub(size.entries)))
     }
 
     /// Waits until one of the replicas has applied an entry after its index or has stopped, for at most `limit`.
     pub async fn wait_for_changes(replicas: &[(&Self, LogIndex)], limit: Duration) {
         let mut waits = FuturesUnordered::new();
         for (replica, after) in replicas {
-            waits.push(replica.applies_after(*after));
+            waits.push(replica.wait_applied_after(*after));
         }
-        let _nothing_came = stoa_env::timeout(limit, waits.next()).await;
+        let _timed_out = stoa_env::timeout(limit, waits.next()).await;
     }
 
-    async fn applies_after(&self, after: LogIndex) {
+    async fn wait_applied_after(&self, after: LogIndex) {
         let mut metrics = self.raft.metrics();
         loop {
             let has = metrics.borrow_watched().last_applied.is_some_and(|id| id.index > after.0);
@@ -138,7 +138,7 @@ impl Replica {
 
     /// Makes [`Replica::compact_log`] retain the entries after `after` for change stream consumers. `None` means that
     /// there are no consumers.
-    pub fn hold_log(&self, after: Option<LogIndex>) {
-        self.verdicts.hold(after);
+    pub fn retain_log(&self, after: Option<LogIndex>) {
+        self.apply_results.set_retained_after(after);
     }
 }

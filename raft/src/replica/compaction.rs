@@ -24,7 +24,7 @@ const ENTRIES_KEPT: u64 = 32;
 
 /// Limits on the size of a log, in bytes of entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CutBounds {
+pub struct CompactionLimits {
     /// A new snapshot is taken when the entries after the last one exceed this.
     pub after_max: u64,
     /// The limit on covered entries that every replica keeps. Zero keeps none; any other value keeps at least one
@@ -49,7 +49,7 @@ impl Replica {
     /// The bytes of log entries that the slowest member lacks, or 0 if this replica is not the leader.
     pub fn lagging_bytes(&self) -> u64 {
         let purged = index(self.metrics().purged);
-        self.awaited(purged, u64::MAX).map_or(0, |place| self.log.bytes_after(place))
+        self.slowest_match_index(purged, u64::MAX).map_or(0, |matched_index| self.log.bytes_after(matched_index))
     }
 
     /// Whether a snapshot would start now if requested, and would cover more than the last one.
@@ -58,7 +58,7 @@ impl Replica {
             let metrics = self.metrics();
             index(metrics.last_applied) > index(metrics.snapshot)
         };
-        covers_more && !self.builds.is_pausing() && self.trouble().is_none()
+        covers_more && !self.builds.is_backing_off() && self.halt_reason().is_none()
     }
 
     /// Purges the covered entries that nobody needs, and takes a snapshot if one is due. Returns once Raft has the
@@ -66,49 +66,49 @@ impl Replica {
     ///
     /// Only the entries after the last snapshot count toward the next. If retained entries counted, they would trigger
     /// one useless snapshot after another.
-    pub async fn cut_log(&self, bounds: CutBounds) {
-        if self.ended().is_some() {
+    pub async fn compact_log(&self, limits: CompactionLimits) {
+        if self.fatal_error().is_some() {
             return;
         }
-        self.pacing.set_retained(bounds.lagging_max);
-        self.incoming.tidy(self.context.clock.boot()).await;
+        self.pacing.set_retained(limits.lagging_max);
+        self.snapshot_receiver.discard_idle(self.context.clock.boot()).await;
         let (covered, applied, purged) = {
             let metrics = self.metrics();
             (index(metrics.snapshot), index(metrics.last_applied), index(metrics.purged))
         };
-        self.verdicts.forget(LogIndex(purged.unwrap_or(0)));
+        self.apply_results.forget(LogIndex(purged.unwrap_or(0)));
         let after = self.log.bytes_after(covered);
-        let kept = covered.and_then(|covered| self.log.kept_behind(covered, ENTRIES_KEPT, bounds.kept_max));
-        let spare = match self.awaited(purged, bounds.lagging_max) {
-            Some(place) => kept.min(place),
+        let kept = covered.and_then(|covered| self.log.purge_limit(covered, ENTRIES_KEPT, limits.kept_max));
+        let purgeable = match self.slowest_match_index(purged, limits.lagging_max) {
+            Some(matched_index) => kept.min(matched_index),
             None => kept,
         };
-        let spare = self.verdicts.held_after().map_or(spare, |held| spare.min(Some(held.0)));
+        let purgeable = self.apply_results.retained_after().map_or(purgeable, |held| purgeable.min(Some(held.0)));
         // Purge and snapshot in the same call if both are due: under load, the next snapshot may be due as soon as one
         // ends.
-        if let Some(upto) = spare.filter(|upto| Some(*upto) > purged) {
+        if let Some(upto) = purgeable.filter(|upto| Some(*upto) > purged) {
             if let Err(fatal) = self.context.run(self.raft.trigger().purge_log(upto)).await {
-                self.halted(fatal.to_string());
+                self.halt(fatal.to_string());
                 return;
             }
-            self.pauses.end_one();
+            self.backoff.interrupt_one();
         }
-        if after > bounds.after_max
+        if after > limits.after_max
             && applied > covered
             && let Err(fatal) = self.context.run(self.raft.trigger().snapshot()).await
         {
-            self.halted(fatal.to_string());
+            self.halt(fatal.to_string());
         }
     }
 
     /// On the leader, the match index of the slowest member that lags by at most `lagging_max`. Entries after it must
     /// be kept, so `Some(None)` means that nothing may be purged.
-    fn awaited(&self, purged: Option<u64>, lagging_max: u64) -> Option<Option<u64>> {
+    fn slowest_match_index(&self, purged: Option<u64>, lagging_max: u64) -> Option<Option<u64>> {
         let metrics = self.metrics();
         let matched = metrics.replication.iter().flat_map(|members| members.values());
         // A member that lacks purged entries gets a snapshot, which ends at the purge point or later.
-        let places = matched.map(|id| index(*id).max(purged));
-        places.filter(|place| self.log.bytes_after(*place) <= lagging_max).min()
+        let indexes = matched.map(|id| index(*id).max(purged));
+        indexes.filter(|matched_index| self.log.bytes_after(*matched_index) <= lagging_max).min()
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use stoa_env::BoxedDisk;
 use tokio::sync::Semaphore;
 
-use crate::machine::scheduler::ApplyTurns;
-use crate::network::batcher::Couriers;
+use crate::machine::scheduler::ApplyScheduler;
+use crate::network::batcher::MessageBatcher;
 use crate::network::peers::Peers;
-use crate::network::rollback_checks::Vouched;
+use crate::network::rollback_checks::RollbackChecks;
 use crate::replica::proposals::budget::NodeBudget;
 use crate::runtime::NodeContext;
 use crate::runtime::timing::RaftTiming;
@@ -26,9 +26,9 @@ pub struct ReplicaEnvironment {
     /// The RPC client for other nodes.
     pub peers: Peers,
     /// Batches the Raft requests of all groups.
-    pub couriers: Couriers,
+    pub couriers: MessageBatcher,
     /// The peers that have checked this node for a disk rollback. Raft messages go to no others.
-    pub vouched: Vouched,
+    pub vouched: RollbackChecks,
     /// The node's clock and randomness.
     pub context: NodeContext,
     /// The timing of heartbeats and elections.
@@ -38,7 +38,7 @@ pub struct ReplicaEnvironment {
     /// One permit for each replica that may hydrate at once.
     pub thawing: Arc<Semaphore>,
     /// Schedules the groups that apply large entries.
-    pub applying: ApplyTurns,
+    pub applying: ApplyScheduler,
 }
 
 impl ReplicaEnvironment {

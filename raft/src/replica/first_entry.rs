@@ -16,15 +16,15 @@ use crate::wal::RecoveredGroup;
 
 impl Replica {
     /// Whether a leader is sending it a snapshot, which will name the voters.
-    pub fn receives_snapshot(&self) -> bool {
-        self.incoming.is_under_way()
+    pub fn is_receiving_snapshot(&self) -> bool {
+        self.snapshot_receiver.is_in_progress()
     }
 
     /// Stops the replica and, if its log is still empty, appends the entry that [`initialize`](Self::initialize) would
     /// write. Returns the log for its next start in this process. That log is durable unless the WAL has failed.
-    pub async fn end_formed(&self, members: &[(ReplicaId, NodeId)]) -> RecoveredGroup {
+    pub async fn stop_and_initialize(&self, members: &[(ReplicaId, NodeId)]) -> RecoveredGroup {
         self.shutdown().await;
-        if let Err(error) = self.log.begin_with(first_entry(members)).await {
+        if let Err(error) = self.log.append_if_empty(first_entry(members)).await {
             tracing::warn!(partition = self.partition().0, %error, "failed to write the first entry of a Raft group");
         }
         self.log.recovered()
@@ -58,23 +58,23 @@ mod tests {
     #[tokio::test]
     async fn it_is_the_entry_that_raft_writes_and_none_is_added_to_a_log_that_has_one() {
         let (_dir, replica) = testing::start().await;
-        replica.form(&MEMBERS).await.unwrap();
-        let left = replica.end_formed(&MEMBERS[..1]).await;
-        assert_eq!(left.entries.into_iter().collect::<Vec<_>>(), [(0, encode_entry(&first_entry(&MEMBERS)))]);
+        replica.initialize(&MEMBERS).await.unwrap();
+        let recovered = replica.stop_and_initialize(&MEMBERS[..1]).await;
+        assert_eq!(recovered.entries.into_iter().collect::<Vec<_>>(), [(0, encode_entry(&first_entry(&MEMBERS)))]);
     }
 
     #[tokio::test]
     async fn a_replica_that_has_voted_keeps_its_vote_and_knows_the_voters_at_its_next_start() {
-        let (vote, turns) = (Some(encode_vote(&Vote::new(4, 2))), Arc::new(Semaphore::new(0)));
+        let (vote, permits) = (Some(encode_vote(&Vote::new(4, 2))), Arc::new(Semaphore::new(0)));
         let voted = RecoveredGroup { vote: vote.clone(), ..Default::default() };
-        let (_dir, replica) = testing::start_with(voted, turns.clone()).await;
-        replica.form(&MEMBERS).await.unwrap();
+        let (_dir, replica) = testing::start_with(voted, permits.clone()).await;
+        replica.initialize(&MEMBERS).await.unwrap();
         assert_eq!(replica.voters(), [], "Raft does not form it");
-        let left = replica.end_formed(&MEMBERS).await;
-        assert_eq!(left.vote, vote);
-        let (_dir, replica) = testing::start_with(left, turns).await;
+        let recovered = replica.stop_and_initialize(&MEMBERS).await;
+        assert_eq!(recovered.vote, vote);
+        let (_dir, replica) = testing::start_with(recovered, permits).await;
         let started = async {
-            while replica.standing().term == 0 {
+            while replica.raft_status().term == 0 {
                 tokio::task::yield_now().await;
             }
         };

@@ -15,7 +15,7 @@ use stoa_protocol::{LogIndex, ReplicaId};
 
 use crate::log::group_log::GroupLog;
 use crate::log::types::{Entry, SnapshotMeta, StoredMembership, Vote, log_id};
-use crate::machine::metadata::{RootMachine, RootState};
+use crate::machine::metadata::{MetadataMachine, RootState};
 use crate::machine::{Machine, SnapshotPart};
 use crate::replica::Replica;
 use crate::replica::first_entry::membership_of;
@@ -47,12 +47,12 @@ impl ForcedMembership {
         newest: &mut Option<SnapshotHandle>,
     ) -> io::Result<()> {
         let (term, covered) = (self.epoch * EPOCH_LENGTH, newest.as_ref().and_then(|of| of.meta.last_log_id));
-        let ends = log.ends(covered);
-        let last = ends.last.max(covered);
+        let bounds = log.bounds(covered);
+        let last = bounds.last.max(covered);
         if last.is_some_and(|last| last.leader_id.term >= term) {
             return Ok(());
         }
-        if ends.vote.is_none_or(|vote| vote.leader_id.term <= term) {
+        if bounds.vote.is_none_or(|vote| vote.leader_id.term <= term) {
             log.save_vote(&Vote::new(term + 1, id.0)).await?;
         }
         let membership = membership_of(self.voters.iter().map(|voter| (voter.id, voter.node)));
@@ -60,7 +60,7 @@ impl ForcedMembership {
             let at = Some(log_id(term, 1));
             let meta = SnapshotMeta { last_log_id: at, last_membership: StoredMembership::new(at, membership) };
             let mut writer = snapshots.create(meta).await?;
-            for part in RootMachine::of(&state).snapshot(None) {
+            for part in MetadataMachine::of(&state).snapshot(None) {
                 if let SnapshotPart::Chunk(chunk) = part? {
                     writer.write(chunk).await?;
                 }
@@ -68,7 +68,7 @@ impl ForcedMembership {
             *newest = Some(writer.finish().await?);
             return Ok(());
         }
-        if let Some(covered) = covered.filter(|_| covered > ends.last) {
+        if let Some(covered) = covered.filter(|_| covered > bounds.last) {
             log.purge(covered).await?;
         }
         // The lost leader may have acknowledged any entry that this replica has.
@@ -82,7 +82,7 @@ impl ForcedMembership {
 impl Replica {
     /// The term and index of its last log entry, committed or not.
     pub fn last_entry(&self) -> Option<(u64, LogIndex)> {
-        self.log.ends(None).last.map(|last| (last.leader_id.term, LogIndex(last.index)))
+        self.log.bounds(None).last.map(|last| (last.leader_id.term, LogIndex(last.index)))
     }
 
     /// Stops the replica, and returns the log for its next start in this process.
@@ -102,9 +102,9 @@ impl Replica {
     /// For a metadata replica: the state after all entries of its log, committed or not. Returns `committed`, a state
     /// known from elsewhere, if the log does not lead through it.
     pub async fn replay_metadata(&self, committed: &RootState) -> RootState {
-        let applied = self.between_commands(|of| {
+        let applied = self.with_machine(|of| {
             let machine: &dyn std::any::Any = of.machine();
-            (machine.downcast_ref().map(|root: &RootMachine| RootMachine::of(root.state())), of.next_index())
+            (machine.downcast_ref().map(|root: &MetadataMachine| MetadataMachine::of(root.state())), of.next_index())
         });
         let Ok((Some(machine), next)) = applied.await else { return committed.clone() };
         replay(machine, self.commands_from(LogIndex(next)), committed)
@@ -119,7 +119,11 @@ impl Replica {
     }
 }
 
-fn replay(mut machine: RootMachine, commands: impl Iterator<Item = bytes::Bytes>, committed: &RootState) -> RootState {
+fn replay(
+    mut machine: MetadataMachine,
+    commands: impl Iterator<Item = bytes::Bytes>,
+    committed: &RootState,
+) -> RootState {
     let version = committed.map.version;
     let mut newest = (machine.state().map.version >= version).then(|| machine.state().versioned());
     for command in commands {
@@ -150,7 +154,7 @@ mod tests {
             let node = NodeInfo { id: NodeId(id.into()), zone: "a".into(), addr, incarnation: id.into() };
             RootCommand::Join(Join { node, version_min: 1, version_max: 1 }).to_bytes().into()
         };
-        replay(RootMachine::of(&RootState::new(ClusterId(1))), nodes.iter().map(join), committed)
+        replay(MetadataMachine::of(&RootState::new(ClusterId(1))), nodes.iter().map(join), committed)
     }
 
     #[test]

@@ -11,18 +11,18 @@ use tokio::sync::{Notify, Semaphore};
 use crate::replica::Replica;
 
 /// The rows, or bytes of entries, of one step: under a millisecond, unless one entry is larger.
-const THAWED_ROWS: usize = 500;
+const HYDRATED_ROWS: usize = 500;
 const COPIED_BYTES: u64 = 512 << 10;
 /// A new replica is on a node that is serving reads, so it takes shorter steps.
-const NEW_REPLICA_ROWS: usize = THAWED_ROWS / 4;
+const NEW_REPLICA_ROWS: usize = HYDRATED_ROWS / 4;
 
 /// Copies the entries once, and loads the rows whenever the machine has been restored.
-pub(crate) async fn thaw(replica: Weak<Replica>, restored: Arc<Notify>, turns: Arc<Semaphore>, is_new: bool) {
+pub(crate) async fn hydrate(replica: Weak<Replica>, restored: Arc<Notify>, permits: Arc<Semaphore>, is_new: bool) {
     let Some(background) = replica.upgrade().map(|replica| replica.background.clone()) else { return };
-    let rows = if is_new { NEW_REPLICA_ROWS } else { THAWED_ROWS };
+    let rows = if is_new { NEW_REPLICA_ROWS } else { HYDRATED_ROWS };
     // Copy under a separate permit. A segment is freed once all replicas have done this, which is then before the rows
     // need the memory.
-    if let Ok(_turn) = turns.acquire().await {
+    if let Ok(_permit) = permits.acquire().await {
         let copy = || replica.upgrade().is_some_and(|replica| replica.log.copy_recovered(COPIED_BYTES));
         while let (true, took) = background.measure(copy) {
             background.pay_cpu(took).await;
@@ -31,20 +31,20 @@ pub(crate) async fn thaw(replica: Weak<Replica>, restored: Arc<Notify>, turns: A
     }
     loop {
         restored.notified().await;
-        let Ok(_turn) = turns.acquire().await else { return };
+        let Ok(_permit) = permits.acquire().await else { return };
         loop {
-            let Some(strong) = replica.upgrade().filter(|strong| strong.trouble().is_none()) else { return };
+            let Some(strong) = replica.upgrade().filter(|strong| strong.halt_reason().is_none()) else { return };
             let timer = background.clone();
-            let took = match strong.between_commands(move |machine| timer.measure(|| machine.thaw(rows))).await {
+            let took = match strong.with_machine(move |machine| timer.measure(|| machine.hydrate(rows))).await {
                 Ok((Ok(true), took)) => took,
                 Ok((Ok(false), _)) => break,
                 Ok((Err(error), _)) => {
-                    strong.halted(error.to_string());
+                    strong.halt(error.to_string());
                     // As when apply meets damage, the replica must no longer lead, vote or acknowledge entries.
                     let _ended = strong.context.run(strong.raft.shutdown()).await;
                     return;
                 }
-                Err(fatal) => return drop(strong.halted(fatal.to_string())),
+                Err(fatal) => return drop(strong.halt(fatal.to_string())),
             };
             drop(strong);
             background.pay_cpu(took).await;
@@ -63,7 +63,7 @@ mod tests {
     use crate::wal::RecoveredGroup;
 
     #[tokio::test]
-    async fn a_replica_lets_go_of_the_segment_in_its_turn_and_has_the_same_entries() {
+    async fn hydration_releases_the_segment_and_keeps_the_entries() {
         let entry = |index: u64| {
             let payload = EntryPayload::Normal(Command::new(vec![index as u8; 300 << 10].into()));
             Entry { log_id: log_id(1, index), payload }
@@ -72,12 +72,12 @@ mod tests {
         let segment = Bytes::from((0..5).flat_map(|index| encode_entry(&entry(index))).collect::<Vec<u8>>());
         let entries = (0..).zip(segment.chunks(each).map(|bytes| segment.slice_ref(bytes))).collect();
         let recovered = RecoveredGroup { vote: Some(encode_vote(&Vote::new(1, 1))), entries, ..Default::default() };
-        let turns = Arc::new(Semaphore::new(0));
-        let (_dir, replica) = crate::testing::start_with(recovered, turns.clone()).await;
+        let permits = Arc::new(Semaphore::new(0));
+        let (_dir, replica) = crate::testing::start_with(recovered, permits.clone()).await;
         tokio::task::yield_now().await;
         assert!(!segment.is_unique(), "a start copies nothing");
-        turns.add_permits(1);
-        drop(turns.acquire().await);
+        permits.add_permits(1);
+        drop(permits.acquire().await);
         assert!(segment.is_unique());
         assert!((0..5).all(|index| replica.log.entry(index) == Some(entry(index))));
     }

@@ -32,7 +32,7 @@ use stoa_protocol::{PartitionId, ReplicaId};
 use crate::replica::environment::ReplicaEnvironment;
 
 /// The older format, which has only an ID and means that this replica is active.
-const MAGIC_LIVES: &[u8; 8] = b"STOARPL1";
+const MAGIC_V1: &[u8; 8] = b"STOARPL1";
 const MAGIC: &[u8; 8] = b"STOARPL2";
 const FILE: &str = "replica";
 const DRAFT: &str = "replica.new";
@@ -40,7 +40,7 @@ const FILE_BYTES_MAX: usize = 256;
 
 /// The content of a group's `replica` file: the replica that owns the group's files, and its lifecycle state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Life {
+pub enum ReplicaMarker {
     /// The files belong to this replica.
     Lives(ReplicaId),
     /// The files will belong to this replica once its predecessor's are erased. It has sent no message yet.
@@ -48,9 +48,9 @@ pub enum Life {
     /// This replica was removed, and the files belong to nobody.
     Gone(ReplicaId),
 }
-stoa_protocol::wire_enum!(Life { 1 => Lives(id), 2 => Begins(id), 3 => Gone(id) });
+stoa_protocol::wire_enum!(ReplicaMarker { 1 => Lives(id), 2 => Begins(id), 3 => Gone(id) });
 
-impl Life {
+impl ReplicaMarker {
     /// The replica that the marker names.
     pub fn id(self) -> ReplicaId {
         match self {
@@ -59,7 +59,7 @@ impl Life {
     }
 }
 
-impl fmt::Display for Life {
+impl fmt::Display for ReplicaMarker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lives(id) => write!(f, "replica {id}"),
@@ -71,25 +71,25 @@ impl fmt::Display for Life {
 
 impl ReplicaEnvironment {
     /// Reads a group's marker, if it has one.
-    pub async fn life_of(&self, partition: PartitionId) -> io::Result<Option<Life>> {
-        read_life(&self.disk, &self.snapshot_dir.join(partition.to_string()), partition).await
+    pub async fn read_marker(&self, partition: PartitionId) -> io::Result<Option<ReplicaMarker>> {
+        read_marker_file(&self.disk, &self.snapshot_dir.join(partition.to_string()), partition).await
     }
 
     /// Erases the files of a group's previous replica, so that replica `id` can start. The previous replica must have
     /// no running task, and must never be started again.
-    pub async fn begin_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
-        self.erase(partition, Life::Begins(id)).await
+    pub async fn prepare_replica(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
+        self.erase(partition, ReplicaMarker::Begins(id)).await
     }
 
     /// Erases the files of a replica that was permanently removed. It must have no running task.
-    pub async fn end_life(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
-        self.erase(partition, Life::Gone(id)).await
+    pub async fn remove_replica(&self, partition: PartitionId, id: ReplicaId) -> io::Result<()> {
+        self.erase(partition, ReplicaMarker::Gone(id)).await
     }
 
     /// Erases a group that no longer exists, so that no replica of it can start here again. It must have no running
     /// task.
-    pub async fn end_group(&self, partition: PartitionId) -> io::Result<()> {
-        self.erase(partition, Life::Gone(ReplicaId(u64::MAX))).await
+    pub async fn remove_group(&self, partition: PartitionId) -> io::Result<()> {
+        self.erase(partition, ReplicaMarker::Gone(ReplicaId(u64::MAX))).await
     }
 
     /// The groups whose directory holds files other than the marker.
@@ -106,38 +106,42 @@ impl ReplicaEnvironment {
         Ok(groups)
     }
 
-    async fn erase(&self, partition: PartitionId, life: Life) -> io::Result<()> {
+    async fn erase(&self, partition: PartitionId, marker: ReplicaMarker) -> io::Result<()> {
         let dir = self.snapshot_dir.join(partition.to_string());
         self.disk.create_dir(&dir).await?;
         for parent in dir.ancestors().skip(1).take(2) {
             self.disk.sync_dir(parent).await?;
         }
-        write_life(&self.disk, &dir, partition, life).await?;
+        write_marker_file(&self.disk, &dir, partition, marker).await?;
         self.wal.forget(partition.0).await.map_err(io::Error::other)?;
         // First rename everything to names that startup discards. A crash must not leave a partly deleted snapshot
         // under a valid name.
-        let mut leaving = Vec::new();
+        let mut to_remove = Vec::new();
         for name in self.disk.list(&dir).await? {
             let Some(name) = name.file_name().and_then(|name| name.to_str()).filter(|name| *name != FILE) else {
                 continue;
             };
             if name.starts_with("new-") || name.starts_with("old-") || name == DRAFT {
-                leaving.push(dir.join(name));
+                to_remove.push(dir.join(name));
                 continue;
             }
             let old = dir.join(format!("old-{name}"));
             self.disk.rename(&dir.join(name), &old).await?;
-            leaving.push(old);
+            to_remove.push(old);
         }
         self.disk.sync_dir(&dir).await?;
-        for path in leaving {
+        for path in to_remove {
             self.disk.remove(&path).await?;
         }
         self.disk.sync_dir(&dir).await
     }
 }
 
-pub(crate) async fn read_life(disk: &BoxedDisk, dir: &Path, partition: PartitionId) -> io::Result<Option<Life>> {
+pub(crate) async fn read_marker_file(
+    disk: &BoxedDisk,
+    dir: &Path,
+    partition: PartitionId,
+) -> io::Result<Option<ReplicaMarker>> {
     let path = dir.join(FILE);
     let bytes = match disk.read(&path, FILE_BYTES_MAX).await {
         Ok(bytes) => bytes,
@@ -149,22 +153,27 @@ pub(crate) async fn read_life(disk: &BoxedDisk, dir: &Path, partition: Partition
         let mut input = Reader::new(body);
         let magic = input.take(8, "magic").ok()?;
         let of = PartitionId::get(&mut input).ok()?;
-        let life = match magic {
-            magic if magic == MAGIC => Life::get(&mut input).ok()?,
-            magic if magic == MAGIC_LIVES => Life::Lives(ReplicaId::get(&mut input).ok()?),
+        let marker = match magic {
+            magic if magic == MAGIC => ReplicaMarker::get(&mut input).ok()?,
+            magic if magic == MAGIC_V1 => ReplicaMarker::Lives(ReplicaId::get(&mut input).ok()?),
             _ => return None,
         };
         input.finish().ok()?;
-        (of == partition && crc32fast::hash(body).to_le_bytes() == crc).then_some(life)
+        (of == partition && crc32fast::hash(body).to_le_bytes() == crc).then_some(marker)
     };
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("the file {} is damaged", path.display()));
     parse().map(Some).ok_or_else(damaged)
 }
 
-pub(crate) async fn write_life(disk: &BoxedDisk, dir: &Path, partition: PartitionId, life: Life) -> io::Result<()> {
+pub(crate) async fn write_marker_file(
+    disk: &BoxedDisk,
+    dir: &Path,
+    partition: PartitionId,
+    marker: ReplicaMarker,
+) -> io::Result<()> {
     let mut out = MAGIC.to_vec();
     partition.put(&mut out);
-    life.put(&mut out);
+    marker.put(&mut out);
     crc32fast::hash(&out).put(&mut out);
     let draft = dir.join(DRAFT);
     match disk.remove(&draft).await {
@@ -186,27 +195,31 @@ mod tests {
     const PARTITION: PartitionId = PartitionId(7);
 
     #[tokio::test]
-    async fn the_file_says_what_it_was_told_an_old_one_too_and_no_flipped_bit_passes() {
+    async fn markers_of_both_formats_round_trip_and_every_flipped_bit_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         let here = Path::new("");
-        assert_eq!(read_life(&disk, here, PARTITION).await.unwrap(), None);
-        for life in [Life::Lives(ReplicaId(3)), Life::Begins(ReplicaId(4)), Life::Gone(ReplicaId(u64::MAX))] {
-            write_life(&disk, here, PARTITION, life).await.unwrap();
-            assert_eq!(read_life(&disk, here, PARTITION).await.unwrap(), Some(life));
-            assert!(read_life(&disk, here, PartitionId(8)).await.is_err(), "the file of another partition");
+        assert_eq!(read_marker_file(&disk, here, PARTITION).await.unwrap(), None);
+        for marker in [
+            ReplicaMarker::Lives(ReplicaId(3)),
+            ReplicaMarker::Begins(ReplicaId(4)),
+            ReplicaMarker::Gone(ReplicaId(u64::MAX)),
+        ] {
+            write_marker_file(&disk, here, PARTITION, marker).await.unwrap();
+            assert_eq!(read_marker_file(&disk, here, PARTITION).await.unwrap(), Some(marker));
+            assert!(read_marker_file(&disk, here, PartitionId(8)).await.is_err(), "the file of another partition");
         }
-        let mut old = MAGIC_LIVES.to_vec();
+        let mut old = MAGIC_V1.to_vec();
         PARTITION.put(&mut old);
         ReplicaId(3).put(&mut old);
         crc32fast::hash(&old).put(&mut old);
         std::fs::write(dir.path().join(FILE), &old).unwrap();
-        assert_eq!(read_life(&disk, here, PARTITION).await.unwrap(), Some(Life::Lives(ReplicaId(3))));
+        assert_eq!(read_marker_file(&disk, here, PARTITION).await.unwrap(), Some(ReplicaMarker::Lives(ReplicaId(3))));
         for bit in 0..old.len() * 8 {
             let mut bytes = old.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(dir.path().join(FILE), &bytes).unwrap();
-            assert!(read_life(&disk, here, PARTITION).await.is_err(), "bit {bit}");
+            assert!(read_marker_file(&disk, here, PARTITION).await.is_err(), "bit {bit}");
         }
     }
 }

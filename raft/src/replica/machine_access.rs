@@ -13,56 +13,56 @@ use crate::replica::Replica;
 
 impl Replica {
     /// Runs `query` on the state machine between two entries. `M` must be the type that the replica was started with.
-    pub async fn ask_machine<M: Machine, V: Send + 'static>(
+    pub async fn query_machine<M: Machine, V: Send + 'static>(
         &self,
-        question: impl FnOnce(&M) -> V + Send + 'static,
+        query: impl FnOnce(&M) -> V + Send + 'static,
     ) -> Result<V, ErrorBody> {
-        if let Some(why) = self.ended() {
-            return Err(self.halted(why));
+        if let Some(why) = self.fatal_error() {
+            return Err(self.halt(why));
         }
-        let asked = self.between_commands(move |machine| {
+        let result = self.with_machine(move |machine| {
             let machine: &dyn Any = machine.machine();
-            question(machine.downcast_ref().expect("the kind that the replica was started with"))
+            query(machine.downcast_ref().expect("the kind that the replica was started with"))
         });
-        asked.await.map_err(|fatal| self.halted(fatal.to_string()))
+        result.await.map_err(|fatal| self.halt(fatal.to_string()))
     }
 
     /// Like [`Self::query_machine`], for a step of background work. It waits for the CPU budget after it has released
     /// the state machine.
-    pub async fn ask_in_background<M: Machine, V: Send + 'static>(
+    pub async fn query_in_background<M: Machine, V: Send + 'static>(
         &self,
-        question: impl FnOnce(&M) -> V + Send + 'static,
+        query: impl FnOnce(&M) -> V + Send + 'static,
     ) -> Result<V, ErrorBody> {
         let background = self.background.clone();
-        let (answer, cost) = self.ask_machine(move |machine| background.measure(|| question(machine))).await?;
+        let (result, cost) = self.query_machine(move |machine| background.measure(|| query(machine))).await?;
         self.background.pay_cpu(cost).await;
-        Ok(answer)
+        Ok(result)
     }
 
     /// Runs one step of [`Machine::compact_memory`] between two entries, and returns whether more work remains. Returns
     /// `false` if the replica has halted.
-    pub async fn tidy(&self) -> bool {
-        self.ended().is_none() && self.between_commands(StateMachine::tidy).await.unwrap_or(false)
+    pub async fn compact_memory(&self) -> bool {
+        self.fatal_error().is_none() && self.with_machine(StateMachine::compact_memory).await.unwrap_or(false)
     }
 
     /// Runs `work` on the state machine. Unlike openraft's `with_state_machine`, this logs no error if the caller is
     /// cancelled.
-    pub(crate) async fn between_commands<V: Send + 'static>(
+    pub(crate) async fn with_machine<V: Send + 'static>(
         &self,
         work: impl FnOnce(&mut StateMachine) -> V + Send + 'static,
     ) -> Result<V, Fatal<StoaTypes>> {
-        let (answer, answered) = oneshot::channel();
+        let (result, receiver) = oneshot::channel();
         let sent = self.raft.external_state_machine_request(move |machine| {
-            let _nobody_waits = answer.send(work(machine));
+            let _cancelled = result.send(work(machine));
             Box::pin(async {})
         });
         self.context.run(sent).await?;
-        match answered.await {
-            Ok(answer) => Ok(answer),
+        match receiver.await {
+            Ok(result) => Ok(result),
             // The state machine task has ended. Another request returns the reason.
             Err(_) => {
-                let asked = Box::pin(self.raft.with_state_machine(|_| Box::pin(async {})));
-                Err(self.context.run(asked).await.err().unwrap_or(Fatal::Stopped))
+                let request = Box::pin(self.raft.with_state_machine(|_| Box::pin(async {})));
+                Err(self.context.run(request).await.err().unwrap_or(Fatal::Stopped))
             }
         }
     }
@@ -77,7 +77,7 @@ mod tests {
     use stoa_protocol::ErrorCode;
     use tracing::span::{Attributes, Id, Record};
 
-    use crate::machine::metadata::RootMachine;
+    use crate::machine::metadata::MetadataMachine;
 
     /// Counts the errors that are logged.
     #[derive(Default)]
@@ -100,21 +100,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_question_that_was_given_up_is_no_error_in_the_log() {
-        let (errors, asked) = (Arc::new(Errors::default()), Arc::new(AtomicUsize::new(0)));
+    async fn a_cancelled_query_logs_no_error() {
+        let (errors, count) = (Arc::new(Errors::default()), Arc::new(AtomicUsize::new(0)));
         let _counted = tracing::subscriber::set_default(errors.clone());
         let (_dir, replica) = crate::testing::start().await;
-        let ask = |asked: Arc<AtomicUsize>| move |_: &RootMachine| asked.fetch_add(1, Ordering::Relaxed);
-        assert!(replica.ask_machine(ask(asked.clone())).now_or_never().is_none());
-        assert_eq!(replica.ask_machine(ask(asked)).await, Ok(1));
+        let query = |count: Arc<AtomicUsize>| move |_: &MetadataMachine| count.fetch_add(1, Ordering::Relaxed);
+        assert!(replica.query_machine(query(count.clone())).now_or_never().is_none());
+        assert_eq!(replica.query_machine(query(count)).await, Ok(1));
         assert_eq!(errors.0.load(Ordering::Relaxed), 0);
     }
 
     #[tokio::test]
-    async fn a_question_that_ends_the_machine_halts_the_replica() {
+    async fn a_query_that_panics_halts_the_replica() {
         let (_dir, replica) = crate::testing::start().await;
-        let asked = replica.ask_machine(|_: &RootMachine| -> u8 { panic!("a bug") }).await;
-        assert_eq!(asked.unwrap_err().code, ErrorCode::Halted);
-        assert!(replica.trouble().is_some());
+        let result = replica.query_machine(|_: &MetadataMachine| -> u8 { panic!("a bug") }).await;
+        assert_eq!(result.unwrap_err().code, ErrorCode::Halted);
+        assert!(replica.halt_reason().is_some());
     }
 }

@@ -38,7 +38,7 @@ use crate::replica::Replica;
 const LAG_MAX: u64 = 256;
 
 /// How often [`Replica::check_removable`] checks the progress of the other voters.
-const SPARE_LOOK: Duration = Duration::from_millis(10);
+const REMOVABLE_POLL: Duration = Duration::from_millis(10);
 
 /// The membership of a group, as known to one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -66,7 +66,7 @@ enum Step {
 
 impl Step {
     /// Restricts the step for a leader that is no longer a voter.
-    fn of_leader(self, votes: bool) -> Self {
+    fn for_leader(self, votes: bool) -> Self {
         match self {
             Self::AddLearner | Self::SetVoters(_) if !votes => Self::Wait,
             step => step,
@@ -101,13 +101,13 @@ fn next_step(membership: &Membership, at: u64, matched: Option<u64>, last: u64, 
 }
 
 /// Finds a voter other than `removed` whose match index is below `end`, and returns it with that index.
-fn lacking(
+fn lagging_voter(
     membership: &Membership,
     matched: &BTreeMap<u64, Option<LogId>>,
     end: Option<u64>,
-    spared: u64,
+    removed: u64,
 ) -> Option<(u64, Option<u64>)> {
-    let mut others = membership.voter_ids().filter(|id| *id != spared);
+    let mut others = membership.voter_ids().filter(|id| *id != removed);
     let has = |id: u64| matched.get(&id).and_then(|at| at.as_ref()).map(|at| at.index);
     others.find(|id| has(*id) < end).map(|id| (id, has(id)))
 }
@@ -177,9 +177,9 @@ impl Replica {
     /// # Errors
     /// If this replica is not the leader, no quorum confirms its leadership, or a voter lacks entries. The caller may
     /// retry.
-    pub async fn can_spare(&self, replica: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
+    pub async fn check_removable(&self, replica: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
         // After this, the log contains everything that earlier leaders acknowledged.
-        let committed = self.barrier(limit).await?;
+        let committed = self.read_index(limit).await?;
         // A replica that has already stopped cannot help to commit any later entry.
         let end = self.metrics().last_log_index.max(Some(committed.0));
         let until = self.context.clock.boot().plus(limit);
@@ -191,7 +191,7 @@ impl Replica {
                     let message = format!("this node is not the leader of partition {}", self.partition());
                     return Err(ErrorBody::new(ErrorCode::NotLeader, message));
                 };
-                lacking(metrics.membership_config.membership(), matched, end, replica.0)
+                lagging_voter(metrics.membership_config.membership(), matched, end, replica.0)
             };
             let Some((id, has)) = lacks else { return Ok(()) };
             if self.context.clock.boot() >= until {
@@ -202,7 +202,7 @@ impl Replica {
                 );
                 return Err(ErrorBody::new(ErrorCode::Conflict, message));
             }
-            stoa_env::sleep(SPARE_LOOK).await;
+            stoa_env::sleep(REMOVABLE_POLL).await;
         }
     }
 
@@ -217,7 +217,7 @@ impl Replica {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&moved.to.id.0)).and_then(|id| *id);
         let (at, last) = (stored.log_id().as_ref()?.index, metrics.last_log_index?);
         let votes = stored.membership().voter_ids().any(|id| id == self.id().0);
-        let step = next_step(stored.membership(), at, matched.map(|id| id.index), last, moved).of_leader(votes);
+        let step = next_step(stored.membership(), at, matched.map(|id| id.index), last, moved).for_leader(votes);
         Some((*stored.log_id(), step))
     }
 
@@ -227,8 +227,8 @@ impl Replica {
         at: Option<LogId>,
         limit: Duration,
     ) -> Result<(), ErrorBody> {
-        self.check_trouble()?;
-        let (limit, _) = self.rouse(limit).await?;
+        self.check_running()?;
+        let (limit, _) = self.prepare_proposal(limit).await?;
         let derived_from = Precondition::LastMembershipLogId { last_membership_log_id: at };
         tracing::info!(partition = self.partition().0, %change, "changing Raft group membership");
         let changed = self.context.run(self.raft.change_membership_if(change, false, [derived_from]));
@@ -242,7 +242,7 @@ impl Replica {
             Ok(Err(RaftError::APIError(other))) => {
                 Err(ErrorBody::new(ErrorCode::OutcomeUnknown, format!("partition {partition}: {other}")))
             }
-            Ok(Err(RaftError::Fatal(fatal))) => Err(self.halted(fatal.to_string())),
+            Ok(Err(RaftError::Fatal(fatal))) => Err(self.halt(fatal.to_string())),
             Err(_elapsed) => {
                 let message = format!("partition {partition}: the membership change did not complete within {limit:?}");
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
@@ -270,11 +270,11 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_is_spared_once_all_others_of_both_halves_have_the_whole_log() {
+    fn a_voter_is_removable_once_all_others_of_both_halves_have_the_whole_log() {
         let lacks = |configs: &[&[u64]], has: &[(u64, u64)]| {
             let at = |index| crate::log::types::log_id(1, index);
             let matched = has.iter().map(|(voter, index)| (*voter, Some(at(*index)))).collect();
-            lacking(&membership(configs, &[]), &matched, Some(9), 3)
+            lagging_voter(&membership(configs, &[]), &matched, Some(9), 3)
         };
         assert_eq!(lacks(&[&[1, 2, 3]], &[(1, 9), (2, 9), (3, 4)]), None);
         assert_eq!(lacks(&[&[1, 2, 3]], &[(1, 9), (2, 8), (3, 9)]), Some((2, Some(8))));
@@ -286,10 +286,10 @@ mod tests {
     fn a_leader_that_is_voted_out_reports_and_changes_nothing() {
         let set = Step::SetVoters(BTreeSet::from([1]));
         for step in [Step::AddLearner, set.clone()] {
-            assert_eq!((step.clone().of_leader(false), step.clone().of_leader(true)), (Step::Wait, step));
+            assert_eq!((step.clone().for_leader(false), step.clone().for_leader(true)), (Step::Wait, step));
         }
         let report = Step::Report(MoveStep::Switched);
-        assert_eq!(report.clone().of_leader(false), report);
+        assert_eq!(report.clone().for_leader(false), report);
     }
 
     #[test]

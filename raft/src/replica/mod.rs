@@ -28,7 +28,7 @@ mod machine_access;
 pub(crate) mod membership;
 pub(crate) mod proposals;
 mod purge;
-mod quiescence;
+pub(crate) mod quiescence;
 mod read_index;
 mod startup_check;
 pub(crate) mod status;
@@ -51,20 +51,20 @@ use tokio::sync::Notify;
 use crate::log::group_log::{GroupLog, LogSize, forgets_leases};
 use crate::log::types::{Member, StoaTypes};
 use crate::machine::Machine;
-use crate::machine::adapter::{Builds, StateMachine};
-use crate::machine::apply_results::Verdicts;
+use crate::machine::adapter::{BuildStatus, StateMachine};
+use crate::machine::apply_results::ApplyResults;
 use crate::machine::apply_time::ApplyTime;
-use crate::network::backoff::Pauses;
+use crate::network::backoff::BackoffInterrupt;
 use crate::network::link::GroupNetwork;
 use crate::network::pacing::Pacing;
-use crate::network::snapshot_receiver::Incoming;
+use crate::network::snapshot_receiver::SnapshotReceiver;
 use crate::replica::environment::ReplicaEnvironment;
 use crate::replica::forced_membership::ForcedMembership;
-use crate::replica::hydration::thaw;
+use crate::replica::hydration::hydrate;
 use crate::replica::proposals::budget::GroupBudget;
 use crate::replica::proposals::{Proposer, Queue};
-use crate::replica::quiescence::state::Rest;
-use crate::replica::startup_check::check_seam;
+use crate::replica::quiescence::state::Quiescence;
+use crate::replica::startup_check::check_stored_state;
 use crate::runtime::timing::RaftTiming;
 use crate::runtime::{NodeContext, with_timing};
 use crate::snapshot::store::SnapshotStore;
@@ -84,26 +84,26 @@ pub struct Replica {
     wal: Wal,
     context: NodeContext,
     timing: RaftTiming,
-    rest: Mutex<Rest>,
+    quiescence: Mutex<Quiescence>,
     /// Notified when the replica leaves quiescence.
     woken: Notify,
-    incoming: Incoming,
+    snapshot_receiver: SnapshotReceiver,
     /// Proposals wait while this is write-locked: during a leadership transfer, and while an earlier proposal waits to
     /// wake the group.
-    door: tokio::sync::RwLock<()>,
-    pauses: Pauses,
+    proposal_gate: tokio::sync::RwLock<()>,
+    backoff: BackoffInterrupt,
     pacing: Arc<Pacing>,
     background: stoa_env::Background,
-    silent_until: BootTime,
+    voting_delay_end: BootTime,
     caught_up: AtomicBool,
     /// The last term in which this replica began a leadership transfer, or 0.
-    handed_over: AtomicU64,
-    builds: Arc<Builds>,
+    transfer_term: AtomicU64,
+    builds: Arc<BuildStatus>,
     apply_time: ApplyTime,
-    verdicts: Arc<Verdicts>,
+    apply_results: Arc<ApplyResults>,
     budget: GroupBudget,
     proposals: Arc<Queue>,
-    trouble: OnceLock<String>,
+    halt_reason: OnceLock<String>,
     tasks: TaskGroup,
 }
 
@@ -160,23 +160,24 @@ impl Replica {
         let (snapshots, mut newest) =
             SnapshotStore::open(env.disk.clone(), Path::new(&env.snapshot_dir), partition, &env.context.bounds).await?;
         let covered = newest.as_ref().map(|handle| &handle.meta);
-        check_seam(&env.disk, snapshots.dir(), partition, id, &mut log, covered).await?;
+        check_stored_state(&env.disk, snapshots.dir(), partition, id, &mut log, covered).await?;
         if let Some(forced) = forced {
             Box::pin(forced.apply(id, &mut log, &snapshots, &mut newest)).await?;
         }
-        let untouched = log.is_untouched(id) && newest.is_none();
-        let verdicts = machine.verdicts();
+        let is_pristine = log.is_pristine(id) && newest.is_none();
+        let apply_results = machine.apply_results();
         let background = env.budget.background.clone();
         let machine =
             StateMachine::open(machine, snapshots.clone(), newest, env.applying.clone(), background.clone()).await?;
         let (restored, builds, apply_time) = (machine.restored(), machine.builds(), machine.apply_time.clone());
         let pacing = Arc::new(Pacing::new(env.budget.throttle.clone(), env.context.clock.clone(), log.clone()));
-        let (peers, couriers, vouched) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
-        let network = GroupNetwork::new(partition, id, peers, couriers, vouched, pacing.clone(), &env.context.bounds);
-        let pauses = network.pauses.clone();
+        let (peers, batcher, checks) = (env.peers.clone(), env.couriers.clone(), env.vouched.clone());
+        let network = GroupNetwork::new(partition, id, peers, batcher, checks, pacing.clone(), &env.context.bounds);
+        let backoff = network.backoff.clone();
         let config = env.timing.openraft_config(partition).validate().map_err(std::io::Error::other)?;
         let now = env.context.clock.boot();
-        let silence = if untouched || forgets_leases() { Duration::ZERO } else { env.timing.silence_after_start() };
+        let voting_delay =
+            if is_pristine || forgets_leases() { Duration::ZERO } else { env.timing.silence_after_start() };
         let raft = env
             .context
             .run(with_timing(
@@ -187,7 +188,7 @@ impl Replica {
             .await
             .map_err(|error| std::io::Error::other(format!("cannot start partition {partition}: {error}")))?;
         pacing.attach(raft.metrics());
-        let incoming = Incoming::new(snapshots, log.clone(), &env.context.bounds);
+        let snapshot_receiver = SnapshotReceiver::new(snapshots, log.clone(), &env.context.bounds);
         let replica = Arc::new(Self {
             partition,
             id,
@@ -197,32 +198,32 @@ impl Replica {
             wal: env.wal.clone(),
             context: env.context.clone(),
             timing: env.timing,
-            rest: Mutex::new(Rest::new(env.timing, now)),
+            quiescence: Mutex::new(Quiescence::new(env.timing, now)),
             woken: Notify::new(),
-            incoming,
-            door: tokio::sync::RwLock::default(),
-            pauses,
+            snapshot_receiver,
+            proposal_gate: tokio::sync::RwLock::default(),
+            backoff,
             pacing,
             background,
-            silent_until: now.plus(silence),
+            voting_delay_end: now.plus(voting_delay),
             caught_up: AtomicBool::new(false),
-            handed_over: AtomicU64::new(0),
+            transfer_term: AtomicU64::new(0),
             builds,
             apply_time,
-            verdicts,
+            apply_results,
             budget: GroupBudget::new(partition, env.budget.clone(), &env.context.bounds),
             proposals: Arc::default(),
-            trouble: OnceLock::new(),
+            halt_reason: OnceLock::new(),
             tasks: TaskGroup::new(),
         });
         let (queue, raft, context) = (replica.proposals.clone(), replica.raft.clone(), env.context.clone());
         let proposer = Proposer { partition, queue, raft, wal: env.wal.clone(), timing: env.timing };
         replica.tasks.spawn("propose", async move { context.run(proposer.run()).await });
-        replica.tasks.spawn("campaign after silence", campaign_after_silence(Arc::downgrade(&replica)));
+        replica.tasks.spawn("campaign after silence", enable_elections_after_delay(Arc::downgrade(&replica)));
         replica.tasks.spawn("watch for a halt", watch_for_halt(Arc::downgrade(&replica)));
         replica
             .tasks
-            .spawn("thaw the machine", thaw(Arc::downgrade(&replica), restored, env.thawing.clone(), untouched));
+            .spawn("thaw the machine", hydrate(Arc::downgrade(&replica), restored, env.thawing.clone(), is_pristine));
         Ok(replica)
     }
 
@@ -243,13 +244,13 @@ impl Replica {
 
     /// Initializes the group with these voters, unless it is already initialized. Several replicas may call this with
     /// the same members.
-    pub async fn form(&self, members: &[(ReplicaId, NodeId)]) -> Result<(), ErrorBody> {
-        if self.is_formed().await {
+    pub async fn initialize(&self, members: &[(ReplicaId, NodeId)]) -> Result<(), ErrorBody> {
+        if self.is_initialized().await {
             return Ok(());
         }
         let members: std::collections::BTreeMap<u64, Member> =
             members.iter().map(|(replica, node)| (replica.0, Member { node: node.0 })).collect();
-        self.with_rest(Rest::on_campaign);
+        self.with_quiescence(Quiescence::on_campaign);
         match self.context.run(self.raft.initialize(members)).await {
             Ok(()) | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(ErrorBody::new(ErrorCode::Halted, error.to_string())),
@@ -257,13 +258,13 @@ impl Replica {
     }
 
     /// Whether the group is initialized, as far as this replica knows.
-    pub async fn is_formed(&self) -> bool {
-        self.ended().is_none() && self.context.run(self.raft.is_initialized()).await.unwrap_or(false)
+    pub async fn is_initialized(&self) -> bool {
+        self.fatal_error().is_none() && self.context.run(self.raft.is_initialized()).await.unwrap_or(false)
     }
 
     /// Whether this replica believes that it is the leader. This is only a hint: use [`Self::confirm_leadership`] where
     /// correctness depends on it.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         let metrics = self.metrics();
         // The last metrics of a halted replica still name a leader, which may be the replica itself.
         metrics.current_leader == Some(self.id.0) && metrics.state == openraft::ServerState::Leader
@@ -302,25 +303,25 @@ impl Replica {
     }
 
     /// Why the replica has halted, if it has.
-    pub fn trouble(&self) -> Option<String> {
-        self.trouble.get().cloned()
+    pub fn halt_reason(&self) -> Option<String> {
+        self.halt_reason.get().cloned()
     }
 
     /// Whether the replica has halted or shut down.
-    pub fn is_out(&self) -> bool {
-        self.trouble.get().is_some()
+    pub fn is_halted(&self) -> bool {
+        self.halt_reason.get().is_some()
     }
 
-    pub(crate) fn check_trouble(&self) -> Result<(), ErrorBody> {
-        match self.trouble() {
+    pub(crate) fn check_running(&self) -> Result<(), ErrorBody> {
+        match self.halt_reason() {
             // Callers check before they act, so the request has had no effect.
             Some(why) => Err(ErrorBody::new(ErrorCode::ReplicaOut, format!("partition {}: {why}", self.partition))),
             None => Ok(()),
         }
     }
 
-    pub(crate) fn halted(&self, why: String) -> ErrorBody {
-        if self.trouble.set(why.clone()).is_ok() {
+    pub(crate) fn halt(&self, why: String) -> ErrorBody {
+        if self.halt_reason.set(why.clone()).is_ok() {
             tracing::error!(partition = self.partition.0, why, "the replica has halted");
         }
         ErrorBody::new(ErrorCode::Halted, format!("partition {}: {why}", self.partition))
@@ -328,29 +329,29 @@ impl Replica {
 
     /// The reason why the Raft core has stopped, if it has. Callers must then not use it, because every call would log
     /// another error.
-    pub(crate) fn ended(&self) -> Option<String> {
+    pub(crate) fn fatal_error(&self) -> Option<String> {
         self.metrics().running_state.as_ref().err().map(ToString::to_string)
     }
 
     /// Whether the replica started so recently that it neither votes nor campaigns.
-    pub(crate) fn is_silent(&self) -> bool {
-        self.context.clock.boot() < self.silent_until
+    pub(crate) fn is_in_voting_delay(&self) -> bool {
+        self.context.clock.boot() < self.voting_delay_end
     }
 
     /// Stops the replica and its tasks. No callback touches the log or the snapshots afterwards.
     pub async fn shutdown(&self) {
         self.tasks.abort_all();
-        self.incoming.close().await;
-        self.trouble.get_or_init(|| "the replica has shut down".into());
+        self.snapshot_receiver.close().await;
+        self.halt_reason.get_or_init(|| "the replica has shut down".into());
         if let Err(error) = self.context.run(self.raft.try_shutdown()).await {
             tracing::warn!(partition = self.partition.0, %error, "a replica shut down with an error");
         }
-        self.pauses.end_all();
+        self.backoff.interrupt_all();
     }
 }
 
 /// The error for a proposal that the WAL does not admit.
-pub(crate) fn log_refusal(partition: PartitionId, error: &WalError) -> ErrorBody {
+pub(crate) fn wal_error_body(partition: PartitionId, error: &WalError) -> ErrorBody {
     let (code, retry_after_ms) = match error {
         // Space returns only when an operator frees it or snapshots release old segments, which takes a while.
         WalError::Full { .. } | WalError::Overgrown { .. } => (ErrorCode::DiskFull, 500),
@@ -360,12 +361,12 @@ pub(crate) fn log_refusal(partition: PartitionId, error: &WalError) -> ErrorBody
     ErrorBody { retry_after_ms, ..ErrorBody::new(code, format!("partition {partition}: {error}")) }
 }
 
-async fn campaign_after_silence(replica: std::sync::Weak<Replica>) {
+async fn enable_elections_after_delay(replica: std::sync::Weak<Replica>) {
     // Loop, because a sleep ends early if the boot clock is slower than the monotonic clock.
     while let Some(strong) = replica.upgrade() {
-        let left = strong.silent_until.since(strong.context.clock.boot());
+        let left = strong.voting_delay_end.since(strong.context.clock.boot());
         if left.is_zero() {
-            return strong.with_rest(|rest, _| strong.set_timers(rest));
+            return strong.with_quiescence(|quiescence, _| strong.set_timers(quiescence));
         }
         drop(strong);
         stoa_env::sleep(left).await;
@@ -378,15 +379,15 @@ async fn watch_for_halt(replica: std::sync::Weak<Replica>) {
     let Some(mut votes) = replica.upgrade().map(|replica| replica.raft.watch_vote_progress()) else { return };
     loop {
         let Some(strong) = replica.upgrade() else { return };
-        if let Some(why) = strong.ended() {
-            strong.halted(why);
+        if let Some(why) = strong.fatal_error() {
+            strong.halt(why);
             return;
         }
         drop(strong);
         if votes.changed().await.is_err() {
             // The core has stopped. This records the reason, unless a shutdown has already set one.
             if let Some(strong) = replica.upgrade() {
-                strong.halted(strong.ended().unwrap_or_else(|| "its Raft core has stopped".into()));
+                strong.halt(strong.fatal_error().unwrap_or_else(|| "its Raft core has stopped".into()));
             }
             return;
         }
@@ -397,22 +398,22 @@ async fn watch_for_halt(replica: std::sync::Weak<Replica>) {
 mod tests {
     use futures_util::FutureExt;
     use stoa_env::{Clock, RealClock};
-    use stoa_protocol::Wire;
+    use stoa_protocol::{LogIndex, Wire};
 
     use super::*;
 
     #[tokio::test]
     async fn a_leader_that_has_ended_leads_no_more() {
         let (_dir, replica) = crate::testing::start().await;
-        replica.form(&[(replica.id(), NodeId(1))]).await.unwrap();
+        replica.initialize(&[(replica.id(), NodeId(1))]).await.unwrap();
         let leads = async {
-            while !replica.leads() {
+            while !replica.is_leader() {
                 stoa_env::sleep(Duration::from_millis(10)).await;
             }
         };
         stoa_env::timeout(Duration::from_secs(30), leads).await.unwrap();
         replica.shutdown().await;
-        assert!(!replica.leads());
+        assert!(!replica.is_leader());
     }
 
     /// The real clock, plus the nanoseconds of a simulated suspension.
@@ -431,15 +432,15 @@ mod tests {
     #[tokio::test]
     async fn a_leader_that_was_suspended_beyond_the_limit_of_a_proposal_does_not_acknowledge_it() {
         let (clock, limit) = (Arc::new(Suspended::default()), Duration::from_secs(30));
-        let (_dir, replica) = crate::testing::start_by(clock.clone()).await;
-        replica.form(&[(replica.id(), NodeId(1))]).await.unwrap();
-        assert!(replica.until(limit, || replica.leads()).await);
+        let (_dir, replica) = crate::testing::start_with_clock(clock.clone()).await;
+        replica.initialize(&[(replica.id(), NodeId(1))]).await.unwrap();
+        assert!(replica.wait_until(limit, || replica.is_leader()).await);
         let propose =
             || replica.propose(crate::machine::metadata::RootCommand::RaiseVersion(1).to_bytes().into(), limit);
-        let in_time = propose().await.unwrap();
+        let timely = propose().await.unwrap();
         let mut late = std::pin::pin!(propose());
         assert!(late.as_mut().now_or_never().is_none());
-        replica.wait_applied(LogIndex(in_time.index.0 + 1), limit).await.unwrap();
+        replica.wait_applied(LogIndex(timely.index.0 + 1), limit).await.unwrap();
         clock.0.store(limit.as_nanos() as u64, Ordering::Relaxed);
         assert_eq!(late.await.unwrap_err().code, ErrorCode::OutcomeUnknown);
     }
@@ -453,9 +454,9 @@ mod tests {
             (WalError::Closed, ErrorCode::LogFailed),
         ];
         for (error, code) in cases {
-            let refusal = log_refusal(PartitionId(2), &error);
-            assert_eq!(refusal.code, code);
-            assert_eq!(refusal.retry_after_ms > 0, code != ErrorCode::LogFailed, "{refusal}");
+            let body = wal_error_body(PartitionId(2), &error);
+            assert_eq!(body.code, code);
+            assert_eq!(body.retry_after_ms > 0, code != ErrorCode::LogFailed, "{body}");
         }
     }
 }

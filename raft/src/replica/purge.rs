@@ -26,7 +26,7 @@ impl Replica {
         if self.can_snapshot()
             && let Err(fatal) = self.context.run(self.raft.trigger().snapshot()).await
         {
-            self.halted(fatal.to_string());
+            self.halt(fatal.to_string());
         }
     }
 
@@ -46,14 +46,14 @@ impl Replica {
     /// needs them.
     pub async fn compact_through(&self, index: LogIndex) {
         match self.context.run(self.raft.trigger().purge_log(index.0)).await {
-            Ok(()) => self.pauses.end_one(),
-            Err(fatal) => _ = self.halted(fatal.to_string()),
+            Ok(()) => self.backoff.interrupt_one(),
+            Err(fatal) => _ = self.halt(fatal.to_string()),
         }
     }
 
     /// Deletes superseded snapshots that nobody reads, and a partly received one from before an index.
     pub async fn discard_snapshots_before(&self, index: LogIndex) {
-        self.incoming.discard(|meta, _| !reaches(meta.last_log_id, index)).await;
+        self.snapshot_receiver.discard(|meta, _| !reaches(meta.last_log_id, index)).await;
     }
 }
 

@@ -15,8 +15,8 @@ use crate::runtime::NodeInstant;
 impl Replica {
     /// ReadIndex: returns a commit index that a quorum has confirmed after this call began. It fails on any replica but
     /// the leader.
-    pub async fn barrier(&self, limit: Duration) -> Result<LogIndex, ErrorBody> {
-        self.confirm(ConfirmBy::ReadIndex, limit).await
+    pub async fn read_index(&self, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        self.confirm_leadership(ConfirmBy::ReadIndex, limit).await
     }
 
     /// Returns a commit index that covers every write acknowledged before this call. The leader first confirms, for
@@ -24,21 +24,21 @@ impl Replica {
     ///
     /// A new leader returns at least the index of the first entry of its term. Until that entry commits, it does not
     /// know which entries its predecessor committed.
-    pub async fn confirm(&self, by: ConfirmBy, limit: Duration) -> Result<LogIndex, ErrorBody> {
-        self.check_trouble()?;
-        self.check_succeeded()?;
-        if planted!(StrongReadWithoutQuorum) && self.leads() {
+    pub async fn confirm_leadership(&self, by: ConfirmBy, limit: Duration) -> Result<LogIndex, ErrorBody> {
+        self.check_running()?;
+        self.check_not_replaced()?;
+        if planted!(StrongReadWithoutQuorum) && self.is_leader() {
             return Ok(self.status().committed);
         }
         // Once it has had a lease, it serves reads for as long as it believes that it leads.
-        if planted!(CachedLeaseVerdict) && by == ConfirmBy::Lease && self.leads() {
+        if planted!(CachedLeaseVerdict) && by == ConfirmBy::Lease && self.is_leader() {
             return Ok(self.status().committed);
         }
         // Counts the lease from the response, which arrives up to one heartbeat interval after the request was sent.
         if planted!(LeaseFromReceiveTime)
             && by == ConfirmBy::Lease
-            && let Some(asked) = self.quorum_acked().filter(|_| self.leads())
-            && self.context.clock.boot().since(asked) < self.timing.lease_read_age_max() + self.timing.heartbeat
+            && let Some(sent_at) = self.quorum_acked().filter(|_| self.is_leader())
+            && self.context.clock.boot().since(sent_at) < self.timing.lease_read_age_max() + self.timing.heartbeat
         {
             return Ok(self.status().committed);
         }
@@ -48,18 +48,18 @@ impl Replica {
         };
         // If the last acknowledgement is too old, Raft sends a heartbeat or waits for the next one, for no longer than
         // `limit`.
-        let (_waits, may_rest) = self.await_heartbeat();
-        let asks = by != ConfirmBy::Heartbeat || may_rest;
+        let (_waiter, may_quiesce) = self.await_heartbeat();
+        let sends_heartbeat = by != ConfirmBy::Heartbeat || may_quiesce;
         // Staleness refreshes confirm by heartbeat, and must not keep a group awake.
         if by != ConfirmBy::Heartbeat {
-            self.stir();
+            self.keep_awake();
         }
-        let option = LinearizerOption::new(Some(age_max), asks).with_wait_timeout(limit);
-        let asked = self.context.run(self.raft.get_read_linearizer(option));
-        match stoa_env::timeout(limit, asked).await {
+        let option = LinearizerOption::new(Some(age_max), sends_heartbeat).with_wait_timeout(limit);
+        let confirmation = self.context.run(self.raft.get_read_linearizer(option));
+        match stoa_env::timeout(limit, confirmation).await {
             // A transfer's target does not wait for the lease. Checking after the confirmation is safe: an earlier
             // transfer is seen here, and a later one cannot have elected a leader before the confirmation.
-            Ok(Ok(_)) if by == ConfirmBy::Lease && self.hands_over(self.metrics().current_term) => {
+            Ok(Ok(_)) if by == ConfirmBy::Lease && self.is_transferring_leadership(self.metrics().current_term) => {
                 let message = format!("partition {}: a leadership transfer is in progress", self.partition);
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
             }
@@ -71,7 +71,7 @@ impl Replica {
                     ..ErrorBody::new(ErrorCode::NotLeader, message)
                 })
             }
-            Ok(Err(RaftError::Fatal(fatal))) => Err(self.halted(fatal.to_string())),
+            Ok(Err(RaftError::Fatal(fatal))) => Err(self.halt(fatal.to_string())),
             Ok(Err(error)) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),
             Err(_elapsed) => {
                 let message = format!("partition {}: no quorum confirmed the leader within {limit:?}", self.partition);
@@ -83,10 +83,10 @@ impl Replica {
     /// On the leader, the send time of the last message that a quorum acknowledged. It is `None` on other replicas and
     /// before the first acknowledgement. Coalesced heartbeats count, so this does not prove a lease.
     pub fn quorum_acked(&self) -> Option<BootTime> {
-        let resting = self.with_rest(|rest, _| rest.confirmed());
+        let quiescent = self.with_quiescence(|quiescence, _| quiescence.confirmed());
         let metrics = self.metrics();
         let acked = metrics.last_quorum_acked.as_deref().copied().map(NodeInstant::boot)?;
-        resting.max(Some(acked))
+        quiescent.max(Some(acked))
     }
 
     /// Waits until this replica has applied `index`.

@@ -43,25 +43,25 @@ use std::path::Path;
 use stoa_env::BoxedDisk;
 use stoa_protocol::{PartitionId, ReplicaId};
 
-use crate::log::group_log::{Ends, GroupLog};
+use crate::log::group_log::{GroupLog, LogBounds};
 use crate::log::types::{LogId, SnapshotMeta};
-use crate::replica::lifecycle::{Life, read_life, write_life};
-use crate::snapshot::store::reach;
+use crate::replica::lifecycle::{ReplicaMarker, read_marker_file, write_marker_file};
+use crate::snapshot::store::log_order;
 
 /// What to do with a log that has passed the check.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Seam {
+pub(crate) enum LogRepair {
     /// Use it as it is.
-    Holds,
+    NotNeeded,
     /// Discard its entries, so that it starts after the snapshot.
-    Restart,
+    Clear,
 }
 
 /// Implements the table in the module documentation, except for the rows about the marker.
-pub(crate) fn judge(ends: &Ends, covered: Option<LogId>) -> Result<Seam, String> {
-    let Some(vote) = &ends.vote else {
-        return match (ends.last, covered, ends.committed) {
-            (None, None, None) => Ok(Seam::Holds),
+pub(crate) fn check_log(bounds: &LogBounds, covered: Option<LogId>) -> Result<LogRepair, String> {
+    let Some(vote) = &bounds.vote else {
+        return match (bounds.last, covered, bounds.committed) {
+            (None, None, None) => Ok(LogRepair::NotNeeded),
             (last, covered, committed) => Err(format!(
                 "it has a log up to {last:?} (committed up to {committed:?}) and a snapshot up to {covered:?}, but no \
                  vote"
@@ -69,42 +69,42 @@ pub(crate) fn judge(ends: &Ends, covered: Option<LogId>) -> Result<Seam, String>
         };
     };
     let term = vote.leader_id.term;
-    for id in [ends.purged, ends.last, ends.committed, covered].into_iter().flatten() {
+    for id in [bounds.purged, bounds.last, bounds.committed, covered].into_iter().flatten() {
         if id.leader_id.term > term {
             return Err(format!("its vote is for term {term}, but it has data at {id}: newer votes were lost"));
         }
     }
-    if reach(ends.purged.as_ref()) > reach(covered.as_ref()) {
-        return Err(format!("its log begins after {:?}, but the snapshot ends at {covered:?}", ends.purged));
+    if log_order(bounds.purged.as_ref()) > log_order(covered.as_ref()) {
+        return Err(format!("its log begins after {:?}, but the snapshot ends at {covered:?}", bounds.purged));
     }
-    let after_purged = ends.purged.map_or(0, |purged| purged.index + 1);
-    if let Some(first) = ends.first.filter(|first| first.index != after_purged) {
+    let after_purged = bounds.purged.map_or(0, |purged| purged.index + 1);
+    if let Some(first) = bounds.first.filter(|first| first.index != after_purged) {
         return Err(format!("its log begins at {first} instead of {after_purged}"));
     }
     let index = |id: Option<LogId>| id.map(|id| id.index);
-    if index(ends.committed) > index(ends.last) && index(ends.committed) > index(covered) {
-        return Err(format!("{:?} was committed, but its log ends at {:?}", ends.committed, ends.last));
+    if index(bounds.committed) > index(bounds.last) && index(bounds.committed) > index(covered) {
+        return Err(format!("{:?} was committed, but its log ends at {:?}", bounds.committed, bounds.last));
     }
-    if ends.at_snapshot.is_some() && ends.at_snapshot != covered {
+    if bounds.at_snapshot.is_some() && bounds.at_snapshot != covered {
         // Only an uncommitted tail may be discarded.
-        if index(ends.committed) > index(covered) {
-            let (committed, at) = (ends.committed, ends.at_snapshot);
+        if index(bounds.committed) > index(covered) {
+            let (committed, at) = (bounds.committed, bounds.at_snapshot);
             return Err(format!("{committed:?} was committed after {at:?}, but the snapshot ends at {covered:?}"));
         }
-        return Ok(Seam::Restart);
+        return Ok(LogRepair::Clear);
     }
-    if ends.at_committed.is_some() && ends.at_committed != ends.committed {
+    if bounds.at_committed.is_some() && bounds.at_committed != bounds.committed {
         return Err(format!(
             "{:?} was committed, but its log has {:?} at that index",
-            ends.committed, ends.at_committed
+            bounds.committed, bounds.at_committed
         ));
     }
-    Ok(Seam::Holds)
+    Ok(LogRepair::NotNeeded)
 }
 
 /// Checks the stored state, and completes what a crash has interrupted. On a replica's first start, it writes the vote
 /// and marker that later starts are checked against. The replica must send no message before this has returned.
-pub(crate) async fn check_seam(
+pub(crate) async fn check_stored_state(
     disk: &BoxedDisk,
     dir: &Path,
     partition: PartitionId,
@@ -117,19 +117,19 @@ pub(crate) async fn check_seam(
         io::Error::new(io::ErrorKind::InvalidData, text)
     };
     let covered = snapshot.and_then(|meta| meta.last_log_id);
-    let ends = log.ends(covered);
-    let marked = read_life(disk, dir, partition).await?;
-    let begun = match marked {
-        Some(Life::Lives(other)) if other == id => true,
+    let bounds = log.bounds(covered);
+    let stored_marker = read_marker_file(disk, dir, partition).await?;
+    let has_run = match stored_marker {
+        Some(ReplicaMarker::Lives(other)) if other == id => true,
         // Its files should be empty, and are checked below.
-        Some(Life::Begins(other)) if other == id => false,
+        Some(ReplicaMarker::Begins(other)) if other == id => false,
         None => false,
-        Some(life) => return Err(refused(&format!("the files belong to {life}, but this is replica {id}"))),
+        Some(marker) => return Err(refused(&format!("the files belong to {marker}, but this is replica {id}"))),
     };
-    if begun && ends.vote.is_none() {
+    if has_run && bounds.vote.is_none() {
         return Err(refused(&"the replica previously ran on this node, but the write-ahead log has no record of it"));
     }
-    if judge(&ends, covered).map_err(|why| refused(&why))? == Seam::Restart {
+    if check_log(&bounds, covered).map_err(|why| refused(&why))? == LogRepair::Clear {
         let covered = covered.expect("a log is emptied where it contradicts a snapshot");
         tracing::warn!(
             partition = partition.0, %covered,
@@ -137,12 +137,12 @@ pub(crate) async fn check_seam(
         );
         log.restart_after(covered).await?;
     }
-    if ends.vote.is_none() {
+    if bounds.vote.is_none() {
         log.save_first_vote(id).await?;
     }
-    match begun {
+    match has_run {
         true => Ok(()),
-        false => write_life(disk, dir, partition, Life::Lives(id)).await,
+        false => write_marker_file(disk, dir, partition, ReplicaMarker::Lives(id)).await,
     }
 }
 
@@ -151,14 +151,19 @@ mod tests {
     use super::*;
     use crate::log::types::{Vote, log_id};
 
-    fn ends(vote: u64, purged: Option<(u64, u64)>, entries: &[(u64, u64)], committed: Option<(u64, u64)>) -> Ends {
+    fn bounds(
+        vote: u64,
+        purged: Option<(u64, u64)>,
+        entries: &[(u64, u64)],
+        committed: Option<(u64, u64)>,
+    ) -> LogBounds {
         let id = |(term, index)| log_id(term, index);
-        let at = |place: Option<LogId>| {
-            let index = place?.index;
+        let at = |position: Option<LogId>| {
+            let index = position?.index;
             entries.iter().find(|(_, i)| *i == index).map(|&(term, index)| log_id(term, index))
         };
         let (purged, committed) = (purged.map(id), committed.map(id));
-        Ends {
+        LogBounds {
             vote: Some(Vote::new(vote, 1)),
             purged,
             first: entries.first().copied().map(id),
@@ -169,56 +174,84 @@ mod tests {
         }
     }
 
-    fn verdict(mut ends: Ends, covered: Option<(u64, u64)>, at_snapshot: Option<(u64, u64)>) -> Result<Seam, String> {
-        ends.at_snapshot = at_snapshot.map(|(term, index)| log_id(term, index));
-        judge(&ends, covered.map(|(term, index)| log_id(term, index)))
+    fn check_with_snapshot(
+        mut bounds: LogBounds,
+        covered: Option<(u64, u64)>,
+        at_snapshot: Option<(u64, u64)>,
+    ) -> Result<LogRepair, String> {
+        bounds.at_snapshot = at_snapshot.map(|(term, index)| log_id(term, index));
+        check_log(&bounds, covered.map(|(term, index)| log_id(term, index)))
     }
 
     #[test]
-    fn what_a_crash_can_leave_is_taken() {
+    fn states_that_a_crash_can_leave_are_accepted() {
         let tail = [(1, 5), (2, 6), (2, 7)];
-        let log = |committed| ends(2, Some((1, 4)), &tail, committed);
-        assert_eq!(judge(&Ends::default(), None), Ok(Seam::Holds), "a first start");
-        assert_eq!(judge(&ends(0, None, &[], None), None), Ok(Seam::Holds), "a start after the first vote");
-        assert_eq!(verdict(ends(0, None, &[(0, 0)], None), None, None), Ok(Seam::Holds), "formed, not elected");
-        for committed in [None, Some((1, 4)), Some((2, 6)), Some((2, 7))] {
-            assert_eq!(verdict(log(committed), Some((1, 4)), None), Ok(Seam::Holds));
-            assert_eq!(verdict(log(committed), Some((2, 6)), Some((2, 6))), Ok(Seam::Holds), "built and not purged");
-            assert_eq!(verdict(log(committed), Some((2, 9)), None), Ok(Seam::Holds), "installed and not purged");
-        }
-        assert_eq!(verdict(log(Some((2, 9))), Some((2, 9)), None), Ok(Seam::Holds), "committed by the install");
-        let mut other = ends(3, Some((1, 4)), &tail, Some((1, 5)));
+        let log = |committed| bounds(2, Some((1, 4)), &tail, committed);
+        assert_eq!(check_log(&LogBounds::default(), None), Ok(LogRepair::NotNeeded), "a first start");
         assert_eq!(
-            verdict(other.clone(), Some((3, 6)), Some((2, 6))),
-            Ok(Seam::Restart),
+            check_log(&bounds(0, None, &[], None), None),
+            Ok(LogRepair::NotNeeded),
+            "a start after the first vote"
+        );
+        assert_eq!(
+            check_with_snapshot(bounds(0, None, &[(0, 0)], None), None, None),
+            Ok(LogRepair::NotNeeded),
+            "formed, not elected"
+        );
+        for committed in [None, Some((1, 4)), Some((2, 6)), Some((2, 7))] {
+            assert_eq!(check_with_snapshot(log(committed), Some((1, 4)), None), Ok(LogRepair::NotNeeded));
+            assert_eq!(
+                check_with_snapshot(log(committed), Some((2, 6)), Some((2, 6))),
+                Ok(LogRepair::NotNeeded),
+                "built and not purged"
+            );
+            assert_eq!(
+                check_with_snapshot(log(committed), Some((2, 9)), None),
+                Ok(LogRepair::NotNeeded),
+                "installed and not purged"
+            );
+        }
+        assert_eq!(
+            check_with_snapshot(log(Some((2, 9))), Some((2, 9)), None),
+            Ok(LogRepair::NotNeeded),
+            "committed by the install"
+        );
+        let mut other = bounds(3, Some((1, 4)), &tail, Some((1, 5)));
+        assert_eq!(
+            check_with_snapshot(other.clone(), Some((3, 6)), Some((2, 6))),
+            Ok(LogRepair::Clear),
             "over a tail never committed"
         );
         other.committed = Some(log_id(3, 6));
         other.at_committed = Some(log_id(2, 6));
-        assert_eq!(verdict(other, Some((3, 6)), Some((2, 6))), Ok(Seam::Restart), "and the commit position followed");
+        assert_eq!(
+            check_with_snapshot(other, Some((3, 6)), Some((2, 6))),
+            Ok(LogRepair::Clear),
+            "and the commit position followed"
+        );
     }
 
     #[test]
-    fn what_no_crash_can_leave_is_refused() {
+    fn states_that_no_crash_can_leave_are_rejected() {
         let tail = [(1, 5), (2, 6), (2, 7)];
-        let log = |committed| ends(2, Some((1, 4)), &tail, committed);
+        let log = |committed| bounds(2, Some((1, 4)), &tail, committed);
         let cases = [
             (log(None), None, "begins after"),
             (log(None), Some((1, 3)), "begins after"),
-            (ends(1, Some((1, 4)), &tail, None), Some((1, 4)), "newer votes were lost"),
-            (ends(2, None, &[], None), Some((3, 9)), "newer votes were lost"),
-            (ends(2, None, &[], Some((3, 9))), None, "newer votes were lost"),
+            (bounds(1, Some((1, 4)), &tail, None), Some((1, 4)), "newer votes were lost"),
+            (bounds(2, None, &[], None), Some((3, 9)), "newer votes were lost"),
+            (bounds(2, None, &[], Some((3, 9))), None, "newer votes were lost"),
             (log(Some((2, 8))), Some((1, 4)), "was committed"),
             (log(Some((1, 6))), Some((1, 4)), "was committed"),
-            (ends(2, Some((1, 4)), &tail[1..], None), Some((1, 4)), "instead of"),
-            (ends(2, None, &tail, None), Some((1, 4)), "instead of"),
+            (bounds(2, Some((1, 4)), &tail[1..], None), Some((1, 4)), "instead of"),
+            (bounds(2, None, &tail, None), Some((1, 4)), "instead of"),
         ];
-        for (ends, covered, wanted) in cases {
-            let refused = verdict(ends.clone(), covered, None);
-            assert!(refused.as_ref().is_err_and(|why| why.contains(wanted)), "{ends:?} {covered:?}: {refused:?}");
+        for (bounds, covered, wanted) in cases {
+            let refused = check_with_snapshot(bounds.clone(), covered, None);
+            assert!(refused.as_ref().is_err_and(|why| why.contains(wanted)), "{bounds:?} {covered:?}: {refused:?}");
         }
-        let lost = Ends { last: Some(log_id(1, 1)), ..Ends::default() };
-        assert!(judge(&lost, None).unwrap_err().contains("no vote"));
-        assert!(judge(&Ends::default(), Some(log_id(1, 1))).unwrap_err().contains("no vote"));
+        let lost = LogBounds { last: Some(log_id(1, 1)), ..LogBounds::default() };
+        assert!(check_log(&lost, None).unwrap_err().contains("no vote"));
+        assert!(check_log(&LogBounds::default(), Some(log_id(1, 1))).unwrap_err().contains("no vote"));
     }
 }

@@ -6,13 +6,13 @@ use openraft::ServerState;
 use stoa_protocol::message::ReplicaStatus;
 use stoa_protocol::{LogIndex, PartitionId, ReplicaId};
 
-use crate::log::LogPlace;
+use crate::log::LogPosition;
 use crate::log::types::LogId;
 use crate::replica::Replica;
 
 /// A replica's Raft state at one instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     /// The Raft group.
     pub partition: PartitionId,
     /// The replica.
@@ -27,28 +27,28 @@ pub struct Standing {
     /// The index of its last entry.
     pub last: Option<u64>,
     /// The last entry that it knows to be committed.
-    pub committed: Option<LogPlace>,
+    pub committed: Option<LogPosition>,
     /// The last entry that it has applied.
-    pub applied: Option<LogPlace>,
+    pub applied: Option<LogPosition>,
     /// The last entry in its newest snapshot.
-    pub snapshot: Option<LogPlace>,
+    pub snapshot: Option<LogPosition>,
     /// The last purged entry. The log starts after it.
-    pub purged: Option<LogPlace>,
+    pub purged: Option<LogPosition>,
 }
 
 impl Replica {
     /// This replica's current Raft state.
-    pub fn standing(&self) -> Standing {
+    pub fn raft_status(&self) -> RaftStatus {
         let metrics = self.metrics();
-        let place = |id: &Option<LogId>| id.map(|id| LogPlace { index: id.index, term: id.leader_id.term });
-        Standing {
+        let place = |id: &Option<LogId>| id.map(|id| LogPosition { index: id.index, term: id.leader_id.term });
+        RaftStatus {
             partition: self.partition(),
             replica: self.id(),
             term: metrics.current_term,
             leads: metrics.state == ServerState::Leader,
             quorum_age: metrics
                 .last_quorum_acked
-                .filter(|_| !self.hands_over(metrics.current_term))
+                .filter(|_| !self.is_transferring_leadership(metrics.current_term))
                 .map(|acked| self.context.since(acked.into_inner())),
             last: metrics.last_log_index,
             committed: place(&metrics.local_committed),
@@ -72,7 +72,7 @@ impl Replica {
             applied: index(&metrics.last_applied),
             rows: 0,
             bytes: 0,
-            trouble: self.trouble().unwrap_or_else(|| match self.is_caught_up() {
+            trouble: self.halt_reason().unwrap_or_else(|| match self.is_caught_up() {
                 true => String::new(),
                 false => "catching up".into(),
             }),
@@ -80,7 +80,7 @@ impl Replica {
     }
 
     /// The number of entries that the slowest follower lacks, or 0 if this replica is not the leader.
-    pub fn followers_lack(&self) -> u64 {
+    pub fn follower_lag(&self) -> u64 {
         let metrics = self.metrics();
         let reached = metrics.replication.iter().flatten().map(|(_, id)| id.as_ref().map_or(0, |id| id.index)).min();
         metrics.last_log_index.zip(reached).map_or(0, |(last, reached)| last.saturating_sub(reached))

@@ -6,13 +6,13 @@ use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend};
 use tokio::sync::mpsc;
 
 /// Creates Tokio channels of boxed messages.
-pub struct Boxes;
+pub struct BoxedMpsc;
 
 /// The sending or receiving end of such a channel.
 #[derive(Clone)]
 pub struct End<E>(E);
 
-impl Mpsc for Boxes {
+impl Mpsc for BoxedMpsc {
     type Sender<T: OptionalSend> = End<mpsc::Sender<Box<T>>>;
     type Receiver<T: OptionalSend> = End<mpsc::Receiver<Box<T>>>;
     type WeakSender<T: OptionalSend> = End<mpsc::WeakSender<Box<T>>>;
@@ -27,7 +27,7 @@ impl Mpsc for Boxes {
     }
 }
 
-impl<T: OptionalSend> MpscSender<Boxes, T> for End<mpsc::Sender<Box<T>>> {
+impl<T: OptionalSend> MpscSender<BoxedMpsc, T> for End<mpsc::Sender<Box<T>>> {
     fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + OptionalSend {
         let message = Box::new(message);
         async move { self.0.send(message).await.map_err(|refused| SendError(*refused.0)) }
@@ -51,7 +51,7 @@ impl<T: OptionalSend> MpscReceiver<T> for End<mpsc::Receiver<Box<T>>> {
     }
 }
 
-impl<T: OptionalSend> MpscWeakSender<Boxes, T> for End<mpsc::WeakSender<Box<T>>> {
+impl<T: OptionalSend> MpscWeakSender<BoxedMpsc, T> for End<mpsc::WeakSender<Box<T>>> {
     fn upgrade(&self) -> Option<End<mpsc::Sender<Box<T>>>> {
         self.0.upgrade().map(End)
     }

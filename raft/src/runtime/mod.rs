@@ -36,7 +36,7 @@ pub struct NodeContext {
 
 tokio::task_local! {
     static CONTEXT: NodeContext;
-    static TICKS: Ticks;
+    static TIMER_GRID: TimerGrid;
 }
 
 /// The instants at which a group's timers may fire, a little more than half a heartbeat interval apart.
@@ -44,8 +44,8 @@ tokio::task_local! {
 /// Groups on a node share these instants, so that their heartbeats share a batch. The voters of one group use different
 /// phases, or they would campaign at the same time.
 #[derive(Debug, Clone, Copy, Default)]
-struct Ticks {
-    every: Duration,
+struct TimerGrid {
+    period: Duration,
     /// The offset of the instants.
     phase: Duration,
     /// Added to openraft's request timeouts, which only cause warnings. Our own timeouts end the requests, and may be
@@ -53,11 +53,11 @@ struct Ticks {
     slack: Duration,
 }
 
-impl Ticks {
+impl TimerGrid {
     /// The first instant that is not before `due`.
     fn at_or_after(self, due: NodeInstant) -> NodeInstant {
-        let moment = (due + self.phase).0.checked_next_multiple_of(nanos(self.every));
-        moment.map_or(due, |moment| NodeInstant(moment) - self.phase)
+        let instant = (due + self.phase).0.checked_next_multiple_of(nanos(self.period));
+        instant.map_or(due, |instant| NodeInstant(instant) - self.phase)
     }
 }
 
@@ -67,8 +67,8 @@ pub(crate) fn with_timing<F: Future>(
     replica: stoa_protocol::ReplicaId,
     start: F,
 ) -> impl Future<Output = F::Output> {
-    let (every, slack) = (timing.heartbeat * 27 / 50, timing.crowd_slack());
-    TICKS.scope(Ticks { every, phase: every / 3 * (replica.0 % 3) as u32, slack }, start)
+    let (period, slack) = (timing.heartbeat * 27 / 50, timing.crowd_slack());
+    TIMER_GRID.scope(TimerGrid { period, phase: period / 3 * (replica.0 % 3) as u32, slack }, start)
 }
 
 /// The time on the current node's clock; `None` outside [`NodeContext::run`].
@@ -83,8 +83,8 @@ impl NodeContext {
     }
 
     /// The time since an openraft instant, or zero if it is in the future.
-    pub(crate) fn since(&self, moment: NodeInstant) -> Duration {
-        NodeInstant(INSTANT_BASE + self.clock.boot().0) - moment
+    pub(crate) fn since(&self, instant: NodeInstant) -> Duration {
+        NodeInstant(INSTANT_BASE + self.clock.boot().0) - instant
     }
 }
 
@@ -197,8 +197,8 @@ impl AsyncRuntime for StoaRuntime {
     type TimeoutError = stoa_env::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = stoa_env::timer::Timeout<T>;
     type ThreadLocalRng = NodeRng;
-    type Mpsc = channel::Boxes;
-    type Watch = watch::Watches;
+    type Mpsc = channel::BoxedMpsc;
+    type Watch = watch::LightWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
@@ -209,10 +209,12 @@ impl AsyncRuntime for StoaRuntime {
         T::Output: OptionalSend + 'static,
     {
         let context = CONTEXT.with(NodeContext::clone);
-        let ticks = TICKS.try_get().unwrap_or_default();
+        let grid = TIMER_GRID.try_get().unwrap_or_default();
         // Unboxed, the future would take space twice in the task: before it runs and while it does.
         let future = Box::pin(future);
-        NodeJoinHandle(stoa_env::task::spawn_unwatched(async move { context.run(TICKS.scope(ticks, future)).await }))
+        NodeJoinHandle(stoa_env::task::spawn_unwatched(
+            async move { context.run(TIMER_GRID.scope(grid, future)).await },
+        ))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -224,14 +226,14 @@ impl AsyncRuntime for StoaRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        stoa_env::timeout(duration.saturating_add(TICKS.try_with(|ticks| ticks.slack).unwrap_or_default()), future)
+        stoa_env::timeout(duration.saturating_add(TIMER_GRID.try_with(|grid| grid.slack).unwrap_or_default()), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        let moment = TICKS.try_get().unwrap_or_default().at_or_after(deadline);
+        let instant = TIMER_GRID.try_get().unwrap_or_default().at_or_after(deadline);
         #[cfg(test)]
-        tests::TICKED.fetch_add(u64::from(moment > deadline), std::sync::atomic::Ordering::Relaxed);
-        stoa_env::timeout(moment - <NodeInstant as instant::Instant>::now(), future)
+        tests::ALIGNED_TIMERS.fetch_add(u64::from(instant > deadline), std::sync::atomic::Ordering::Relaxed);
+        stoa_env::timeout(instant - <NodeInstant as instant::Instant>::now(), future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -270,20 +272,21 @@ mod tests {
 
     #[test]
     fn timers_run_out_at_shared_moments_and_never_early() {
-        let ticks = Ticks { every: Duration::from_nanos(54), phase: Duration::from_nanos(18), ..Ticks::default() };
-        assert_eq!([36, 37, 89, 90, 91].map(|due| ticks.at_or_after(NodeInstant(due)).0), [36, 90, 90, 90, 144]);
-        assert_eq!(Ticks::default().at_or_after(NodeInstant(37)).0, 37, "outside a group");
+        let grid =
+            TimerGrid { period: Duration::from_nanos(54), phase: Duration::from_nanos(18), ..TimerGrid::default() };
+        assert_eq!([36, 37, 89, 90, 91].map(|due| grid.at_or_after(NodeInstant(due)).0), [36, 90, 90, 90, 144]);
+        assert_eq!(TimerGrid::default().at_or_after(NodeInstant(37)).0, 37, "outside a group");
     }
 
     /// Counts the timers that were postponed to an aligned instant.
-    pub(super) static TICKED: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
+    pub(super) static ALIGNED_TIMERS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
     #[tokio::test]
-    async fn the_way_in_which_openraft_waits_for_its_timers_is_known() {
+    async fn openraft_waits_for_its_timers_through_timeout_at() {
         let (_dir, replica) = crate::testing::start().await;
-        replica.form(&[(replica.id(), stoa_protocol::NodeId(1))]).await.unwrap();
+        replica.initialize(&[(replica.id(), stoa_protocol::NodeId(1))]).await.unwrap();
         let ticked = async {
-            while TICKED.load(std::sync::atomic::Ordering::Relaxed) < 3 {
+            while ALIGNED_TIMERS.load(std::sync::atomic::Ordering::Relaxed) < 3 {
                 stoa_env::sleep(Duration::from_millis(10)).await;
             }
         };
@@ -291,8 +294,8 @@ mod tests {
         replica.shutdown().await;
     }
 
-    struct Slow(std::sync::atomic::AtomicU64);
-    impl Clock for Slow {
+    struct CountingClock(std::sync::atomic::AtomicU64);
+    impl Clock for CountingClock {
         fn boot(&self) -> stoa_env::BootTime {
             stoa_env::BootTime(self.0.fetch_add(7, std::sync::atomic::Ordering::SeqCst))
         }
@@ -302,8 +305,8 @@ mod tests {
     }
 
     /// A clock that drifts from Tokio's time by this many parts per million.
-    struct Off(tokio::time::Instant, i64);
-    impl Clock for Off {
+    struct DriftingClock(tokio::time::Instant, i64);
+    impl Clock for DriftingClock {
         fn boot(&self) -> stoa_env::BootTime {
             let true_ns = self.0.elapsed().as_nanos() as i128;
             stoa_env::BootTime((true_ns + true_ns * i128::from(self.1) / 1_000_000) as u64)
@@ -314,12 +317,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn openraft_counts_a_tenth_more_in_one_node_than_in_another_beside_it() {
+    async fn nodes_on_one_thread_give_openraft_their_own_clock_drift() {
         #[allow(clippy::disallowed_methods)] // Both clocks drift from Tokio's paused time.
         let start = tokio::time::Instant::now();
         let counted = |rate_ppm| {
             let context = NodeContext {
-                clock: Arc::new(Off(start, rate_ppm)),
+                clock: Arc::new(DriftingClock(start, rate_ppm)),
                 entropy: Arc::new(stoa_env::OsEntropy),
                 bounds: Bounds::default(),
             };
@@ -345,7 +348,7 @@ mod tests {
     #[test]
     fn openrafts_time_is_the_nodes_clock_in_every_task() {
         let context = NodeContext {
-            clock: Arc::new(Slow(0.into())),
+            clock: Arc::new(CountingClock(0.into())),
             entropy: Arc::new(stoa_env::OsEntropy),
             bounds: Bounds::default(),
         };

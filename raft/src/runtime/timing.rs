@@ -6,7 +6,7 @@ use stoa_env::planted;
 
 /// The leader skips the heartbeat for a follower that has acknowledged an append at most this long ago. Reads that are
 /// confirmed by heartbeat can be delayed by as much.
-const HEARTBEAT_SPARED_MAX: Duration = Duration::from_millis(50);
+const HEARTBEAT_SKIP_MAX: Duration = Duration::from_millis(50);
 
 /// The snapshot timeout that openraft is given. The effective timeouts are those of `network::link`.
 const SNAPSHOT_CHUNK_LIMIT: Duration = Duration::from_secs(10);
@@ -138,7 +138,7 @@ impl RaftTiming {
         openraft::Config {
             cluster_name: format!("partition {partition}"),
             heartbeat_interval: self.heartbeat.as_millis() as u64,
-            heartbeat_min_interval: Some((self.heartbeat / 2).min(HEARTBEAT_SPARED_MAX).as_millis() as u64),
+            heartbeat_min_interval: Some((self.heartbeat / 2).min(HEARTBEAT_SKIP_MAX).as_millis() as u64),
             election_timeout_min: self.election_min.as_millis() as u64,
             election_timeout_max: self.election_max.as_millis() as u64,
             install_snapshot_timeout: SNAPSHOT_CHUNK_LIMIT.as_millis() as u64,
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn openraft_gets_the_settings_that_its_traps_demand() {
+    fn openraft_gets_the_settings_that_safety_requires() {
         let timing = RaftTiming::default();
         let config = timing.openraft_config(stoa_protocol::PartitionId(1)).validate().unwrap();
         assert_eq!(config.enable_pre_vote, Some(true), "a replica that was cut off must not raise terms");
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_silence_covers_the_lease_by_the_slowest_clock() {
+    fn the_voting_delay_covers_the_lease_by_the_slowest_clock() {
         let timing = RaftTiming::default();
         assert_eq!(timing.silence_after_start(), Duration::from_millis(606));
         assert!(timing.lease_read_age_max() < timing.lease());

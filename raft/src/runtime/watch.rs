@@ -10,7 +10,7 @@ use openraft_rt::{OptionalSend, OptionalSync, Watch, WatchReceiver, WatchSender}
 use tokio::sync::Notify;
 
 /// Creates watch channels that have a single waiter list and otherwise behave like Tokio's.
-pub struct Watches;
+pub struct LightWatch;
 
 struct Shared<T> {
     value: RwLock<T>,
@@ -31,7 +31,7 @@ pub struct Receiver<T> {
     seen: u64,
 }
 
-impl Watch for Watches {
+impl Watch for LightWatch {
     type Sender<T: OptionalSend + OptionalSync> = Sender<T>;
     type Receiver<T: OptionalSend + OptionalSync> = Receiver<T>;
     type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
@@ -53,7 +53,7 @@ impl<T> Shared<T> {
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<Watches, T> for Sender<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<LightWatch, T> for Sender<T> {
     fn send(&self, mut value: T) -> Result<(), SendError<T>> {
         if self.0.receivers.load(Ordering::SeqCst) == 0 {
             return Err(SendError(value));
@@ -125,7 +125,7 @@ impl<T> Receiver<T> {
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<Watches, T> for Receiver<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<LightWatch, T> for Receiver<T> {
     fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
         // Cooperate, so that a loop that always finds a change still lets other tasks run.
         tokio::task::coop::cooperative(self.next_change())
@@ -164,7 +164,7 @@ mod tests {
 
     /// Performs the steps and returns what was observed. Each step is an operation and the index of a sender or
     /// receiver.
-    fn story<W: Watch>(steps: &[(u8, usize)]) -> Vec<String> {
+    fn observations<W: Watch>(steps: &[(u8, usize)]) -> Vec<String> {
         let (sender, receiver) = W::channel(0);
         let (mut senders, mut receivers, mut seen) = (vec![sender], vec![receiver], Vec::new());
         for (value, &(step, which)) in steps.iter().enumerate() {
@@ -192,18 +192,18 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn the_same_is_seen_as_with_the_watch_of_tokio(steps in prop::collection::vec((0..12_u8, 0..6_usize), 0..60)) {
-            prop_assert_eq!(story::<Watches>(&steps), story::<TokioWatch>(&steps));
+        fn it_behaves_like_tokios_watch(steps in prop::collection::vec((0..12_u8, 0..6_usize), 0..60)) {
+            prop_assert_eq!(observations::<LightWatch>(&steps), observations::<TokioWatch>(&steps));
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_change_and_the_end_wake_all_that_wait() {
-        let (sender, receiver) = Watches::channel(0);
+        let (sender, receiver) = LightWatch::channel(0);
         let wait = |mut receiver: Receiver<u8>| {
             stoa_env::spawn("waits", async move { receiver.wait_until_ge(&1).await.is_ok() })
         };
-        let (ends, ended) = Watches::channel(0);
+        let (ends, ended) = LightWatch::channel(0);
         let all = [&receiver, &receiver, &receiver, &ended, &ended].map(|receiver| wait(receiver.clone()));
         let second = std::time::Duration::from_secs(1);
         stoa_env::sleep(second).await;
@@ -218,7 +218,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn two_threads_that_wait_for_each_other_miss_no_change_nor_the_end() {
-        let ((ask, mut asked), (answer, mut answered)) = (Watches::channel(0), Watches::channel(0));
+        let ((ask, mut asked), (answer, mut answered)) = (LightWatch::channel(0), LightWatch::channel(0));
         let echo = stoa_env::spawn("echo", async move {
             while asked.changed().await.is_ok() {
                 answer.send(*asked.borrow_and_update()).unwrap();

@@ -52,21 +52,21 @@ pub const CHUNKS_MAX: usize = 1 << 18;
 /// The maximum number of superseded snapshots of a group that are still being read. Each can be as large as the
 /// partition. Transfers to six other replicas can each read a different one, and a build and an installation may finish
 /// together. At the limit, no new snapshot starts until one is released.
-const LEAVING_MAX: usize = 8;
+const SUPERSEDED_MAX: usize = 8;
 /// A reused file is verified again by one in this many of the snapshots that reuse it.
-const KEPT_CHECKED_EVERY: u64 = 8;
+const REUSE_VERIFY_PERIOD: u64 = 8;
 /// Verification becomes rarer if a snapshot would otherwise read more than this on average. Its cost should follow the
 /// amount of change, not the size of the partition.
-const KEPT_CHECKED_BYTES: u64 = 512 << 10;
+const REUSE_VERIFY_BYTES: u64 = 512 << 10;
 /// The number of hard links that are requested concurrently. One at a time, each would wait for a disk thread and then
 /// for a runtime thread.
-const LINKS_AT_ONCE: usize = 16;
+const LINK_CONCURRENCY: usize = 16;
 /// The maximum number of snapshot files that a process maps at once. It is a quarter of Linux's default limit of
 /// 65,530, because row memory is mapped too. Further files are read into memory instead.
 pub const MAPPED_MAX: usize = 16_384;
 /// The number of files that are mapped concurrently. On a busy machine, the round trip to a disk thread takes longer
 /// than the mapping.
-const MAPPED_AT_ONCE: usize = 32;
+const MAP_CONCURRENCY: usize = 32;
 /// An upper bound on the bytes per chunk in the first message of a transfer.
 const CHUNK_INFO_WIRE_BYTES: usize = 12;
 const META_BYTES_MAX: usize = 1 << 20;
@@ -92,11 +92,11 @@ pub struct ChunkInfo {
 pub struct SnapshotHandle {
     disk: BoxedDisk,
     /// Identifies the store that holds it, by pointer equality.
-    home: Arc<AtomicU64>,
+    store_identity: Arc<AtomicU64>,
     dir: PathBuf,
     in_use: Arc<()>,
     /// Set once a chunk is found damaged, so that no later snapshot reuses any of its files.
-    rotten: Arc<AtomicBool>,
+    damaged: Arc<AtomicBool>,
     /// The last log entry that it covers, and the membership at that entry.
     pub meta: SnapshotMeta,
     /// Its chunk files.
@@ -110,18 +110,18 @@ pub struct SnapshotStore {
     partition: PartitionId,
     dir: PathBuf,
     next: Arc<AtomicU64>,
-    shelf: Arc<Mutex<Shelf>>,
+    inventory: Arc<Mutex<Inventory>>,
 }
 
 /// The complete snapshots of a group. Renaming a snapshot directory requires this lock.
-struct Shelf {
+struct Inventory {
     newest: Option<SnapshotHandle>,
     /// The snapshots that a newer one has replaced, until they have no readers.
-    leaving: Vec<SnapshotHandle>,
+    superseded: Vec<SnapshotHandle>,
     /// Set when the replica has stopped. No snapshot is started or completed afterwards.
     closed: bool,
     /// Tracks the number of superseded snapshots.
-    counted: Gauge,
+    gauge: Gauge,
 }
 
 /// A snapshot being written.
@@ -132,23 +132,23 @@ pub struct SnapshotWriter {
     meta: SnapshotMeta,
     chunks: Vec<ChunkInfo>,
     /// Shared with the snapshot whose files this one reuses.
-    rotten: Arc<AtomicBool>,
+    damaged: Arc<AtomicBool>,
 }
 
 /// The number of snapshot files that this process has mapped.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
 
 /// Counts one file toward [`MAPPED_MAX`] until it is dropped.
-struct MappedRoom;
+struct MapPermit;
 
-impl MappedRoom {
+impl MapPermit {
     fn take() -> Option<Self> {
-        let room = |count: usize| (count < MAPPED_MAX).then_some(count + 1);
-        MAPPED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, room).ok().map(|_| Self)
+        let permit = |count: usize| (count < MAPPED_MAX).then_some(count + 1);
+        MAPPED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, permit).ok().map(|_| Self)
     }
 }
 
-impl Drop for MappedRoom {
+impl Drop for MapPermit {
     fn drop(&mut self) {
         MAPPED.fetch_sub(1, Ordering::Relaxed);
     }
@@ -157,7 +157,7 @@ impl Drop for MappedRoom {
 /// A mapped file and its permit.
 struct Mapped<M> {
     map: Arc<M>,
-    _room: MappedRoom,
+    _permit: MapPermit,
 }
 
 impl<M: AsRef<[u8]>> AsRef<[u8]> for Mapped<M> {
@@ -167,7 +167,7 @@ impl<M: AsRef<[u8]>> AsRef<[u8]> for Mapped<M> {
 }
 
 /// A sort key for committed log IDs of one group: the index, then the term.
-pub fn reach(covered: Option<&LogId>) -> Option<(u64, u64)> {
+pub fn log_order(covered: Option<&LogId>) -> Option<(u64, u64)> {
     covered.map(|id| (id.index, id.leader_id.term))
 }
 
@@ -189,10 +189,10 @@ impl SnapshotStore {
         for parent in dir.ancestors().skip(1).take(2) {
             disk.sync_dir(parent).await?;
         }
-        let counted = bounds.gauge("replaced snapshots of a group that are still read", LEAVING_MAX as u64);
-        let shelf = Arc::new(Mutex::new(Shelf { newest: None, leaving: Vec::new(), closed: false, counted }));
-        let store = Self { disk, partition, dir, next: Arc::new(AtomicU64::new(1)), shelf };
-        let mut whole: Vec<SnapshotHandle> = Vec::new();
+        let gauge = bounds.gauge("replaced snapshots of a group that are still read", SUPERSEDED_MAX as u64);
+        let inventory = Arc::new(Mutex::new(Inventory { newest: None, superseded: Vec::new(), closed: false, gauge }));
+        let store = Self { disk, partition, dir, next: Arc::new(AtomicU64::new(1)), inventory };
+        let mut complete: Vec<SnapshotHandle> = Vec::new();
         let mut damaged: Vec<(u64, PathBuf, io::Error)> = Vec::new();
         for name in store.disk.list(&store.dir).await? {
             let text = name.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
@@ -201,19 +201,19 @@ impl SnapshotStore {
                 Name::Snapshot { index, number } => {
                     store.next.fetch_max(number + 1, Ordering::Relaxed);
                     match store.read_manifest(&path).await {
-                        Ok(handle) => whole.push(handle),
+                        Ok(handle) => complete.push(handle),
                         Err(error) => damaged.push((index, path, error)),
                     }
                 }
-                Name::Remains { number } => {
+                Name::Leftover { number } => {
                     store.next.fetch_max(number + 1, Ordering::Relaxed);
                     store.disk.remove(&path).await?;
                 }
                 Name::Other => {}
             }
         }
-        whole.sort_by_key(|handle| reach(handle.meta.last_log_id.as_ref()));
-        let newest = whole.pop();
+        complete.sort_by_key(|handle| log_order(handle.meta.last_log_id.as_ref()));
+        let newest = complete.pop();
         let reached = newest.as_ref().and_then(|handle| handle.meta.last_log_id).map(|id| id.index);
         for (index, path, error) in damaged {
             if reached.is_none_or(|reached| index > reached) {
@@ -221,11 +221,11 @@ impl SnapshotStore {
             }
             store.retire(&mut path.clone()).await?;
         }
-        for mut handle in whole {
+        for mut handle in complete {
             store.retire(&mut handle.dir).await?;
         }
         store.disk.sync_dir(&store.dir).await?;
-        store.shelf.lock().await.newest = newest.clone();
+        store.inventory.lock().await.newest = newest.clone();
         Ok((store, newest))
     }
 
@@ -237,19 +237,19 @@ impl SnapshotStore {
     /// Prevents further writes: a build or installation in progress fails when it tries to finish. Call this before
     /// erasing the directory.
     pub async fn close(&self) {
-        self.shelf.lock().await.closed = true;
+        self.inventory.lock().await.closed = true;
     }
 
     /// Removes the superseded snapshots that have no readers.
-    pub async fn tidy(&self) {
-        self.sweep(&mut *self.shelf.lock().await).await;
+    pub async fn remove_superseded(&self) {
+        self.sweep(&mut *self.inventory.lock().await).await;
     }
 
     /// Like [`Self::remove_superseded`], but does nothing if the store is locked. It is for periodic callers, which
     /// must not wait for another task's disk I/O.
-    pub async fn tidy_unless_busy(&self) {
-        if let Ok(mut shelf) = self.shelf.try_lock() {
-            self.sweep(&mut shelf).await;
+    pub async fn try_remove_superseded(&self) {
+        if let Ok(mut inventory) = self.inventory.try_lock() {
+            self.sweep(&mut inventory).await;
         }
     }
 
@@ -295,12 +295,20 @@ impl SnapshotStore {
     }
 
     fn handle(&self, dir: PathBuf, meta: SnapshotMeta, chunks: Vec<ChunkInfo>) -> SnapshotHandle {
-        let (disk, home) = (self.disk.clone(), self.next.clone());
-        SnapshotHandle { disk, home, dir, in_use: Arc::new(()), rotten: Arc::default(), meta, chunks: Arc::new(chunks) }
+        let (disk, store_identity) = (self.disk.clone(), self.next.clone());
+        SnapshotHandle {
+            disk,
+            store_identity,
+            dir,
+            in_use: Arc::new(()),
+            damaged: Arc::default(),
+            meta,
+            chunks: Arc::new(chunks),
+        }
     }
 
     /// A placeholder that covers nothing, for a call that must return a snapshot when there is none.
-    pub fn nothing(&self) -> SnapshotHandle {
+    pub fn placeholder(&self) -> SnapshotHandle {
         self.handle(self.dir.join("none"), SnapshotMeta::default(), Vec::new())
     }
 
@@ -308,28 +316,28 @@ impl SnapshotStore {
     pub async fn create(&self, meta: SnapshotMeta) -> io::Result<SnapshotWriter> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let dir = self.dir.join(format!("new-{number}"));
-        let mut shelf = self.shelf.lock().await;
-        shelf.check_open()?;
-        if !shelf.has_room() {
-            self.sweep(&mut shelf).await;
+        let mut inventory = self.inventory.lock().await;
+        inventory.check_open()?;
+        if !inventory.can_start_another() {
+            self.sweep(&mut inventory).await;
         }
-        if !shelf.has_room() {
+        if !inventory.can_start_another() {
             let message = format!(
                 "{} superseded snapshots of partition {} are still being read or cannot be removed; new snapshots are \
                  deferred until one is removed",
-                shelf.leaving.len(),
+                inventory.superseded.len(),
                 self.partition
             );
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
         }
         self.disk.create_dir(&dir).await?;
-        drop(shelf);
-        Ok(SnapshotWriter { store: self.clone(), dir, number, meta, chunks: Vec::new(), rotten: Arc::default() })
+        drop(inventory);
+        Ok(SnapshotWriter { store: self.clone(), dir, number, meta, chunks: Vec::new(), damaged: Arc::default() })
     }
 
     /// Copies a snapshot into this store, unless it is already here. Returns it, or a snapshot that covers more.
     pub async fn adopt(&self, handle: SnapshotHandle) -> io::Result<SnapshotHandle> {
-        if Arc::ptr_eq(&handle.home, &self.next) {
+        if Arc::ptr_eq(&handle.store_identity, &self.next) {
             return Ok(handle);
         }
         let mut writer = self.create(handle.meta.clone()).await?;
@@ -343,7 +351,7 @@ impl SnapshotStore {
     /// repeated.
     async fn retire(&self, dir: &mut PathBuf) -> io::Result<()> {
         let name = dir.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        if !matches!(parse_name(&name), Name::Remains { .. }) {
+        if !matches!(parse_name(&name), Name::Leftover { .. }) {
             let old = self.dir.join(format!("old-{name}"));
             self.disk.rename(dir, &old).await?;
             *dir = old;
@@ -354,26 +362,26 @@ impl SnapshotStore {
 
     /// Removes the superseded snapshots that have no readers. A failure does not affect the new snapshot; the removal
     /// is retried by a later sweep or at startup.
-    async fn sweep(&self, shelf: &mut Shelf) {
-        for mut handle in std::mem::take(&mut shelf.leaving) {
+    async fn sweep(&self, inventory: &mut Inventory) {
+        for mut handle in std::mem::take(&mut inventory.superseded) {
             if Arc::strong_count(&handle.in_use) > 1 {
-                shelf.leaving.push(handle);
+                inventory.superseded.push(handle);
             } else if let Err(error) = self.retire(&mut handle.dir).await
                 // If the directory is gone, it was removed, even if an earlier call reported an error.
                 && error.kind() != io::ErrorKind::NotFound
             {
                 tracing::warn!(dir = %handle.dir.display(), %error, "an old snapshot could not be removed");
-                shelf.leaving.push(handle);
+                inventory.superseded.push(handle);
             }
         }
     }
 }
 
-impl Shelf {
+impl Inventory {
     /// Whether another snapshot may start. It may finish together with a second one, and each can supersede a snapshot
     /// that is being read.
-    fn has_room(&self) -> bool {
-        self.leaving.len() + 2 <= LEAVING_MAX
+    fn can_start_another(&self) -> bool {
+        self.superseded.len() + 2 <= SUPERSEDED_MAX
     }
 
     fn check_open(&self) -> io::Result<()> {
@@ -388,7 +396,7 @@ enum Name {
     /// A snapshot up to `index`.
     Snapshot { index: u64, number: u64 },
     /// The leftover of an interrupted write or removal.
-    Remains { number: u64 },
+    Leftover { number: u64 },
     /// Another file, which must not be removed.
     Other,
 }
@@ -397,7 +405,7 @@ enum Name {
 pub(crate) fn may_precede(name: &str, before: u64) -> bool {
     match parse_name(name) {
         Name::Snapshot { index, .. } => index < before,
-        Name::Remains { .. } => true,
+        Name::Leftover { .. } => true,
         Name::Other => false,
     }
 }
@@ -405,7 +413,7 @@ pub(crate) fn may_precede(name: &str, before: u64) -> bool {
 fn parse_name(text: &str) -> Name {
     let number = || text.rsplit('-').next().and_then(|n| n.parse::<u64>().ok());
     if text.starts_with("new-") || text.starts_with("old-") {
-        return Name::Remains { number: number().unwrap_or(0) };
+        return Name::Leftover { number: number().unwrap_or(0) };
     }
     let parts: Vec<Option<u64>> = text.split('-').map(|part| part.parse().ok()).collect();
     match parts[..] {
@@ -426,10 +434,13 @@ impl SnapshotHandle {
     pub async fn read_chunk(&self, number: usize) -> io::Result<Bytes> {
         let info = self.chunks[number];
         let path = chunk_path(&self.dir, number);
-        let bytes =
-            self.disk.read(&path, CHUNK_BYTES_MAX).await.inspect_err(|_| self.rotten.store(true, Ordering::Relaxed))?;
+        let bytes = self
+            .disk
+            .read(&path, CHUNK_BYTES_MAX)
+            .await
+            .inspect_err(|_| self.damaged.store(true, Ordering::Relaxed))?;
         if bytes.len() != info.bytes as usize || checksum(&bytes).await != info.crc {
-            self.rotten.store(true, Ordering::Relaxed);
+            self.damaged.store(true, Ordering::Relaxed);
             let message = format!("the snapshot chunk {} is damaged", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
@@ -450,15 +461,15 @@ impl SnapshotHandle {
     /// those beyond [`MAPPED_MAX`], are read and verified instead. All stay readable after the snapshot is removed.
     pub async fn map_all(&self) -> io::Result<Vec<SnapshotChunk>> {
         let one = |files: Range<usize>| async move {
-            let room = if files.len() == 1 { MappedRoom::take() } else { None };
+            let permit = if files.len() == 1 { MapPermit::take() } else { None };
             let file = chunk_path(&self.dir, files.start);
-            let source = match room {
-                Some(room) => self.map_file(files.start, room).await?,
+            let source = match permit {
+                Some(permit) => self.map_file(files.start, permit).await?,
                 None => self.read_files(files).await?.into(),
             };
             Ok(SnapshotChunk { source, file })
         };
-        futures_util::stream::iter(self.files()?).map(one).buffered(MAPPED_AT_ONCE).try_collect().await
+        futures_util::stream::iter(self.files()?).map(one).buffered(MAP_CONCURRENCY).try_collect().await
     }
 
     /// Reads and verifies the state machine's first and last chunk. Returns `None` if there are no chunks.
@@ -471,8 +482,8 @@ impl SnapshotHandle {
     }
 
     /// Whether one of its chunks was found damaged.
-    pub fn is_rotten(&self) -> bool {
-        self.rotten.load(Ordering::Relaxed)
+    pub fn is_damaged(&self) -> bool {
+        self.damaged.load(Ordering::Relaxed)
     }
 
     /// The range of file numbers for each of the state machine's chunks.
@@ -490,10 +501,10 @@ impl SnapshotHandle {
         }
     }
 
-    async fn map_file(&self, number: usize, room: MappedRoom) -> io::Result<ChunkSource> {
+    async fn map_file(&self, number: usize, permit: MapPermit) -> io::Result<ChunkSource> {
         let path = chunk_path(&self.dir, number);
         let map = Arc::new(self.disk.map(&path).await?);
-        let bytes = Bytes::from_owner(Mapped { map: map.clone(), _room: room });
+        let bytes = Bytes::from_owner(Mapped { map: map.clone(), _permit: permit });
         if bytes.len() != self.chunks[number].bytes as usize {
             let message = format!("the snapshot chunk {} is damaged: length mismatch", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -529,20 +540,20 @@ impl SnapshotWriter {
 
     /// Adds files of another snapshot in this store as hard links, or as copies if linking fails. A sample of the files
     /// is verified first, so that bit rot is found and repaired from memory before a restart needs the file.
-    pub async fn keep(&mut self, of: &SnapshotHandle, files: Range<usize>) -> io::Result<()> {
+    pub async fn reuse(&mut self, of: &SnapshotHandle, files: Range<usize>) -> io::Result<()> {
         if self.chunks.len() + files.len() > CHUNKS_MAX {
             return Err(io::Error::other(format!("the snapshot exceeds the limit of {CHUNKS_MAX} chunk files")));
         }
-        self.rotten = of.rotten.clone();
+        self.damaged = of.damaged.clone();
         // Sample by checksum, so that a file keeps its schedule when its position changes or the snapshot grows.
-        let every = KEPT_CHECKED_EVERY.max(of.bytes() / KEPT_CHECKED_BYTES).next_power_of_two();
-        let has_turn =
+        let every = REUSE_VERIFY_PERIOD.max(of.bytes() / REUSE_VERIFY_BYTES).next_power_of_two();
+        let is_sampled =
             |number: &usize| u64::from(of.chunks[*number].crc).wrapping_add(self.number).is_multiple_of(every);
-        for number in files.clone().filter(has_turn) {
+        for number in files.clone().filter(is_sampled) {
             of.read_chunk(number).await?;
         }
-        for first in files.clone().step_by(LINKS_AT_ONCE) {
-            let some = first..files.end.min(first + LINKS_AT_ONCE);
+        for first in files.clone().step_by(LINK_CONCURRENCY) {
+            let some = first..files.end.min(first + LINK_CONCURRENCY);
             let links = some.clone().zip(self.chunks.len()..).map(|(from, to)| {
                 let (disk, from, to) = (&self.store.disk, chunk_path(&of.dir, from), chunk_path(&self.dir, to));
                 async move { disk.link(&from, &to).await }
@@ -550,7 +561,7 @@ impl SnapshotWriter {
             for (number, linked) in some.zip(join_all(links).await) {
                 match linked {
                     Ok(()) => self.chunks.push(of.chunks[number]),
-                    Err(_no_second_name) => {
+                    Err(_cannot_link) => {
                         self.write_file(of.read_chunk(number).await?, of.chunks[number].continued).await?;
                     }
                 }
@@ -590,10 +601,10 @@ impl SnapshotWriter {
             return Err(error);
         }
         let store = self.store;
-        let mut shelf = store.shelf.lock().await;
-        shelf.check_open()?;
-        let covered = reach(self.meta.last_log_id.as_ref());
-        if let Some(newest) = shelf.newest.as_ref().filter(|n| reach(n.meta.last_log_id.as_ref()) >= covered) {
+        let mut inventory = store.inventory.lock().await;
+        inventory.check_open()?;
+        let covered = log_order(self.meta.last_log_id.as_ref());
+        if let Some(newest) = inventory.newest.as_ref().filter(|n| log_order(n.meta.last_log_id.as_ref()) >= covered) {
             let newest = newest.clone();
             store.disk.remove(&self.dir).await?;
             return Ok(newest);
@@ -602,19 +613,19 @@ impl SnapshotWriter {
         let dir = store.dir.join(format!("{index}-{term}-{}", self.number));
         store.disk.rename(&self.dir, &dir).await?;
         let synced = store.disk.sync_dir(&store.dir).await;
-        let handle = SnapshotHandle { rotten: self.rotten, ..store.handle(dir, self.meta, self.chunks) };
+        let handle = SnapshotHandle { damaged: self.damaged, ..store.handle(dir, self.meta, self.chunks) };
         if let Err(error) = synced {
             // The snapshot may not be durable, so it must not be used. Otherwise it would stay until the next start.
-            shelf.leaving.push(handle);
-            store.sweep(&mut shelf).await;
-            shelf.counted.note_len(shelf.leaving.len());
+            inventory.superseded.push(handle);
+            store.sweep(&mut inventory).await;
+            inventory.gauge.note_len(inventory.superseded.len());
             return Err(error);
         }
-        if let Some(replaced) = shelf.newest.replace(handle.clone()) {
-            shelf.leaving.push(replaced);
+        if let Some(replaced) = inventory.newest.replace(handle.clone()) {
+            inventory.superseded.push(replaced);
         }
-        store.sweep(&mut shelf).await;
-        shelf.counted.note_len(shelf.leaving.len());
+        store.sweep(&mut inventory).await;
+        inventory.gauge.note_len(inventory.superseded.len());
         Ok(handle)
     }
 
@@ -717,44 +728,44 @@ mod tests {
         write(&store, 1, 20).await.finish().await.unwrap();
         assert_eq!(sent.read_chunk(0).await.unwrap(), "state at 10");
         drop(sent);
-        store.tidy().await;
+        store.remove_superseded().await;
         assert_eq!(names(&dir), ["20-1-2"]);
     }
 
     #[tokio::test]
-    async fn one_that_cannot_be_removed_is_tried_again_and_one_that_is_gone_takes_no_room() {
+    async fn a_failed_removal_is_retried_and_a_missing_snapshot_counts_as_removed() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = open(&dir).await;
-        let place = dir.path().join("snapshots/3");
+        let group_dir = dir.path().join("snapshots/3");
         write(&store, 1, 10).await.finish().await.unwrap();
-        std::fs::create_dir_all(place.join("old-10-1-1/in-the-way")).unwrap();
+        std::fs::create_dir_all(group_dir.join("old-10-1-1/in-the-way")).unwrap();
         write(&store, 1, 20).await.finish().await.unwrap();
         assert_eq!(names(&dir), ["10-1-1", "20-1-2", "old-10-1-1"]);
-        std::fs::remove_dir_all(place.join("old-10-1-1")).unwrap();
-        store.tidy().await;
+        std::fs::remove_dir_all(group_dir.join("old-10-1-1")).unwrap();
+        store.remove_superseded().await;
         assert_eq!(names(&dir), ["20-1-2"]);
-        for index in 30..30 + 2 * LEAVING_MAX as u64 {
-            let read = store.shelf.lock().await.newest.clone().unwrap();
+        for index in 30..30 + 2 * SUPERSEDED_MAX as u64 {
+            let read = store.inventory.lock().await.newest.clone().unwrap();
             write(&store, 1, index).await.finish().await.unwrap();
             std::fs::remove_dir_all(dir.path().join(&read.dir)).unwrap();
         }
     }
 
     #[tokio::test]
-    async fn none_is_begun_while_too_many_that_were_replaced_are_still_read() {
+    async fn no_snapshot_starts_while_too_many_superseded_ones_are_read() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, bounds) = (stoa_env::BoxedDisk::new(RealDisk::new(dir.path()).unwrap()), Bounds::default());
         let opened = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await;
         let (store, _) = opened.unwrap();
         let mut read = Vec::new();
-        for index in 1..LEAVING_MAX as u64 {
+        for index in 1..SUPERSEDED_MAX as u64 {
             read.push(write(&store, 1, index).await.finish().await.unwrap());
         }
         let (one, other) = (write(&store, 1, 20).await, write(&store, 1, 21).await);
         read.extend([one.finish().await.unwrap(), other.finish().await.unwrap()]);
         let refused = store.create(meta(1, 30)).await.err().unwrap();
         assert_eq!(refused.kind(), io::ErrorKind::ResourceBusy, "{refused}");
-        assert_eq!(bounds.table()[0].high, LEAVING_MAX as u64, "two that were begun at once fill it");
+        assert_eq!(bounds.table()[0].high, SUPERSEDED_MAX as u64, "two that were begun at once fill it");
         read.drain(..3);
         write(&store, 1, 30).await.finish().await.unwrap();
     }
@@ -779,16 +790,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = open(&dir).await;
         write(&store, 1, 10).await.finish().await.unwrap();
-        let place = dir.path().join("snapshots/3");
-        std::fs::create_dir(place.join("9-1-5")).unwrap();
+        let group_dir = dir.path().join("snapshots/3");
+        std::fs::create_dir(group_dir.join("9-1-5")).unwrap();
         assert_eq!(open(&dir).await.1.unwrap().meta, meta(1, 10));
-        std::fs::create_dir(place.join("11-1-6")).unwrap();
+        std::fs::create_dir(group_dir.join("11-1-6")).unwrap();
         let disk = BoxedDisk::new(RealDisk::new(dir.path()).unwrap());
         assert!(SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &Bounds::default()).await.is_err());
     }
 
     #[tokio::test]
-    async fn chunks_that_are_kept_outlive_the_snapshot_they_come_from() {
+    async fn reused_chunks_outlive_their_original_snapshot() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = open(&dir).await;
         let long = Bytes::from(vec![7; CHUNK_BYTES_MAX + 9]);
@@ -798,12 +809,12 @@ mod tests {
         let mut second = store.create(meta(1, 20)).await.unwrap();
         let files = base.files().unwrap();
         assert_eq!(files, [0..1, 1..3]);
-        second.keep(&base, files[1].clone()).await.unwrap();
+        second.reuse(&base, files[1].clone()).await.unwrap();
         second.write(Bytes::from_static(b"new")).await.unwrap();
-        second.keep(&base, files[0].clone()).await.unwrap();
+        second.reuse(&base, files[0].clone()).await.unwrap();
         let second = second.finish().await.unwrap();
         drop(base);
-        store.tidy().await;
+        store.remove_superseded().await;
         assert_eq!(names(&dir), ["20-1-2"]);
         let wanted = [long, Bytes::from_static(b"new"), Bytes::from_static(b"state at 10")];
         assert_eq!(bytes(second.map_all().await), wanted);
@@ -816,16 +827,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_chunk_that_rots_is_found_by_one_of_the_snapshots_that_keep_it_and_kept_no_more() {
+    async fn a_corrupt_chunk_is_detected_by_a_snapshot_that_reuses_it() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = open(&dir).await;
         let mut base = write(&store, 1, 10).await.finish().await.unwrap();
         std::fs::write(dir.path().join("snapshots/3/10-1-1/00000000.chunk"), "state at 11").unwrap();
-        for round in 1..=KEPT_CHECKED_EVERY {
+        for round in 1..=REUSE_VERIFY_PERIOD {
             let mut next = store.create(meta(1, 10 + round)).await.unwrap();
-            if let Err(error) = next.keep(&base, 0..1).await {
+            if let Err(error) = next.reuse(&base, 0..1).await {
                 assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-                assert!(base.is_rotten());
+                assert!(base.is_damaged());
                 return;
             }
             base = next.finish().await.unwrap();
@@ -834,15 +845,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_cannot_be_read_is_not_kept_again_by_the_snapshot_that_kept_it_meanwhile() {
+    async fn an_unreadable_file_also_marks_the_snapshot_that_reused_it_as_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let (store, _) = open(&dir).await;
         let base = write(&store, 1, 10).await.finish().await.unwrap();
         let mut next = store.create(meta(1, 11)).await.unwrap();
-        next.keep(&base, 0..1).await.unwrap();
+        next.reuse(&base, 0..1).await.unwrap();
         std::fs::remove_file(chunk_path(&dir.path().join(&base.dir), 0)).unwrap();
         base.read_chunk(0).await.unwrap_err();
-        assert!(next.finish().await.unwrap().is_rotten());
+        assert!(next.finish().await.unwrap().is_damaged());
     }
 
     #[tokio::test]

@@ -89,7 +89,7 @@ pub(super) fn frame_bytes(payload: usize) -> u64 {
 
 /// The header fields that do not depend on the payload.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct FrameTitle {
+pub(super) struct FrameFields {
     pub kind: Kind,
     pub at: Position,
     pub group: u64,
@@ -99,36 +99,36 @@ pub(super) struct FrameTitle {
 }
 
 /// Appends a frame to `out`.
-pub(super) fn encode(out: &mut Vec<u8>, title: FrameTitle, payload: &[u8], salt: u32) {
-    let padding = encode_header(out, title, [&[], payload], salt);
+pub(super) fn encode(out: &mut Vec<u8>, fields: FrameFields, payload: &[u8], salt: u32) {
+    let padding = encode_header(out, fields, [&[], payload], salt);
     out.extend_from_slice(payload);
     out.resize(out.len() + padding, 0);
 }
 
 /// Appends the header for a payload in two parts, and returns the number of padding bytes that must follow the payload.
-pub(super) fn encode_header(out: &mut Vec<u8>, title: FrameTitle, parts: [&[u8]; 2], salt: u32) -> usize {
+pub(super) fn encode_header(out: &mut Vec<u8>, fields: FrameFields, parts: [&[u8]; 2], salt: u32) -> usize {
     let (length, mut crc) = (parts[0].len() + parts[1].len(), crc32fast::Hasher::new());
     parts.iter().for_each(|part| crc.update(part));
     assert!(length <= PAYLOAD_BYTES_MAX, "payloads are measured before they are queued");
-    assert!(title.at.offset.is_multiple_of(ALIGN as u64), "frames are aligned");
-    assert!(title.durable <= title.at, "nothing is durable before it is written");
+    assert!(fields.at.offset.is_multiple_of(ALIGN as u64), "frames are aligned");
+    assert!(fields.durable <= fields.at, "nothing is durable before it is written");
     let start = out.len();
     out.extend_from_slice(&MAGIC.to_le_bytes());
-    out.extend_from_slice(&[title.kind as u8, 0, 0, 0]);
+    out.extend_from_slice(&[fields.kind as u8, 0, 0, 0]);
     out.extend_from_slice(&(length as u32).to_le_bytes());
     out.extend_from_slice(&crc.finalize().to_le_bytes());
     for field in [
-        title.at.segment,
-        title.at.offset,
-        title.group,
-        title.sequence,
-        title.durable.segment,
-        title.durable.offset,
-        title.index,
+        fields.at.segment,
+        fields.at.offset,
+        fields.group,
+        fields.sequence,
+        fields.durable.segment,
+        fields.durable.offset,
+        fields.index,
     ] {
         out.extend_from_slice(&field.to_le_bytes());
     }
-    let crc = header_crc(&out[start..start + CRC_AT], title.kind, salt);
+    let crc = header_crc(&out[start..start + CRC_AT], fields.kind, salt);
     out.extend_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
     frame_bytes(length) as usize - (out.len() - start) - length
@@ -159,11 +159,11 @@ pub(super) fn decode_header(file: &[u8], at: Position, salt: u32) -> Option<Fram
         durable: Position { segment: u64_at(bytes, 48), offset: u64_at(bytes, 56) },
         index: u64_at(bytes, 64),
     };
-    let sound = u32_at(bytes, CRC_AT) == header_crc(&bytes[..CRC_AT], kind, salt)
+    let is_intact = u32_at(bytes, CRC_AT) == header_crc(&bytes[..CRC_AT], kind, salt)
         && header.at == at
         && header.durable <= at
         && header.payload_len as usize <= PAYLOAD_BYTES_MAX;
-    sound.then_some(header)
+    is_intact.then_some(header)
 }
 
 /// Returns the payload of a header from [`decode_header`], if it is complete and intact, including its padding.
@@ -172,8 +172,8 @@ pub(super) fn decode_payload<'a>(file: &'a [u8], header: &FrameHeader) -> Option
     let len = header.payload_len as usize;
     let padded = file.get(start..start.checked_add(len.next_multiple_of(ALIGN))?)?;
     let (payload, padding) = padded.split_at(len);
-    let sound = padding.iter().all(|byte| *byte == 0) && crc32fast::hash(payload) == header.payload_crc;
-    sound.then_some(payload)
+    let is_intact = padding.iter().all(|byte| *byte == 0) && crc32fast::hash(payload) == header.payload_crc;
+    is_intact.then_some(payload)
 }
 
 /// One item of a segment file.
@@ -251,9 +251,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn title(offset: u64) -> FrameTitle {
+    fn fields(offset: u64) -> FrameFields {
         let durable = Position { segment: 7, offset: 0 };
-        FrameTitle { kind: Kind::Entry, at: Position { segment: 7, offset }, group: 3, sequence: 4, durable, index: 5 }
+        FrameFields { kind: Kind::Entry, at: Position { segment: 7, offset }, group: 3, sequence: 4, durable, index: 5 }
     }
 
     #[test]
@@ -261,7 +261,7 @@ mod tests {
         let mut file = Vec::new();
         for payload in [&b""[..], b"a", b"12345678", b"123456789"] {
             let at = file.len() as u64;
-            encode(&mut file, title(at), payload, 1);
+            encode(&mut file, fields(at), payload, 1);
         }
         let payloads: Vec<_> = scan(&file, 7, 1)
             .into_iter()
@@ -281,9 +281,9 @@ mod tests {
     #[test]
     fn every_flipped_bit_is_damage_and_the_next_frame_is_found() {
         let mut file = Vec::new();
-        encode(&mut file, title(0), b"payload with padding", 1);
+        encode(&mut file, fields(0), b"payload with padding", 1);
         let second = file.len();
-        encode(&mut file, title(second as u64), b"second", 1);
+        encode(&mut file, fields(second as u64), b"second", 1);
         for bit in 0..second * 8 {
             let mut file = file.clone();
             file[bit / 8] ^= 1 << (bit % 8);
@@ -299,7 +299,7 @@ mod tests {
         #[test]
         fn no_bytes_make_the_scan_panic(mut junk in proptest::collection::vec(any::<u8>(), 0..600), at in 0usize..600) {
             let mut frame = Vec::new();
-            encode(&mut frame, title((at & !7) as u64), b"x", 1);
+            encode(&mut frame, fields((at & !7) as u64), b"x", 1);
             for (place, byte) in junk.iter_mut().skip(at & !7).zip(frame) {
                 *place = byte;
             }

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hard_state_comes_back_and_no_cut_of_it_is_taken() {
+    fn hard_state_round_trips_and_every_truncation_is_rejected() {
         let cause = SuspicionCause::CarriedOver;
         let full = HardState {
             vote: Some(Bytes::from_static(b"vote")),

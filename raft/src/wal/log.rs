@@ -15,8 +15,8 @@ use super::frame::frame_bytes;
 use super::options::{GROUPS_MAX, PAYLOAD_BYTES_MAX, SMALL_BYTES_MAX};
 use super::queue::{Completion, Payload, Queue, Request};
 use super::recovery::{self, Loaded};
-use super::reservation::Room;
-use super::timeout_disk::{InTime, WalDisk};
+use super::reservation::Reservation;
+use super::timeout_disk::{WalDisk, WithTimeout};
 use super::writer::Writer;
 use super::{Suspicion, WalError, WalIdentity, WalOptions, WalStats};
 
@@ -111,7 +111,7 @@ impl Wal {
         options: WalOptions,
         clock: Arc<dyn Clock>,
     ) -> Result<(Wal, Recovered), WalError> {
-        Self::open_boxed(InTime(BoxedDisk::new(disk)), dir, identity, options, clock).await
+        Self::open_boxed(WithTimeout(BoxedDisk::new(disk)), dir, identity, options, clock).await
     }
 
     /// Boxed, so that it compiles in this crate and not in each caller's.
@@ -160,8 +160,8 @@ impl Wal {
     ///
     /// # Errors
     /// Class `Retry` if the queue, the disk or the log is full. Class `Stop` if the log has closed or failed.
-    pub fn admit(&self, bytes: usize) -> Result<Room, WalError> {
-        Room::take(&self.handle.queue, frame_bytes(bytes))
+    pub fn admit(&self, bytes: usize) -> Result<Reservation, WalError> {
+        Reservation::take(&self.handle.queue, frame_bytes(bytes))
     }
 
     /// Appends consecutive entries after the group's last one. The writer calls `done`, in order, once they are durable
@@ -195,7 +195,7 @@ impl Wal {
 
     /// Waits until all entries appended so far are durable.
     pub(crate) async fn flush(&self, group: u64) -> Result<(), WalError> {
-        self.ask(group, Request::Append(Vec::new())).await
+        self.request(group, Request::Append(Vec::new())).await
     }
 
     /// Saves the group's vote, which is durable when this returns. It is never rejected for lack of space in the queue.
@@ -204,7 +204,7 @@ impl Wal {
     /// Class `Stop` or `Reject`.
     pub async fn save_vote(&self, group: u64, vote: Bytes) -> Result<(), WalError> {
         limit("a vote", vote.len(), SMALL_BYTES_MAX)?;
-        self.ask(group, Request::Vote(vote)).await
+        self.request(group, Request::Vote(vote)).await
     }
 
     /// Queues the group's commit index without a sync. It becomes durable with the next request that needs one.
@@ -221,7 +221,7 @@ impl Wal {
     /// # Errors
     /// Class `Stop` or `Reject`.
     pub async fn truncate_after(&self, group: u64, keep: Option<u64>) -> Result<(), WalError> {
-        self.ask(group, Request::Truncate(keep)).await
+        self.request(group, Request::Truncate(keep)).await
     }
 
     /// Drops the group's entries up to `upto`, and stores `log_id` as the purge point. The record is written but not
@@ -231,7 +231,7 @@ impl Wal {
     /// Class `Stop` or `Reject`.
     pub async fn purge(&self, group: u64, upto: u64, log_id: Bytes) -> Result<(), WalError> {
         limit("a log ID", log_id.len(), SMALL_BYTES_MAX)?;
-        self.ask(group, Request::Purge(upto, log_id)).await
+        self.request(group, Request::Purge(upto, log_id)).await
     }
 
     /// Removes all state of the group, including any record of damage. This is durable when it returns.
@@ -239,7 +239,7 @@ impl Wal {
     /// # Errors
     /// Class `Stop`.
     pub async fn forget(&self, group: u64) -> Result<(), WalError> {
-        self.ask(group, Request::Forget).await
+        self.request(group, Request::Forget).await
     }
 
     /// Starts a new segment, to which the writer then copies the live entries of all others. Once
@@ -248,7 +248,7 @@ impl Wal {
     /// # Errors
     /// Class `Stop`.
     pub async fn rewrite(&self) -> Result<(), WalError> {
-        self.ask(0, Request::Rewrite).await
+        self.request(0, Request::Rewrite).await
     }
 
     /// The groups that have had entries and have not been forgotten.
@@ -262,7 +262,7 @@ impl Wal {
     /// # Errors
     /// Class `Stop`.
     pub async fn close(&self) -> Result<(), WalError> {
-        self.ask(0, Request::Close).await
+        self.request(0, Request::Close).await
     }
 
     /// The current statistics.
@@ -271,8 +271,8 @@ impl Wal {
     }
 
     /// Registers a callback that gets the duration of each sync. Panics if one is already registered.
-    pub fn on_sync(&self, tell: impl Fn(std::time::Duration) + Send + Sync + 'static) {
-        assert!(self.handle.queue.on_sync.set(Box::new(tell)).is_ok(), "one is told of syncs");
+    pub fn on_sync(&self, callback: impl Fn(std::time::Duration) + Send + Sync + 'static) {
+        assert!(self.handle.queue.on_sync.set(Box::new(callback)).is_ok(), "one is told of syncs");
     }
 
     /// The durable end of the log. Every acknowledged record is before it. It advances with each acknowledgement and
@@ -322,13 +322,13 @@ impl Wal {
         self.handle.queue.ended().await
     }
 
-    async fn ask(&self, group: u64, request: Request) -> Result<(), WalError> {
-        let (answer, answered) = oneshot::channel();
+    async fn request(&self, group: u64, request: Request) -> Result<(), WalError> {
+        let (sender, receiver) = oneshot::channel();
         let done = Completion::new(move |result| {
-            let _nobody_waits = answer.send(result);
+            let _cancelled = sender.send(result);
         });
         self.handle.queue.put(group, request, done)?;
-        answered.await.unwrap_or(Err(WalError::Closed))
+        receiver.await.unwrap_or(Err(WalError::Closed))
     }
 }
 
@@ -358,7 +358,7 @@ fn recovered(loaded: &Loaded) -> Recovered {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wal::frame::{self, FrameHeader, FrameTitle, Position};
+    use crate::wal::frame::{self, FrameFields, FrameHeader, Position};
     use crate::wal::segment::SegmentHeader;
     use stoa_env::RealClock;
     use stoa_env::disk::RealDisk;
@@ -432,8 +432,8 @@ mod tests {
             let header = SegmentHeader { previous, ..SegmentHeader::decode(payload).ok().unwrap() }.encode();
             let FrameHeader { kind, at, group, sequence, durable, index, .. } = found;
             let mut forged = Vec::new();
-            let title = FrameTitle { kind, at, group, sequence, durable, index };
-            frame::encode(&mut forged, title, &header, identity.salt());
+            let fields = FrameFields { kind, at, group, sequence, durable, index };
+            frame::encode(&mut forged, fields, &header, identity.salt());
             bytes[..forged.len()].copy_from_slice(&forged);
             std::fs::remove_dir_all(dir.path().join("wal")).unwrap();
             std::fs::create_dir(dir.path().join("wal")).unwrap();

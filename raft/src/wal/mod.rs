@@ -52,6 +52,6 @@ pub use options::{
     GROUPS_MAX, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SMALL_BYTES_MAX, WalIdentity, WalOptions,
 };
 pub(crate) use queue::Payload;
-pub use reservation::Room;
+pub use reservation::Reservation;
 pub(crate) use retained::SHARED_BYTES_MIN;
 pub use stats::WalStats;

@@ -66,7 +66,7 @@ impl Completion {
         Self(Some(Box::new(done)))
     }
 
-    pub(super) fn answer(mut self, result: Result<(), WalError>) {
+    pub(super) fn complete(mut self, result: Result<(), WalError>) {
         if let Some(done) = self.0.take() {
             done(result);
         }
@@ -154,7 +154,7 @@ impl Queue {
     }
 
     /// Returns the capacity that [`Queue::admit`] reserved.
-    pub(super) fn leave(&self, bytes: u64) {
+    pub(super) fn release_admitted(&self, bytes: u64) {
         self.lock().admitted -= bytes;
     }
 
@@ -256,7 +256,7 @@ impl Queue {
             std::mem::take(&mut state.ops)
         };
         for op in pending {
-            op.done.answer(Err(error.clone()));
+            op.done.complete(Err(error.clone()));
         }
         self.end.notify_waiters();
     }

@@ -12,8 +12,8 @@ use super::frame::{self, Item, Kind, Position};
 use super::hard_state::HardState;
 use super::options::{SEGMENT_FILE_BYTES_MAX, SUPERSEDE_BYTES_MAX};
 use super::replay::{Copied, GroupReplay, Replay};
-use super::retained::Held;
-use super::segment::{self, HeaderRefusal, Name, SegmentHeader, segment_name};
+use super::retained::RetainedSegments;
+use super::segment::{self, HeaderError, Name, SegmentHeader, segment_name};
 use super::{Suspicion, WalError, WalIdentity};
 
 /// The recovered state, and the files that must be written and removed before it may be used.
@@ -34,7 +34,7 @@ pub(super) struct Loaded {
     /// The segments to keep, oldest first.
     pub segments: Vec<LoadedSegment>,
     /// The files that can be deleted as soon as the directory is synced.
-    pub useless: Vec<PathBuf>,
+    pub obsolete: Vec<PathBuf>,
     /// The segment that can be deleted once the new one is durable.
     pub replaced: Option<PathBuf>,
 }
@@ -65,21 +65,21 @@ pub(super) async fn load(disk: &WalDisk, dir: &Path, identity: WalIdentity) -> R
         WalError::io(dir, std::io::Error::other(text))
     })?;
     let mut walk = Walk::new(identity.salt(), next_segment);
-    let (mut current, mut held) = (None::<File>, Held::default());
+    let (mut current, mut retained) = (None::<File>, RetainedSegments::default());
     for id in ids {
         let next = read(disk, dir, id, identity).await?;
         if let Some(file) = current.replace(next) {
             let next = current.as_ref().expect("just replaced");
             walk.sealed(&file, next);
-            if held.add(file.bytes) {
-                held.thin(walk.replay.entries());
+            if retained.add(file.bytes) {
+                retained.release_sparse(walk.replay.entries());
             }
         }
     }
     if let Some(last) = current {
         walk.last(&last);
-        held.add(last.bytes);
-        held.thin(walk.replay.entries());
+        retained.add(last.bytes);
+        retained.release_sparse(walk.replay.entries());
     }
     Ok(walk.finish(dir, drafts))
 }
@@ -115,12 +115,12 @@ async fn read(disk: &WalDisk, dir: &Path, id: u64, identity: WalIdentity) -> Res
         Some(Ok(header)) if header.identity != identity => {
             return Err(WalError::Foreign { path, found: header.identity, expected: identity });
         }
-        Some(Err(HeaderRefusal::Version(found))) => {
+        Some(Err(HeaderError::Version(found))) => {
             return Err(WalError::Version { path, found, supported: segment::FORMAT });
         }
         // A predecessor always has a lower ID. Stoa cannot have written a header that says otherwise.
         Some(Ok(header)) => Some(header).filter(|header| header.previous < id),
-        Some(Err(HeaderRefusal::Malformed)) | None => None,
+        Some(Err(HeaderError::Malformed)) | None => None,
     };
     Ok(File { id, bytes, header })
 }
@@ -170,7 +170,7 @@ impl Walk {
         let valid = match &next.header {
             Some(header) if header.previous == file.id => header.previous_valid,
             // The next header is damaged or refers to a missing segment, so rely on what is attested or intact here.
-            _ => attested(file, &items).max(sound_prefix(&items, file.bytes.len())),
+            _ => attested(file, &items).max(intact_prefix(&items, file.bytes.len())),
         };
         let first = self.enter(file);
         self.durable(file, &items, valid, first);
@@ -182,14 +182,14 @@ impl Walk {
         let durable = attested(file, &items);
         let end = tail_end(&items, durable, file.bytes.len());
         self.found = Position { segment: file.id, offset: end };
-        let whole = file.header.is_some()
+        let is_undamaged = file.header.is_some()
             && durable <= file.bytes.len() as u64
             && !items.iter().any(|item| item.offset() < durable && matches!(item, Item::Damage { .. }));
         let first = self.enter(file);
         let body: u64 = items.iter().filter_map(Copied::wanted).map(|(_, bytes)| frame::frame_bytes(bytes.len())).sum();
         let split = match &file.header {
             // Rule 6: a small intact segment is copied into the new one and deleted.
-            Some(header) if whole && body <= SUPERSEDE_BYTES_MAX => {
+            Some(header) if is_undamaged && body <= SUPERSEDE_BYTES_MAX => {
                 self.continues = Position { segment: header.previous, offset: header.previous_valid };
                 self.chain.pop();
                 self.replaced = Some(file.id);
@@ -263,13 +263,13 @@ impl Walk {
             let found = self.replay.groups.get(id).and_then(|group| group.state.suspect);
             state.suspect = state.suspect.or(found);
         }
-        let sound =
+        let is_intact =
             self.replay.unattributed.is_none() && self.replay.groups.values().all(|g| g.state.suspect.is_none());
         // Keep superseded segments if there is damage, because an operator may need the older copy.
-        let mut useless = drafts;
-        if sound {
+        let mut obsolete = drafts;
+        if is_intact {
             let older = self.superseded.iter().chain(&self.stale);
-            useless.extend(older.map(|id| dir.join(segment_name(*id))));
+            obsolete.extend(older.map(|id| dir.join(segment_name(*id))));
         }
         Loaded {
             groups: self.replay.groups,
@@ -280,7 +280,7 @@ impl Walk {
             base: self.base,
             copied: self.copied,
             segments: self.chain,
-            useless,
+            obsolete,
             replaced: self.replaced.map(|id| dir.join(segment_name(id))),
         }
     }
@@ -293,12 +293,17 @@ fn attested(file: &File, items: &[Item<'_>]) -> u64 {
     if planted!(TruncateMiddle) {
         return preamble;
     }
-    let said = items.iter().filter_map(Item::header).map(|header| header.durable);
-    said.filter(|durable| durable.segment == file.id).map(|durable| durable.offset).max().unwrap_or(0).max(preamble)
+    let positions = items.iter().filter_map(Item::header).map(|header| header.durable);
+    positions
+        .filter(|durable| durable.segment == file.id)
+        .map(|durable| durable.offset)
+        .max()
+        .unwrap_or(0)
+        .max(preamble)
 }
 
 /// The end of the intact frames at the start of a file.
-fn sound_prefix(items: &[Item<'_>], len: usize) -> u64 {
+fn intact_prefix(items: &[Item<'_>], len: usize) -> u64 {
     tail_end(items, 0, len)
 }
 

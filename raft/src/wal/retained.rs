@@ -9,25 +9,25 @@ use bytes::Bytes;
 /// Smaller entries are always copied, because every idle group keeps a few indefinitely.
 pub(crate) const SHARED_BYTES_MIN: usize = 4 << 10;
 /// The bytes to read between two passes over all entries.
-const UNSEEN_BYTES_MAX: usize = 32 << 20;
+const PASS_INTERVAL_BYTES: usize = 32 << 20;
 
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct RetainedSegments {
     segments: Vec<Bytes>,
-    unseen_bytes: usize,
+    bytes_since_pass: usize,
 }
 
-impl Held {
+impl RetainedSegments {
     /// Adds a replayed segment, and returns whether it is time to call [`release_sparse`](Self::release_sparse).
     pub fn add(&mut self, segment: Bytes) -> bool {
-        self.unseen_bytes += segment.len();
+        self.bytes_since_pass += segment.len();
         self.segments.push(segment);
-        self.unseen_bytes >= UNSEEN_BYTES_MAX
+        self.bytes_since_pass >= PASS_INTERVAL_BYTES
     }
 
     /// Copies the entries of the emptiest segments, which frees those. `entries` must be all live entries.
-    pub fn thin<'a>(&mut self, entries: impl Iterator<Item = &'a mut Bytes>) {
-        self.unseen_bytes = 0;
+    pub fn release_sparse<'a>(&mut self, entries: impl Iterator<Item = &'a mut Bytes>) {
+        self.bytes_since_pass = 0;
         let mut segments: Vec<(Bytes, Vec<&mut Bytes>)> = self.segments.drain(..).map(|of| (of, Vec::new())).collect();
         segments.retain(|(segment, _)| !segment.is_empty());
         segments.sort_by_key(|(segment, _)| segment.as_ptr());
@@ -39,11 +39,11 @@ impl Held {
         }
         let needed = |within: &[&mut Bytes]| within.iter().map(|entry| entry.len()).sum::<usize>();
         segments.sort_by_cached_key(|(segment, within)| std::cmp::Reverse(needed(within) * 1_000 / segment.len()));
-        let (mut held_bytes, mut needed_bytes) = (0, 0);
+        let (mut retained_bytes, mut needed_bytes) = (0, 0);
         for (segment, within) in segments {
             let more = needed(&within);
-            if more > 0 && held_bytes + segment.len() <= 2 * (needed_bytes + more) {
-                (held_bytes, needed_bytes) = (held_bytes + segment.len(), needed_bytes + more);
+            if more > 0 && retained_bytes + segment.len() <= 2 * (needed_bytes + more) {
+                (retained_bytes, needed_bytes) = (retained_bytes + segment.len(), needed_bytes + more);
                 self.segments.push(segment);
             } else {
                 within.into_iter().for_each(|entry| *entry = Bytes::copy_from_slice(entry));
@@ -60,15 +60,15 @@ mod tests {
     fn kept(needed: &[usize]) -> Vec<bool> {
         let segments: Vec<Bytes> = (0..needed.len()).map(|id| vec![id as u8; 10 * SHARED_BYTES_MIN].into()).collect();
         let mut entries = vec![Bytes::from(vec![99; SHARED_BYTES_MIN])];
-        let mut held = Held::default();
+        let mut retained = RetainedSegments::default();
         for (segment, count) in segments.iter().zip(needed) {
             entries.extend(segment.chunks(SHARED_BYTES_MIN).take(*count).map(|entry| segment.slice_ref(entry)));
-            held.add(segment.clone());
+            retained.add(segment.clone());
         }
         let before: Vec<Vec<u8>> = entries.iter().map(|entry| entry.to_vec()).collect();
-        held.thin(entries.iter_mut());
+        retained.release_sparse(entries.iter_mut());
         assert_eq!(entries, before);
-        drop(held);
+        drop(retained);
         segments.iter().map(|segment| !segment.is_unique()).collect()
     }
 

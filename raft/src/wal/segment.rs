@@ -57,7 +57,7 @@ pub(super) struct SegmentHeader {
 
 /// Why a segment header cannot be decoded.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum HeaderRefusal {
+pub(super) enum HeaderError {
     Version(u32),
     Malformed,
 }
@@ -83,16 +83,16 @@ impl SegmentHeader {
         out
     }
 
-    pub(super) fn decode(payload: &[u8]) -> Result<Self, HeaderRefusal> {
+    pub(super) fn decode(payload: &[u8]) -> Result<Self, HeaderError> {
         if payload.len() < 4 {
-            return Err(HeaderRefusal::Malformed);
+            return Err(HeaderError::Malformed);
         }
         let version = u32_at(payload, 0);
         if version != FORMAT {
-            return Err(HeaderRefusal::Version(version));
+            return Err(HeaderError::Version(version));
         }
         if payload.len() < FIXED_BYTES || payload.len() != Self::payload_bytes(u32_at(payload, 4) as usize) {
-            return Err(HeaderRefusal::Malformed);
+            return Err(HeaderError::Malformed);
         }
         let cluster = u128::from(u64_at(payload, 8)) | u128::from(u64_at(payload, 16)) << 64;
         Ok(Self {
@@ -121,10 +121,10 @@ mod tests {
         let bytes = header.encode();
         assert_eq!(SegmentHeader::decode(&bytes), Ok(header));
         for cut in 4..bytes.len() {
-            assert_eq!(SegmentHeader::decode(&bytes[..cut]), Err(HeaderRefusal::Malformed));
+            assert_eq!(SegmentHeader::decode(&bytes[..cut]), Err(HeaderError::Malformed));
         }
         let mut later = bytes.clone();
         later[0] = 2;
-        assert_eq!(SegmentHeader::decode(&later), Err(HeaderRefusal::Version(2)));
+        assert_eq!(SegmentHeader::decode(&later), Err(HeaderError::Version(2)));
     }
 }

@@ -23,8 +23,8 @@ use bytes::Bytes;
 use stoa_env::task::Gatherer;
 use stoa_env::{Clock, Disk, DiskFile, planted};
 
-use self::buffer::Unwritten;
-use super::frame::{self, FrameTitle, Kind, Position, frame_bytes};
+use self::buffer::FrameBuffer;
+use super::frame::{self, FrameFields, Kind, Position, frame_bytes};
 use super::hard_state::HardState;
 use super::options::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_FILE_BYTES_MAX};
 use super::queue::{Op, Queue, Request, Taken};
@@ -55,12 +55,12 @@ struct Segment {
     /// The size of its preamble, which is part of `bytes`.
     preamble: u64,
     /// The entries of each group in this segment.
-    held: BTreeMap<u64, Held>,
+    entries_by_group: BTreeMap<u64, GroupEntries>,
 }
 
 /// The entries of one group in one segment.
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct GroupEntries {
     /// The lowest index in this segment.
     first: u64,
     /// The highest index in this segment that was not truncated.
@@ -69,7 +69,7 @@ struct Held {
     bytes: u64,
 }
 
-impl Held {
+impl GroupEntries {
     /// Estimates the bytes of the entries after `purged`, assuming that all entries have the same size. An exact answer
     /// would need the size of every entry.
     fn live_bytes(&self, purged: Option<u64>) -> u64 {
@@ -82,22 +82,23 @@ impl Held {
 
 impl Segment {
     fn new(id: u64, bytes: u64, preamble: u64) -> Self {
-        Self { id, bytes, preamble, held: BTreeMap::new() }
+        Self { id, bytes, preamble, entries_by_group: BTreeMap::new() }
     }
 
     /// The bytes of its records, excluding the preamble. The first segment after a start also has entries in its
     /// preamble, and those count.
-    fn filling(&self) -> u64 {
-        let held = self.held.values().map(|held| held.bytes).sum();
-        self.bytes.saturating_sub(self.preamble).max(held)
+    fn record_bytes(&self) -> u64 {
+        let entry_bytes = self.entries_by_group.values().map(|entries| entries.bytes).sum();
+        self.bytes.saturating_sub(self.preamble).max(entry_bytes)
     }
 
     /// Records that the entry at `index` was just written to this segment.
-    fn hold(&mut self, group: u64, index: u64, payload: usize) {
-        let held = self.held.entry(group).or_insert(Held { first: index, last: index, bytes: 0 });
-        held.first = held.first.min(index);
-        held.last = held.last.max(index);
-        held.bytes += frame_bytes(payload);
+    fn add_entry(&mut self, group: u64, index: u64, payload: usize) {
+        let entries =
+            self.entries_by_group.entry(group).or_insert(GroupEntries { first: index, last: index, bytes: 0 });
+        entries.first = entries.first.min(index);
+        entries.last = entries.last.max(index);
+        entries.bytes += frame_bytes(payload);
     }
 }
 
@@ -111,7 +112,7 @@ pub(super) struct Writer {
     queue: Arc<Queue>,
     file: WalFile,
     /// The frames that are encoded but not yet appended. The first will be written at `at`.
-    buffer: Unwritten,
+    buffer: FrameBuffer,
     frames: u64,
     at: Position,
     durable: Position,
@@ -120,7 +121,7 @@ pub(super) struct Writer {
     groups: BTreeMap<u64, HardState>,
     segments: VecDeque<Segment>,
     /// The oldest segment with damage that belongs to no known group. It is never deleted.
-    kept: Option<u64>,
+    oldest_damaged: Option<u64>,
     /// Segments before this one are cleaned regardless of how much of them is live.
     rewrite_before: u64,
     reserve: bool,
@@ -140,7 +141,7 @@ impl Writer {
         // The name of the segment that superseded these files may not be durable yet, so sync it first. Delete them
         // before writing anything, so that repeatedly failing starts do not accumulate files.
         disk.sync_dir(&dir).await.map_err(|e| WalError::io(&dir, e))?;
-        for path in &loaded.useless {
+        for path in &loaded.obsolete {
             disk.remove(path).await.map_err(|e| WalError::io(path, e))?;
         }
         let preamble = Preamble {
@@ -173,7 +174,7 @@ impl Writer {
             for (index, (segment, payload)) in &replay.entries {
                 let holder = segments.iter_mut().find(|s| s.id == *segment);
                 let holder = holder.expect("entries come from segments of the chain or from the new one");
-                holder.hold(*group, *index, payload.len());
+                holder.add_entry(*group, *index, payload.len());
             }
         }
         let at = Position { segment: loaded.next_segment, offset: length };
@@ -186,19 +187,19 @@ impl Writer {
             clock,
             queue,
             file,
-            buffer: Unwritten::default(),
+            buffer: FrameBuffer::default(),
             frames: 0,
             at,
             durable: at,
             preamble: length,
             groups: loaded.groups.into_iter().map(|(id, group)| (id, group.state)).collect(),
             segments,
-            kept: loaded.unattributed.map(|found| found.segment),
+            oldest_damaged: loaded.unattributed.map(|found| found.segment),
             rewrite_before: 0,
             reserve: false,
         };
         writer.fill_reserve().await?;
-        writer.delete_dispensable().await.map_err(|e| WalError::io(&writer.dir, e))?;
+        writer.delete_unneeded().await.map_err(|e| WalError::io(&writer.dir, e))?;
         writer.publish();
         Ok(writer)
     }
@@ -208,23 +209,23 @@ impl Writer {
         let _end = EndOnDrop(self.queue.clone());
         let mut gatherer = Gatherer::default();
         loop {
-            let _they_go_alone = stoa_env::timeout(COMMITTED_LINGER, self.queue.gather()).await;
+            let _timed_out = stoa_env::timeout(COMMITTED_LINGER, self.queue.gather()).await;
             let queue = &self.queue;
             gatherer.gather(|| queue.pending()).await;
             match self.queue.take() {
                 Taken::Ops(ops) => {
                     let bytes = ops.iter().map(|op| op.bytes).sum();
                     let closing = ops.iter().any(|op| matches!(op.request, Request::Close));
-                    let went_on = self.round(ops).await;
+                    let succeeded = self.round(ops).await;
                     self.queue.release(bytes);
-                    if !went_on || closing || !self.clean_if_pressed().await {
+                    if !succeeded || closing || !self.clean_if_needed().await {
                         return;
                     }
                 }
                 Taken::Abandoned => return,
                 // Clean one segment at a time, so that new requests are served in between.
                 Taken::Nothing if self.wants_cleaning() => {
-                    if !self.clean_if_pressed().await {
+                    if !self.clean_if_needed().await {
                         return;
                     }
                 }
@@ -250,19 +251,19 @@ impl Writer {
         match self.write(&mut ops).await {
             Ok(()) => {
                 for op in ops {
-                    op.done.answer(Ok(()));
+                    op.done.complete(Ok(()));
                 }
             }
             Err(error) => {
                 tracing::error!(%error, "the write-ahead log failed");
                 self.queue.end(error.clone());
                 for op in ops {
-                    op.done.answer(Err(error.clone()));
+                    op.done.complete(Err(error.clone()));
                 }
                 return false;
             }
         }
-        if let Err(source) = self.delete_dispensable().await {
+        if let Err(source) = self.delete_unneeded().await {
             let error = WalError::failed("deleting old segments", source);
             tracing::error!(%error, "the write-ahead log failed");
             self.queue.end(error);
@@ -273,7 +274,7 @@ impl Writer {
     }
 
     /// Cleans the oldest segment if that is due. Returns `false` if the log has failed.
-    async fn clean_if_pressed(&mut self) -> bool {
+    async fn clean_if_needed(&mut self) -> bool {
         if !self.wants_cleaning() {
             return true;
         }
@@ -297,7 +298,7 @@ impl Writer {
             self.encode(op).await?;
         }
         self.flush().await?;
-        if sync || self.dispensable() > 0 {
+        if sync || self.deletable_count() > 0 {
             self.sync().await?;
         }
         Ok(())
@@ -312,7 +313,7 @@ impl Writer {
                     self.push_parts(Kind::Entry, group, index, &payload.head, payload.body).await?;
                     self.groups.entry(group).or_default().appended(index);
                     let current = self.segments.back_mut().expect("there is always a current segment");
-                    current.hold(group, index, bytes);
+                    current.add_entry(group, index, bytes);
                 }
             }
             Request::Vote(vote) => {
@@ -356,9 +357,9 @@ impl Writer {
 
     fn forget_entries(&mut self, group: u64, keep: Option<u64>) {
         for segment in &mut self.segments {
-            match (segment.held.get_mut(&group), keep) {
-                (Some(held), Some(keep)) => held.last = keep.min(held.last),
-                (Some(_), None) => drop(segment.held.remove(&group)),
+            match (segment.entries_by_group.get_mut(&group), keep) {
+                (Some(entries), Some(keep)) => entries.last = keep.min(entries.last),
+                (Some(_), None) => drop(segment.entries_by_group.remove(&group)),
                 (None, _) => {}
             }
         }
@@ -389,8 +390,8 @@ impl Writer {
             sequence = state.next_sequence;
             state.next_sequence += 1;
         }
-        let title = FrameTitle { kind, at, group, sequence, durable: self.durable, index };
-        self.buffer.push(title, head, body, self.salt);
+        let fields = FrameFields { kind, at, group, sequence, durable: self.durable, index };
+        self.buffer.push(fields, head, body, self.salt);
         self.frames += 1;
         Ok(())
     }
@@ -407,8 +408,8 @@ impl Writer {
             Err(error) if is_full(&error) && self.reserve => {
                 // None of this was synced or acknowledged. Truncate the partial write, and repeat it in the space of
                 // the reserve.
-                self.give_up_reserve().await?;
-                self.cut_back().await?;
+                self.release_reserve().await?;
+                self.truncate_partial_append().await?;
                 self.file.append_parts(parts).await.map_err(|e| WalError::failed("appending to reserved space", e))?;
             }
             Err(error) => return Err(WalError::failed("appending to a segment", error)),
@@ -420,7 +421,7 @@ impl Writer {
     }
 
     /// Truncates the current segment to the end of its last complete append.
-    async fn cut_back(&mut self) -> Result<(), WalError> {
+    async fn truncate_partial_append(&mut self) -> Result<(), WalError> {
         let doing = "truncating a segment after the disk filled up";
         let length = self.file.len().await.map_err(|e| WalError::failed(doing, e))?;
         if length < self.at.offset {
@@ -444,7 +445,7 @@ impl Writer {
             stats.syncs += 1;
             stats.frames_synced += frames;
         });
-        self.queue.on_sync.get().into_iter().for_each(|tell| tell(took));
+        self.queue.on_sync.get().into_iter().for_each(|callback| callback(took));
         Ok(())
     }
 
@@ -458,7 +459,7 @@ impl Writer {
         let length = bytes.len() as u64;
         self.file = match create_segment(&self.disk, &self.dir, id, bytes.clone()).await {
             Err(error) if is_full(&error) && self.reserve => {
-                self.give_up_reserve().await?;
+                self.release_reserve().await?;
                 create_segment(&self.disk, &self.dir, id, bytes).await
             }
             other => other,
@@ -472,26 +473,26 @@ impl Writer {
     }
 
     /// The number of oldest segments that can be deleted: all their entries are purged, and no damage pins them.
-    fn dispensable(&self) -> usize {
+    fn deletable_count(&self) -> usize {
         // Computed lazily, because this runs in every round and visits every group.
         let pin = std::cell::LazyCell::new(|| self.pinned_from());
         let older = self.segments.len() - 1;
-        let free = |segment: &&Segment| self.needing(segment).next().is_none() && segment.id < *pin;
+        let free = |segment: &&Segment| self.live_groups(segment).next().is_none() && segment.id < *pin;
         self.segments.iter().take(older).take_while(free).count()
     }
 
     /// The oldest damaged segment. It and all later segments must be kept.
     fn pinned_from(&self) -> u64 {
         let damaged = self.groups.values().filter_map(|state| state.suspect.map(|found| found.segment));
-        damaged.chain(self.kept).min().unwrap_or(u64::MAX)
+        damaged.chain(self.oldest_damaged).min().unwrap_or(u64::MAX)
     }
 
     /// The groups that still need a segment, with their entries in it.
-    fn needing<'a>(&'a self, segment: &'a Segment) -> impl Iterator<Item = (u64, Held)> + 'a {
-        segment.held.iter().filter_map(|(group, held)| {
+    fn live_groups<'a>(&'a self, segment: &'a Segment) -> impl Iterator<Item = (u64, GroupEntries)> + 'a {
+        segment.entries_by_group.iter().filter_map(|(group, entries)| {
             let state = self.groups.get(group)?;
-            let purged = state.purged.as_ref().is_some_and(|(upto, _)| *upto >= held.last);
-            (!purged).then_some((*group, *held))
+            let purged = state.purged.as_ref().is_some_and(|(upto, _)| *upto >= entries.last);
+            (!purged).then_some((*group, *entries))
         })
     }
 
@@ -500,8 +501,8 @@ impl Writer {
     }
 
     /// Step 5 of a round. It deletes the oldest first, so that a crash always leaves a contiguous chain.
-    async fn delete_dispensable(&mut self) -> io::Result<()> {
-        let count = self.dispensable();
+    async fn delete_unneeded(&mut self) -> io::Result<()> {
+        let count = self.deletable_count();
         if count == 0 {
             return Ok(());
         }
@@ -515,7 +516,7 @@ impl Writer {
     fn publish(&self) {
         let oldest = self.segments.front().filter(|_| self.segments.len() > 1);
         let pinning = oldest
-            .map(|segment| self.needing(segment).map(|(group, _)| group).take(PINNING_MAX).collect())
+            .map(|segment| self.live_groups(segment).map(|(group, _)| group).take(PINNING_MAX).collect())
             .unwrap_or_default();
         let live = self.live_bytes();
         let to_rewrite = self.segment_to_rewrite();
@@ -535,7 +536,7 @@ impl Writer {
         self.options.reserve_bytes > 0 && !self.reserve
     }
 
-    async fn give_up_reserve(&mut self) -> Result<(), WalError> {
+    async fn release_reserve(&mut self) -> Result<(), WalError> {
         tracing::warn!(
             bytes = self.options.reserve_bytes,
             "the write-ahead log disk is full; releasing reserved space"
@@ -651,8 +652,8 @@ impl Preamble<'_> {
 
     fn push(&self, out: &mut Vec<u8>, (kind, group, sequence, index): (Kind, u64, u64, u64), payload: &[u8]) {
         let at = Position { segment: self.id, offset: out.len() as u64 };
-        let title = FrameTitle { kind, at, group, sequence, durable: self.continues, index };
-        frame::encode(out, title, payload, self.identity.salt());
+        let fields = FrameFields { kind, at, group, sequence, durable: self.continues, index };
+        frame::encode(out, fields, payload, self.identity.salt());
     }
 }
 

@@ -6,7 +6,7 @@ use stoa_cluster::diff::{Patch, pieces};
 use stoa_protocol::codec::DecodeError;
 
 /// The bytes that turn `before` into `after`.
-pub async fn difference(before: &RootState, after: &RootState) -> Vec<u8> {
+pub async fn encode_diff(before: &RootState, after: &RootState) -> Vec<u8> {
     let mut pieces = pieces(before, after);
     let mut out = pieces.next().unwrap_or_default();
     for piece in pieces {
@@ -20,7 +20,7 @@ pub async fn difference(before: &RootState, after: &RootState) -> Vec<u8> {
 ///
 /// # Errors
 /// If this release cannot decode them.
-pub async fn apply_difference(before: &RootState, bytes: &[u8]) -> Result<RootState, DecodeError> {
+pub async fn apply_diff(before: &RootState, bytes: &[u8]) -> Result<RootState, DecodeError> {
     let mut patch = Patch::new(before, bytes)?;
     loop {
         match patch.step()? {
@@ -34,7 +34,7 @@ pub async fn apply_difference(before: &RootState, bytes: &[u8]) -> Result<RootSt
 mod tests {
     use std::sync::Arc;
 
-    use stoa_cluster::diff::REMEMBERED_MAX;
+    use stoa_cluster::diff::HISTORY_MAX;
     use stoa_protocol::catalog::{Definition, ProjectDefinition};
     use stoa_protocol::map::NodeInfo;
     use stoa_protocol::{ClusterId, MapVersion, NodeId};
@@ -44,11 +44,11 @@ mod tests {
     use crate::machine::metadata::command::{Definitions, Join};
 
     #[tokio::test]
-    async fn a_copy_becomes_a_later_state_and_one_that_nobody_remembers_begins_anew() {
+    async fn a_diff_updates_a_copy_and_an_evicted_version_gets_the_full_state() {
         let mut state = RootState::new(ClusterId(1));
         let mut history = History::new(ClusterId(1));
         let mut all = vec![Arc::new(state.clone())];
-        for at in 1..=REMEMBERED_MAX as u64 + 3 {
+        for at in 1..=HISTORY_MAX as u64 + 3 {
             let command = match at % 70 {
                 0 => {
                     let addr = ([127, 0, 0, 1], at as u16).into();
@@ -63,19 +63,19 @@ mod tests {
             state.apply(&command).unwrap();
             state.raise_version();
             all.push(Arc::new(state.clone()));
-            history.note(&all[at as usize]);
+            history.push(&all[at as usize]);
         }
         let newest = all.last().unwrap();
         assert!(history.get(MapVersion(3)).is_none() && history.get(MapVersion(4)).is_some());
         for known in &all {
             let before = history.get_or_empty(known.map.version);
             assert!(before == known || (before.map.version.0 == 0 && known.map.version.0 < 4));
-            let bytes = difference(before, newest).await;
-            assert_eq!(apply_difference(before, &bytes).await.as_ref(), Ok(newest.as_ref()));
-            assert!(apply_difference(before, &bytes[..bytes.len() - 1]).await.is_err() || before == newest);
+            let bytes = encode_diff(before, newest).await;
+            assert_eq!(apply_diff(before, &bytes).await.as_ref(), Ok(newest.as_ref()));
+            assert!(apply_diff(before, &bytes[..bytes.len() - 1]).await.is_err() || before == newest);
         }
-        let [whole, last] = [&all[0], &all[all.len() - 2]].map(Arc::as_ref);
-        let [whole, last] = [difference(whole, newest).await.len(), difference(last, newest).await.len()];
-        assert!(last * 3 < whole, "{last} bytes for one change, and {whole} for all");
+        let [full, last] = [&all[0], &all[all.len() - 2]].map(Arc::as_ref);
+        let [full, last] = [encode_diff(full, newest).await.len(), encode_diff(last, newest).await.len()];
+        assert!(last * 3 < full, "{last} bytes for one change, and {full} for all");
     }
 }

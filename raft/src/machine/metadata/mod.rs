@@ -11,7 +11,7 @@ use stoa_protocol::codec::{DecodeError, Wire};
 use stoa_protocol::{ClusterId, LogIndex};
 use tokio::sync::watch;
 
-pub use stoa_cluster::{RootCommand, RootState, command, followers, moves, repartitions, state};
+pub use stoa_cluster::{RootCommand, RootState, command, consumers, moves, repartitions, state};
 
 use crate::machine::{ApplyError, Machine, SnapshotPart};
 use crate::snapshot::store::CHUNK_BYTES_MAX;
@@ -21,20 +21,20 @@ use crate::snapshot::{SnapshotChunk, SnapshotEnds};
 const CHUNK_BYTES_MIN: usize = 1 << 20;
 
 /// Applies log entries to the cluster metadata, and publishes each new version.
-pub struct RootMachine {
+pub struct MetadataMachine {
     state: RootState,
     /// The highest cluster version that this node supports.
-    speaks: u32,
+    version_max: u32,
     publish: watch::Sender<Arc<RootState>>,
 }
 
-impl RootMachine {
+impl MetadataMachine {
     /// Creates the state machine of an unformed cluster, and a receiver for its future states. Commands and snapshots
     /// that need a cluster version above `version_max` halt the replica.
-    pub fn new(cluster: ClusterId, speaks: u32) -> (Self, watch::Receiver<Arc<RootState>>) {
+    pub fn new(cluster: ClusterId, version_max: u32) -> (Self, watch::Receiver<Arc<RootState>>) {
         let state = RootState::new(cluster);
         let (publish, watch) = watch::channel(Arc::new(state.clone()));
-        (Self { state, speaks, publish }, watch)
+        (Self { state, version_max, publish }, watch)
     }
 
     /// A state machine with this state that belongs to no replica.
@@ -47,10 +47,12 @@ impl RootMachine {
         &self.state
     }
 
-    fn understands(&self, version: u32) -> Result<(), DecodeError> {
-        match version <= self.speaks {
+    fn check_supported(&self, version: u32) -> Result<(), DecodeError> {
+        match version <= self.version_max {
             true => Ok(()),
-            false => Err(DecodeError::invalid("the cluster version", version, format_args!("up to {}", self.speaks))),
+            false => {
+                Err(DecodeError::invalid("the cluster version", version, format_args!("up to {}", self.version_max)))
+            }
         }
     }
 
@@ -59,10 +61,10 @@ impl RootMachine {
     }
 }
 
-impl Machine for RootMachine {
+impl Machine for MetadataMachine {
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError> {
         let command = RootCommand::from_bytes(command).map_err(ApplyError::Unreadable)?;
-        self.understands(command.version()).map_err(ApplyError::Unreadable)?;
+        self.check_supported(command.version()).map_err(ApplyError::Unreadable)?;
         if let RootCommand::ReportSources(report) = &command {
             // Reports are frequent and cannot fail, so the state is not copied, versioned or published.
             return Ok(self.state.record_progress(report).into());
@@ -77,15 +79,15 @@ impl Machine for RootMachine {
         }
         // Apply to a copy, so that a failed command changes nothing. The copy shares the catalog with the original.
         let mut next = self.state.clone();
-        let answer = next.apply(&command)?;
-        self.understands(next.cluster_version).map_err(ApplyError::Unreadable)?;
+        let response = next.apply(&command)?;
+        self.check_supported(next.cluster_version).map_err(ApplyError::Unreadable)?;
         if next != self.state {
             next.raise_version();
             next.check();
             self.state = next;
             self.publish();
         }
-        Ok(answer.into())
+        Ok(response.into())
     }
 
     fn skip(&mut self, _index: LogIndex) {}
@@ -117,7 +119,7 @@ impl Machine for RootMachine {
         if state.map.cluster != self.state.map.cluster {
             return Err(bad(format!("it belongs to cluster {}, not {}", state.map.cluster, self.state.map.cluster)));
         }
-        self.understands(state.cluster_version).map_err(|error| bad(error.to_string()))?;
+        self.check_supported(state.cluster_version).map_err(|error| bad(error.to_string()))?;
         self.state = state;
         self.publish();
         Ok(())

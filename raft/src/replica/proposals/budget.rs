@@ -28,7 +28,7 @@ pub const NODE_BYTES_MAX: usize = 128 << 20;
 const WAKING_MAX: usize = 32;
 
 /// How long a rejected caller should wait before it retries: a few WAL syncs.
-const PAUSE_MS: u32 = 5;
+const RETRY_AFTER_MS: u32 = 5;
 
 const _: () = assert!(COMMAND_BYTES_MAX <= GROUP_BYTES_MAX, "the largest command must fit");
 const _: () = assert!(NODE_BYTES_MAX <= u32::MAX as usize, "permits are counted in 32 bits");
@@ -73,10 +73,10 @@ pub(crate) struct GroupBudget {
 
 /// The budget that one proposal uses. Dropping it returns the budget.
 // Only held, never read. Each gauge is decremented before its permit is released, so no gauge exceeds its bound.
-pub(crate) struct Place(#[allow(dead_code)] [(Hold, OwnedSemaphorePermit); 3]);
+pub(crate) struct ProposalPermit(#[allow(dead_code)] [(Hold, OwnedSemaphorePermit); 3]);
 
 /// Counts a group as waking until it is dropped.
-pub(crate) type Waking = OwnedSemaphorePermit;
+pub(crate) type WakePermit = OwnedSemaphorePermit;
 
 impl GroupBudget {
     pub(crate) fn new(partition: PartitionId, node: NodeBudget, bounds: &Bounds) -> Self {
@@ -90,19 +90,19 @@ impl GroupBudget {
     }
 
     /// Waits for up to `limit` until this group may wake.
-    pub(crate) async fn wake(&self, limit: Duration) -> Result<Waking, ErrorBody> {
-        let place = stoa_env::timeout(limit, self.node.waking.clone().acquire_owned()).await;
-        place.ok().and_then(Result::ok).ok_or_else(|| {
+    pub(crate) async fn wake(&self, limit: Duration) -> Result<WakePermit, ErrorBody> {
+        let permit = stoa_env::timeout(limit, self.node.waking.clone().acquire_owned()).await;
+        permit.ok().and_then(Result::ok).ok_or_else(|| {
             let message = format!(
                 "partition {} is quiescent and many other partitions are waiting to wake; retry the request",
                 self.partition
             );
-            ErrorBody { retry_after_ms: PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
+            ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
         })
     }
 
     /// Admits a proposal of `bytes`, or returns an error that names the exhausted limit.
-    pub(crate) fn take(&self, bytes: usize) -> Result<Place, ErrorBody> {
+    pub(crate) fn admit(&self, bytes: usize) -> Result<ProposalPermit, ErrorBody> {
         let partition = self.partition;
         if bytes > COMMAND_BYTES_MAX {
             let message =
@@ -114,17 +114,20 @@ impl GroupBudget {
             (&self.bytes, bytes, GROUP_BYTES_MAX, "bytes of proposals", Some(partition)),
             (&self.node.bytes, bytes, NODE_BYTES_MAX, "bytes of proposals", None),
         ];
-        let take = |at: usize| {
-            let (semaphore, wanted, most, what, whose) = bounds[at];
+        let admit = |at: usize| {
+            let (semaphore, wanted, limit, what, whose) = bounds[at];
             let Ok(permit) = semaphore.clone().try_acquire_many_owned(wanted as u32) else {
                 let whose = whose.map_or("this node".to_owned(), |partition| format!("partition {partition}"));
                 let message =
-                    format!("{whose} has reached its limit of {most} {what} waiting to commit; back off and retry");
-                return Err(ErrorBody { retry_after_ms: PAUSE_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) });
+                    format!("{whose} has reached its limit of {limit} {what} waiting to commit; back off and retry");
+                return Err(ErrorBody {
+                    retry_after_ms: RETRY_AFTER_MS,
+                    ..ErrorBody::new(ErrorCode::Overloaded, message)
+                });
             };
             Ok((self.gauges[at].hold(wanted as u64), permit))
         };
-        Ok(Place([take(0)?, take(1)?, take(2)?]))
+        Ok(ProposalPermit([admit(0)?, admit(1)?, admit(2)?]))
     }
 }
 
@@ -153,22 +156,22 @@ mod tests {
     fn proposals_are_bounded_by_number_and_bytes_of_the_group_and_bytes_of_the_node() {
         let (node, counted) = (NodeBudget::default(), Bounds::default());
         let groups: Vec<_> = (1..=9).map(|id| GroupBudget::new(PartitionId(id), node.clone(), &counted)).collect();
-        let small: Vec<_> = (0..PROPOSALS_MAX).map(|_| groups[0].take(1).unwrap()).collect();
-        let refused = groups[0].take(1).err().unwrap();
-        assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, PAUSE_MS));
+        let small: Vec<_> = (0..PROPOSALS_MAX).map(|_| groups[0].admit(1).unwrap()).collect();
+        let refused = groups[0].admit(1).err().unwrap();
+        assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
         assert!(refused.message.contains("1024 proposals"), "{refused}");
         drop(small);
 
         let each = GROUP_BYTES_MAX / 8;
-        let mut held: Vec<_> = groups[..8].iter().flat_map(|g| (0..8).map(|_| g.take(each).unwrap())).collect();
-        assert!(groups[0].take(1).err().unwrap().message.contains("partition 1"), "the group's share is used up");
+        let mut held: Vec<_> = groups[..8].iter().flat_map(|g| (0..8).map(|_| g.admit(each).unwrap())).collect();
+        assert!(groups[0].admit(1).err().unwrap().message.contains("partition 1"), "the group's share is used up");
         assert!(
-            groups[8].take(1).err().unwrap().message.contains("this node"),
+            groups[8].admit(1).err().unwrap().message.contains("this node"),
             "the node's is, and this group has none"
         );
         assert!(counted.table().iter().all(|bounded| bounded.high == bounded.bound), "{:?}", counted.table());
         held.pop();
-        groups[8].take(each).unwrap();
-        assert_eq!(groups[8].take(COMMAND_BYTES_MAX + 1).err().unwrap().code, ErrorCode::TooLarge);
+        groups[8].admit(each).unwrap();
+        assert_eq!(groups[8].admit(COMMAND_BYTES_MAX + 1).err().unwrap().code, ErrorCode::TooLarge);
     }
 }

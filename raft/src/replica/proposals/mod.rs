@@ -74,13 +74,13 @@ impl Replica {
     }
 
     async fn enqueue(&self, proposal: Content<Box<Command>>, limit: Duration) -> Result<Proposed, ErrorBody> {
-        self.check_trouble()?;
+        self.check_running()?;
         let (first_bytes, bytes) = match &proposal {
             Content::Encoded { first, command } => (first.as_ref().map(Bytes::len), command.len()),
             Content::Writes(write, _) => (None, write.write_bytes()),
         };
-        let _places = (first_bytes.map(|bytes| self.budget.take(bytes)).transpose()?, self.budget.take(bytes)?);
-        let (limit, waking) = self.rouse(limit).await?;
+        let _permits = (first_bytes.map(|bytes| self.budget.admit(bytes)).transpose()?, self.budget.admit(bytes)?);
+        let (limit, waking) = self.prepare_proposal(limit).await?;
         let end = self.context.clock.boot().plus(limit);
         let (caller, result) = oneshot::channel();
         let ticket = self.proposals.push(proposal, caller);
@@ -89,8 +89,8 @@ impl Replica {
             // hold.
             Ok(Ok(result)) if result.is_err() || self.context.clock.boot() <= end => return result,
             Ok(Err(_dropped)) => {
-                Box::pin(self.until(STOP_LIMIT, || self.ended().is_some())).await;
-                return Err(self.halted(self.ended().unwrap_or_else(|| "its Raft core has stopped".into())));
+                Box::pin(self.wait_until(STOP_LIMIT, || self.fatal_error().is_some())).await;
+                return Err(self.halt(self.fatal_error().unwrap_or_else(|| "its Raft core has stopped".into())));
             }
             _ if ticket.withdraw() => (ErrorCode::NoQuorum, "proposed"),
             _ => (ErrorCode::OutcomeUnknown, "confirmed"),

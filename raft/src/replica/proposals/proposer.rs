@@ -15,7 +15,7 @@ use super::queue::{Caller, Content, Draft, Queue};
 use crate::log::types::{Command, Reply, StoaTypes};
 use crate::machine::adapter::StateMachine;
 use crate::machine::partition::unpack_results;
-use crate::replica::{ENTRY_OVERHEAD_BYTES, log_refusal};
+use crate::replica::{ENTRY_OVERHEAD_BYTES, wal_error_body};
 use crate::runtime::timing::RaftTiming;
 use crate::wal::Wal;
 
@@ -68,13 +68,14 @@ impl Proposer {
             Content::Encoded { first, command } => (first, command),
             Content::Writes(pack, _) => (None, pack.finish().encode()),
         };
-        let (first, command) = match (first.map(|first| self.with_room(first)).transpose(), self.with_room(command)) {
-            (Ok(first), Ok(command)) => (first, command),
-            (Err(error), _) | (_, Err(error)) => {
-                fail(callers, &error);
-                return None;
-            }
-        };
+        let (first, command) =
+            match (first.map(|first| self.reserve_space(first)).transpose(), self.reserve_space(command)) {
+                (Ok(first), Ok(command)) => (first, command),
+                (Err(error), _) | (_, Err(error)) => {
+                    fail(callers, &error);
+                    return None;
+                }
+            };
         if let Some(first) = first {
             self.raft.client_write_ff(first, None).await.ok()?;
         }
@@ -90,10 +91,10 @@ impl Proposer {
     }
 
     /// Reserves log space for a command, before openraft has it.
-    fn with_room(&self, bytes: Bytes) -> Result<Command, ErrorBody> {
-        let room = self.wal.admit(bytes.len() + ENTRY_OVERHEAD_BYTES);
+    fn reserve_space(&self, bytes: Bytes) -> Result<Command, ErrorBody> {
+        let reservation = self.wal.admit(bytes.len() + ENTRY_OVERHEAD_BYTES);
         let mut command = Command::new(bytes);
-        command.give_room(Arc::new(room.map_err(|error| log_refusal(self.partition, &error))?));
+        command.set_reservation(Arc::new(reservation.map_err(|error| wal_error_body(self.partition, &error))?));
         Ok(command)
     }
 

@@ -85,8 +85,8 @@ impl Queue {
     /// The first draft, unless more writes could still join it.
     pub(super) fn pop_complete(&self) -> Option<Draft> {
         let drafts = &mut self.lock().drafts;
-        let is_followed = drafts.len() > 1;
-        drafts.pop_front_if(|draft| is_followed || matches!(draft.content, Content::Encoded { .. }))
+        let has_successor = drafts.len() > 1;
+        drafts.pop_front_if(|draft| has_successor || matches!(draft.content, Content::Encoded { .. }))
     }
 
     pub(super) fn pop(&self) -> Option<Draft> {

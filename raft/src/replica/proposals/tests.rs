@@ -10,7 +10,7 @@ use stoa_store::StoreOptions;
 
 use super::*;
 use crate::machine::partition::PartitionMachine;
-use crate::replica::changes::Scan;
+use crate::replica::changes::ChangeScan;
 use crate::runtime::timing::RaftTiming;
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -30,11 +30,12 @@ impl Leader {
         let timing =
             RaftTiming { heartbeat: LIMIT, election_min: LIMIT * 4, election_max: LIMIT * 8, ..RaftTiming::default() };
         let (_dir, replica) = crate::testing::start_machine(machine, timing).await;
-        replica.form(&[(replica.id(), NodeId(1))]).await.unwrap();
-        assert!(replica.until(LIMIT, || replica.leads()).await);
+        replica.initialize(&[(replica.id(), NodeId(1))]).await.unwrap();
+        assert!(replica.wait_until(LIMIT, || replica.is_leader()).await);
         let [first, second] = [1, 2].map(|id| Command::Define(group(id)).encode());
         let start = replica.propose_behind(Some(first), second, LIMIT).await.unwrap().index;
-        let mut metadata = RootState::clone(&crate::machine::metadata::RootMachine::new(ClusterId(1), 1).1.borrow());
+        let mut metadata =
+            RootState::clone(&crate::machine::metadata::MetadataMachine::new(ClusterId(1), 1).1.borrow());
         metadata.cluster_version = PACKING_VERSION;
         Self { replica, metadata, start, _dir }
     }
@@ -53,7 +54,8 @@ impl Leader {
     async fn changes(&self, id: u64) -> Vec<Vec<i64>> {
         let last = self.replica.propose(Command::Noop.encode(), LIMIT).await.unwrap().index;
         self.replica.wait_applied(last, LIMIT).await.unwrap();
-        let PartitionChanges::Found(found) = self.replica.changes(&group(id), self.start, &mut Scan::default()) else {
+        let PartitionChanges::Found(found) = self.replica.changes(&group(id), self.start, &mut ChangeScan::default())
+        else {
             panic!("the log is complete")
         };
         assert!(found.batches.is_sorted_by(|a, b| a.index < b.index));

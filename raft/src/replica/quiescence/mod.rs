@@ -17,28 +17,28 @@ use stoa_env::{BootTime, planted};
 use stoa_protocol::pulse::{Beat, Echo};
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, ROOT_PARTITION};
 
-use crate::log::LogPlace;
-use crate::network::envelope::RaftAnswer;
+use crate::log::LogPosition;
+use crate::network::envelope::RaftResponse;
 use crate::replica::Replica;
-use crate::replica::proposals::budget::Waking;
-use crate::replica::quiescence::state::{Rest, Role, Settled};
+use crate::replica::proposals::budget::WakePermit;
+use crate::replica::quiescence::state::{IdleGroup, Mode, Quiescence};
 
 /// One replica's entries for the coalesced heartbeats of one tick, each with its destination.
-type Beats = std::iter::Take<std::array::IntoIter<(NodeId, Beat), 2>>;
+pub(crate) type Heartbeats = std::iter::Take<std::array::IntoIter<(NodeId, Beat), 2>>;
 
 /// See [`Replica::await_heartbeat`].
-pub(crate) struct AwaitsHeartbeat<'a>(&'a Replica);
+pub(crate) struct HeartbeatWaiter<'a>(&'a Replica);
 
-impl Drop for AwaitsHeartbeat<'_> {
+impl Drop for HeartbeatWaiter<'_> {
     fn drop(&mut self) {
-        self.0.with_rest(|rest, _| rest.end_wait());
+        self.0.with_quiescence(|quiescence, _| quiescence.end_wait());
     }
 }
 
 impl Replica {
     /// Whether coalesced heartbeats have replaced the group's own.
-    pub fn rests(&self) -> bool {
-        self.with_rest(|rest, _| !rest.is_awake())
+    pub fn is_quiescent(&self) -> bool {
+        self.with_quiescence(|quiescence, _| !quiescence.is_awake())
     }
 
     /// Advances quiescence by one [tick](crate::RaftTiming::pulse), and returns this group's entries for the coalesced
@@ -46,72 +46,82 @@ impl Replica {
     ///
     /// A follower whose leader has timed out wakes and campaigns if `may_campaign` allows its rank: 0 for the
     /// designated successor, 1 for the other follower. A leader on an overloaded node becomes quiescent sooner.
-    pub fn beats(&self, is_crowded: bool, may_campaign: impl FnOnce(u32) -> bool) -> Option<Beats> {
+    pub fn coalesced_heartbeats(
+        &self,
+        is_overloaded: bool,
+        may_campaign: impl FnOnce(u32) -> bool,
+    ) -> Option<Heartbeats> {
         // A recorded idle state stays valid as long as the log does not change.
         let (mut leader, mut may_vote) = (None, true);
-        let led = match self.with_rest(|rest, _| rest.state()) {
-            Some((Role::Follows { .. }, _)) => None,
-            Some((Role::Leads, settled)) => Some(settled),
-            _ if !self.leads() => {
+        let led_group = match self.with_quiescence(|quiescence, _| quiescence.state()) {
+            Some((Mode::Follower { .. }, _)) => None,
+            Some((Mode::Leader, idle_group)) => Some(idle_group),
+            _ if !self.is_leader() => {
                 (leader, may_vote) = (self.leader(), self.may_vote());
                 None
             }
-            resting => resting.map(|(_, settled)| settled).or_else(|| self.settled()),
+            quiescent => quiescent.map(|(_, idle_group)| idle_group).or_else(|| self.idle_group()),
         };
-        let led = led.filter(|settled| !self.hands_over(settled.at.term));
-        let ((role, Settled { at, others }), asked) = self.with_rest(|rest, now| {
-            rest.on_pulse(led, is_crowded, now);
-            self.wake_if_moved(rest, now);
-            if rest.misses_leader(now).is_some_and(may_campaign) {
-                rest.wake(now);
+        let led_group = led_group.filter(|idle_group| !self.is_transferring_leadership(idle_group.at.term));
+        let ((mode, IdleGroup { at, others }), count) = self.with_quiescence(|quiescence, now| {
+            quiescence.on_tick(led_group, is_overloaded, now);
+            self.wake_if_log_changed(quiescence, now);
+            if quiescence.election_due(now).is_some_and(may_campaign) {
+                quiescence.wake(now);
             }
             // This comes after everything that can wake the replica, because a follower may have become the leader
             // meanwhile.
             match may_vote {
-                true => rest.note_leader(leader, now),
-                false => rest.note_no_vote(),
+                true => quiescence.observe_leader(leader, now),
+                false => quiescence.observe_non_voter(),
             }
-            Some((rest.state()?, rest.voters_asked(now)))
+            Some((quiescence.state()?, quiescence.voters_to_query(now)))
         })?;
-        let (partition, leads) = (self.partition(), !matches!(role, Role::Follows { .. }));
-        let beat = |(to, node)| (node, Beat { partition, to, term: at.term, index: LogIndex(at.index), leads });
-        Some(others.map(beat).into_iter().take(asked))
+        let (partition, leads) = (self.partition(), !matches!(mode, Mode::Follower { .. }));
+        let heartbeat = |(to, node)| (node, Beat { partition, to, term: at.term, index: LogIndex(at.index), leads });
+        Some(others.map(heartbeat).into_iter().take(count))
     }
 
     /// Replies to this group's entry in a coalesced heartbeat from node `from`. A follower becomes quiescent if the
     /// entry is from its leader and matches the end of its log.
-    pub fn echo(&self, from: NodeId, beat: &Beat) -> Echo {
-        if beat.to != self.id() || self.is_out() {
+    pub fn handle_coalesced_heartbeat(&self, from: NodeId, heartbeat: &Beat) -> Echo {
+        if heartbeat.to != self.id() || self.is_halted() {
             return Echo::Absent;
         }
-        if !self.log.ends_at(place_of(beat)) && !planted!(EchoWithoutLooking) {
+        if !self.log.ends_at(position_of(heartbeat)) && !planted!(EchoWithoutLooking) {
             return Echo::Differs;
         }
-        let goes_on = |rest: &mut Rest, now| {
-            let follows = matches!(rest.state(), Some((Role::Follows { .. }, settled)) if settled.at == place_of(beat));
+        let stays_quiescent = |quiescence: &mut Quiescence, now| {
+            let follows = matches!(quiescence.state(), Some((Mode::Follower { .. }, idle_group)) if idle_group.at == position_of(heartbeat));
             if follows {
-                rest.on_heartbeat(now);
+                quiescence.on_heartbeat(now);
             }
             follows
         };
-        if beat.leads && !self.with_rest(goes_on) {
-            let settled = self.settled().filter(|settled| settled.at == place_of(beat) && self.leader() == Some(from));
-            let Some(mut settled) = settled else { return Echo::Differs };
-            settled.others.sort_by_key(|(_, node)| *node != from);
+        if heartbeat.leads && !self.with_quiescence(stays_quiescent) {
+            let idle_group = self
+                .idle_group()
+                .filter(|idle_group| idle_group.at == position_of(heartbeat) && self.leader() == Some(from));
+            let Some(mut idle_group) = idle_group else { return Echo::Differs };
+            idle_group.others.sort_by_key(|(_, node)| *node != from);
             let rank = u32::from(self.successors(from).first() != Some(&self.id()));
-            self.with_rest(|rest, now| rest.follow(settled, rank, now));
+            self.with_quiescence(|quiescence, now| quiescence.quiesce_as_follower(idle_group, rank, now));
         }
         Echo::Same
     }
 
     /// Handles the reply to an entry of a coalesced heartbeat that was sent at `sent_at`.
-    pub fn on_echo(&self, beat: &Beat, echo: Echo, asked: BootTime) {
-        self.with_rest(|rest, now| {
-            let Some((_, settled)) = rest.state().filter(|(_, settled)| settled.at == place_of(beat)) else { return };
-            match (beat.leads, echo) {
-                (true, Echo::Same) => rest.on_followed(asked),
-                (true, Echo::Differs) => rest.wake(now),
-                (false, Echo::Same) if settled.others[0].0 == beat.to => rest.on_leader_answered(asked),
+    pub fn on_heartbeat_reply(&self, heartbeat: &Beat, reply: Echo, sent_at: BootTime) {
+        self.with_quiescence(|quiescence, now| {
+            let Some((_, idle_group)) =
+                quiescence.state().filter(|(_, idle_group)| idle_group.at == position_of(heartbeat))
+            else {
+                return;
+            };
+            match (heartbeat.leads, reply) {
+                (true, Echo::Same) => quiescence.on_follower_quiesced(sent_at),
+                (true, Echo::Differs) => quiescence.wake(now),
+                (false, Echo::Same) if idle_group.others[0].0 == heartbeat.to => quiescence.on_leader_answered(sent_at),
                 _ => {}
             }
         });
@@ -119,18 +129,19 @@ impl Replica {
 
     /// Wakes a leader, or keeps it awake for longer. A follower is not woken: its election timer expired long ago, so
     /// it would campaign.
-    pub(crate) fn stir(&self) {
-        if self.leads() {
-            self.with_rest(Rest::stir);
+    pub(crate) fn keep_awake(&self) {
+        if self.is_leader() {
+            self.with_quiescence(Quiescence::wake_for_request);
         }
     }
 
     /// Makes sure that the leader has a lease, without which openraft rejects proposals. A leader that was quiescent
     /// needs one round trip for that. Returns the remainder of `limit`, and the wake permit if one was needed.
-    pub(crate) async fn rouse(&self, limit: Duration) -> Result<(Duration, Option<Waking>), ErrorBody> {
+    pub(crate) async fn prepare_proposal(&self, limit: Duration) -> Result<(Duration, Option<WakePermit>), ErrorBody> {
         let (lease, began) = (self.timing.lease(), self.context.clock.boot());
         let left = || limit.saturating_sub(self.context.clock.boot().since(began));
-        if self.door.try_read().is_err() && stoa_env::timeout(limit, self.door.read()).await.is_err() {
+        if self.proposal_gate.try_read().is_err() && stoa_env::timeout(limit, self.proposal_gate.read()).await.is_err()
+        {
             let message = format!(
                 "partition {}: the leader is transferring leadership or waiting to wake from quiescence",
                 self.partition()
@@ -138,15 +149,15 @@ impl Replica {
             return Err(ErrorBody::new(ErrorCode::NoQuorum, message));
         }
         let waking = self.wait_to_wake(left() * 3 / 4).await?;
-        self.stir();
-        self.check_succeeded()?;
-        let has_lease = || self.standing().quorum_age.is_some_and(|age| age < lease / 2);
-        if self.with_rest(|rest, now| rest.has_just_woken(now)) && !has_lease() {
-            self.barrier(left().min(lease)).await?;
+        self.keep_awake();
+        self.check_not_replaced()?;
+        let has_lease = || self.raft_status().quorum_age.is_some_and(|age| age < lease / 2);
+        if self.with_quiescence(|quiescence, now| quiescence.has_just_woken(now)) && !has_lease() {
+            self.read_index(left().min(lease)).await?;
         }
         // A newly elected leader gets its lease from the responses to its first entry.
-        let is_acked = || self.metrics().last_quorum_acked.is_some() || !self.leads();
-        if !is_acked() && !self.until((left() / 2).min(lease), is_acked).await {
+        let is_acked = || self.metrics().last_quorum_acked.is_some() || !self.is_leader();
+        if !is_acked() && !self.wait_until((left() / 2).min(lease), is_acked).await {
             let message = format!(
                 "partition {}: this node was elected leader but has not heard from a quorum yet",
                 self.partition()
@@ -158,25 +169,25 @@ impl Replica {
 
     /// A quiescent leader waits for a wake permit, or until something else wakes it. The metadata group needs no
     /// permit.
-    async fn wait_to_wake(&self, limit: Duration) -> Result<Option<Waking>, ErrorBody> {
+    async fn wait_to_wake(&self, limit: Duration) -> Result<Option<WakePermit>, ErrorBody> {
         let woken = self.woken.notified();
-        if !self.rests() || !self.leads() || self.partition() == ROOT_PARTITION {
+        if !self.is_quiescent() || !self.is_leader() || self.partition() == ROOT_PARTITION {
             return Ok(None);
         }
         // Keep later proposals behind this one.
-        let _closed = self.door.try_write();
+        let _closed = self.proposal_gate.try_write();
         tokio::select! {
             biased;
-            place = self.budget.wake(limit) => place.map(Some),
+            permit = self.budget.wake(limit) => permit.map(Some),
             () = woken => Ok(None),
         }
     }
 
     /// Runs a proposal and holds the wake permit until it finishes, but for at most one lease period. A stalled group
     /// must not keep others from waking.
-    pub(crate) async fn while_waking<F: Future>(&self, place: Option<Waking>, proposal: F) -> F::Output {
+    pub(crate) async fn while_waking<F: Future>(&self, permit: Option<WakePermit>, proposal: F) -> F::Output {
         let mut proposal = std::pin::pin!(proposal);
-        if let Some(_place) = place
+        if let Some(_permit) = permit
             && let Ok(done) = stoa_env::timeout(self.timing.lease(), &mut proposal).await
         {
             return done;
@@ -186,51 +197,51 @@ impl Replica {
 
     /// Registers a request that waits for heartbeat responses, until the guard is dropped. Also returns whether the
     /// request must trigger a heartbeat itself, because no regular one may follow.
-    pub(crate) fn await_heartbeat(&self) -> (AwaitsHeartbeat<'_>, bool) {
-        let may_rest = self.with_rest(|rest, _| rest.begin_wait());
-        (AwaitsHeartbeat(self), may_rest)
+    pub(crate) fn await_heartbeat(&self) -> (HeartbeatWaiter<'_>, bool) {
+        let may_quiesce = self.with_quiescence(|quiescence, _| quiescence.begin_wait());
+        (HeartbeatWaiter(self), may_quiesce)
     }
 
     /// Updates quiescence after Raft has responded to a peer, which resets its election timer. `leader_commit` is that
     /// of an AppendEntries request.
-    pub(crate) fn note_answer(&self, answer: &RaftAnswer, leader_commit: Option<u64>) {
-        self.with_rest(|rest, now| {
-            self.wake_if_moved(rest, now);
-            if answer.is_followed() {
+    pub(crate) fn on_raft_response(&self, answer: &RaftResponse, leader_commit: Option<u64>) {
+        self.with_quiescence(|quiescence, now| {
+            self.wake_if_log_changed(quiescence, now);
+            if answer.is_append_accepted() {
                 // A follower that gets heartbeats but no entries must wake too: an idle node does not check for lag.
-                if rest.state().is_some_and(|(_, settled)| leader_commit > Some(settled.at.index)) {
-                    rest.wake(now);
+                if quiescence.state().is_some_and(|(_, idle_group)| leader_commit > Some(idle_group.at.index)) {
+                    quiescence.wake(now);
                 }
-                rest.on_heartbeat(now);
-            } else if let RaftAnswer::Transfer(_) = answer {
-                rest.on_handover(now);
+                quiescence.on_heartbeat(now);
+            } else if let RaftResponse::Transfer(_) = answer {
+                quiescence.on_leadership_transfer(now);
             }
         });
     }
 
     /// Updates the quiescence state. All access goes through here, so that Raft's timers always match it.
-    pub(crate) fn with_rest<V>(&self, step: impl FnOnce(&mut Rest, BootTime) -> V) -> V {
-        let mut rest = self.rest.lock().unwrap_or_else(PoisonError::into_inner);
-        let (ticked, was_awake) = (rest.ticks(), rest.is_awake());
-        let value = step(&mut rest, self.context.clock.boot());
-        if rest.ticks() != ticked {
-            self.set_timers(&rest);
+    pub(crate) fn with_quiescence<V>(&self, step: impl FnOnce(&mut Quiescence, BootTime) -> V) -> V {
+        let mut quiescence = self.quiescence.lock().unwrap_or_else(PoisonError::into_inner);
+        let (did_run, was_awake) = (quiescence.timers_run(), quiescence.is_awake());
+        let value = step(&mut quiescence, self.context.clock.boot());
+        if quiescence.timers_run() != did_run {
+            self.set_timers(&quiescence);
         }
-        if rest.is_awake() && !was_awake {
+        if quiescence.is_awake() && !was_awake {
             self.woken.notify_waiters();
         }
         value
     }
 
     /// Starts or stops the heartbeat and election timers.
-    pub(crate) fn set_timers(&self, rest: &Rest) {
-        self.raft.runtime_config().tick(rest.ticks());
-        self.raft.runtime_config().elect(rest.ticks() && !self.is_silent());
+    pub(crate) fn set_timers(&self, quiescence: &Quiescence) {
+        self.raft.runtime_config().tick(quiescence.timers_run());
+        self.raft.runtime_config().elect(quiescence.timers_run() && !self.is_in_voting_delay());
     }
 
-    fn wake_if_moved(&self, rest: &mut Rest, now: BootTime) {
-        if rest.state().is_some_and(|(_, settled)| !self.log.ends_at(settled.at) || self.is_out()) {
-            rest.wake(now);
+    fn wake_if_log_changed(&self, quiescence: &mut Quiescence, now: BootTime) {
+        if quiescence.state().is_some_and(|(_, idle_group)| !self.log.ends_at(idle_group.at) || self.is_halted()) {
+            quiescence.wake(now);
         }
     }
 
@@ -241,9 +252,9 @@ impl Replica {
         known.iter().flat_map(|stored| stored.get_joint_config()).any(|voters| voters.contains(&self.id().0))
     }
 
-    fn settled(&self) -> Option<Settled> {
+    fn idle_group(&self) -> Option<IdleGroup> {
         let metrics = self.metrics();
-        let at = metrics.local_committed.map(|id| LogPlace { index: id.index, term: id.leader_id.term })?;
+        let at = metrics.local_committed.map(|id| LogPosition { index: id.index, term: id.leader_id.term })?;
         let membership = metrics.membership_config.membership();
         let [voters] = &membership.get_joint_config()[..] else { return None };
         let is_plain = voters.len() == 3 && membership.nodes().count() == 3 && voters.contains(&self.id().0);
@@ -252,10 +263,10 @@ impl Replica {
         }
         let others = membership.nodes().filter(|(id, _)| **id != self.id().0);
         let mut others = others.map(|(id, member)| (stoa_protocol::ReplicaId(*id), member.node()));
-        Some(Settled { at, others: [others.next()?, others.next()?] })
+        Some(IdleGroup { at, others: [others.next()?, others.next()?] })
     }
 }
 
-fn place_of(beat: &Beat) -> LogPlace {
-    LogPlace { index: beat.index.0, term: beat.term }
+fn position_of(heartbeat: &Beat) -> LogPosition {
+    LogPosition { index: heartbeat.index.0, term: heartbeat.term }
 }

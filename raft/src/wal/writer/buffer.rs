@@ -2,27 +2,27 @@
 
 use bytes::Bytes;
 
-use crate::wal::frame::{self, FrameTitle, frame_bytes};
+use crate::wal::frame::{self, FrameFields, frame_bytes};
 
 /// The body of an entry of at least this size becomes its own part. Copying a smaller one is cheaper.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
 #[derive(Default)]
-pub(super) struct Unwritten {
+pub(super) struct FrameBuffer {
     parts: Vec<Bytes>,
     /// The bytes that follow the last part.
     copied: Vec<u8>,
     bytes: u64,
 }
 
-impl Unwritten {
+impl FrameBuffer {
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Adds a frame whose payload is `head` and then `body`.
-    pub fn push(&mut self, title: FrameTitle, head: &[u8], body: Bytes, salt: u32) {
-        let padding = frame::encode_header(&mut self.copied, title, [head, &body], salt);
+    pub fn push(&mut self, fields: FrameFields, head: &[u8], body: Bytes, salt: u32) {
+        let padding = frame::encode_header(&mut self.copied, fields, [head, &body], salt);
         self.bytes += frame_bytes(head.len() + body.len());
         self.copied.extend_from_slice(head);
         match body.len() < SHARED_BYTES_MIN {
@@ -48,13 +48,13 @@ mod tests {
     #[test]
     fn the_parts_are_the_frames_and_large_bodies_are_not_copied() {
         let at = Position { segment: 1, offset: 0 };
-        let title = FrameTitle { kind: Kind::Entry, at, group: 2, sequence: 3, durable: at, index: 4 };
+        let fields = FrameFields { kind: Kind::Entry, at, group: 2, sequence: 3, durable: at, index: 4 };
         let bodies =
             [0, 5, SHARED_BYTES_MIN, SHARED_BYTES_MIN - 1, 100_003, 100_005].map(|bytes| Bytes::from(vec![7; bytes]));
-        let (mut unwritten, mut whole) = (Unwritten::default(), Vec::new());
+        let (mut unwritten, mut whole) = (FrameBuffer::default(), Vec::new());
         for body in &bodies {
-            unwritten.push(title, b"head", body.clone(), 9);
-            frame::encode(&mut whole, title, &[b"head", &body[..]].concat(), 9);
+            unwritten.push(fields, b"head", body.clone(), 9);
+            frame::encode(&mut whole, fields, &[b"head", &body[..]].concat(), 9);
         }
         assert_eq!(unwritten.bytes(), whole.len() as u64);
         let parts = unwritten.take();

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use stoa_env::Disk;
 
-use super::{Held, Writer};
+use super::{GroupEntries, Writer};
 use crate::wal::WalError;
 use crate::wal::frame::{self, Item, Kind};
 use crate::wal::options::SEGMENT_FILE_BYTES_MAX;
@@ -26,7 +26,7 @@ use crate::wal::segment::segment_name;
 
 impl Writer {
     /// Whether the log has reached half of its size limit, or the disk is full.
-    fn is_pressed(&self) -> bool {
+    fn is_low_on_space(&self) -> bool {
         self.live_bytes() > self.options.max_live_bytes / 2 || self.lacks_reserve()
     }
 
@@ -41,20 +41,21 @@ impl Writer {
         if self.segment_to_rewrite().is_some_and(|id| id < self.pinned_from() && !self.lacks_reserve()) {
             return true;
         }
-        if !self.is_pressed() {
+        if !self.is_low_on_space() {
             return false;
         }
         let pin = self.pinned_from();
         let older = self.segments.iter().take(self.segments.len() - 1).take_while(|segment| segment.id < pin);
         let (mut moved, mut freed) = (0, 0);
         for segment in older {
-            let live: u64 = self.needing(segment).map(|(group, held)| held.live_bytes(self.purged(group))).sum();
+            let live: u64 =
+                self.live_groups(segment).map(|(group, entries)| entries.live_bytes(self.purged(group))).sum();
             // On a full disk, the copy must fit in the space of the released reserve and leave some for votes.
             if self.lacks_reserve() && live > self.options.reserve_bytes / 16 {
                 return false;
             }
             moved += live;
-            freed += segment.filling();
+            freed += segment.record_bytes();
             if moved <= freed / 2 {
                 return true;
             }
@@ -76,13 +77,13 @@ impl Writer {
                 segment = id,
                 "an old write-ahead log segment is damaged; it and all later segments are retained"
             );
-            self.kept = Some(self.kept.map_or(id, |kept| kept.min(id)));
+            self.oldest_damaged = Some(self.oldest_damaged.map_or(id, |oldest_damaged| oldest_damaged.min(id)));
             self.publish();
             return Ok(());
         };
         for (group, index, payload) in entries {
             self.push(Kind::Moved, group, index, &payload).await?;
-            self.segments.back_mut().expect("there is always a current segment").hold(group, index, payload.len());
+            self.segments.back_mut().expect("there is always a current segment").add_entry(group, index, payload.len());
             if self.buffer.bytes() >= self.options.round_bytes {
                 self.flush().await?;
             }
@@ -91,17 +92,18 @@ impl Writer {
         self.sync().await?;
         let oldest = self.segments.front_mut().expect("there is always a current segment");
         assert_eq!(oldest.id, id, "only the writer lets segments go");
-        oldest.held.clear();
+        oldest.entries_by_group.clear();
         self.queue.update_stats(|stats| stats.segments_cleaned += 1);
-        self.delete_dispensable().await.map_err(|e| WalError::failed("deleting old segments", e))?;
+        self.delete_unneeded().await.map_err(|e| WalError::failed("deleting old segments", e))?;
         self.publish();
         Ok(())
     }
 
     /// The live entries of each group in a segment, as an exclusive lower and an inclusive upper index.
     fn wanted(&self, segment: &super::Segment) -> BTreeMap<u64, (Option<u64>, u64)> {
-        let needing = self.needing(segment).map(|(group, Held { last, .. })| (group, (self.purged(group), last)));
-        needing.collect()
+        let live_groups =
+            self.live_groups(segment).map(|(group, GroupEntries { last, .. })| (group, (self.purged(group), last)));
+        live_groups.collect()
     }
 
     /// The group's last purged index.
