@@ -1,5 +1,5 @@
-//! Cluster metadata: nodes, zones, partition sets, replicas, the catalog and the cluster version, as a deterministic state
-//! machine. It has no I/O, clock or Raft; `stoa-raft` replicates it.
+//! Cluster metadata: nodes, zones, partition sets, replicas, the catalog and the cluster version, as a deterministic
+//! state machine. It has no I/O, clock or Raft; `stoa-raft` replicates it.
 //!
 //! Start at [`state`] and [`command`]. Most other modules add the methods of [`RootState`] for one family of commands.
 //! [`health`], [`planner`] and [`capacity`] are pure functions of this state and node reports.

@@ -1,4 +1,5 @@
-//! Node lifecycle and planner decisions in the metadata: which nodes are draining, lost or removed, and why replicas move.
+//! Node lifecycle and planner decisions in the metadata: which nodes are draining, lost or removed, and why replicas
+//! move.
 
 use stoa_planted::planted;
 use stoa_protocol::codec::Wire;

@@ -26,9 +26,11 @@ const PARTITIONS_PER_NODE: usize = 3;
 
 /// A partition of this size moves in 41 s at the default transfer rate.
 const SPLIT_BYTES_MAX: u64 = 4 << 30;
-/// The split size of the smallest nodes. Merges stay below it, so nodes of different sizes never undo each other's work.
+/// The split size of the smallest nodes. Merges stay below it, so nodes of different sizes never undo each other's
+/// work.
 const SPLIT_BYTES_MIN: u64 = 128 << 20;
-/// A partition takes at most this fraction of a node's memory, so that a node at its memory target has room for another.
+/// A partition takes at most this fraction of a node's memory, so that a node at its memory target has room for
+/// another.
 const MEMORY_SHARE: u64 = 16;
 /// Partitions grow at the same rate and are all due at once. Their retained sources may take this fraction of memory.
 const RETAINED_SHARE: u64 = 8;
@@ -158,7 +160,8 @@ impl<'a> Sizing<'a> {
         sizing
     }
 
-    /// The split of the largest partition that is due, or else the narrowest merge, with its first source and its reason.
+    /// The split of the largest partition that is due, or else the narrowest merge, with its first source and its
+    /// reason.
     pub fn due(
         &self,
         candidate: impl Fn(PartitionId) -> Option<Candidate>,
@@ -208,7 +211,8 @@ impl Survey<'_> {
         inactive.filter_map(|of| self.report(node)?.replica(of.id)).map(|replica| replica.bytes).sum()
     }
 
-    /// A node that lacks the memory or disk space for its part of a split. Filling it would stop writes to all its partitions.
+    /// A node that lacks the memory or disk space for its part of a split. Filling it would stop writes to all its
+    /// partitions.
     pub fn split_blocker(&self, partition: PartitionId) -> Option<NodeId> {
         let source = self.state.map.partition(partition)?;
         let half = self.groups.iter().find(|group| group.id == partition)?.bytes / 2;

@@ -93,7 +93,8 @@ pub trait Machine: Any + Send + Sync {
     /// state machine may keep them and read them lazily.
     fn restore(&mut self, chunks: Vec<SnapshotChunk>) -> io::Result<()>;
 
-    /// Verifies one restored chunk that would otherwise be verified by its first reader. Returns false if there was none.
+    /// Verifies one restored chunk that would otherwise be verified by its first reader. Returns false if there was
+    /// none.
     fn verify_next_chunk(&mut self) -> bool {
         false
     }

@@ -91,8 +91,8 @@ pub(crate) fn unpack_results(packed: &Bytes) -> Result<Vec<Result<Bytes, ErrorBo
     Ok(results)
 }
 
-/// The rest of the node's handle to a partition. Clones share it. Installing a snapshot replaces the partition behind
-/// it. Its lock is held only to copy a handle, never while rows are read or written.
+/// The handle through which other threads read a partition. Clones share it. Installing a snapshot replaces the
+/// partition behind it. Its lock is held only to copy a handle, never while rows are read or written.
 #[derive(Clone)]
 pub struct PartitionView {
     shared: Arc<RwLock<Shared>>,
@@ -418,7 +418,7 @@ mod tests {
         let write = Command::Write { stamp_us: 1, step: None, batch: batch.finish().unwrap() };
         for (command, kind) in [(Command::Define(group), 1), (write, 2)] {
             let before = partition_entry(command.clone(), VALUE_TIMES_VERSION - 1);
-            assert_eq!(before[..3], [1, kind, 0], "the bytes that programs of before know");
+            assert_eq!(before[..3], [1, kind, 0], "the encoding that older releases know");
             assert_eq!(version_of(&Command::decode(&before).unwrap()), FIRST_VERSION);
             let since = partition_entry(command, VALUE_TIMES_VERSION);
             assert_eq!((since[2], &since[3..]), (2, &before[3..]));

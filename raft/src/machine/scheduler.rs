@@ -75,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// In which order groups apply their entries of so many bytes.
+    /// The order in which groups apply. Each group is a number of entries and their size.
     async fn order(groups: &[(usize, usize)]) -> Vec<usize> {
         let (scheduler, order, mut tasks) =
             (ApplyScheduler::default(), Arc::new(Mutex::new(Vec::new())), JoinSet::new());

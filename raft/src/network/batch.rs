@@ -44,7 +44,7 @@ pub fn decode_batch(batch: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
 /// Handles all requests of a batch concurrently, so that their entries share a WAL sync, and returns the batch of
 /// responses.
 ///
-/// Finished responses wait for the rest for half of the caller's timeout `limit`, so that one stuck group cannot fail
+/// Finished responses wait for the others for half of the caller's timeout `limit`, so that one stuck group cannot fail
 /// the others. If none has finished by then, all get until seven eighths of `limit`.
 pub async fn handle_batch<F: Future<Output = Vec<u8>>>(
     batch: &Bytes,
@@ -65,7 +65,7 @@ pub async fn handle_batch<F: Future<Output = Vec<u8>>>(
         };
         // Tokio's cooperative budget would otherwise yield after a few dozen requests, and the remaining entries would
         // miss the sync.
-        let _some_are_late = stoa_env::timeout(wait, tokio::task::coop::unconstrained(all)).await;
+        let _timed_out = stoa_env::timeout(wait, tokio::task::coop::unconstrained(all)).await;
         if pending.len() < responses.len() {
             break;
         }

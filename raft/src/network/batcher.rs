@@ -59,7 +59,7 @@ impl Lane {
 
 struct PendingRequest {
     envelope: Envelope,
-    call: RaftRequest,
+    request: RaftRequest,
     bytes: usize,
     response: oneshot::Sender<Result<Bytes, CallError>>,
 }
@@ -124,19 +124,19 @@ impl MessageBatcher {
         &self,
         peers: &Peers,
         lane: Lane,
-        (envelope, call): (Envelope, RaftRequest),
+        (envelope, request): (Envelope, RaftRequest),
         bytes: usize,
     ) -> Result<Bytes, CallError> {
         if lane.channel == Channel::Snapshot || !self.0.is_batching.load(Ordering::Relaxed) {
             let mut body = FramedBody::with_capacity(REQUEST_BYTES + bytes);
-            encode_message_into(&envelope, &call, body.out());
+            encode_message_into(&envelope, &request, body.out());
             let limit = append_limit(lane.with_extra_timeout(&self.0.extra_timeout_us).limit, bytes);
             // Boxed to keep the future of every link small.
             return Box::pin(peers.send(lane.node, lane.channel, Kind::Raft, body, limit)).await;
         }
         let _in_flight = (bytes > 0).then(|| InFlightAppend::new(&self.0.appends));
         let (response, receiver) = oneshot::channel();
-        self.queue(peers, lane).push(PendingRequest { envelope, call, bytes, response });
+        self.queue(peers, lane).push(PendingRequest { envelope, request, bytes, response });
         receiver
             .await
             .map_err(|_| CallError::BadAnswer { node: lane.node, why: "the response batch is incomplete".into() })?
@@ -238,8 +238,8 @@ async fn send_batch(
 ) {
     let mut body = FramedBody::with_capacity(requests.len() * REQUEST_BYTES + bytes);
     let mut callers = Vec::with_capacity(requests.len());
-    for PendingRequest { envelope, call, response, .. } in requests {
-        put_message(body.out(), |out| encode_message_into(&envelope, &call, out));
+    for PendingRequest { envelope, request, response, .. } in requests {
+        put_message(body.out(), |out| encode_message_into(&envelope, &request, out));
         callers.push(response);
     }
     let ahead = in_flight_bytes.fetch_add(bytes, Ordering::Relaxed).min(AHEAD_BYTES_MAX);
@@ -291,18 +291,18 @@ mod tests {
         let peers = Peers::new(transport.clone(), ClusterId(1));
         peers.learn(NodeId(2), "127.0.0.1:2".parse().unwrap());
         let lane = Lane { node: NodeId(2), channel: Channel::Append, limit: Duration::from_secs(1), is_slow: false };
-        let call = async |(group, &(after_ms, bytes)): (u64, &(u64, usize))| {
+        let send = async |(group, &(after_ms, bytes)): (u64, &(u64, usize))| {
             stoa_env::sleep(Duration::from_millis(after_ms)).await;
             let envelope = Envelope { partition: PartitionId(group), to: ReplicaId(2), from: ReplicaId(1) };
-            let call = RaftRequest::SnapshotEnd { transfer: 0, vote: Vote::new(1, 1) };
-            let response = batcher.call(&peers, lane, (envelope, call), bytes).await.unwrap();
+            let request = RaftRequest::SnapshotEnd { transfer: 0, vote: Vote::new(1, 1) };
+            let response = batcher.call(&peers, lane, (envelope, request), bytes).await.unwrap();
             assert_eq!(
                 crate::network::envelope::decode_envelope(&response).unwrap().0,
                 envelope,
                 "each gets its own answer"
             );
         };
-        tokio::task::coop::unconstrained(join_all((0..).zip(calls).map(call))).await;
+        tokio::task::coop::unconstrained(join_all((0..).zip(calls).map(send))).await;
         assert_eq!(batcher.appends_in_flight(), 0);
         transport.0.lock().unwrap().clone()
     }

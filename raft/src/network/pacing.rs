@@ -1,6 +1,7 @@
 //! Decides which of a leader's messages wait for the [rate limit](super::throttle).
 //!
-//! Only messages to learners wait. A voter that is behind reduces fault tolerance and may be needed for the next commit.
+//! Only messages to learners wait. A voter that is behind reduces fault tolerance and may be needed for the next
+//! commit.
 //!
 //! The leader retains a bounded amount of log for a learner. A transfer that is too slow for the group's writes would
 //! end with the log purged, and start over forever. So each has a [`Schedule`] that follows the growth of the log, and

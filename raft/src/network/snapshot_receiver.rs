@@ -50,7 +50,8 @@ struct RequestLimit {
 }
 
 /// Counts one request until it is dropped.
-struct RequestPermit(#[allow(dead_code)] (Hold, OwnedSemaphorePermit)); // Only held. The gauge falls before the permit is released.
+// Only held. The gauge falls before the permit is released.
+struct RequestPermit(#[allow(dead_code)] (Hold, OwnedSemaphorePermit));
 
 impl RequestLimit {
     fn new(bounds: &Bounds) -> Self {

@@ -61,8 +61,8 @@ impl Replica {
         covers_more && !self.builds.is_backing_off() && self.halt_reason().is_none()
     }
 
-    /// Purges the covered entries that nobody needs, and takes a snapshot if one is due. Returns once Raft has the
-    /// requests; it builds one snapshot at a time.
+    /// Purges the covered entries that are no longer needed, and takes a snapshot if one is due. Returns once Raft has
+    /// the requests; it builds one snapshot at a time.
     ///
     /// Only the entries after the last snapshot count toward the next. If retained entries counted, they would trigger
     /// one useless snapshot after another.

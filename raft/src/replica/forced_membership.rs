@@ -1,7 +1,7 @@
 //! Replaces the voters of a Raft group that has permanently lost its quorum, bypassing joint consensus.
 //!
-//! The change is written before Raft starts, with the first term of the recovery's epoch. No election reaches that term,
-//! so the log itself shows whether the change was made, and it wins against the log of every older replica.
+//! The change is written before Raft starts, with the first term of the recovery's epoch. No election reaches that
+//! term, so the log itself shows whether the change was made, and it wins against the log of every older replica.
 
 use std::io;
 use std::sync::Arc;

@@ -47,6 +47,7 @@ impl Replica {
                     self.timing.silence_after_start()
                 ));
             }
+            // Openraft sees no heartbeats while the group is quiescent, so its own lease check would grant this.
             RaftRequest::PreVote(_) if self.with_quiescence(|quiescence, now| quiescence.knows_live_leader(now)) => {
                 return Err("the Raft group is quiescent and its leader is alive".into());
             }

@@ -1,8 +1,8 @@
 //! Hydration: copies recovered entries out of the WAL's segment buffers, and loads rows from a snapshot into memory.
 //!
-//! It uses half of the node's cores, one replica on each. A replica queues one short step at a time behind its commands,
-//! so a command waits for at most one step. Steps hold the partition's writer, so they run on the runtime, within the
-//! background budget.
+//! It uses half of the node's cores, one replica on each. A replica queues one short step at a time behind its
+//! commands, so a command waits for at most one step. Steps hold the partition's writer, so they run on the runtime,
+//! within the background budget.
 
 use std::sync::{Arc, Weak};
 

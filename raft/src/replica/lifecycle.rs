@@ -45,7 +45,7 @@ pub enum ReplicaMarker {
     Lives(ReplicaId),
     /// The files will belong to this replica once its predecessor's are erased. It has sent no message yet.
     Begins(ReplicaId),
-    /// This replica was removed, and the files belong to nobody.
+    /// This replica was removed, and no replica owns the files.
     Gone(ReplicaId),
 }
 stoa_protocol::wire_enum!(ReplicaMarker { 1 => Lives(id), 2 => Begins(id), 3 => Gone(id) });

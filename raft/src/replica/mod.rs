@@ -320,6 +320,7 @@ impl Replica {
         }
     }
 
+    /// Marks the replica as halted, logs the first reason, and returns the error for the caller.
     pub(crate) fn halt(&self, why: String) -> ErrorBody {
         if self.halt_reason.set(why.clone()).is_ok() {
             tracing::error!(partition = self.partition.0, why, "the replica has halted");
@@ -373,6 +374,7 @@ async fn enable_elections_after_delay(replica: std::sync::Weak<Replica>) {
     }
 }
 
+/// Records the reason when the Raft core stops by itself, as after a storage error.
 async fn watch_for_halt(replica: std::sync::Weak<Replica>) {
     // This watch rarely changes, and closes when the core stops. The metrics would change with every message from the
     // leader.

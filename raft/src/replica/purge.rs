@@ -51,7 +51,7 @@ impl Replica {
         }
     }
 
-    /// Deletes superseded snapshots that nobody reads, and a partly received one from before an index.
+    /// Deletes superseded snapshots that have no readers, and a partly received one from before an index.
     pub async fn discard_snapshots_before(&self, index: LogIndex) {
         self.snapshot_receiver.discard(|meta, _| !reaches(meta.last_log_id, index)).await;
     }

@@ -26,7 +26,7 @@
 //! | The entry at C has a different term than C | Rejected: C was written for another log. |
 //! | S > L | Accepted, and the log starts after S. See (a). |
 //! | S <= L, and the entry at S has a different term | Accepted, and the log is cleared and starts after S. See (b). |
-//! | S <= L otherwise | Accepted. |
+//! | S <= L otherwise, with any C not rejected above | Accepted. |
 //!
 //! (a) The crash followed a snapshot installation, or a local snapshot of entries that the other voters had committed
 //! before they were durable here.

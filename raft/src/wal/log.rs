@@ -272,7 +272,7 @@ impl Wal {
 
     /// Registers a callback that gets the duration of each sync. Panics if one is already registered.
     pub fn on_sync(&self, callback: impl Fn(std::time::Duration) + Send + Sync + 'static) {
-        assert!(self.handle.queue.on_sync.set(Box::new(callback)).is_ok(), "one is told of syncs");
+        assert!(self.handle.queue.on_sync.set(Box::new(callback)).is_ok(), "only one sync callback can be registered");
     }
 
     /// The durable end of the log. Every acknowledged record is before it. It advances with each acknowledgement and

@@ -1,8 +1,8 @@
 //! Recovery from the permanent loss of a quorum, as one change of the metadata. [`plan`] decides it.
 //!
 //! Each affected partition gets three voters at once: its survivor, and empty replicas with new IDs. The survivor is
-//! recorded as the **seed**, and its node appends that membership to its log. An empty replica cannot campaign before it
-//! has received this entry, and therefore all the entries before it. Nodes act on the metadata alone, so nothing is
+//! recorded as the **seed**, and its node appends that membership to its log. An empty replica cannot campaign before
+//! it has received this entry, and therefore all the entries before it. Nodes act on the metadata alone, so nothing is
 //! left to resume after a crash.
 
 pub mod plan;
@@ -104,7 +104,8 @@ impl RootState {
         self.map.node(node.id).is_some_and(|known| known.incarnation == node.incarnation)
     }
 
-    /// Whether a recovery since `before` has excluded this data directory. That includes one whose registration was lost.
+    /// Whether a recovery since `before` has excluded this data directory. That includes one whose registration was
+    /// lost.
     pub fn fences(&self, node: &NodeInfo, before: &Self) -> bool {
         let is_forgotten =
             || before.is_registered(node) && !self.is_registered(node) && !self.placement().was_removed(node);

@@ -1,7 +1,7 @@
 //! Proposes commands in their order of arrival, and packs concurrent writes into one log entry.
 //!
-//! A Raft group has at most one partly filled entry of writes in flight. Writes that arrive meanwhile share the next one.
-//! Nothing else waits: a lone write, a full pack and any other command go to Raft immediately.
+//! A Raft group has at most one partly filled entry of writes in flight. Writes that arrive meanwhile share the next
+//! one. Nothing else waits: a lone write, a full pack and any other command go to Raft immediately.
 
 pub(crate) mod budget;
 mod proposer;

@@ -62,7 +62,8 @@ impl Queue {
         let content = match proposal {
             Content::Encoded { first, command } => Content::Encoded { first, command },
             Content::Writes(write, metadata) => {
-                // A pack takes its latest timestamp, which must not move a write past an erasure or a generation switch.
+                // A pack takes its latest timestamp, which must not move a write past an erasure or a generation
+                // switch.
                 if let Some(Draft { content: Content::Writes(pack, version), callers }) = state.drafts.back_mut()
                     && *version == metadata
                     && pack.accepts(&write)

@@ -77,7 +77,8 @@ fn row(id: u64, event_us: i64, sequence: Option<u64>) -> Command {
 #[tokio::test]
 async fn packed_writes_keep_their_outcomes_and_only_the_applied_ones_are_streamed() {
     let leader = Leader::start().await;
-    // Each batch of the session starts an entry. An outcome has the entry, the applied rows and whether it is a duplicate.
+    // Each batch of the session starts an entry. An outcome has the entry, the applied rows and whether it is a
+    // duplicate.
     let cases = [
         (row(1, 5, Some(1)), Ok((1, 1, false))),
         (row(2, 7, None), Ok((1, 1, false))),

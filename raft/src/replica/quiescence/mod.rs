@@ -8,7 +8,7 @@
 //! entry later, both in that entry's term. So no later entry was acknowledged before the request, and the voters have
 //! not changed.
 
-pub(crate) mod state;
+pub(super) mod state;
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -55,14 +55,14 @@ impl Replica {
         let (mut leader, mut may_vote) = (None, true);
         let led_group = match self.with_quiescence(|quiescence, _| quiescence.state()) {
             Some((Mode::Follower { .. }, _)) => None,
-            Some((Mode::Leader, idle_group)) => Some(idle_group),
+            Some((Mode::Leader, group)) => Some(group),
             _ if !self.is_leader() => {
                 (leader, may_vote) = (self.leader(), self.may_vote());
                 None
             }
-            quiescent => quiescent.map(|(_, idle_group)| idle_group).or_else(|| self.idle_group()),
+            quiescent => quiescent.map(|(_, group)| group).or_else(|| self.idle_group()),
         };
-        let led_group = led_group.filter(|idle_group| !self.is_transferring_leadership(idle_group.at.term));
+        let led_group = led_group.filter(|group| !self.is_transferring_leadership(group.at.term));
         let ((mode, IdleGroup { at, others }), count) = self.with_quiescence(|quiescence, now| {
             quiescence.on_tick(led_group, is_overloaded, now);
             self.wake_if_log_changed(quiescence, now);
@@ -92,20 +92,19 @@ impl Replica {
             return Echo::Differs;
         }
         let stays_quiescent = |quiescence: &mut Quiescence, now| {
-            let follows = matches!(quiescence.state(), Some((Mode::Follower { .. }, idle_group)) if idle_group.at == position_of(heartbeat));
+            let follows = matches!(quiescence.state(), Some((Mode::Follower { .. }, group)) if group.at == position_of(heartbeat));
             if follows {
                 quiescence.on_heartbeat(now);
             }
             follows
         };
         if heartbeat.leads && !self.with_quiescence(stays_quiescent) {
-            let idle_group = self
-                .idle_group()
-                .filter(|idle_group| idle_group.at == position_of(heartbeat) && self.leader() == Some(from));
-            let Some(mut idle_group) = idle_group else { return Echo::Differs };
-            idle_group.others.sort_by_key(|(_, node)| *node != from);
+            let group =
+                self.idle_group().filter(|group| group.at == position_of(heartbeat) && self.leader() == Some(from));
+            let Some(mut group) = group else { return Echo::Differs };
+            group.others.sort_by_key(|(_, node)| *node != from);
             let rank = u32::from(self.successors(from).first() != Some(&self.id()));
-            self.with_quiescence(|quiescence, now| quiescence.quiesce_as_follower(idle_group, rank, now));
+            self.with_quiescence(|quiescence, now| quiescence.quiesce_as_follower(group, rank, now));
         }
         Echo::Same
     }
@@ -113,15 +112,13 @@ impl Replica {
     /// Handles the reply to an entry of a coalesced heartbeat that was sent at `sent_at`.
     pub fn on_heartbeat_reply(&self, heartbeat: &Beat, reply: Echo, sent_at: BootTime) {
         self.with_quiescence(|quiescence, now| {
-            let Some((_, idle_group)) =
-                quiescence.state().filter(|(_, idle_group)| idle_group.at == position_of(heartbeat))
-            else {
+            let Some((_, group)) = quiescence.state().filter(|(_, group)| group.at == position_of(heartbeat)) else {
                 return;
             };
             match (heartbeat.leads, reply) {
                 (true, Echo::Same) => quiescence.on_follower_quiesced(sent_at),
                 (true, Echo::Differs) => quiescence.wake(now),
-                (false, Echo::Same) if idle_group.others[0].0 == heartbeat.to => quiescence.on_leader_answered(sent_at),
+                (false, Echo::Same) if group.others[0].0 == heartbeat.to => quiescence.on_leader_answered(sent_at),
                 _ => {}
             }
         });
@@ -204,16 +201,16 @@ impl Replica {
 
     /// Updates quiescence after Raft has responded to a peer, which resets its election timer. `leader_commit` is that
     /// of an AppendEntries request.
-    pub(crate) fn on_raft_response(&self, answer: &RaftResponse, leader_commit: Option<u64>) {
+    pub(crate) fn on_raft_response(&self, response: &RaftResponse, leader_commit: Option<u64>) {
         self.with_quiescence(|quiescence, now| {
             self.wake_if_log_changed(quiescence, now);
-            if answer.is_append_accepted() {
+            if response.is_append_accepted() {
                 // A follower that gets heartbeats but no entries must wake too: an idle node does not check for lag.
-                if quiescence.state().is_some_and(|(_, idle_group)| leader_commit > Some(idle_group.at.index)) {
+                if quiescence.state().is_some_and(|(_, group)| leader_commit > Some(group.at.index)) {
                     quiescence.wake(now);
                 }
                 quiescence.on_heartbeat(now);
-            } else if let RaftResponse::Transfer(_) = answer {
+            } else if let RaftResponse::Transfer(_) = response {
                 quiescence.on_leadership_transfer(now);
             }
         });
@@ -240,7 +237,7 @@ impl Replica {
     }
 
     fn wake_if_log_changed(&self, quiescence: &mut Quiescence, now: BootTime) {
-        if quiescence.state().is_some_and(|(_, idle_group)| !self.log.ends_at(idle_group.at) || self.is_halted()) {
+        if quiescence.state().is_some_and(|(_, group)| !self.log.ends_at(group.at) || self.is_halted()) {
             quiescence.wake(now);
         }
     }

@@ -27,6 +27,7 @@ use crate::runtime::timing::RaftTiming;
 /// current term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IdleGroup {
+    /// The last log entry.
     pub at: LogPosition,
     /// The other two voters. On a follower, the leader comes first.
     pub others: [(ReplicaId, NodeId); 2],
@@ -36,11 +37,10 @@ pub(crate) struct IdleGroup {
 pub(crate) enum Mode {
     /// A leader that sends coalesced heartbeats, and still its regular ones.
     Quiescing,
+    /// A leader that sends only coalesced heartbeats.
     Leader,
     /// The follower with rank 0 campaigns first, so that the two do not split the vote.
-    Follower {
-        rank: u32,
-    },
+    Follower { rank: u32 },
 }
 
 #[derive(Debug)]
@@ -144,8 +144,9 @@ impl Quiescence {
         self.woke_at.is_some_and(|woke_at| now.since(woke_at) < self.timing.lease())
     }
 
-    /// Advances by one tick. `idle` is set if this replica leads a group that may become quiescent. On an overloaded
-    /// node, heartbeats stop at once, because they would use the CPU that all groups need to finish their work.
+    /// Advances by one tick. `led_group` is set if this replica leads a group that may become quiescent. On an
+    /// overloaded node, heartbeats stop at once, because they would use the CPU that all groups need to finish their
+    /// work.
     pub fn on_tick(&mut self, led_group: Option<IdleGroup>, is_overloaded: bool, now: BootTime) {
         let passed = now.since(self.since);
         let quiesces_early = is_overloaded || self.is_rarely_woken;
@@ -163,12 +164,12 @@ impl Quiescence {
             (Some((Mode::Follower { .. }, _)), _) => {}
             (_, None) => self.wake(now),
             (None, Some(_)) if passed < idle_min => {}
-            (None, Some(idle_group)) => (self.state, self.since) = (Some((first, idle_group)), now),
+            (None, Some(group)) => (self.state, self.since) = (Some((first, group)), now),
             (Some(_), Some(_)) if passed > self.timing.lease() => self.wake(now),
             // The first tick after a node has become idle comes early.
             (Some(_), Some(_)) if self.waiting > 0 && passed < self.timing.pulse() * 7 / 8 => {}
-            (Some((_, idle_group)), Some(_)) if self.confirmed >= Some(self.since) => {
-                self.state = Some((Mode::Leader, idle_group))
+            (Some((_, group)), Some(_)) if self.confirmed >= Some(self.since) => {
+                self.state = Some((Mode::Leader, group))
             }
             (Some(_), Some(_)) => {}
         }
@@ -192,8 +193,8 @@ impl Quiescence {
     }
 
     /// Makes this follower quiescent, because its leader is.
-    pub fn quiesce_as_follower(&mut self, idle_group: IdleGroup, rank: u32, now: BootTime) {
-        self.state = Some((Mode::Follower { rank }, idle_group));
+    pub fn quiesce_as_follower(&mut self, group: IdleGroup, rank: u32, now: BootTime) {
+        self.state = Some((Mode::Follower { rank }, group));
         self.on_heartbeat(now);
     }
 
@@ -213,7 +214,7 @@ impl Quiescence {
 
     /// Whether the leader's next coalesced heartbeat is overdue.
     pub fn is_leader_overdue(&self, now: BootTime) -> bool {
-        self.leader_contact.is_some_and(|(leader_contact, _)| now.since(leader_contact) > self.timing.pulse() * 3 / 2)
+        self.leader_contact.is_some_and(|(heard_at, _)| now.since(heard_at) > self.timing.pulse() * 3 / 2)
     }
 
     /// The leader has replied to the coalesced heartbeat sent at `sent_at`, and its log ends at the same entry.
@@ -233,21 +234,19 @@ impl Quiescence {
     /// attempts, because the other follower may have received one more heartbeat and reject the first.
     pub fn should_campaign_early(&self, now: BootTime) -> bool {
         let wait = self.timing.lease() + self.timing.heartbeat;
-        self.leader_contact.is_some_and(|(leader_contact, campaigns)| campaigns < 2 && now.since(leader_contact) > wait)
+        self.leader_contact.is_some_and(|(heard_at, campaigns)| campaigns < 2 && now.since(heard_at) > wait)
     }
 
     /// Whether this replica may campaign in place of a candidate that cannot win. It may do so once, after the leader's
     /// lease has expired.
     pub fn may_campaign_instead(&self, now: BootTime) -> bool {
-        self.leader_contact.is_some_and(|(leader_contact, campaigns)| {
-            campaigns == 0 && now.since(leader_contact) > self.timing.lease()
-        })
+        self.leader_contact
+            .is_some_and(|(heard_at, campaigns)| campaigns == 0 && now.since(heard_at) > self.timing.lease())
     }
 
     /// The replica campaigns ahead of its timers, which run from now on.
     pub fn on_campaign(&mut self, now: BootTime) {
-        self.leader_contact =
-            self.leader_contact.map(|(leader_contact, campaigns)| (leader_contact, campaigns.saturating_add(1)));
+        self.leader_contact = self.leader_contact.map(|(heard_at, campaigns)| (heard_at, campaigns.saturating_add(1)));
         self.is_election_suppressed = false;
         self.wake(now);
     }
@@ -263,12 +262,12 @@ impl Quiescence {
     /// Whether coalesced heartbeats show that the leader is alive. Raft cannot know that, because it sees no
     /// heartbeats.
     pub fn knows_live_leader(&self, now: BootTime) -> bool {
-        let leader_contact = match self.state {
+        let heard_at = match self.state {
             Some((Mode::Follower { .. }, _)) => Some(self.since),
             Some((Mode::Leader, _)) => self.confirmed,
             _ => self.confirmed.filter(|_| self.has_just_woken(now)),
         };
-        leader_contact.is_some_and(|leader_contact| now.since(leader_contact) < self.timing.lease())
+        heard_at.is_some_and(|heard_at| now.since(heard_at) < self.timing.lease())
     }
 }
 
@@ -327,10 +326,10 @@ mod tests {
             };
             (1..=tick_count).filter(timers_run).count()
         };
-        assert_eq!(awake_for(0, 20), 5, "it has never rested");
+        assert_eq!(awake_for(0, 20), 5, "it has never been quiescent");
         assert_eq!(awake_for(4_000, 20), 0);
         assert_eq!(awake_for(8_000, 3), 0);
-        assert_eq!(awake_for(8_600, 7), 5, "that rest was short");
+        assert_eq!(awake_for(8_600, 7), 5, "that quiescence was short");
     }
 
     #[test]
@@ -364,7 +363,7 @@ mod tests {
         quiescence.on_tick(Some(IDLE), true, ms(220));
         assert!(quiescence.timers_run(), "a tick that comes early");
         quiescence.on_tick(Some(IDLE), true, ms(400));
-        assert!(!quiescence.timers_run(), "calls that come from the offer on ask for a heartbeat themselves");
+        assert!(!quiescence.timers_run(), "later requests trigger a heartbeat themselves");
     }
 
     #[test]

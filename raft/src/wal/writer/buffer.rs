@@ -51,17 +51,17 @@ mod tests {
         let fields = FrameFields { kind: Kind::Entry, at, group: 2, sequence: 3, durable: at, index: 4 };
         let bodies =
             [0, 5, SHARED_BYTES_MIN, SHARED_BYTES_MIN - 1, 100_003, 100_005].map(|bytes| Bytes::from(vec![7; bytes]));
-        let (mut unwritten, mut whole) = (FrameBuffer::default(), Vec::new());
+        let (mut buffer, mut whole) = (FrameBuffer::default(), Vec::new());
         for body in &bodies {
-            unwritten.push(fields, b"head", body.clone(), 9);
+            buffer.push(fields, b"head", body.clone(), 9);
             frame::encode(&mut whole, fields, &[b"head", &body[..]].concat(), 9);
         }
-        assert_eq!(unwritten.bytes(), whole.len() as u64);
-        let parts = unwritten.take();
+        assert_eq!(buffer.bytes(), whole.len() as u64);
+        let parts = buffer.take();
         assert!(parts.concat() == whole);
         let shared =
             bodies.each_ref().map(|body| !body.is_empty() && parts.iter().any(|part| part.as_ptr() == body.as_ptr()));
         assert_eq!(shared, [false, false, true, false, true, true]);
-        assert_eq!((unwritten.bytes(), unwritten.take().concat()), (0, Vec::new()));
+        assert_eq!((buffer.bytes(), buffer.take().concat()), (0, Vec::new()));
     }
 }
