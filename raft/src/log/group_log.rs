@@ -217,9 +217,7 @@ impl GroupLog {
     /// The values that the startup check examines. `covered` is the last entry in the snapshot.
     pub(crate) fn bounds(&self, covered: Option<LogId>) -> LogBounds {
         let state = self.lock();
-        let at = |position: Option<LogId>| {
-            position.and_then(|id| state.entries.get(&id.index)).map(|slot| slot.entry.log_id)
-        };
+        let at = |id: Option<LogId>| id.and_then(|id| state.entries.get(&id.index)).map(|slot| slot.entry.log_id);
         LogBounds {
             vote: state.vote,
             purged: state.purged,

@@ -32,7 +32,7 @@ pub struct StateMachine {
     membership: StoredMembership,
     /// Notified when the machine has been restored.
     restored: Arc<Notify>,
-    scheduler: ApplyScheduler,
+    turns: ApplyScheduler,
     background: Background,
     pub(crate) apply_time: ApplyTime,
 }
@@ -68,7 +68,7 @@ impl StateMachine {
         mut machine: Box<dyn Machine>,
         snapshots: SnapshotStore,
         newest: Option<SnapshotHandle>,
-        scheduler: ApplyScheduler,
+        turns: ApplyScheduler,
         background: Background,
     ) -> io::Result<Self> {
         let (mut applied, mut membership) = (None, StoredMembership::default());
@@ -84,18 +84,7 @@ impl StateMachine {
         }
         let newest = Arc::new(Mutex::new(newest));
         let apply_time = ApplyTime::default();
-        Ok(Self {
-            machine,
-            snapshots,
-            newest,
-            builds,
-            applied,
-            membership,
-            restored,
-            scheduler,
-            background,
-            apply_time,
-        })
+        Ok(Self { machine, snapshots, newest, builds, applied, membership, restored, turns, background, apply_time })
     }
 
     /// See [`Machine::hydrate`].
@@ -152,7 +141,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
         S: Stream<Item = Result<EntryResponder<StoaTypes>, io::Error>> + Unpin + Send,
     {
         let mut entries = std::pin::pin!(entries.peekable());
-        let mut turn = self.scheduler.begin();
+        let mut turn = self.turns.begin();
         while let Some(item) = entries.next().await {
             let (mut entry, responder) = item?;
             let index = LogIndex(entry.log_id.index);
@@ -421,10 +410,10 @@ mod tests {
         let (snapshots, _) = SnapshotStore::open(disk, Path::new("snapshots"), PartitionId(3), &bounds).await.unwrap();
         for is_urgent in [false, true] {
             let (machine, _) = crate::machine::metadata::MetadataMachine::new(stoa_protocol::ClusterId(1), 1);
-            let (scheduler, background) = (ApplyScheduler::default(), Background::default());
+            let (turns, background) = (ApplyScheduler::default(), Background::default());
             background.start_threads().unwrap();
             background.set_snapshots_urgent(is_urgent);
-            let opened = StateMachine::open(Box::new(machine), snapshots.clone(), None, scheduler, background.clone());
+            let opened = StateMachine::open(Box::new(machine), snapshots.clone(), None, turns, background.clone());
             let built = opened.await.unwrap().get_snapshot_builder().await.build_snapshot().await.unwrap();
             assert!(built.snapshot.bytes() > 0);
             assert_eq!(background.usage().disk_bytes, if is_urgent { 0 } else { built.snapshot.bytes() });

@@ -52,8 +52,8 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    fn with_extra_timeout(self, extra_timeout_us: &AtomicU64) -> Self {
-        Self { limit: self.limit + Duration::from_micros(extra_timeout_us.load(Ordering::Relaxed)), ..self }
+    fn with_extra_timeout(self, extra_us: &AtomicU64) -> Self {
+        Self { limit: self.limit + Duration::from_micros(extra_us.load(Ordering::Relaxed)), ..self }
     }
 }
 
@@ -78,7 +78,8 @@ pub struct MessageBatcher(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     is_batching: AtomicBool,
-    extra_timeout_us: Arc<AtomicU64>,
+    /// The extra timeout of every request.
+    extra_us: Arc<AtomicU64>,
     /// The number of requests with entries that await a response.
     appends: AtomicUsize,
     lanes: Mutex<BTreeMap<Lane, Arc<LaneQueue>>>,
@@ -110,7 +111,7 @@ impl MessageBatcher {
     /// Adds this time to the timeouts of later requests. It must not exceed
     /// [`RaftTiming::crowd_slack`](crate::RaftTiming::crowd_slack).
     pub fn set_extra_timeout(&self, extra: Duration) {
-        self.0.extra_timeout_us.store(extra.as_micros() as u64, Ordering::Relaxed);
+        self.0.extra_us.store(extra.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// The number of requests with entries that await a response, over all groups.
@@ -130,7 +131,7 @@ impl MessageBatcher {
         if lane.channel == Channel::Snapshot || !self.0.is_batching.load(Ordering::Relaxed) {
             let mut body = FramedBody::with_capacity(REQUEST_BYTES + bytes);
             encode_message_into(&envelope, &request, body.out());
-            let limit = append_limit(lane.with_extra_timeout(&self.0.extra_timeout_us).limit, bytes);
+            let limit = append_limit(lane.with_extra_timeout(&self.0.extra_us).limit, bytes);
             // Boxed to keep the future of every link small.
             return Box::pin(peers.send(lane.node, lane.channel, Kind::Raft, body, limit)).await;
         }
@@ -145,9 +146,7 @@ impl MessageBatcher {
     fn queue(&self, peers: &Peers, lane: Lane) -> Arc<LaneQueue> {
         let open = || {
             let queue = Arc::new(LaneQueue::default());
-            self.0
-                .tasks
-                .spawn("courier", run_lane(peers.clone(), lane, queue.clone(), self.0.extra_timeout_us.clone()));
+            self.0.tasks.spawn("courier", run_lane(peers.clone(), lane, queue.clone(), self.0.extra_us.clone()));
             queue
         };
         self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner).entry(lane).or_insert_with(open).clone()
@@ -205,8 +204,8 @@ fn is_full(requests: usize, bytes: usize) -> bool {
     requests >= BATCH_MESSAGES_MAX || bytes > BATCH_BYTES
 }
 
-async fn run_lane(peers: Peers, lane: Lane, queue: Arc<LaneQueue>, extra_timeout_us: Arc<AtomicU64>) {
-    let in_flight_bytes = AtomicUsize::new(0);
+async fn run_lane(peers: Peers, lane: Lane, queue: Arc<LaneQueue>, extra_us: Arc<AtomicU64>) {
+    let unacked = AtomicUsize::new(0);
     let (mut in_flight, mut gatherer) = (FuturesUnordered::new(), Gatherer::default());
     loop {
         tokio::select! {
@@ -224,34 +223,27 @@ async fn run_lane(peers: Peers, lane: Lane, queue: Arc<LaneQueue>, extra_timeout
         if lane.channel == Channel::Append {
             gatherer.gather(|| queue.pending()).await;
         }
-        in_flight.push(send_batch(&peers, lane.with_extra_timeout(&extra_timeout_us), queue.take(), &in_flight_bytes));
+        in_flight.push(send_batch(&peers, lane.with_extra_timeout(&extra_us), queue.take(), &unacked));
     }
 }
 
-/// Sends one batch and distributes its responses. `in_flight_bytes` counts the entries of the lane's unanswered
+/// Sends one batch and distributes its responses. `unacked` counts the entries of the lane's unanswered
 /// batches.
-async fn send_batch(
-    peers: &Peers,
-    lane: Lane,
-    (requests, bytes): (Vec<PendingRequest>, usize),
-    in_flight_bytes: &AtomicUsize,
-) {
+async fn send_batch(peers: &Peers, lane: Lane, (requests, bytes): (Vec<PendingRequest>, usize), unacked: &AtomicUsize) {
     let mut body = FramedBody::with_capacity(requests.len() * REQUEST_BYTES + bytes);
     let mut callers = Vec::with_capacity(requests.len());
     for PendingRequest { envelope, request, response, .. } in requests {
         put_message(body.out(), |out| encode_message_into(&envelope, &request, out));
         callers.push(response);
     }
-    let ahead = in_flight_bytes.fetch_add(bytes, Ordering::Relaxed).min(AHEAD_BYTES_MAX);
+    let ahead = unacked.fetch_add(bytes, Ordering::Relaxed).min(AHEAD_BYTES_MAX);
     let response =
         peers.send(lane.node, lane.channel, Kind::Bundle, body, append_limit(lane.limit, ahead + bytes)).await;
-    in_flight_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    unacked.fetch_sub(bytes, Ordering::Relaxed);
     let bad = |error: stoa_protocol::DecodeError| CallError::BadAnswer { node: lane.node, why: error.to_string() };
     // Sending fails if the caller was cancelled, which is harmless.
     match response.and_then(|response| decode_batch(&response).map_err(bad)) {
-        Ok(responses) => {
-            callers.into_iter().zip(responses).for_each(|(caller, response)| drop(caller.send(Ok(response))))
-        }
+        Ok(responses) => callers.into_iter().zip(responses).for_each(|(caller, bytes)| drop(caller.send(Ok(bytes)))),
         Err(error) => callers.into_iter().for_each(|caller| drop(caller.send(Err(error.clone())))),
     }
 }

@@ -25,22 +25,22 @@ pub enum DurableAck {
 impl DurableAck {
     /// What `response` to `request` acknowledges, if anything.
     pub fn of(request: &RaftRequest, response: &RaftResponse) -> Option<Self> {
-        let position = |id: &crate::log::types::LogId| LogPosition { index: id.index, term: id.leader_id.term };
+        let end = |id: &crate::log::types::LogId| LogPosition { index: id.index, term: id.leader_id.term };
         match (request, response) {
-            (RaftRequest::Vote(candidate_request), RaftResponse::Vote(response)) if response.vote_granted => {
-                let candidate = ReplicaId(candidate_request.vote.leader_id.voted_for);
-                Some(Self::Vote { term: candidate_request.vote.leader_id.term, candidate })
+            (RaftRequest::Vote(request), RaftResponse::Vote(response)) if response.vote_granted => {
+                let candidate = ReplicaId(request.vote.leader_id.voted_for);
+                Some(Self::Vote { term: request.vote.leader_id.term, candidate })
             }
             (RaftRequest::Append(append), RaftResponse::Append(AppendResponse::All)) => {
-                append.entries.last().map(|entry| Self::Entries(position(&entry.log_id)))
+                append.entries.last().map(|entry| Self::Entries(end(&entry.log_id)))
             }
             (RaftRequest::Append(_), RaftResponse::Append(AppendResponse::UpTo(Some(id)))) => {
-                Some(Self::Entries(position(id)))
+                Some(Self::Entries(end(id)))
             }
             (RaftRequest::SnapshotBegin { vote, meta, .. }, RaftResponse::SnapshotInstalled(response))
                 if response.vote == *vote =>
             {
-                decode_snapshot_meta(meta).ok()?.last_log_id.map(|id| Self::Entries(position(&id)))
+                decode_snapshot_meta(meta).ok()?.last_log_id.map(|id| Self::Entries(end(&id)))
             }
             _ => None,
         }
@@ -56,17 +56,12 @@ mod tests {
     #[test]
     fn only_granted_votes_and_accepted_entries_must_be_durable() {
         let vote = Vote::new(3, 2);
-        let candidate_request =
-            crate::network::messages::WireVoteRequest::from(VoteRequest::<StoaTypes>::new(vote, None));
+        let request = crate::network::messages::WireVoteRequest::from(VoteRequest::<StoaTypes>::new(vote, None));
         let granted = |granted| RaftResponse::Vote(VoteResponse::new(vote, None, granted));
         let vote_ack = DurableAck::Vote { term: 3, candidate: ReplicaId(2) };
-        assert_eq!(DurableAck::of(&RaftRequest::Vote(candidate_request.clone()), &granted(true)), Some(vote_ack));
-        assert_eq!(DurableAck::of(&RaftRequest::Vote(candidate_request.clone()), &granted(false)), None);
-        assert_eq!(
-            DurableAck::of(&RaftRequest::PreVote(candidate_request), &granted(true)),
-            None,
-            "a pre-vote binds nobody"
-        );
+        assert_eq!(DurableAck::of(&RaftRequest::Vote(request.clone()), &granted(true)), Some(vote_ack));
+        assert_eq!(DurableAck::of(&RaftRequest::Vote(request.clone()), &granted(false)), None);
+        assert_eq!(DurableAck::of(&RaftRequest::PreVote(request), &granted(true)), None, "a pre-vote binds nobody");
         let append = |entries: &[u64]| {
             let entries = entries.iter().map(|index| crate::log::types::Entry {
                 log_id: log_id(3, *index),

@@ -90,15 +90,10 @@ impl SnapshotReceiver {
     }
 
     /// Starts or resumes a transfer. Responds with the next chunk to send, or that the snapshot is not needed.
-    pub(crate) async fn begin(
-        &self,
-        raft: &Raft,
-        now: BootTime,
-        request: BeginRequest,
-    ) -> Result<RaftResponse, String> {
+    pub(crate) async fn begin(&self, raft: &Raft, now: BootTime, begin: BeginRequest) -> Result<RaftResponse, String> {
         let _permit = self.requests.enter()?;
         let heartbeat =
-            AppendEntriesRequest { vote: request.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            AppendEntriesRequest { vote: begin.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match raft.append_entries(heartbeat).await.map_err(|e| e.to_string())? {
             Ok(_) => {}
             Err(AppendError::HigherVote(vote)) => {
@@ -110,27 +105,22 @@ impl SnapshotReceiver {
         }
         let mut slot = self.slot.lock().await;
         let applied = raft.metrics().borrow_watched().last_applied;
-        if log_order(applied.as_ref()) >= log_order(request.meta.last_log_id.as_ref()) {
+        if log_order(applied.as_ref()) >= log_order(begin.meta.last_log_id.as_ref()) {
             drop_transfer(&mut slot).await?;
             drop(slot);
             // A follower applies what the other voters have committed without waiting for its own disk.
             self.log.flush().await.map_err(|e| e.to_string())?;
-            return Ok(RaftResponse::SnapshotInstalled(SnapshotResponse { vote: request.vote }));
+            return Ok(RaftResponse::SnapshotInstalled(SnapshotResponse { vote: begin.vote }));
         }
-        let same = |t: &&mut Transfer| *t.writer.meta() == request.meta && t.chunks == request.chunks;
+        let same = |t: &&mut Transfer| *t.writer.meta() == begin.meta && t.chunks == begin.chunks;
         if let Some(transfer) = slot.as_mut().filter(same) {
-            (transfer.number, transfer.touched) = (request.transfer, now);
+            (transfer.number, transfer.touched) = (begin.transfer, now);
             return Ok(RaftResponse::SnapshotGoOn { next: transfer.writer.chunks().len() as u32 });
         }
         drop_transfer(&mut slot).await?;
-        let writer = self.snapshots.create(request.meta).await.map_err(|e| e.to_string())?;
-        *slot = Some(Transfer {
-            number: request.transfer,
-            writer,
-            chunks: request.chunks,
-            partial: Vec::new(),
-            touched: now,
-        });
+        let writer = self.snapshots.create(begin.meta).await.map_err(|e| e.to_string())?;
+        *slot =
+            Some(Transfer { number: begin.transfer, writer, chunks: begin.chunks, partial: Vec::new(), touched: now });
         Ok(RaftResponse::SnapshotGoOn { next: 0 })
     }
 
@@ -193,10 +183,7 @@ impl SnapshotReceiver {
         }
         let (raft, context) = (raft.clone(), context.clone());
         let installing =
-            stoa_env::spawn(
-                "install a snapshot",
-                async move { context.run(finish_and_install(raft, slot, vote)).await },
-            );
+            stoa_env::spawn("install a snapshot", async move { context.run(finish_transfer(raft, slot, vote)).await });
         match installing.await {
             Ok(Some(response)) => response,
             _ => Err("snapshot installation panicked".into()),
@@ -245,7 +232,7 @@ async fn drop_transfer(slot: &mut Option<Transfer>) -> Result<(), String> {
     }
 }
 
-async fn finish_and_install(
+async fn finish_transfer(
     raft: Raft,
     mut slot: OwnedMutexGuard<Option<Transfer>>,
     vote: Vote,

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage;
 use stoa_protocol::map::ReplicaInfo;
@@ -111,7 +112,7 @@ impl Replica {
     }
 
     /// The commands in its log from this index on, committed or not.
-    pub fn commands_from(&self, first: LogIndex) -> impl Iterator<Item = bytes::Bytes> {
+    pub fn commands_from(&self, first: LogIndex) -> impl Iterator<Item = Bytes> {
         (first.0..).map_while(|index| self.log.entry(index)).filter_map(|entry| match entry.payload {
             EntryPayload::Normal(command) => Some(command.bytes),
             _ => None,
@@ -119,11 +120,7 @@ impl Replica {
     }
 }
 
-fn replay(
-    mut machine: MetadataMachine,
-    commands: impl Iterator<Item = bytes::Bytes>,
-    committed: &RootState,
-) -> RootState {
+fn replay(mut machine: MetadataMachine, commands: impl Iterator<Item = Bytes>, committed: &RootState) -> RootState {
     let version = committed.map.version;
     let mut newest = (machine.state().map.version >= version).then(|| machine.state().versioned());
     for command in commands {

@@ -81,8 +81,7 @@ impl Replica {
 
     /// The leader's node, unless its heartbeat is overdue.
     pub fn live_leader(&self) -> Option<NodeId> {
-        self.leader()
-            .filter(|_| self.is_leader() || !self.with_quiescence(|quiescence, now| quiescence.is_leader_overdue(now)))
+        self.leader().filter(|_| self.is_leader() || !self.with_quiescence(|state, now| state.is_leader_overdue(now)))
     }
 
     /// Waits for at most `limit` until there is a [`live_leader`](Self::live_leader) or a new leader.
@@ -98,7 +97,7 @@ impl Replica {
     /// fires. With random timeouts alone, some of the dozens of groups that lose their leader together would split the
     /// vote and need a second election.
     pub async fn campaign_if_first(&self, may_campaign: impl FnOnce() -> bool) {
-        if !self.with_quiescence(|quiescence, now| quiescence.should_campaign_early(now))
+        if !self.with_quiescence(|state, now| state.should_campaign_early(now))
             || self.is_leader()
             || self.is_in_voting_delay()
             || self.is_halted()
@@ -113,16 +112,13 @@ impl Replica {
     /// Call after a pre-vote request, with the last entries of both logs. A candidate with the shorter log cannot win,
     /// so this replica campaigns instead of making the group wait for its timer.
     pub(crate) async fn campaign_if_ahead(&self, theirs: Option<LogId>, ours: Option<LogId>) {
-        if theirs < ours
-            && self.with_quiescence(|quiescence, now| quiescence.may_campaign_instead(now))
-            && !self.is_leader()
-        {
+        if theirs < ours && self.with_quiescence(|state, now| state.may_campaign_instead(now)) && !self.is_leader() {
             self.campaign().await;
         }
     }
 
     async fn campaign(&self) {
-        self.with_quiescence(|quiescence, now| quiescence.on_campaign(now));
+        self.with_quiescence(|state, now| state.on_campaign(now));
         let _halted_meanwhile = self.context.run(self.raft.trigger().elect(true)).await;
     }
 

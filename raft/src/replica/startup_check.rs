@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    fn check_with_snapshot(
+    fn check(
         mut bounds: LogBounds,
         covered: Option<(u64, u64)>,
         at_snapshot: Option<(u64, u64)>,
@@ -194,41 +194,29 @@ mod tests {
             "a start after the first vote"
         );
         assert_eq!(
-            check_with_snapshot(bounds(0, None, &[(0, 0)], None), None, None),
+            check(bounds(0, None, &[(0, 0)], None), None, None),
             Ok(LogRepair::NotNeeded),
             "formed, not elected"
         );
         for committed in [None, Some((1, 4)), Some((2, 6)), Some((2, 7))] {
-            assert_eq!(check_with_snapshot(log(committed), Some((1, 4)), None), Ok(LogRepair::NotNeeded));
+            assert_eq!(check(log(committed), Some((1, 4)), None), Ok(LogRepair::NotNeeded));
             assert_eq!(
-                check_with_snapshot(log(committed), Some((2, 6)), Some((2, 6))),
+                check(log(committed), Some((2, 6)), Some((2, 6))),
                 Ok(LogRepair::NotNeeded),
                 "built and not purged"
             );
-            assert_eq!(
-                check_with_snapshot(log(committed), Some((2, 9)), None),
-                Ok(LogRepair::NotNeeded),
-                "installed and not purged"
-            );
+            assert_eq!(check(log(committed), Some((2, 9)), None), Ok(LogRepair::NotNeeded), "installed and not purged");
         }
-        assert_eq!(
-            check_with_snapshot(log(Some((2, 9))), Some((2, 9)), None),
-            Ok(LogRepair::NotNeeded),
-            "committed by the install"
-        );
+        assert_eq!(check(log(Some((2, 9))), Some((2, 9)), None), Ok(LogRepair::NotNeeded), "committed by the install");
         let mut other = bounds(3, Some((1, 4)), &tail, Some((1, 5)));
         assert_eq!(
-            check_with_snapshot(other.clone(), Some((3, 6)), Some((2, 6))),
+            check(other.clone(), Some((3, 6)), Some((2, 6))),
             Ok(LogRepair::Clear),
             "over a tail never committed"
         );
         other.committed = Some(log_id(3, 6));
         other.at_committed = Some(log_id(2, 6));
-        assert_eq!(
-            check_with_snapshot(other, Some((3, 6)), Some((2, 6))),
-            Ok(LogRepair::Clear),
-            "and the commit position followed"
-        );
+        assert_eq!(check(other, Some((3, 6)), Some((2, 6))), Ok(LogRepair::Clear), "and the commit position followed");
     }
 
     #[test]
@@ -247,7 +235,7 @@ mod tests {
             (bounds(2, None, &tail, None), Some((1, 4)), "instead of"),
         ];
         for (bounds, covered, wanted) in cases {
-            let refused = check_with_snapshot(bounds.clone(), covered, None);
+            let refused = check(bounds.clone(), covered, None);
             assert!(refused.as_ref().is_err_and(|why| why.contains(wanted)), "{bounds:?} {covered:?}: {refused:?}");
         }
         let lost = LogBounds { last: Some(log_id(1, 1)), ..LogBounds::default() };

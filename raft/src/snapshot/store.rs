@@ -92,7 +92,7 @@ pub struct ChunkInfo {
 pub struct SnapshotHandle {
     disk: BoxedDisk,
     /// Identifies the store that holds it, by pointer equality.
-    store_identity: Arc<AtomicU64>,
+    owner: Arc<AtomicU64>,
     dir: PathBuf,
     in_use: Arc<()>,
     /// Set once a chunk is found damaged, so that no later snapshot reuses any of its files.
@@ -295,10 +295,10 @@ impl SnapshotStore {
     }
 
     fn handle(&self, dir: PathBuf, meta: SnapshotMeta, chunks: Vec<ChunkInfo>) -> SnapshotHandle {
-        let (disk, store_identity) = (self.disk.clone(), self.next.clone());
+        let (disk, owner) = (self.disk.clone(), self.next.clone());
         SnapshotHandle {
             disk,
-            store_identity,
+            owner,
             dir,
             in_use: Arc::new(()),
             damaged: Arc::default(),
@@ -337,7 +337,7 @@ impl SnapshotStore {
 
     /// Copies a snapshot into this store, unless it is already here. Returns it, or a snapshot that covers more.
     pub async fn adopt(&self, handle: SnapshotHandle) -> io::Result<SnapshotHandle> {
-        if Arc::ptr_eq(&handle.store_identity, &self.next) {
+        if Arc::ptr_eq(&handle.owner, &self.next) {
             return Ok(handle);
         }
         let mut writer = self.create(handle.meta.clone()).await?;

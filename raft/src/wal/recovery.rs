@@ -293,13 +293,8 @@ fn attested(file: &File, items: &[Item<'_>]) -> u64 {
     if planted!(TruncateMiddle) {
         return preamble;
     }
-    let positions = items.iter().filter_map(Item::header).map(|header| header.durable);
-    positions
-        .filter(|durable| durable.segment == file.id)
-        .map(|durable| durable.offset)
-        .max()
-        .unwrap_or(0)
-        .max(preamble)
+    let ends = items.iter().filter_map(Item::header).map(|header| header.durable);
+    ends.filter(|durable| durable.segment == file.id).map(|durable| durable.offset).max().unwrap_or(0).max(preamble)
 }
 
 /// The end of the intact frames at the start of a file.

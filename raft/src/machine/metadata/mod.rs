@@ -48,11 +48,10 @@ impl MetadataMachine {
     }
 
     fn check_supported(&self, version: u32) -> Result<(), DecodeError> {
-        match version <= self.version_max {
+        let max = self.version_max;
+        match version <= max {
             true => Ok(()),
-            false => {
-                Err(DecodeError::invalid("the cluster version", version, format_args!("up to {}", self.version_max)))
-            }
+            false => Err(DecodeError::invalid("the cluster version", version, format_args!("up to {max}"))),
         }
     }
 

@@ -28,7 +28,7 @@ pub const NODE_BYTES_MAX: usize = 128 << 20;
 const WAKING_MAX: usize = 32;
 
 /// How long a rejected caller should wait before it retries: a few WAL syncs.
-const RETRY_AFTER_MS: u32 = 5;
+const RETRY_MS: u32 = 5;
 
 const _: () = assert!(COMMAND_BYTES_MAX <= GROUP_BYTES_MAX, "the largest command must fit");
 const _: () = assert!(NODE_BYTES_MAX <= u32::MAX as usize, "permits are counted in 32 bits");
@@ -97,7 +97,7 @@ impl GroupBudget {
                 "partition {} is quiescent and many other partitions are waiting to wake; retry the request",
                 self.partition
             );
-            ErrorBody { retry_after_ms: RETRY_AFTER_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
+            ErrorBody { retry_after_ms: RETRY_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) }
         })
     }
 
@@ -120,10 +120,7 @@ impl GroupBudget {
                 let whose = whose.map_or("this node".to_owned(), |partition| format!("partition {partition}"));
                 let message =
                     format!("{whose} has reached its limit of {limit} {what} waiting to commit; back off and retry");
-                return Err(ErrorBody {
-                    retry_after_ms: RETRY_AFTER_MS,
-                    ..ErrorBody::new(ErrorCode::Overloaded, message)
-                });
+                return Err(ErrorBody { retry_after_ms: RETRY_MS, ..ErrorBody::new(ErrorCode::Overloaded, message) });
             };
             Ok((self.gauges[at].hold(wanted as u64), permit))
         };
@@ -158,7 +155,7 @@ mod tests {
         let groups: Vec<_> = (1..=9).map(|id| GroupBudget::new(PartitionId(id), node.clone(), &counted)).collect();
         let small: Vec<_> = (0..PROPOSALS_MAX).map(|_| groups[0].admit(1).unwrap()).collect();
         let refused = groups[0].admit(1).err().unwrap();
-        assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, RETRY_AFTER_MS));
+        assert_eq!((refused.code, refused.retry_after_ms), (ErrorCode::Overloaded, RETRY_MS));
         assert!(refused.message.contains("1024 proposals"), "{refused}");
         drop(small);
 

@@ -111,8 +111,9 @@ impl Replica {
 
     /// Handles the reply to an entry of a coalesced heartbeat that was sent at `sent_at`.
     pub fn on_heartbeat_reply(&self, heartbeat: &Beat, reply: Echo, sent_at: BootTime) {
+        let last = position_of(heartbeat);
         self.with_quiescence(|quiescence, now| {
-            let Some((_, group)) = quiescence.state().filter(|(_, group)| group.at == position_of(heartbeat)) else {
+            let Some((_, group)) = quiescence.state().filter(|(_, group)| group.at == last) else {
                 return;
             };
             match (heartbeat.leads, reply) {
