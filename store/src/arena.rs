@@ -1,5 +1,5 @@
-//! Where values and keys of variable length lie: slots of about two sizes an octave, each size a [`Slab`] with a list of
-//! free slots. A reference says size class, length and slot in 8 bytes.
+//! Storage for variable-length values and keys. There are about two size classes per power of two, each a [`Slab`] with
+//! a free list. An 8-byte reference encodes size class, length and slot.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +11,8 @@ use crate::numbers::Numbers;
 
 const CLASSES: usize = 26;
 
-/// 8, 16, 24, 32, 48, 64, 96 and so on to the largest value: at most a third of a slot is wasted beyond 16 bytes.
+/// Slot sizes: 8, 16, 24, 32, 48, 64, 96 and so on up to the largest value. Above 16 bytes, at most a third of a slot
+/// is wasted.
 const CLASS_BYTES: [usize; CLASSES] = {
     let mut sizes = [8; CLASSES];
     sizes[1] = 16;
@@ -35,14 +36,15 @@ const _: () = {
     assert!(CLASSES <= 1 << 7, "a reference has seven bits of class");
 };
 
-/// Where a value lies: bit 63 if rows may share the slot, class in bits 56 to 62, length in bits 32 to 55, slot in bits 0
-/// to 31. No bytes take no slot: the reference 0, which validity tells apart from a null.
+/// A reference to a value. Bit 63 is set if rows may share the slot; bits 56 to 62 hold the class, bits 32 to 55 the
+/// length and bits 0 to 31 the slot. An empty value is reference 0 and needs no slot; its validity bit distinguishes it
+/// from a null.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct ArenaRef(pub u64);
 
 impl ArenaRef {
-    /// Stands in the row of an answer, and nowhere else, where the default of a feature belongs. As no value has so few
-    /// bytes and a slot, it is nobody's.
+    /// A placeholder for a feature's default, used only in response rows. It cannot be a real reference, because an
+    /// empty value has no slot.
     pub const DEFAULT: Self = Self(1);
 
     fn new(class: usize, length: usize, slot: u32) -> Self {
@@ -51,30 +53,29 @@ impl ArenaRef {
     fn class(self) -> usize {
         (self.0 >> 56 & 0x7f) as usize
     }
-    /// The same slot, which rows may share from now on: [`crate::dictionary`] counts them.
+    /// Marks the slot as shareable. The [dictionary](super::dictionary) keeps its reference count.
     pub fn into_shared(self) -> Self {
         Self(self.0 | 1 << 63)
     }
-    /// Whether rows may share the slot.
     pub fn is_shared(self) -> bool {
         self.0 >> 63 == 1
     }
     fn slot(self) -> u32 {
         self.0 as u32
     }
-    /// Bytes of the value.
+    /// The length of the value in bytes.
     pub fn len(self) -> usize {
         (self.0 >> 32 & 0xff_ffff) as usize
     }
-    /// Bytes of its slot.
+    /// The size of the value's slot in bytes.
     pub fn slot_bytes(self) -> usize {
         if self.len() == 0 { 0 } else { CLASS_BYTES[self.class()] }
     }
 }
 
-/// The readers' half.
+/// The part of the arena that readers access.
 pub(crate) struct Arena {
-    /// Each from its first value on: most partitions need few, and many none.
+    /// Each slab is created on first use, because most partitions need few classes and many need none.
     classes: [OnceLock<Box<Slab>>; CLASSES],
 }
 
@@ -91,7 +92,7 @@ impl Arena {
         self.copy(reference, &mut out[start..]);
     }
 
-    /// Copies the value, which is as long as `out`.
+    /// Copies the value into `out`, which must have the same length.
     pub fn copy(&self, reference: ArenaRef, out: &mut [u8]) {
         if reference.len() > 0 {
             self.slab(reference.class()).read(reference.slot(), out);
@@ -104,13 +105,11 @@ impl Arena {
         if reference.len() > 0 { self.slab(reference.class()).slot(reference.slot()) } else { Slot::EMPTY }
     }
 
-    /// Whether the value is these bytes.
     pub fn equals(&self, reference: ArenaRef, bytes: &[u8]) -> bool {
         reference.len() == bytes.len()
             && (bytes.is_empty() || self.slab(reference.class()).equals(reference.slot(), bytes))
     }
 
-    /// Asks for the value to be brought near.
     pub fn prefetch(&self, reference: ArenaRef) {
         if reference.len() > 0 {
             self.slab(reference.class()).prefetch(reference.slot(), 0, reference.len());
@@ -121,24 +120,23 @@ impl Arena {
 #[derive(Default)]
 struct Class {
     slots: Numbers,
-    /// What its slab takes of memory.
+    /// The memory used by this class's slab.
     slab_bytes: usize,
 }
 
-/// The writer's half.
+/// The part of the arena that allocates and frees slots. Only the partition's writer uses it.
 pub(crate) struct ArenaWriter {
     shared: Arc<Arena>,
     classes: [Class; CLASSES],
 }
 
-/// Bytes of an arena.
+/// The memory usage of an arena, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ArenaBytes {
-    /// Slots in use, those that wait for readers among them.
+    /// Allocated slots, including retired ones that readers may still access.
     pub used: u64,
-    /// Slots that are free.
     pub free: u64,
-    /// Lists of free slots, ends of slabs, and what else it is made of.
+    /// Free lists, the unused ends of slabs, and the arena's own structures.
     pub overhead: u64,
 }
 
@@ -152,7 +150,7 @@ impl ArenaWriter {
         &self.shared
     }
 
-    /// Copies a value into a slot that nobody reads.
+    /// Copies a value into a free slot.
     pub fn put(&mut self, bytes: &[u8]) -> ArenaRef {
         if bytes.is_empty() {
             return ArenaRef::default();
@@ -171,14 +169,13 @@ impl ArenaWriter {
         ArenaRef::new(class, bytes.len(), slot)
     }
 
-    /// Takes a slot back that nobody reads any more.
+    /// Frees a slot. No reader may still access it.
     pub fn free(&mut self, reference: ArenaRef) {
         if reference.len() > 0 {
             self.classes[reference.class()].slots.give_back(reference.slot());
         }
     }
 
-    /// What its memory is used for.
     pub fn bytes(&self) -> ArenaBytes {
         let mut sum = ArenaBytes { overhead: (ARC_BYTES + size_of::<Arena>()) as u64, ..ArenaBytes::default() };
         for (class, slot_bytes) in self.classes.iter().zip(CLASS_BYTES) {
@@ -191,7 +188,7 @@ impl ArenaWriter {
         sum
     }
 
-    /// Whether values are to move so that memory can go back, of so many bytes at the least; draws borders if so.
+    /// Starts compacting each class with at least `bytes_min` free bytes that needs it. Returns whether any started.
     pub fn begin_moving(&mut self, bytes_min: usize) -> bool {
         let mut any = false;
         for (class, slot_bytes) in self.classes.iter_mut().zip(CLASS_BYTES) {
@@ -203,23 +200,23 @@ impl ArenaWriter {
         any
     }
 
-    /// Whether so much is free, of so many bytes at the least, that it is worth to move values.
+    /// Whether some class is fragmented enough to compact, and has at least `bytes_min` free bytes.
     pub fn is_worth_moving(&self, bytes_min: usize) -> bool {
         self.classes.iter().zip(CLASS_BYTES).any(|(class, slot_bytes)| class.slots.is_worth(slot_bytes, bytes_min))
     }
 
-    /// Whether a value is to move to another slot.
+    /// Whether compaction must move this value to another slot.
     #[inline]
     pub fn leaves(&self, reference: ArenaRef) -> bool {
         reference.len() > 0 && self.classes[reference.class()].slots.leaves(reference.slot())
     }
 
-    /// Whether values that were to move have not all been given back.
+    /// Whether some slots above a compaction boundary have not been freed yet.
     pub fn is_moving(&self) -> bool {
         self.classes.iter().any(|class| class.slots.is_moving())
     }
 
-    /// Gives memory back beyond a border, up to so many bytes of one size; says how many.
+    /// Returns up to `bytes_max` of one drained class to the operating system. Returns the number of bytes released.
     pub fn release(&mut self, bytes_max: usize) -> usize {
         for ((class, slab), slot_bytes) in self.classes.iter_mut().zip(&self.shared.classes).zip(CLASS_BYTES) {
             if let Some(slab) = slab.get().filter(|_| class.slots.drained()) {
@@ -235,8 +232,7 @@ impl ArenaWriter {
         0
     }
 
-    /// Asserts that exactly these references are in use, each once; those of shared slots as well, however many rows there
-    /// are.
+    /// Asserts that exactly these references are allocated. Each must be listed once, even if several rows share it.
     pub fn check(&self, live: &mut Vec<ArenaRef>) {
         live.retain(|reference| reference.len() > 0);
         live.sort_unstable_by_key(|reference| (reference.class(), reference.slot()));

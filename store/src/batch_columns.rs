@@ -1,4 +1,4 @@
-//! The columns of a batch as the writer takes values from them: those of the usual kind many at once.
+//! Prepares the columns of a write batch for copying into rows, with a fast path for dense 4-byte columns.
 
 use stoa_protocol::{BatchColumn, ColumnValues, FeatureType, RowBatch};
 
@@ -6,32 +6,31 @@ use crate::lane_plan::{FeaturePlace, LanePlan};
 use crate::lanes::prefetch::{prefetch, prefetch_all};
 use crate::row::RowBuffer;
 
-/// Values of four bytes in a cache line.
+/// The number of 4-byte values in a cache line.
 const LINE_ROWS: usize = 16;
-/// How many rows ahead values are asked for. The processor does not follow dozens of columns by itself, and a batch has left its caches
-/// by the time that it is committed.
+/// The prefetch distance in rows. The hardware prefetcher cannot follow dozens of columns, and a batch has left the CPU
+/// caches by the time it is committed.
 const AHEAD: usize = 2 * LINE_ROWS;
 
-/// The columns of a batch, without those of features that were dropped, in the order in which they lie in their lanes: a batch
-/// has them in that of the schema, in which neighbours may lie apart.
+/// The columns of a batch, without dropped features, sorted by their location in the row. The batch itself uses schema
+/// order, which can differ.
 pub(crate) struct BatchColumns<'a> {
-    /// Values of four bytes of features that lie side by side in their lane, where every row has a value.
+    /// Runs of adjacent 4-byte features that have no nulls in this batch.
     fours: Vec<Run<'a>>,
-    /// The validity bits of these, by the byte of the row that they are in.
+    /// The validity bits of those features, as a byte offset in the row and a mask.
     present: Vec<(usize, u8)>,
-    /// All others.
+    /// All other columns.
     pub rest: Vec<Column<'a>>,
 }
 
-/// Values that lie side by side in a row.
+/// Columns whose values are adjacent in a row.
 struct Run<'a> {
-    /// The first byte in the row buffer.
+    /// The offset of the first value in the row buffer.
     at: usize,
-    /// By row, those of one feature after those of the other.
+    /// One slice per feature, indexed by row.
     columns: Vec<&'a [[u8; 4]]>,
 }
 
-/// A column of a batch.
 pub(crate) struct Column<'a> {
     pub feature: usize,
     pub place: FeaturePlace,
@@ -41,7 +40,7 @@ pub(crate) struct Column<'a> {
 }
 
 impl<'a> BatchColumns<'a> {
-    /// The columns of a batch that fits the group of the plan.
+    /// The batch must match the feature group that `plan` was made for.
     pub fn new(plan: &LanePlan, batch: &'a RowBatch) -> Self {
         let mut all = Self { fours: Vec::new(), present: Vec::new(), rest: Vec::new() };
         for column in one_by_one(plan, batch) {
@@ -67,11 +66,11 @@ impl<'a> BatchColumns<'a> {
         }
     }
 
-    /// Sets what a version of a row has of the features that every row has a value of.
+    /// Copies one row's values of the dense 4-byte columns into `version`.
     #[inline]
     pub fn set_fours(&self, row: usize, version: &mut RowBuffer) {
         for Run { at, columns } in &self.fours {
-            // The columns take turns, so that each is asked for once a line.
+            // The columns are prefetched in rotation, so that each is prefetched once per cache line.
             let in_turn = columns.iter().skip(row % LINE_ROWS).step_by(LINE_ROWS);
             in_turn.filter_map(|column| column.get(row + AHEAD)).for_each(prefetch);
             let values = version.bytes[*at..*at + columns.len() * 4].as_chunks_mut::<4>().0;
@@ -83,7 +82,7 @@ impl<'a> BatchColumns<'a> {
     }
 }
 
-/// The columns of a batch, each by itself, in the same order.
+/// Lists the same columns as [`BatchColumns`], in the same order, without combining them into runs.
 pub(crate) fn one_by_one<'a>(plan: &LanePlan, batch: &'a RowBatch) -> Vec<Column<'a>> {
     let column = |(at, column): (usize, &BatchColumn)| {
         let feature = usize::from(column.feature);
@@ -96,7 +95,7 @@ pub(crate) fn one_by_one<'a>(plan: &LanePlan, batch: &'a RowBatch) -> Vec<Column
 }
 
 impl<'a> Column<'a> {
-    /// The values, if every row has one and they are copied as they are, four bytes each.
+    /// Returns the values if they are 4 bytes wide, have no nulls and need no conversion.
     fn fours(&self, rows: usize) -> Option<&'a [[u8; 4]]> {
         let place = &self.place;
         let as_they_are = !place.variable && place.storage.is_none() && place.is_plain() && self.ty == place.ty;
@@ -113,8 +112,8 @@ mod tests {
     use super::*;
     use crate::lane_plan::LANE_BYTES_MAX;
 
-    /// How many runs there are of six numbers, all but the fourth of four bytes, where they lie in this order, after all that was
-    /// set has been compared.
+    /// Lays out six features in `order`, all but the fourth 4 bytes wide. Checks the copied values and returns the
+    /// number of runs.
     fn runs(order: &[usize]) -> usize {
         use FeatureType::*;
         let features = [("a", Float32), ("b", Int32), ("c", Float32), ("d", Int64), ("e", Float32), ("f", Date)];

@@ -1,8 +1,8 @@
-//! Which ranges of key hashes have changed since when: so that a snapshot keeps the chunks that have not.
+//! Tracks when each range of key hashes last changed, so that a snapshot can reuse the chunks of unchanged ranges.
 
 use stoa_protocol::LogIndex;
 
-/// The last change of each range of index hashes. A range is the hashes with one prefix.
+/// The log index of the last change to each range. A range consists of all index hashes with the same prefix.
 #[derive(Debug)]
 pub(crate) struct Changes {
     depth: u32,
@@ -16,18 +16,18 @@ impl Default for Changes {
 }
 
 impl Changes {
-    /// One range, changed at `index` or before.
+    /// Starts with a single range that last changed at or before `index`.
     pub fn new(index: LogIndex) -> Self {
         Self { depth: 0, last: vec![index] }
     }
 
-    /// Notes that a row of this hash changes with the command at `index`.
+    /// Records that the command at `index` changes a row with this hash.
     pub fn note(&mut self, hash: u64, index: LogIndex) {
         let range = range(hash, self.depth);
         self.last[range] = index;
     }
 
-    /// Tells ranges apart by at least `depth` bits from now on.
+    /// Splits the ranges until their prefixes have at least `depth` bits.
     pub fn refine(&mut self, depth: u32) {
         while self.depth < depth {
             self.last = self.last.iter().flat_map(|index| [*index, *index]).collect();
@@ -35,7 +35,7 @@ impl Changes {
         }
     }
 
-    /// When a range of `depth` bits changed last, or a range that it is part of.
+    /// The last change to a range with a `depth`-bit prefix, or to the enclosing range if tracking is coarser.
     pub fn last(&self, depth: u32, range: usize) -> LogIndex {
         match self.depth.checked_sub(depth) {
             Some(finer) => {
@@ -47,15 +47,14 @@ impl Changes {
         }
     }
 
-    /// Bytes in memory.
     pub fn bytes(&self) -> usize {
         self.last.capacity() * size_of::<LogIndex>()
     }
 }
 
-/// The range of a hash among those of `depth` bits.
+/// The range that contains `hash`: its first `depth` bits.
 pub(crate) fn range(hash: u64, depth: u32) -> usize {
-    // A shift by 64, for depth 0, would be no shift.
+    // Two shifts, because a single shift by 64 would overflow at depth 0.
     (hash >> 1 >> (63 - depth)) as usize
 }
 

@@ -1,4 +1,7 @@
-//! What a partition's log says: the commands that make its state.
+//! The commands in a partition's log and their encoding, with the small pieces of replicated state that they act on:
+//! writer sessions, split and merge progress, and the purge mark.
+//!
+//! This module does not know how rows are stored. Start at [`Command`].
 
 use bytes::Bytes;
 use stoa_protocol::batch::Retarget;
@@ -40,16 +43,16 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///  0  u8   version, 1
 ///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore, 7 write remainder, 8 replace,
 ///          20 copied write
-///  2  u8   flags: 1 the write has a step of a writer session; 2 of a define or a write, that each value has its own time
+///  2  u8   flags: 1 the write belongs to a writer session; 2 (define, write) each value has its own event time
 ///  3  5 zeros
 ///  8  define: the feature group
 ///     write:  i64 stamp, u128 session, u64 sequence (both 0 without a step), then at 40 the row batch
 ///     stamp:  i64 stamp
-///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 rows at the most
+///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 maximum row count
 ///     guarded sweep (kind 40):  as a sweep, then u32 schema version (cluster version 15)
 ///     rewind (kind 41):  i64 stamp (cluster version 15)
 ///     clock rewind (kind 61):  as a rewind (cluster version 16)
-///     transfer:  i64 stamp, u8 which, then what that has
+///     repartition:  i64 stamp, u8 tag, then the fields of that step
 ///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
 ///     replace:   as a restore (version 13)
 ///     insert (kind 60):  as a restore (version 16)
@@ -59,39 +62,40 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     copied write:     as a write remainder, with the conversion and zeros to a multiple of 8 before the rows (version 15)
 /// ```
 ///
-/// Stamp and sweep belong to cluster version 3, as do definitions with a time to live; flag 2 belongs to version 5, transfers to 8. An entry is
-/// applied by the rule that it names, whatever the cluster has come to since.
+/// Stamps, sweeps and definitions with a TTL need cluster version 3, flag 2 needs version 5, and repartition steps need
+/// version 8. An entry is always applied by the rule that it was logged with, even if the cluster has been upgraded
+/// since.
 #[derive(Debug, Clone)]
 pub enum Command {
-    /// Changes nothing: a new leader's first entry.
+    /// Changes nothing. It is a new leader's first entry.
     Noop,
-    /// A feature group, new or with another schema. Rows remember which features they were written without.
+    /// Creates a feature group or changes its schema. In existing rows, added features count as never written.
     Define(FeatureGroup),
-    /// The same by the rule of before cluster version 5: rows count as written with all features.
+    /// [`Command::Define`] before cluster version 5: existing rows count as written with all features.
     DefineByRow(FeatureGroup),
-    /// Rows of one group. Of each feature the newest event stands that gives it something.
+    /// Writes rows of one feature group. For each feature, the newest event that sets it wins.
     Write {
         /// The leader's time when it proposed the batch, microseconds since 1970-01-01T00:00:00Z.
         stamp_us: i64,
-        /// The batch's place in a writer session.
+        /// The writer session and the batch's sequence number in it.
         step: Option<SessionStep>,
         /// The rows.
         batch: RowBatch,
     },
-    /// The same by the rule of before cluster version 5: an event that is older than its row changes nothing.
+    /// [`Command::Write`] before cluster version 5: an event that is older than its row changes nothing.
     WriteByRow {
-        /// As of [`Command::Write`].
+        /// See [`Command::Write`].
         stamp_us: i64,
-        /// As of [`Command::Write`].
+        /// See [`Command::Write`].
         step: Option<SessionStep>,
-        /// As of [`Command::Write`].
+        /// See [`Command::Write`].
         batch: RowBatch,
     },
     /// A write from which the leader has dropped erased rows.
     WriteRemainder {
-        /// As of [`Command::Write`].
+        /// See [`Command::Write`].
         stamp_us: i64,
-        /// As of [`Command::Write`].
+        /// See [`Command::Write`].
         step: Option<SessionStep>,
         /// The hash of the original batch, so that its session recognizes a retry from before or after the erasure.
         content: u64,
@@ -100,11 +104,11 @@ pub enum Command {
     },
     /// A write that also goes to the staged generation of its feature group.
     WriteCopied {
-        /// As of [`Command::Write`].
+        /// See [`Command::Write`].
         stamp_us: i64,
-        /// As of [`Command::Write`].
+        /// See [`Command::Write`].
         step: Option<SessionStep>,
-        /// As of [`Command::WriteRemainder`].
+        /// See [`Command::WriteRemainder`].
         content: u64,
         /// The rows for the current generation.
         batch: RowBatch,
@@ -115,10 +119,10 @@ pub enum Command {
     Packed(Pack),
     /// Raises the partition's time, and changes nothing else.
     Stamp {
-        /// The leader's time when it proposed it, microseconds since 1970-01-01T00:00:00Z.
+        /// The leader's time when it proposed the command, in microseconds since 1970.
         stamp_us: i64,
     },
-    /// Removes rows and tombstones that have had their time.
+    /// Removes expired rows and tombstones whose retention has ended.
     Sweep(Sweep),
     /// A sweep that removes nothing if the schema, and with it perhaps the TTL, has changed since it was proposed.
     GuardedSweep {
@@ -132,7 +136,7 @@ pub enum Command {
         /// The new time, in microseconds since 1970.
         stamp_us: i64,
     },
-    /// The same, but event times that a writer has supplied stay if a write could have them at the new time.
+    /// Like [`Command::Rewind`], but keeps writer-supplied event times that a write would still accept at the new time.
     RewindClock {
         /// The new time, in microseconds since 1970.
         stamp_us: i64,
@@ -146,7 +150,7 @@ pub enum Command {
     },
     /// A step of a split or merge.
     Transfer {
-        /// The time of the source when its leader sent it, microseconds since 1970-01-01T00:00:00Z.
+        /// The source leader's time when it sent the step, in microseconds since 1970.
         stamp_us: i64,
         /// The step.
         transfer: Transfer,
@@ -162,26 +166,26 @@ pub enum Command {
     },
     /// Rows from a backup, for the keys that have none. Two states of aggregates cannot be merged.
     Insert {
-        /// As of [`Command::Restore`].
+        /// See [`Command::Restore`].
         stamp_us: i64,
-        /// As of [`Command::Restore`].
+        /// See [`Command::Restore`].
         group: FeatureGroupId,
-        /// As of [`Command::Restore`].
+        /// See [`Command::Restore`].
         rows: StoredRows,
     },
     /// Rows from the source of a mirror, which replace the existing ones whatever their event times.
     Replace {
-        /// As of [`Command::Restore`].
+        /// See [`Command::Restore`].
         stamp_us: i64,
-        /// As of [`Command::Restore`].
+        /// See [`Command::Restore`].
         group: FeatureGroupId,
-        /// As of [`Command::Restore`].
+        /// See [`Command::Restore`].
         rows: StoredRows,
     },
 }
 
 impl Command {
-    /// The same command by the rule of before cluster version 5.
+    /// Converts the command to its equivalent for clusters before version 5.
     pub fn by_row(self) -> Self {
         match self {
             Self::Define(group) => Self::DefineByRow(group),
@@ -205,7 +209,7 @@ impl Command {
         }
     }
 
-    /// The batch that it writes.
+    /// The batch that the command writes.
     pub fn batch(&self) -> Option<&RowBatch> {
         match self {
             Self::Write { batch, .. } | Self::WriteByRow { batch, .. } | Self::WriteCopied { batch, .. } => Some(batch),
@@ -250,7 +254,7 @@ impl Command {
         of_values | if has_step { FLAG_STEP } else { 0 }
     }
 
-    /// The bytes of the log entry.
+    /// Encodes the command as a log entry.
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         self.put(&mut out);
@@ -329,7 +333,7 @@ impl Command {
         }
     }
 
-    /// Reads an entry back. The batch shares the entry's bytes.
+    /// Decodes a log entry. A batch shares the entry's bytes instead of copying them.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes);
         let version = u8::get(&mut input)?;

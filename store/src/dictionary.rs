@@ -1,13 +1,12 @@
-//! Repeated values of one feature: equal ones share one slot of the arena, counted. A reference to such a slot says so of
-//! itself and reads as any other does; the table from value to slot is the writer's alone, so a read does not know of it.
+//! Deduplicates the values of one feature: equal values share one reference-counted arena slot. Readers use a shared
+//! reference like any other, and only the writer accesses the table from values to slots.
 //!
-//! What is bounded: values of up to [`VALUE_BYTES_MAX`] are looked up, [`ENTRIES_MAX`] of them and [`TEXT_BYTES_MAX`] of
-//! their slots are known at a time. A dictionary that is asked in vain more often than not gives up for a while: a feature
-//! whose every value is another one would pay for look-ups and get nothing. Whether two values share a slot shows in no
-//! answer, digest or snapshot.
+//! Only values of up to [`VALUE_BYTES_MAX`] are looked up. The table holds at most [`ENTRIES_MAX`] values, in at most
+//! [`TEXT_BYTES_MAX`] of slots. A dictionary whose hit rate is below half is bypassed for a while, so that a feature
+//! with unique values does not pay for useless lookups. Sharing affects no response, digest or snapshot.
 //!
-//! A shared slot that is not in the table has one user: what stands there once is forgotten when room is wanted, or when
-//! the dictionary gives up.
+//! A shared slot that is not in the table has exactly one user: entries with one user are evicted when the table is
+//! full or a bypass starts.
 
 use std::collections::BTreeMap;
 
@@ -16,24 +15,24 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::arena::{Arena, ArenaRef, ArenaWriter};
 use crate::memory::vec_bytes;
 
-/// Bytes of the longest value that is looked up: to hash and compare it costs less than to copy it to a slot far away.
+/// The longest value that is looked up. Up to this size, hashing and comparing cost less than a copy to an uncached
+/// slot.
 const VALUE_BYTES_MAX: usize = 128;
 
-/// Values that are known at a time: 2 MiB of table at the most.
+/// Limits the table to 2 MiB.
 const ENTRIES_MAX: usize = 1 << 16;
 
-/// Bytes of the slots of values that are known.
+/// The maximum total size of the slots in the table.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// Values after which it is judged whether looking them up was worth it: so few at first that one that is of no use takes
-/// little memory, and twice as many each time, as a feature with many different values repeats them later.
+/// The number of values after which the hit rate is evaluated. The window starts small, so that a useless dictionary
+/// takes little memory. It doubles each time, because a feature with many distinct values takes longer to repeat them.
 const WINDOW_MIN: u32 = 1 << 10;
 const WINDOW_MAX: u32 = 1 << 15;
 
-/// A dictionary that has given up looks up none of so many times the values that it was judged by; then it tries again.
+/// After a window with a low hit rate, lookups are skipped for this many times the window size.
 const REST: u32 = 16;
 
-/// Places of the smallest table.
 const PLACES_MIN: usize = 64;
 
 const _: () = {
@@ -41,28 +40,27 @@ const _: () = {
     assert!((WINDOW_MAX as usize) < ENTRIES_MAX, "a dictionary that is of no use does not fill before it is judged");
 };
 
-/// A value that is known.
 #[derive(Debug, Clone, Copy, Default)]
 struct Entry {
     reference: ArenaRef,
-    /// Of the value; it leads to the place, so a table has far fewer places than this has values.
+    /// The value's hash, which selects the bucket. 32 bits are far more than any table needs.
     hash: u32,
-    /// Rows that have it; 0 in an empty place.
+    /// The number of rows that use the value, or 0 in an empty bucket.
     count: u32,
 }
 
-/// The values of one feature that more rows than one may have.
+/// The shareable values of one feature.
 #[derive(Debug)]
 pub(crate) struct Dictionary {
-    /// Open addressing: an entry lies at the place of its hash or after it, with no empty place between.
+    /// A hash table with linear probing: no bucket between an entry's home bucket and the entry is empty.
     table: Vec<Entry>,
     entries: usize,
     text_bytes: usize,
-    /// Values since the last verdict, how many of them were known, and how many there are to be for the next one.
+    /// Lookups and hits in the current window, and the window's size.
     puts: u32,
     hits: u32,
     window: u32,
-    /// Values that are not looked up any more.
+    /// The number of values to store without a lookup before trying again.
     rest: u32,
 }
 
@@ -73,13 +71,12 @@ impl Default for Dictionary {
 }
 
 impl Dictionary {
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         vec_bytes(&self.table)
     }
 
-    /// Gives a slot that holds the value, and whether the slot is a new one. The seed is that of the index, so that nobody
-    /// can compute values that collide.
+    /// Returns a slot that holds the value, and whether it is newly allocated. `seed` is the index seed, so that
+    /// clients cannot compute colliding values.
     pub fn put(&mut self, bytes: &[u8], seed: u64, arena: &mut ArenaWriter) -> (ArenaRef, bool) {
         if bytes.is_empty() || bytes.len() > VALUE_BYTES_MAX {
             return (arena.put(bytes), true);
@@ -112,8 +109,8 @@ impl Dictionary {
         given
     }
 
-    /// Gives a slot in place of one that is to be left, as to one of its users: the first of them that moves takes a new one,
-    /// and the others follow it there. Says whether it is a new one. While they move there are two entries of a value.
+    /// Moves one user off a slot that compaction is vacating. The first user allocates a new slot and the others share
+    /// it, so the value temporarily has two entries. Returns the slot and whether it is newly allocated.
     pub fn move_user(&mut self, reference: ArenaRef, seed: u64, arena: &mut ArenaWriter) -> (ArenaRef, bool) {
         let mut bytes = Vec::with_capacity(reference.len());
         arena.shared().read(reference, &mut bytes);
@@ -130,7 +127,7 @@ impl Dictionary {
         (self.insert(hash, moved), true)
     }
 
-    /// Takes one user from a slot; says whether that was the last one, so that the slot is out of use.
+    /// Drops one reference to a slot. Returns whether it was the last, in which case the caller retires the slot.
     pub fn retire(&mut self, reference: ArenaRef, seed: u64, arena: &Arena) -> bool {
         if !reference.is_shared() {
             return true;
@@ -151,9 +148,9 @@ impl Dictionary {
         true
     }
 
-    /// Asserts that every shared slot has as many users as are counted; `users` are those of the rows.
+    /// Asserts that the reference counts match `users`, the counts found in the rows.
     pub fn check(&self, users: &BTreeMap<ArenaRef, u32>, seed: u64, arena: &Arena) {
-        // Twice as much while values move.
+        // The limits double during compaction, when a value can have two entries.
         assert!(self.entries <= 2 * ENTRIES_MAX && self.text_bytes <= 2 * TEXT_BYTES_MAX);
         let known: Vec<Entry> = self.table.iter().filter(|entry| entry.count > 0).copied().collect();
         assert_eq!(known.len(), self.entries);
@@ -168,7 +165,7 @@ impl Dictionary {
         }
     }
 
-    /// Ends a window: a dictionary that was rarely of use rests, and what stands in it once makes room.
+    /// Ends a window. A low hit rate starts a bypass. That, or a full table, evicts the entries with one user.
     fn judge(&mut self) {
         let worth_it = self.hits >= self.puts / 2;
         (self.puts, self.hits) = (0, 0);
@@ -194,7 +191,7 @@ impl Dictionary {
         reference
     }
 
-    /// The place of the first entry with this hash that `is` accepts.
+    /// Returns the bucket of the first entry with this hash that `matches` accepts.
     fn find(&self, hash: u32, is: impl Fn(ArenaRef) -> bool) -> Option<usize> {
         if self.table.is_empty() {
             return None;
@@ -212,7 +209,7 @@ impl Dictionary {
         }
     }
 
-    /// The place of a shared slot, if it is known.
+    /// Returns the bucket of a shared slot, if it is in the table.
     fn place(&self, reference: ArenaRef, seed: u64, arena: &Arena) -> Option<usize> {
         let mut value = [0; VALUE_BYTES_MAX];
         let value = &mut value[..reference.len()];
@@ -220,7 +217,7 @@ impl Dictionary {
         self.find(value_hash(seed, value), |other| other == reference)
     }
 
-    /// Puts an entry at the first empty place from its home on.
+    /// Stores an entry in the first empty bucket at or after its home bucket.
     fn add(&mut self, entry: Entry) {
         let mut at = self.home(entry.hash);
         while self.table[at].count > 0 {
@@ -229,7 +226,7 @@ impl Dictionary {
         self.table[at] = entry;
     }
 
-    /// Empties a place and moves what lies behind it up, as far as that comes no nearer than its home.
+    /// Backward-shift deletion: empties a bucket and moves later entries up, but never before their home bucket.
     fn close_gap(&mut self, mut gap: usize) {
         let mask = self.table.len() - 1;
         let mut at = self.after(gap);
@@ -244,7 +241,7 @@ impl Dictionary {
         self.table[gap] = Entry::default();
     }
 
-    /// A table of so many places, with the entries that `keeps` keeps.
+    /// Rebuilds the table with `buckets` buckets and the entries that `keeps` accepts.
     fn rebuild(&mut self, places: usize, keeps: impl Fn(&Entry) -> bool) {
         let old = std::mem::replace(&mut self.table, vec![Entry::default(); places]);
         (self.entries, self.text_bytes) = (0, 0);
@@ -368,7 +365,7 @@ mod tests {
     fn a_full_dictionary_forgets_what_stands_there_once_and_stays_within_its_bounds() {
         let mut table = Table::new();
         let wide = |at: u32| format!("{at:>100}");
-        // A third of the values are new ones; the last one but this is the last before a verdict.
+        // A third of the values are new. The loop stops one value before the end of a window.
         for at in 0..WINDOW_MAX - WINDOW_MIN - 1 {
             let value = if at % 3 == 0 { wide(1_000_000 + at) } else { wide(at % 50) };
             table.put(&value);

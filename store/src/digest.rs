@@ -1,4 +1,4 @@
-//! Logical digests: replicas of any history that hold the same state have the same digest, and others do not.
+//! Logical digests. Replicas with the same state have the same digest, regardless of their history or memory layout.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +11,13 @@ use crate::arena::{Arena, ArenaRef};
 use crate::lane_plan::{Form, LanePlan};
 use crate::row::RowBuffer;
 
-/// Ranges of key hashes that are summed apart, so that a scrub can say where replicas differ.
+/// The number of key hash ranges that are summed separately, so that a scrub can report where replicas differ.
 pub const DIGEST_RANGES: usize = 64;
 
-/// The first bits of the hash say which partition it is; the next six, which range.
+/// The first bits of the hash select the partition, and the next six select the range.
 const RANGE_SHIFT: u32 = 64 - SET_PARTITIONS_MAX.ilog2() - DIGEST_RANGES.ilog2();
 
-/// The digest of one group: a wrapping sum of one 128-bit hash a row for each range of key hashes.
+/// The digest of one feature group: for each range of key hashes, the wrapping sum of a 128-bit hash per row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDigest {
     /// The sum of each range.
@@ -48,44 +48,45 @@ impl GroupDigest {
 /// The digest of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Digest {
-    /// Of writer sessions, definitions and partition time.
+    /// The digest of writer sessions, definitions and partition time.
     pub state: u128,
-    /// Of the rows of each group.
+    /// The digest of each feature group's rows.
     pub groups: BTreeMap<FeatureGroupId, GroupDigest>,
 }
 
-/// The range that a canonical key is summed in.
+/// The digest range of a canonical key.
 pub(crate) fn range_of(types: &[KeyType], partition_by: u16, key: &[u8]) -> usize {
     let prefix = key_prefix(types, key, usize::from(partition_by)).unwrap_or(key);
     (partition_hash(prefix) >> RANGE_SHIFT) as usize % DIGEST_RANGES
 }
 
-/// Room for what is hashed of rows.
+/// Reusable buffers for the hash input of rows.
 #[derive(Default)]
 pub(crate) struct Scratch {
-    /// Of any row; nothing in it lasts.
+    /// The buffer for the general case. It is overwritten for each row.
     pub any: Vec<u8>,
     fours: Fours,
 }
 
 impl Scratch {
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         self.any.capacity() + self.fours.bytes.capacity()
     }
 }
 
-/// What is hashed of a row that has a value of four bytes of each feature. Places and lengths stay from one row to the next.
+/// The hash input of a row whose values are all present and 4 bytes wide. The feature numbers and lengths are reused
+/// from one row to the next.
 #[derive(Default)]
 struct Fours {
     bytes: Vec<u8>,
-    /// Where the values begin: behind room for the longest head so far.
+    /// The offset of the values, which leaves room for the longest head so far.
     values_at: usize,
     features: usize,
 }
 
 impl Fours {
-    /// Puts the head, and behind it place, length and bytes of so many values, at the end of its bytes; says where the head begins.
+    /// Writes `head`, followed by the feature number, length and bytes of each value, so that they end at the end of
+    /// the buffer. Returns the offset of the head.
     fn put<'a>(&mut self, head: &[u8], spans: impl Iterator<Item = &'a [[u8; 4]]>, features: usize) -> usize {
         let is_laid = head.len() <= self.values_at && features == self.features;
         (self.values_at, self.features) = (self.values_at.max(head.len()), features);
@@ -104,8 +105,9 @@ impl Fours {
     }
 }
 
-/// The hash of a row: group, key, event time, sequence, then the stamp of a tombstone, or place, length and bytes of
-/// each value that is present, and when they were written if that is not one time; see docs/internals/snapshots.md.
+/// Hashes a row: feature group, key, event time and sequence, followed by the delete time for a tombstone. Otherwise
+/// the feature number, length and bytes of each present value follow, and then any per-value event times. See
+/// docs/internals/snapshots.md.
 pub(crate) fn row_digest(
     group: FeatureGroupId,
     key: &[u8],
@@ -133,7 +135,7 @@ pub(crate) fn row_digest(
     xxh3_128(&hashed[start..])
 }
 
-/// Appends the values that a row has, and its written nulls.
+/// Appends the present values of a row, and its explicit nulls.
 fn put_values(row: &RowBuffer, plan: &LanePlan, arena: &Arena, scratch: &mut Vec<u8>) {
     for step in &plan.digest_steps {
         let feature = usize::from(step.feature);
@@ -149,7 +151,7 @@ fn put_values(row: &RowBuffer, plan: &LanePlan, arena: &Arena, scratch: &mut Vec
                 scratch.extend_from_slice(&value_head(feature, reference.len()));
                 arena.read(reference, scratch);
             }
-            // One of variable width may have a default, which a null hides.
+            // A variable-width feature may have a default, which an explicit null overrides.
             Form::Changed | Form::Variable if !plan.features[feature].is_plain() => {
                 put_changed(feature, row, plan, scratch);
             }
@@ -158,7 +160,8 @@ fn put_values(row: &RowBuffer, plan: &LanePlan, arena: &Arena, scratch: &mut Vec
     }
 }
 
-/// Begins what is hashed of a row: group, key, event time and sequence, and of a tombstone its stamp, which is all of it then.
+/// Starts the hash input of a row with its feature group, key, event time and sequence. For a tombstone it adds the
+/// delete time, which completes the input.
 pub(crate) fn put_head(
     group: FeatureGroupId,
     key: &[u8],
@@ -176,11 +179,12 @@ pub(crate) fn put_head(
     tombstone.into_iter().for_each(|stamp_us| stamp_us.put(scratch));
 }
 
-/// A length that no value has: it stands for a null that was written and hides a default.
+/// An impossible value length, which encodes an explicit null that overrides a default.
 const WRITTEN_NULL: usize = u32::MAX as usize;
 
-/// Appends what a row has of a feature that was widened, or has a default. A value stands in the narrowest type that it ever
-/// had: a change of the schema changes no digest, and where a replica keeps the value shows in none.
+/// Appends the value of a feature that was widened or has a default. A value is hashed in the narrowest of the
+/// feature's past types that can hold it. The digest therefore depends neither on schema changes nor on where a replica
+/// stores the value.
 #[cold]
 fn put_changed(feature: usize, row: &RowBuffer, plan: &LanePlan, scratch: &mut Vec<u8>) {
     match row.narrowest(plan, feature) {
@@ -190,28 +194,28 @@ fn put_changed(feature: usize, row: &RowBuffer, plan: &LanePlan, scratch: &mut V
     }
 }
 
-/// The number that stands for the times of values, which no feature has.
+/// A reserved feature number for the per-value event times.
 const TIMES: usize = u16::MAX as usize;
 
-/// Appends when the values of a row were written; its last part.
+/// Appends the per-value event times, which come last.
 pub(crate) fn put_times(times: &[u8], scratch: &mut Vec<u8>) {
     put_value(TIMES, times, scratch);
 }
 
-/// Appends a null that was written and hides a default.
+/// Appends an explicit null that overrides a default.
 pub(crate) fn put_null(feature: usize, scratch: &mut Vec<u8>) {
     scratch.extend_from_slice(&value_head(feature, WRITTEN_NULL));
 }
 
-/// A u16 place and a u32 length.
+/// Encodes a u16 feature number and a u32 length.
 #[inline]
 fn value_head(feature: usize, length: usize) -> [u8; 6] {
     let both = feature as u64 | (length as u64) << 16;
     *both.to_le_bytes().first_chunk().expect("six of eight bytes")
 }
 
-/// Appends place, length and bytes of a value. Those of the usual widths in one piece: there are dozens of them in a row, and
-/// each row is hashed whenever it changes.
+/// Appends the feature number, length and bytes of a value. Common widths take a single append, because a row has
+/// dozens of values and is hashed on every change.
 #[inline]
 pub(crate) fn put_value(feature: usize, value: &[u8], scratch: &mut Vec<u8>) {
     if let Ok(value) = value.try_into() {
@@ -240,7 +244,8 @@ fn put_eight(feature: usize, value: &[u8; 8], scratch: &mut Vec<u8>) {
     scratch.extend_from_slice(&piece);
 }
 
-/// The hash of a definition, and of how many features the rows know that say nothing of it, if that is not all.
+/// Hashes a definition. It includes `known`, the feature count of rows without per-value times, if that is less than
+/// the schema's.
 pub(crate) fn definition_digest(group: &FeatureGroup, known: u16) -> u128 {
     let mut bytes = group.to_bytes();
     if usize::from(known) < group.features.len() {
@@ -249,7 +254,7 @@ pub(crate) fn definition_digest(group: &FeatureGroup, known: u16) -> u128 {
     xxh3_128(&bytes)
 }
 
-/// The digest of all that is not rows.
+/// The digest of all state other than rows.
 pub(crate) fn state_digest(sessions: u128, definitions: u128, time_us: i64) -> u128 {
     let mut bytes = Vec::with_capacity(40);
     sessions.put(&mut bytes);

@@ -1,8 +1,9 @@
-//! Which rows were written and which keys removed since when: what a delta of a snapshot is made of.
+//! Tracks which rows were written and which keys were removed since a given log index. Snapshot deltas are built from
+//! this.
 //!
-//! An era is the time between the beginnings of two snapshots, and each row number has a byte for the era in which its row was written.
-//! Nothing is cleared when a snapshot begins or ends, so one that is given up loses nothing, and the rows of several deltas can be
-//! written again as one without reading any.
+//! An interval is the time between the starts of two snapshots. One byte per row number records the interval of the
+//! row's last write. Nothing is cleared when a snapshot starts or ends. An abandoned snapshot therefore loses nothing,
+//! and several deltas can be merged from memory without reading them.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -15,47 +16,48 @@ use crate::lanes::prefetch;
 use crate::memory::vec_bytes;
 use crate::snapshot::RUNS_MAX;
 
-/// Eras that are told apart. The highest bit of a byte stays free, so that eight are compared at once.
+/// The number of distinct intervals. The top bit of each byte stays clear, so that eight bytes can be compared at once.
 const ERAS_MAX: usize = 127;
 const _: () = assert!(RUNS_MAX * 2 < ERAS_MAX, "joining eras makes room for many more");
 
-/// Bytes of removed keys that are remembered however few rows there are; and a key for every twelve rows, which is more than a pass of sweeps
-/// removes at a steady turnover.
+/// The budget for removed keys is this many bytes plus one key per twelve rows. That is more than one sweep pass
+/// removes under steady turnover.
 const REMOVED_BYTES_MIN: usize = 4 << 10;
 
-/// When a row was written, from 1 on.
+/// The interval in which a row was written, counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Era(u8);
 
 impl Era {
-    /// Of a row that came from a snapshot, and of a number without a row.
+    /// Marks a row that came from a snapshot, or an unused row number.
     pub const NONE: Self = Self(0);
 }
 
-/// The changes of one group.
+/// The dirty rows and removed keys of one table.
 #[derive(Debug, Default)]
 pub(crate) struct Eras {
     /// All changes after this index are known.
     known_after: LogIndex,
-    /// By row number; a multiple of 64 of them.
+    /// The interval of each row number. The length is a multiple of 64.
     rows: Vec<u8>,
-    /// The last write of each era.
+    /// The log index of the last write in each interval.
     ends: Vec<LogIndex>,
-    /// How many snapshots had begun when the last era did.
+    /// The number of snapshots that had started when the last interval began.
     generation: u64,
-    /// The keys of each sweep by hash and key, each behind a u16 length.
+    /// The keys that each sweep removed, ordered by hash and key, each with a u16 length prefix.
     removed: VecDeque<(LogIndex, Bytes)>,
     removed_bytes: usize,
-    /// Where later deltas may begin. A snapshot says so, through a shared reference.
+    /// The log indexes at which later deltas may start. A snapshot sets them through a shared reference.
     borders: Mutex<Vec<LogIndex>>,
 }
 
-/// What has changed after an index.
+/// The changes after some log index.
 #[derive(Debug, Default)]
 pub(crate) struct Changed {
-    /// A bit for each row number.
+    /// One bit per row number.
     pub rows: Vec<u64>,
-    /// The keys of each sweep by hash and key, each behind a u16 length. Some may have rows again.
+    /// The keys that each sweep removed, ordered by hash and key, each with a u16 length prefix. Some may have been
+    /// written again.
     pub removed: Vec<Bytes>,
 }
 
@@ -66,17 +68,17 @@ impl Changed {
 }
 
 impl Eras {
-    /// Knows nothing of what happened up to `index`.
+    /// Starts tracking after `index`.
     pub fn after(index: LogIndex) -> Self {
         Self { known_after: index, ..Self::default() }
     }
 
-    /// All changes after this index are known.
     pub fn known_after(&self) -> LogIndex {
         self.known_after
     }
 
-    /// The command at `index` is about to write rows, and so many snapshots have begun.
+    /// Must be called before the command at `index` writes rows. `generation` is the number of snapshots started so
+    /// far.
     pub fn begin_write(&mut self, index: LogIndex, generation: u64) {
         if std::mem::replace(&mut self.generation, generation) == generation {
             self.ends.pop();
@@ -86,7 +88,7 @@ impl Eras {
         self.ends.push(index);
     }
 
-    /// That of the write which has begun.
+    /// The interval of the write in progress.
     pub fn present(&self) -> Era {
         Era(self.ends.len() as u8)
     }
@@ -102,7 +104,7 @@ impl Eras {
             if era == Era::NONE {
                 return;
             }
-            // Doubling would cost up to two bytes a row.
+            // Grow by an eighth, because doubling would cost up to two bytes per row.
             let rows = (row + 1 + row / 8).next_multiple_of(64);
             self.rows.reserve_exact(rows - self.rows.len());
             self.rows.resize(rows, 0);
@@ -115,14 +117,14 @@ impl Eras {
         self.rows.get(row as usize).into_iter().for_each(prefetch);
     }
 
-    /// There are no row numbers from `end` on any more.
+    /// Drops the entries of the row numbers from `end` on, which compaction has released.
     pub fn release(&mut self, end: u32) {
         self.rows.truncate((end as usize).next_multiple_of(64));
         self.rows.shrink_to_fit();
     }
 
-    /// The sweep at `index` has removed these keys, given by hash and key, and left so many rows. Sweeps for which there is no room
-    /// are forgotten, the oldest first: no delta reaches back beyond them.
+    /// Records that the sweep at `index` removed `keys`, ordered by hash and key. If that exceeds the budget, the
+    /// oldest sweeps are dropped, and no delta can start before them.
     pub fn note_removed<'a>(&mut self, index: LogIndex, keys: impl Iterator<Item = &'a [u8]>, rows_left: u64) {
         let (mut bytes, mut count) = (Vec::new(), 0);
         for key in keys {
@@ -143,7 +145,7 @@ impl Eras {
         }
     }
 
-    /// What has changed after `index`; and other rows of the same era, if `index` lies within one.
+    /// Returns the changes after `index`. If `index` falls inside an interval, all rows of that interval are included.
     pub fn changed_after(&self, index: LogIndex) -> Changed {
         assert!(index >= self.known_after, "changes are known after {}, not after {index}", self.known_after);
         let removed = self.removed.iter().filter(|(at, _)| *at > index).map(|(_, keys)| keys.clone()).collect();
@@ -158,26 +160,26 @@ impl Eras {
         Changed { rows, removed }
     }
 
-    /// Later deltas begin at one of these ascending indices, or after all of them.
+    /// Declares that later deltas start at one of these ascending indexes, or after all of them.
     pub fn keep_apart(&self, borders: Vec<LogIndex>) {
         assert!(borders.len() <= RUNS_MAX + 1, "the runs of one snapshot, and the next");
         *self.borders.lock().unwrap_or_else(PoisonError::into_inner) = borders;
     }
 
-    /// Bytes in the heap, without the few of the borders, which change between commands.
+    /// Heap memory in bytes. It excludes the few boundaries, which can change between commands.
     pub fn bytes(&self) -> usize {
         let removed = self.removed_bytes + self.removed.capacity() * size_of::<(LogIndex, Bytes)>();
         vec_bytes(&self.rows) + vec_bytes(&self.ends) + removed
     }
 
-    /// Asserts that no number has an era but these, which have rows.
+    /// Asserts that only the row numbers in `used` have an interval.
     pub fn check(&self, used: &[u32]) {
         let of_rows = used.iter().filter(|row| self.of(**row) != Era::NONE).count();
         assert_eq!(self.rows.iter().filter(|era| **era > 0).count(), of_rows, "only rows have eras");
         assert!(self.ends.is_sorted() && self.rows.iter().all(|era| usize::from(*era) <= self.ends.len()));
     }
 
-    /// Makes one era of all that have no border between them.
+    /// Merges all adjacent intervals that no boundary separates.
     fn join(&mut self) {
         let borders = self.borders.get_mut().unwrap_or_else(PoisonError::into_inner);
         let side = |end: LogIndex| borders.partition_point(|border| *border < end);
@@ -191,10 +193,10 @@ impl Eras {
     }
 }
 
-/// A bit for each of these that is later than `era`.
+/// Returns a bitmap of the bytes that are greater than `interval`.
 fn later_than(era: u8, eras: &[u8; 64]) -> u64 {
     const EACH: u64 = 0x0101_0101_0101_0101;
-    /// A factor that brings the lowest bits of eight bytes together in the highest byte.
+    /// Multiplying by this gathers the lowest bits of eight bytes in the highest byte.
     const GATHER: u64 = 0x0102_0408_1020_4080;
     let carry = EACH * u64::from(ERAS_MAX as u8 - era);
     let bits = |eight: &[u8; 8]| ((u64::from_le_bytes(*eight) + carry) >> 7 & EACH).wrapping_mul(GATHER) >> 56;

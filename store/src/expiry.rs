@@ -1,8 +1,8 @@
-//! What reads do with rows and values that have had their time.
+//! Applies the TTL to rows and values at read time.
 //!
-//! A row expires with its newest event. While it lives, its values may be of older ones, and each of them lives as long after its
-//! own: from then on it reads as if it had never been written, as a null or as its default. That is decided as the row is
-//! read, so it does not depend on when its events came.
+//! A row expires with its newest event. A live row can hold values from older events, and each value expires by its own
+//! event time. It then reads as if it had never been written: as null or as its default. Expiry is decided during the
+//! read, so the result does not depend on when the events arrived.
 
 use stoa_protocol::OnExpired;
 use stoa_protocol::read::RowStatus;
@@ -12,24 +12,23 @@ use crate::lane_plan::{FeaturePlace, LanePlan};
 use crate::projector::{Patch, Projector, put_default};
 use crate::times::visit_times;
 
-/// How the rows of a group expire.
+/// The expiry rule of a feature group at one point in time.
 #[derive(Clone, Copy)]
 pub(crate) struct Expiry {
-    /// What has an event time before this has expired.
+    /// Events before this time have expired.
     pub before: i64,
     pub on_expired: OnExpired,
     /// The partition time, at which windows end.
     pub time_us: i64,
 }
 
-/// What became of a row of the answer.
+/// The state of a response row after the TTL check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Aged {
-    /// It lives.
     Lives,
-    /// It has expired, and shows its last values.
+    /// The row has expired and keeps its last values.
     Expired,
-    /// It has expired, and shows nothing.
+    /// The row has expired and its values were cleared.
     Emptied,
 }
 
@@ -40,7 +39,7 @@ impl Expiry {
         Self { before: group.expired_before(time_us), on_expired, time_us }
     }
 
-    /// Marks a row of the answer if it has expired, and takes its values back where the group does not hand them over.
+    /// Marks a response row if it has expired. Also clears its values, unless the feature group serves the last ones.
     #[inline]
     pub fn mark(self, row: &mut [u8]) -> Aged {
         let event_time = i64::from_le_bytes(*row.first_chunk().expect("a row begins with it"));
@@ -57,7 +56,8 @@ impl Expiry {
         }
     }
 
-    /// Takes the values of a row that lives back which have expired, by what the row says of their times.
+    /// Replaces the expired values of a live response row by null or their default. `times` holds the row's per-value
+    /// event times.
     pub fn hide_values(self, times: &[u8], projector: &Projector, row: &mut [u8]) {
         let hide = |value: &Ageing| {
             row[value.to..value.to + value.bytes].fill(0);
@@ -75,30 +75,30 @@ impl Expiry {
                 expired.extend(projector.ageing[first..].iter().take_while(|value| value.feature <= *run.end()));
             }
         };
-        // What cannot be read was found out when the row was taken in, or is said by its checksum.
+        // Malformed times are detected elsewhere: when the row is loaded, or by its checksum.
         let _ = visit_times(times, usize::from(u16::MAX), visit);
         expired.into_iter().for_each(hide);
     }
 }
 
-/// Where a value stands in a row of the answer that may expire before its row does.
+/// The location, in a response row, of a value that can expire before its row does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ageing {
     pub feature: u16,
-    /// Its first byte, and how many it has.
+    /// The offset and size of the value.
     pub to: usize,
     pub bytes: usize,
-    /// The byte with its validity bit, and the bit.
+    /// The offset and mask of its validity bit.
     pub validity: (usize, u8),
 }
 
 impl Ageing {
-    /// Of a feature at a place of the lanes, whose value begins at `to`.
+    /// `to` and `validity_at` are offsets in the response row.
     pub fn new(feature: u16, place: &FeaturePlace, to: usize, validity_at: usize) -> Self {
         Self { feature, to, bytes: bytes_in_row(place.ty), validity: (validity_at, place.validity_mask) }
     }
 
-    /// Whether rows of a plan may have values that are older than they are.
+    /// Whether rows of this plan can hold values that are older than the row.
     pub fn is_in(plan: &LanePlan) -> bool {
         plan.times.is_some()
     }

@@ -1,4 +1,4 @@
-//! What people want to know of a group's rows: how many, how new, how many without values. None of it is replicated state.
+//! Statistics about a feature group's rows: count, recency and null ratios. They are not replicated state.
 
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::facts::RowFacts;
@@ -8,7 +8,7 @@ use crate::PartitionReader;
 use crate::group::Group;
 use crate::row::RowBuffer;
 
-/// The latest times that a replica has seen of a group since its start.
+/// The latest writes to a feature group that this replica has seen since it started.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Latest {
     pub written_us: Option<i64>,
@@ -17,12 +17,12 @@ pub(crate) struct Latest {
     pub hashes: [u64; 3],
 }
 
-/// Tombstones that are passed over for each row that is wanted: a group that was emptied is not walked through.
+/// Limits the rows examined per wanted row, so that sampling does not scan a feature group that is mostly tombstones.
 const TOMBSTONES_A_ROW_MAX: usize = 16;
 
 impl PartitionReader {
-    /// The facts of a group. Nulls are counted in up to `sample` rows, those with the lowest hashes, which says nothing of their values.
-    /// Rows that still lie in the snapshot of the last start are counted, and not looked at.
+    /// Returns the statistics of a feature group. Nulls are counted in up to `sample` rows with the lowest hashes,
+    /// which is independent of their values. Rows that are not hydrated yet are counted but not sampled.
     pub fn facts(&self, id: FeatureGroupId, sample: usize) -> RowFacts {
         let Some(published) = self.shared.published().groups.get(&id).copied() else { return RowFacts::default() };
         let (mut sampled, mut nulls) = (0, Vec::new());
@@ -45,7 +45,7 @@ impl PartitionReader {
         }
     }
 
-    /// Adds the keys of up to `count` rows, those that [`facts`](Self::facts) looks at first.
+    /// Appends the keys of up to `count` rows: the first ones that [`statistics`](Self::statistics) samples.
     pub fn examples(&self, id: FeatureGroupId, count: usize, keys: &mut KeyBlock) {
         self.look_at(id, count, |group, version| {
             let mut key = Vec::new();
@@ -85,7 +85,8 @@ mod tests {
 
     const ROWS: i64 = 4_000;
 
-    /// Every fourth row lacks the first feature, all lack the second, which has a default, and the third. One more was deleted.
+    /// The first feature is null in every fourth row. The second, which has a default, and the third are never written.
+    /// One extra key is deleted.
     fn filled() -> (Partition, PartitionReader, FeatureGroupId) {
         let features = ["some", "by_default", "never"].map(|name| (name, FeatureType::Int64));
         let mut group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features);

@@ -1,4 +1,4 @@
-//! What became of a key: for messages that tell why a row is not there, or why a write changed nothing.
+//! The status of a key, for messages that explain why a row is missing or why a write had no effect.
 
 use stoa_protocol::FeatureGroupId;
 
@@ -8,33 +8,33 @@ use crate::group::Group;
 use crate::index::index_hash;
 use crate::row::RowBuffer;
 
-/// What became of a key, as far as the partition remembers.
+/// Whether a key has a row, a tombstone or neither.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// There is no such row, and none is remembered.
+    /// The key has no row and no tombstone in effect.
     None,
-    /// There is a row.
+    /// The key has a row.
     Row {
         /// Its event time, microseconds since 1970-01-01T00:00:00Z.
         event_time: i64,
     },
-    /// The row was deleted, and nothing that is older than the deletion brings it back yet.
+    /// The key has a tombstone, so events older than the delete are ignored.
     Deleted {
         /// The event time of the deletion.
         event_time: i64,
-        /// The partition's time at which it was applied: the late horizon is counted from here.
+        /// The partition time at which the delete was applied. Tombstone retention counts from here.
         stamp_us: i64,
     },
 }
 
 impl PartitionReader {
-    /// What became of a canonical key in a group, by the time that the partition's log says. Rows that cannot be read, as
-    /// their part of the last snapshot is damaged, count as none: reads say what is wrong with them.
+    /// Returns the status of a canonical key at the partition time. A row in a corrupt part of the last snapshot counts
+    /// as absent; reads report the corruption.
     pub fn fate(&self, group: FeatureGroupId, key: &[u8]) -> Fate {
         self.try_fate(group, key).unwrap_or(Fate::None)
     }
 
-    /// Like [`Self::fate`], but `None` if the key's part of the last snapshot is damaged.
+    /// Like [`Self::key_status`], but returns `None` if the key's part of the last snapshot is corrupt.
     pub fn try_fate(&self, group: FeatureGroupId, key: &[u8]) -> Option<Fate> {
         let time_us = self.time_us();
         let guard = self.shared.epochs.pin(self.home);
@@ -49,7 +49,7 @@ impl PartitionReader {
         let is_there = load_live(&mut version)
             || match group.cold.as_ref().map(|cold| cold.lookup(hash, key)) {
                 Some(Ok(Lookup::Row(row))) => row.lay_out(&group.plan, &mut version).map(|()| true).ok()?,
-                // It may have come into the index after that was asked.
+                // The row may have been hydrated after the first index lookup.
                 Some(Ok(Lookup::Thawed)) => load_live(&mut version),
                 Some(Err(_)) => return None,
                 _ => false,

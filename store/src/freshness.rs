@@ -1,4 +1,4 @@
-//! Samples the event times of stored rows and values, by which freshness targets are judged.
+//! Samples the event times of stored rows and values, to evaluate freshness targets.
 
 use stoa_protocol::freshness::{GroupProbe, GroupTimes, TimeSample};
 

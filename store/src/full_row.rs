@@ -1,4 +1,5 @@
-//! Rows that have a value of every feature, all of fixed width: they go between lanes and snapshots in a few copies.
+//! A fast path for full rows, in which every feature is present and has a fixed width. A few bulk copies convert them
+//! between the memory layout and the snapshot encoding.
 
 use std::ops::Range;
 
@@ -6,22 +7,22 @@ use crate::lane_plan::LanePlan;
 use crate::memory::vec_bytes;
 use crate::row::RowBuffer;
 
-/// Where the validity bits and values of a full row lie.
+/// The locations of the validity bits and values of a full row.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct FullRow {
-    /// The bytes of a row buffer with validity bits, and these bits.
+    /// The offset and mask of each validity byte in a row buffer.
     present: Vec<(u32, u8)>,
-    /// Its values in the order of the schema, neighbours as one.
+    /// The byte ranges of the values in schema order, with adjacent ranges merged.
     spans: Vec<Range<u32>>,
-    /// The validity bits as a snapshot has them.
+    /// The validity bitmap in snapshot encoding.
     validity: Vec<u8>,
     value_bytes: usize,
-    /// Whether some value has not four bytes.
+    /// Whether any value is not 4 bytes wide.
     is_mixed: bool,
 }
 
 impl FullRow {
-    /// `None` if a feature is of variable width, was widened or has a default.
+    /// Returns `None` if any feature has a variable width, was widened or has a default.
     pub fn of(plan: &LanePlan) -> Option<Self> {
         let mut full = Self { validity: vec![0; plan.features.len().div_ceil(8)], ..Self::default() };
         for (feature, (place, step)) in plan.features.iter().zip(&plan.digest_steps).enumerate() {
@@ -41,27 +42,26 @@ impl FullRow {
         Some(full)
     }
 
-    /// Whether a row is full.
     #[inline]
     pub fn is(&self, row: &RowBuffer) -> bool {
         self.present.iter().all(|(at, mask)| row.bytes[*at as usize] & mask == *mask)
     }
 
-    /// The values of a row, neighbours together, if it is full and each has four bytes.
+    /// Returns the runs of adjacent values, if the row is full and every value is 4 bytes wide.
     #[inline]
     pub fn fours<'a>(&self, row: &'a RowBuffer) -> Option<impl Iterator<Item = &'a [[u8; 4]]>> {
         let values = |span: &Range<u32>| row.bytes[span.start as usize..span.end as usize].as_chunks().0;
         (!self.is_mixed && self.is(row)).then(|| self.spans.iter().map(values))
     }
 
-    /// Appends validity and values of a full row as a snapshot has them.
+    /// Appends the validity bitmap and values of a full row in snapshot encoding.
     #[inline]
     pub fn put(&self, row: &RowBuffer, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.validity);
         self.spans.iter().for_each(|span| out.extend_from_slice(&row.bytes[span.start as usize..span.end as usize]));
     }
 
-    /// The way back, if the bytes begin with those of a full row; says whether they do.
+    /// The inverse of [`Self::put`]. Returns false if `bytes` does not start with a full row.
     pub fn get(&self, bytes: &[u8], row: &mut RowBuffer) -> bool {
         let values = bytes.strip_prefix(&self.validity[..]).and_then(|rest| rest.get(..self.value_bytes));
         let Some(mut values) = values else { return false };
@@ -74,7 +74,6 @@ impl FullRow {
         true
     }
 
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         vec_bytes(&self.present) + vec_bytes(&self.spans) + vec_bytes(&self.validity)
     }

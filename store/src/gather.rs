@@ -1,7 +1,8 @@
-//! A multi-get, batch by batch: hash all keys, bring the places of their index near, find candidate rows, bring their
-//! lanes near, compare keys, copy the pieces that were asked for into the rows of the answer. Every step runs over all keys
-//! of a chunk before the next begins, so that cache misses overlap instead of queueing; a chunk goes over the borders of
-//! partitions, which have a key or two each where a read is spread over many of them.
+//! The core of a multi-get, in stages: hash the keys, prefetch their index lines, find candidate rows, prefetch those,
+//! compare the keys, and copy the requested bytes into the response.
+//!
+//! Each stage runs over a whole chunk of keys before the next one starts, so that cache misses overlap. A chunk spans
+//! partitions, because a read over many partitions has only a key or two in each.
 
 mod aggregates;
 
@@ -23,29 +24,29 @@ use crate::projector::{Head, Near, Patch, Projector, put_default};
 use crate::row::RowBuffer;
 use crate::shared::Shared;
 
-/// Keys of a chunk: enough misses at once for any memory, few enough that their lanes stay in the second cache. A bit of a
-/// word for each.
+/// Keys per chunk: enough to saturate memory with concurrent misses, and few enough that their rows stay in L2. A set
+/// of keys fits in one `u128` bitmap.
 const CHUNK_KEYS: usize = u128::BITS as usize;
 
-/// A group in one partition, whose keys are read together with those of others.
+/// One partition's table, whose keys are read together with those of other partitions.
 pub(crate) struct Target<'g> {
     pub group: &'g Group,
-    /// The group's first lane.
+    /// The table's first column group.
     pub heads: &'g Slab,
     pub index: IndexView<'g>,
     pub arena: &'g Arena,
     pub guard: &'g Guard<'g>,
     pub seed: u64,
-    /// The place of its first row in the answer's block.
+    /// The position of its first row in the response block.
     pub first_row: usize,
-    /// How its rows expire; `None` if they do not.
+    /// `None` if rows do not expire.
     pub expiry: Option<Expiry>,
-    /// Whether some of them have not been taken into memory.
+    /// Whether some rows are still only in the snapshot.
     pub is_cold: bool,
 }
 
 impl<'g> Target<'g> {
-    /// A group as it is now; its rows expire by the partition's time.
+    /// Captures the table's current index. Rows expire by the partition time `time_us`.
     #[inline]
     pub fn new(shared: &'g Shared, listed: &'g Listed, guard: &'g Guard<'g>, time_us: i64, first_row: usize) -> Self {
         let group = &*listed.group;
@@ -63,39 +64,39 @@ impl<'g> Target<'g> {
     }
 }
 
-/// One key on its way: a line of the cache and a bit, as each step goes over all of them.
+/// The state of one key's lookup. It takes little more than a cache line, because every stage visits all probes.
 struct Probe<'g> {
     of: &'g Target<'g>,
     key: &'g [u8],
     hash: u64,
-    /// Its segment of the index, from the second step on.
+    /// The key's index segment, set in the second stage.
     place: Place,
-    /// Where its entry is, or the first part of the way to it.
+    /// The first index line to search.
     line: Option<ProbeLine<'g>>,
-    /// The part in lane 0 of a row of this key or, before it is copied, of one that may be.
+    /// The key's row in column group 0. Before the keys are compared, it is only a candidate.
     head: Slot<'g>,
     /// The number of that row.
     row: u32,
-    /// Its place in the answer's block.
+    /// The position of the result in the response block.
     to: u32,
     found: Found,
 }
 
-/// What is known of a key.
+/// The result of a lookup so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
-    /// Nothing, or that there is no row.
+    /// No row has been found.
     Nothing,
-    /// That it was deleted.
+    /// The key has a tombstone.
     Deleted,
-    /// A row in memory or, before it is copied, one that may be.
+    /// A row in memory. Before the keys are compared, it is only a candidate.
     Row,
-    /// A row that has not been taken into memory yet.
+    /// A row that is not hydrated yet.
     Cold,
 }
 
 impl<'g> Probe<'g> {
-    /// Built in its place: a copy from the stack would wait for the stores before it.
+    /// Always inlined, so that the probe is built in place. A copy from the stack would stall on the preceding stores.
     #[inline(always)]
     fn new(of: &'g Target<'g>, key: &'g [u8], to: usize) -> Self {
         let hash = index_hash(of.seed, key);
@@ -104,7 +105,6 @@ impl<'g> Probe<'g> {
         Self { of, key, hash, place, line: None, head: Slot::EMPTY, row: 0, to: to as u32, found: Found::Nothing }
     }
 
-    /// Its segment of the index.
     #[inline(always)]
     fn segment(&self) -> Segment<'g> {
         self.of.index.at(self.place)
@@ -115,7 +115,7 @@ impl<'g> Probe<'g> {
         self.line.expect("the second step finds it for all of a chunk")
     }
 
-    /// Takes a row that may be of the key.
+    /// Records a candidate row.
     #[inline]
     fn take(&mut self, row: u32) {
         (self.row, self.head, self.found) = (row, self.of.heads.slot(row), Found::Row);
@@ -125,7 +125,7 @@ impl<'g> Probe<'g> {
         self.to as usize
     }
 
-    /// Appends what its row in memory says of the times of its values.
+    /// Appends the per-value event times of the row, which must be in memory.
     fn times(&self, out: &mut Vec<u8>) {
         let Target { group, arena, .. } = self.of;
         let place = group.plan.times.filter(|place| self.head.word(FLAGS_AT / 8) as u8 & place.validity_mask != 0);
@@ -139,19 +139,21 @@ impl<'g> Probe<'g> {
     }
 }
 
-/// What a read is made with besides its keys.
+/// The parameters that all chunks of a read share.
 struct Run<'g, 'p> {
     targets: &'g [Target<'g>],
     projector: &'p Projector,
-    /// Whether some rows may not have been taken into memory.
+    /// Whether any target has rows that are not hydrated yet.
     cold: bool,
-    /// Whether some rows expire.
+    /// Whether rows can expire in any target.
     expires: bool,
 }
 
-/// Reads keys of these targets, whose groups have the plan that the projector is for, into the rows of a block; each key comes behind its
-/// target, and before its place in the block. What is too large fails by itself: the answer is the errors, by target. With `failures_max`
-/// of them it ends.
+/// Reads keys into the rows of `block`. Each item of `keys` is a target, a key and a position in the block. All targets
+/// must have the plan that `projector` was compiled for.
+///
+/// A target fails on its own, for example if its values are too large. Returns the errors with their target numbers,
+/// and stops early after `failures_max` errors.
 pub(crate) fn gather<'g>(
     targets: &'g [Target<'g>],
     mut keys: impl Iterator<Item = (&'g Target<'g>, &'g [u8], usize)>,
@@ -180,7 +182,7 @@ pub(crate) fn gather<'g>(
 }
 
 impl<'g> Run<'g, '_> {
-    /// Takes a chunk, whose keys have been hashed, to its end.
+    /// Runs all stages after hashing on one chunk, and clears it.
     fn chunk(&self, chunk: &mut Vec<Probe<'g>>, block: &mut BlockWriter<'_>, heap: &mut Heap<'g>) {
         fetch(chunk, self.projector, block);
         let mut cold = Vec::new();
@@ -200,29 +202,30 @@ impl<'g> Run<'g, '_> {
         chunk.clear();
     }
 
-    /// The place of a target among all.
+    /// The position of a target in `targets`.
     fn number(&self, target: &Target<'g>) -> usize {
         self.targets.iter().position(|of| std::ptr::eq(of, target)).expect("a probe is of one of them")
     }
 }
 
-/// Finds the rows of a chunk, whose keys have been hashed, and copies what is wanted of them.
+/// Finds the rows for a chunk of hashed keys and copies the requested bytes.
 ///
-/// What asks for the lines of many keys is a loop of its own that does nothing else. An instruction that asks does not retire
-/// before its address has been translated; beyond the reach of the translation caches that takes as long as memory does, and only what lies close
-/// behind it in the program goes on meanwhile. So the more of them lie close together, the more wait at once.
+/// Each round of prefetches is a separate loop that does nothing else. A prefetch instruction cannot retire before its
+/// address is translated. After a TLB miss that takes as long as a memory access, and only the instructions close
+/// behind it execute meanwhile. Placing prefetches close together therefore lets more of them overlap.
 fn fetch(chunk: &mut [Probe<'_>], projector: &Projector, block: &mut BlockWriter<'_>) {
-    // A loop of its own, too: the directory of many rows does not fit the first cache, and its entries have come meanwhile.
+    // This is a separate loop too: a large directory does not fit in L1, and the entries prefetched during hashing have
+    // arrived by now.
     chunk.iter_mut().for_each(|probe| {
         probe.place = probe.of.index.place(probe.hash);
         probe.line = Some(probe.segment().first_line(probe.hash));
     });
     chunk.iter().for_each(|probe| probe.line().prefetch());
-    // The places of keys that may have more than one row, and of those whose first line is full and has none.
+    // Bitmaps of the keys with several candidate rows, and of those whose first line is full and has no candidate.
     let (mut several, mut behind): (u128, u128) = (0, 0);
     for (at, probe) in chunk.iter_mut().enumerate() {
         match probe.line().first(probe.hash) {
-            // Nearly always the one, and nearly always the only one.
+            // The first candidate is almost always the right row, and the only one.
             First::Row(row, more) => {
                 probe.take(row);
                 several |= u128::from(more) << at;
@@ -254,7 +257,7 @@ fn fetch(chunk: &mut [Probe<'_>], projector: &Projector, block: &mut BlockWriter
         rows.for_each(|row| bring_near(probe.of.group, row, &projector.near));
     }
     match projector.single() {
-        // By far the most frequent, and all that the loop does besides comparing keys.
+        // This is by far the most common case, so it gets a loop that only compares keys and copies one range.
         Some(single) => for_each_row(chunk, block, |probe, out| {
             begin(projector.head, probe.head, out);
             single.run(probe.head, out);
@@ -263,10 +266,10 @@ fn fetch(chunk: &mut [Probe<'_>], projector: &Projector, block: &mut BlockWriter
     }
 }
 
-/// Finds out which of the rows that may be a key's are, and copies those, into their rows of the block.
+/// Compares each key with its candidate row, and copies the matching rows into the block.
 #[inline(always)]
 fn for_each_row<'g>(chunk: &mut [Probe<'g>], block: &mut BlockWriter<'_>, copy: impl Fn(&Probe<'g>, &mut [u8])) {
-    // All have one plan, and so their keys at one place.
+    // All targets have the same plan, so their keys are at the same offset.
     let Some(any) = chunk.first().map(|probe| probe.of.group) else { return };
     for probe in chunk.iter_mut().filter(|probe| probe.found == Found::Row) {
         if !any.is_key_of(probe.head, probe.key, probe.of.arena) && !find_behind(probe) {
@@ -280,19 +283,18 @@ fn for_each_row<'g>(chunk: &mut [Probe<'g>], block: &mut BlockWriter<'_>, copy: 
     }
 }
 
-/// Takes the first row that may be a key's from behind its first line, which is full.
+/// Finds the first candidate row for a key whose first index line is full.
 fn take_behind(probe: &mut Probe<'_>) {
     if let Some((_, row)) = probe.segment().find(probe.hash, |_| true) {
         probe.take(row);
     }
 }
 
-/// Asks for these parts of a row to be brought near.
 fn bring_near(group: &Group, row: u32, parts: &[Near]) {
     parts.iter().for_each(|near| group.lanes[near.lane].slot(row).prefetch(near.first, near.last));
 }
 
-/// Finds the row of a key among all entries that may be its.
+/// Finds a key's row among all candidates, after the first one did not match.
 #[cold]
 fn find_behind(probe: &mut Probe<'_>) -> bool {
     let Target { group, arena, .. } = probe.of;
@@ -305,8 +307,8 @@ fn find_behind(probe: &mut Probe<'_>) -> bool {
 }
 
 impl<'g> Run<'g, '_> {
-    /// Marks the rows of a chunk that have expired, and takes values back that have. A pass of its own over rows that have just
-    /// been written: groups whose rows live for ever do without it.
+    /// Marks the expired rows of a chunk and clears expired values. It is a separate pass over rows that were just
+    /// written, so feature groups without expiry skip it.
     fn expire(&self, chunk: &mut [Probe<'g>], cold: &[Option<ColdRow<'g>>], block: &mut BlockWriter<'_>) {
         let mut times = Vec::new();
         for (at, probe) in chunk.iter_mut().enumerate().filter(|(_, probe)| probe.is_found()) {
@@ -325,13 +327,13 @@ impl<'g> Run<'g, '_> {
                     }
                 }
                 Aged::Expired => {}
-                Aged::Emptied => probe.found = Found::Nothing, // nothing of it goes into the heap
+                Aged::Emptied => probe.found = Found::Nothing, // its values are not added to the heap
             }
         }
     }
 
-    /// Looks for the keys that the indices do not know among the rows that have not been taken into memory. The answer is these
-    /// rows, by the places of their keys in the chunk.
+    /// Searches the mapped rows for the keys that the index did not contain. Returns the rows found, indexed like the
+    /// chunk.
     fn look_into_cold(
         &self,
         chunk: &mut [Probe<'g>],
@@ -352,7 +354,8 @@ impl<'g> Run<'g, '_> {
                     (probe.found, *cold_row) = (Found::Cold, Some(row));
                 }),
                 Ok(Lookup::Thawed) => {
-                    // The index was asked before its rows came there, and its directory may be another one by now.
+                    // The index lookup happened before these rows were hydrated, and the directory may have been
+                    // replaced since.
                     let segment = group.index.view(guard).segment(probe.hash);
                     let found = segment.find(probe.hash, |row| group.is_key(row, probe.key, arena));
                     let found = found.map(|(_, row)| (row, group.lanes[0].slot(row)));
@@ -375,7 +378,7 @@ impl<'g> Run<'g, '_> {
     }
 }
 
-/// [`copy`] of a row that was laid out from a chunk.
+/// Like [`copy`], for a row that was decoded from a snapshot chunk.
 fn copy_cold(plan: &LanePlan, version: &RowBuffer, projector: &Projector, out: &mut [u8]) {
     out[..8].copy_from_slice(&version.event_time().to_le_bytes());
     out[STATUS_AT] = RowStatus::Found as u8;
@@ -394,8 +397,8 @@ fn copy_cold(plan: &LanePlan, version: &RowBuffer, projector: &Projector, out: &
     });
 }
 
-/// Copies what is wanted of a row, whose part in lane 0 is `head`; places of variable values get the references that stand in
-/// the lanes.
+/// Copies the requested bytes of a row, whose slot in column group 0 is `head`. Variable-width values are copied as
+/// references, which are resolved later.
 #[inline]
 fn copy(group: &Group, row: u32, head: Slot<'_>, projector: &Projector, out: &mut [u8]) {
     begin(projector.head, head, out);
@@ -408,12 +411,12 @@ fn copy(group: &Group, row: u32, head: Slot<'_>, projector: &Projector, out: &mu
     }
 }
 
-/// Event time, status and the first validity bits of a row, whose part in lane 0 is `head`.
+/// Writes the event time, status and first validity bits of a row, whose slot in column group 0 is `head`.
 #[inline(always)]
 fn begin(own: Head, head: Slot<'_>, out: &mut [u8]) {
     let (event_time, rest) = out.split_first_chunk_mut().expect("a row begins with it");
     *event_time = head.word(EVENT_TIME_AT / 8).to_le_bytes();
-    // Status and validity bits, and zeros where values follow, which are written over these.
+    // The word holds the status and validity bits, followed by zeros that the values overwrite.
     let word = head.word(FLAGS_AT / 8) >> own.shift & own.mask;
     match rest.first_chunk_mut() {
         Some(eight) => *eight = word.to_le_bytes(),
@@ -421,7 +424,7 @@ fn begin(own: Head, head: Slot<'_>, out: &mut [u8]) {
     }
 }
 
-/// What is to be done with a row of which all has been copied that can be.
+/// The slow path after the plain copies: widens values, masks validity bits and applies patches.
 #[inline(never)]
 fn finish(group: &Group, row: u32, projector: &Projector, out: &mut [u8]) {
     widen_narrow(projector, out, |lane, from, bytes| group.lanes[lane].slot(row).copy(from, bytes));
@@ -429,7 +432,7 @@ fn finish(group: &Group, row: u32, projector: &Projector, out: &mut [u8]) {
     patch(projector, out, |lane, from, bytes| group.lanes[lane].slot(row).copy(from, bytes));
 }
 
-/// Widens what lies in the lanes in a storage; `read` reads the bytes of the row from a byte of a lane on.
+/// Widens values that are stored with reduced precision. `read` takes a column group, an offset and an output buffer.
 fn widen_narrow(projector: &Projector, out: &mut [u8], read: impl Fn(usize, usize, &mut [u8])) {
     for value in &projector.narrow {
         let to = &mut out[value.to..value.to + value.wide_bytes];
@@ -437,14 +440,14 @@ fn widen_narrow(projector: &Projector, out: &mut [u8], read: impl Fn(usize, usiz
     }
 }
 
-/// Takes the validity bits of features away that were not asked for.
+/// Clears the validity bits of features that were not requested.
 fn hide(projector: &Projector, out: &mut [u8]) {
     let validity = &mut out[VALIDITY_AT..VALIDITY_AT + projector.mask.len()];
     validity.iter_mut().zip(&projector.mask).for_each(|(bits, mask)| *bits &= mask);
 }
 
-/// Fills in what a row has at the places of an earlier schema, and the defaults of what was never written; `read` reads the
-/// bytes of the row from a byte of a lane on.
+/// Fills in values that the row still stores in an earlier type, and the defaults of values that were never written.
+/// `read` takes a column group, an offset and an output buffer.
 fn patch(projector: &Projector, out: &mut [u8], read: impl Fn(usize, usize, &mut [u8])) {
     let has = |lane: usize, byte: usize, mask: u8| {
         let mut bits = [0];
@@ -469,18 +472,17 @@ fn patch(projector: &Projector, out: &mut [u8], read: impl Fn(usize, usize, &mut
     }
 }
 
-/// How far the heap of a block has come.
+/// Progress in filling a block's heap of variable-width values.
 struct Heap<'g> {
     /// The target whose values are being added.
     target: *const Target<'g>,
-    /// The bytes that were there before them.
+    /// The heap size before that target's values.
     began_at: usize,
     failed: Vec<(usize, ErrorBody)>,
 }
 
 impl<'g> Run<'g, '_> {
-    /// Adds the values of variable width of a chunk; those of rows that have not been taken into memory are in `cold`, if there
-    /// are any.
+    /// Appends the variable-width values of a chunk to the heap. `mapped` holds the rows that are not hydrated, if any.
     fn fill_heap(
         &self,
         chunk: &[Probe<'g>],
@@ -505,7 +507,7 @@ impl<'g> Run<'g, '_> {
             let cold_row = cold.get(at).and_then(Option::as_ref);
             for &at in &projector.references {
                 let reference = reference(&block.row_mut(to)[at..at + 8]);
-                // A null and an empty value are the reference 0, and the same in the answer.
+                // Null and empty values are both reference 0, which is also their encoding in the response.
                 if reference.len() > 0 {
                     block.set_variable(to, at, |heap| match cold_row {
                         Some(row) => heap.extend_from_slice(row.value(reference)),
@@ -526,7 +528,7 @@ impl<'g> Run<'g, '_> {
     }
 }
 
-/// An answer must fit a frame: what cannot is refused before its memory is taken.
+/// Rejects a response that would not fit in a frame, before its memory is allocated.
 pub(crate) fn check_answer_bytes(bytes: usize) -> Result<(), ErrorBody> {
     if bytes <= FRAME_BYTES_MAX {
         return Ok(());
@@ -571,7 +573,7 @@ mod tests {
         let guard = shared.epochs.pin(0);
         let group = shared.groups.load(&guard).get(&FeatureGroupId(1)).unwrap();
         let index = group.index.view(&guard);
-        // A reader that has come as far as this; then all rows are taken in, and the directory is replaced some times.
+        // The reader pauses here, while all rows are hydrated and the directory is replaced several times.
         while restored.thaw(100).unwrap() {}
         let keys = keys.range(0, keys.len());
         let (arena, seed) = (&*shared.arena, shared.seed);

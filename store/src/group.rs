@@ -1,4 +1,10 @@
-//! A group of a partition as readers see it.
+//! A table stores the rows of one feature group in one partition. It has a single writer and lock-free readers.
+//!
+//! Row versions are immutable. The writer builds a new version, stores it under a free row number and publishes that
+//! number in the index. The old number is reused once no reader can hold it.
+//!
+//! This module does not know about the log, writer sessions or responses. Start at [`Table`] for the readers' view, and
+//! at [`writer`] for updates.
 
 use std::sync::Arc;
 
@@ -14,10 +20,11 @@ use crate::lanes::{Slab, Slot};
 use crate::memory::{ARC_BYTES, definition_bytes, vec_bytes};
 use crate::row::RowBuffer;
 
-/// How many rows ahead a look through rows asks for their heads.
+/// The prefetch distance, in rows, of a scan over row headers.
 const SWEEP_AHEAD: usize = 16;
 
-/// One definition of a group and where its rows lie. Another definition is another one of these over the same lanes.
+/// One schema version of a table, as readers see it. A schema change creates a new `Table` that shares the existing
+/// column groups.
 pub(crate) struct Group {
     pub definition: FeatureGroup,
     pub key_types: Vec<KeyType>,
@@ -25,12 +32,12 @@ pub(crate) struct Group {
     pub aggregates: Option<Arc<Layout>>,
     pub lanes: Vec<Arc<Slab>>,
     pub index: Arc<Index>,
-    /// Rows that have not been taken in from the snapshot of the last start; see [`crate::cold`].
+    /// The rows that have not been hydrated from the startup snapshot; see [`mapped`].
     pub cold: Option<Arc<Cold>>,
 }
 
 impl Group {
-    /// A new group without rows, with its columns in lanes of up to so many bytes, in this order.
+    /// Creates an empty table. Features are packed in `order` into column groups of up to `column_group_bytes_max`.
     pub fn new(definition: FeatureGroup, index: Arc<Index>, lane_bytes_max: usize, order: &[usize]) -> Self {
         let plan = LanePlan::new(&definition, lane_bytes_max, order);
         let lanes = plan.strides.iter().map(|stride| Arc::new(Slab::new(*stride))).collect();
@@ -38,14 +45,15 @@ impl Group {
         Self { key_types: definition.entity.key_types(), definition, plan, aggregates, lanes, index, cold: None }
     }
 
-    /// The group with a definition that follows its own, for rows up to number `rows`, which have nothing in new lanes. No row is
-    /// cold.
+    /// Returns the table with a newer schema. The first `rows` row numbers are null in the new column groups. All rows
+    /// must be hydrated.
     pub fn extended(&self, definition: FeatureGroup, rows: u32) -> Self {
         let plan = self.plan.extended(&definition);
         Self { cold: None, ..self.laid_out(definition, plan, rows) }
     }
 
-    /// The group with a place for the times of values, which rows up to number `rows` do not have, nor those that are cold.
+    /// Returns the table with a column group for per-value event times. The first `rows` row numbers and the mapped
+    /// rows do not use it.
     pub fn with_times(&self, rows: u32) -> Self {
         self.laid_out(self.definition.clone(), self.plan.with_times(&self.definition), rows)
     }
@@ -63,13 +71,13 @@ impl Group {
         Self { key_types, definition, plan, aggregates: self.aggregates.clone(), lanes, index, cold }
     }
 
-    /// Bytes of what it is made of, behind an `Arc`: neither rows nor index.
+    /// The memory of this structure behind an `Arc`, in bytes, without rows and index.
     pub fn bytes(&self) -> usize {
         let lanes = vec_bytes(&self.lanes) + self.lanes.len() * (ARC_BYTES + size_of::<Slab>());
         ARC_BYTES + size_of::<Self>() + self.parts_bytes() + lanes
     }
 
-    /// The part of that which goes when another definition takes its place.
+    /// The part of [`Self::bytes`] that is freed when a new `Table` replaces this one.
     pub fn replaced_bytes(&self) -> usize {
         ARC_BYTES + size_of::<Self>() + self.parts_bytes() + vec_bytes(&self.lanes)
     }
@@ -78,7 +86,7 @@ impl Group {
         definition_bytes(&self.definition) + vec_bytes(&self.key_types) + self.plan.bytes()
     }
 
-    /// Reads a version of a row from all lanes.
+    /// Reads a row from all column groups.
     pub fn load(&self, row: u32, out: &mut RowBuffer) {
         out.bytes.resize(self.plan.row_bytes(), 0);
         for (lane, &start) in self.lanes.iter().zip(&self.plan.starts) {
@@ -86,19 +94,18 @@ impl Group {
         }
     }
 
-    /// Writes a version of a row to all lanes. For the writer, to a row number that nobody can reach.
+    /// Writes a row to all column groups. Only the writer may call this, for a row number that no reader can reach.
     pub fn store(&self, row: u32, version: &RowBuffer) {
         for (lane, &start) in self.lanes.iter().zip(&self.plan.starts) {
             lane.write(row, &version.bytes[start..start + lane.stride()]);
         }
     }
 
-    /// Whether a row is of this key.
     pub fn is_key(&self, row: u32, key: &[u8], arena: &Arena) -> bool {
         self.is_key_of(self.lanes[0].slot(row), key, arena)
     }
 
-    /// The same of a row that has been found in lane 0.
+    /// Like [`Self::is_key`], given the row's slot in column group 0.
     #[inline(always)]
     pub fn is_key_of(&self, head: Slot<'_>, key: &[u8], arena: &Arena) -> bool {
         let place = self.plan.key;
@@ -108,8 +115,8 @@ impl Group {
         }
     }
 
-    /// Those of these rows that a sweep at a time may remove: rows that have been expired for the late horizon, and
-    /// tombstones past it.
+    /// Selects the rows that a sweep at `time_us` may remove: tombstones past their retention, and rows that have been
+    /// expired for that long.
     pub fn removable<'a>(&'a self, rows: &'a [u32], time_us: i64) -> impl Iterator<Item = u32> + 'a {
         let before = self.definition.removable_before(time_us);
         self.filter_by_time(rows, move |event_us, deleted_us| match deleted_us {
@@ -154,7 +161,7 @@ impl Group {
         }
     }
 
-    /// Gives the key of a row to `look`.
+    /// Calls `visit` with the key of a row.
     pub fn with_key<T>(&self, row: u32, arena: &Arena, look: impl FnOnce(&[u8]) -> T) -> T {
         let (place, mut buffer) = (self.plan.key, [0; KEY_BUFFER_BYTES]);
         if let Some(key) = buffer.get_mut(..place.width).filter(|_| place.inline) {
@@ -166,13 +173,12 @@ impl Group {
         look(&key)
     }
 
-    /// Asks for the key of a row, or the reference to it, to be brought near.
+    /// Prefetches a row's key, or its reference if the key is in the arena.
     pub fn prefetch_key(&self, row: u32) {
         let place = self.plan.key;
         self.lanes[0].prefetch(row, place.offset, place.width);
     }
 
-    /// Asks for a row to be brought near.
     #[inline]
     pub fn prefetch_row(&self, row: u32) {
         self.lanes.iter().for_each(|lane| lane.prefetch(row, 0, lane.stride()));
@@ -185,10 +191,10 @@ impl Group {
     }
 }
 
-/// Bytes of the longest key that lies in its row: eight columns of integers, each with a tag.
+/// The size of the longest inline key: eight integer columns, each with a tag byte.
 const KEY_BUFFER_BYTES: usize = 8 * 9;
 
-/// The reference that a key's place in lane 0 holds.
+/// Decodes an arena reference from its eight bytes.
 pub(crate) fn reference(bytes: &[u8]) -> ArenaRef {
     ArenaRef(u64::from_le_bytes(bytes.try_into().expect("a reference has eight bytes")))
 }

@@ -1,4 +1,4 @@
-//! A group of a partition as the writer sees it: row numbers, versions of rows and what they come to.
+//! The writer's side of a table: allocates row numbers, publishes row versions, and maintains the digest and counts.
 
 mod apply;
 mod import;
@@ -31,32 +31,31 @@ use crate::space::Space;
 use crate::sweep::Sweep;
 use crate::times::Whole;
 
-/// Logical bytes of a row besides key and values: event time, sequence, flags, its share of the index.
+/// The logical size of a row without key and values: event time, sequence, flags and its share of the index.
 const ROW_LOGICAL_BYTES: u64 = 32;
 
-/// What it costs to move a row, beside looking at one.
+/// The cost of moving a row, relative to examining one.
 const MOVE_COST: usize = 8;
 
-/// The writer's half of a group.
 pub(crate) struct GroupWriter {
     pub group: Arc<Group>,
-    /// What rows say that say nothing of their times.
+    /// The event times implied by rows that store no per-value times.
     pub whole: Whole,
     pub index: IndexWriter,
     pub digest: GroupDigest,
     numbers: Numbers,
     rows: u64,
     tombstones: u64,
-    /// Rows that say when their values were written.
+    /// The number of rows that store per-value event times.
     timed: u64,
-    /// Bytes of keys and of values of variable length.
+    /// The total length of keys and variable-length values.
     variable_bytes: u64,
-    /// Bytes of the slots of those that lie in the arena.
+    /// The total size of the arena slots that hold them.
     arena_bytes: u64,
-    /// Of the features of variable width, in their order.
+    /// One for each variable-width feature, and one for the per-value event times.
     dictionaries: Vec<Dictionary>,
     dictionary_bytes: usize,
-    /// What is left to take in from a snapshot.
+    /// `None` once all rows are in memory.
     pub thaw: Option<Box<Thaw>>,
     pub changes: Changes,
     pub eras: Eras,
@@ -64,16 +63,16 @@ pub(crate) struct GroupWriter {
     new: RowBuffer,
     scratch: Scratch,
     times: Vec<u8>,
-    /// The state of aggregates that the next version gets.
+    /// The aggregate state to store in the next row version.
     next_state: Option<ArenaRef>,
-    /// The memory as it was when it was accounted for last, and whether it may differ by now.
+    /// The last memory report that was added to the partition's total, and whether it may be outdated.
     accounted: MemoryReport,
     pub stale: bool,
     pub latest: Latest,
 }
 
 impl GroupWriter {
-    /// A group without rows, in the partition that has this in common.
+    /// Creates an empty table with the partition's options.
     pub fn new(definition: FeatureGroup, shared: &Shared) -> Self {
         let index = IndexWriter::new(definition.id, shared.segment_entries_max);
         let order = shared.lane_orders.of(definition.id, definition.features.len());
@@ -110,8 +109,8 @@ impl GroupWriter {
         self.group.definition.id
     }
 
-    /// Takes a definition that follows the one that stands, by the command at `index`. All rows are in memory, and none is
-    /// touched, so it takes as long with many as with none.
+    /// Applies the schema change at `index`. All rows must be hydrated. No row is rewritten, so the cost does not
+    /// depend on their number.
     pub fn extend(&mut self, definition: FeatureGroup, index: LogIndex, rule: Rule) {
         self.stale = true;
         let known = match self.rows == 0 || (rule == Rule::ByRow && self.knows_all()) {
@@ -121,29 +120,29 @@ impl GroupWriter {
         self.whole = Whole::new(&definition, known);
         self.group = Arc::new(self.group.extended(definition, self.numbers.end()));
         self.add_dictionaries();
-        // The bytes of every row in a snapshot are others now.
+        // The snapshot encoding of every row has changed.
         self.forget_changes(index);
     }
 
-    /// Nothing is kept of a snapshot from before `index`.
+    /// Prevents later snapshots from reusing any chunk from before `index`.
     pub fn forget_changes(&mut self, index: LogIndex) {
         (self.changes, self.eras) = (Changes::new(index), Eras::after(index));
         self.stale = true;
     }
 
-    /// Gives the group a place for the times of values.
+    /// Adds a column group for per-value event times.
     pub fn add_times(&mut self) {
         self.stale = true;
         self.group = Arc::new(self.group.with_times(self.numbers.end()));
         self.add_dictionaries();
     }
 
-    /// Whether rows without times know all features there are.
+    /// Whether rows without per-value times were written with all current features.
     pub fn knows_all(&self) -> bool {
         usize::from(self.whole.known) == self.group.definition.features.len()
     }
 
-    /// The hash of the definition, and of what rows without times say.
+    /// The hash of the definition and of the implicit event times.
     pub fn definition_digest(&self) -> u128 {
         definition_digest(&self.group.definition, self.whole.known)
     }
@@ -152,7 +151,7 @@ impl GroupWriter {
         self.dictionaries.resize_with(self.group.plan.dictionaries, Dictionary::default);
     }
 
-    /// Makes a new group that of a snapshot's table, whose rows are in `cold`. As of `index`, nothing has changed.
+    /// Initializes an empty table from a snapshot at `index`, given its summary and its mapped rows.
     pub fn begin_cold(&mut self, space: &mut Space, table: &GroupTable, cold: Cold, index: LogIndex) {
         let rows = table.rows.saturating_add(table.tombstones).min(cold.rows_max());
         self.index.expect(rows, &mut space.trash);
@@ -179,7 +178,8 @@ impl GroupWriter {
         self.forget_changes(index);
     }
 
-    /// Takes in a row that was laid out from a chunk, and whose key is not there. Digest and counts have it already.
+    /// Inserts a row decoded from a snapshot chunk, whose key is not in the index. The digest and counts already
+    /// include it.
     pub fn add_cold(&mut self, space: &mut Space, row: ColdRow<'_>, hash: u64, version: &mut RowBuffer) {
         self.stale = true;
         let group = self.group.clone();
@@ -195,7 +195,7 @@ impl GroupWriter {
         std::mem::swap(&mut self.new, version);
     }
 
-    /// What the table of a snapshot says of the group, but for its chunks.
+    /// The table's summary for a snapshot trailer, without chunks and runs.
     pub fn table(&self) -> GroupTable {
         GroupTable {
             id: self.id(),
@@ -211,7 +211,7 @@ impl GroupWriter {
         }
     }
 
-    /// Logical bytes of so many average rows.
+    /// The logical size of `rows` average rows.
     pub fn logical_bytes_of(&self, rows: u64) -> u64 {
         rows * self.logical_bytes().div_ceil((self.rows + self.tombstones).max(1))
     }
@@ -220,16 +220,16 @@ impl GroupWriter {
         (self.rows + self.tombstones) * row_logical_bytes(&self.group.definition) + self.variable_bytes
     }
 
-    /// Rows in memory: all but those that are cold.
+    /// The number of rows and tombstones, without those that are not hydrated yet.
     fn rows_in_memory(&self) -> u64 {
         self.rows + self.tombstones - self.thaw.as_deref().map_or(0, Thaw::left)
     }
 
-    /// Removes what a sweep removes, by the command at `index`, and says how much that was. The rows of its range are in memory.
+    /// Applies the sweep at `index` and returns the number of rows removed. Its hash range must be hydrated.
     ///
-    /// 1. Finds the rows, and puts those first that every replica puts first.
-    /// 2. Replaces the segments that have them: readers that come now do not find them.
-    /// 3. Accounts for the change, and takes row numbers, values and keys out of use.
+    /// 1. Finds the rows, and sorts them so that every replica selects the same ones.
+    /// 2. Replaces their index segments, so that new readers do not find them.
+    /// 3. Updates the digest and counts, and retires the row numbers, values and keys.
     pub fn sweep(&mut self, space: &mut Space, sweep: &Sweep, index: LogIndex) -> u32 {
         let rows = self.removable(space, sweep);
         let (group, arena, seed) = (self.group.clone(), space.arena.shared().clone(), space.seed);
@@ -253,7 +253,7 @@ impl GroupWriter {
         rows.len() as u32
     }
 
-    /// The rows and tombstones in memory that have a time after this one.
+    /// The rows and tombstones in memory whose event time or delete time is after `time_us`.
     pub fn rows_after(&self, time_us: i64) -> Vec<u32> {
         let is_later = |event_us, deleted_us| event_us > time_us || deleted_us > Some(time_us);
         let mut found = Vec::new();
@@ -264,7 +264,7 @@ impl GroupWriter {
         found
     }
 
-    /// What a sweep removes: hash, key and row, by hash and key.
+    /// The hash, key and number of each row that a sweep removes, ordered by hash and key.
     fn removable(&self, space: &Space, sweep: &Sweep) -> Vec<(u64, Vec<u8>, u32)> {
         let (group, arena) = (&self.group, space.arena.shared());
         let mut found = Vec::new();
@@ -284,7 +284,7 @@ impl GroupWriter {
         found
     }
 
-    /// Adds a row of a snapshot, whose key is not there.
+    /// Inserts a row from a format 1 snapshot. Its key must not be in the index.
     pub fn restore_row(&mut self, space: &mut Space, key: &[u8], hash: u64, row: &RestoredRow<'_, '_>) {
         self.stale = true;
         let group = self.group.clone();
@@ -313,7 +313,7 @@ impl GroupWriter {
         self.publish(space, hash, None, Era::NONE);
     }
 
-    /// A slot of the arena that holds the value of a feature: one that has it already, or a new one.
+    /// Stores a variable-width value in the arena, sharing an existing slot if the dictionary has one.
     fn put_value(&mut self, space: &mut Space, dictionary: usize, bytes: &[u8]) -> ArenaRef {
         let seed = space.seed;
         let (reference, new) = self.ask(dictionary, |dictionary| dictionary.put(bytes, seed, &mut space.arena));
@@ -323,7 +323,7 @@ impl GroupWriter {
         reference
     }
 
-    /// Takes the value of a feature out of a version that is out of reach from now on.
+    /// Drops a reference held by a row version that new readers can no longer reach.
     fn retire_value(&mut self, space: &mut Space, dictionary: usize, reference: ArenaRef) {
         if self.ask(dictionary, |dictionary| dictionary.retire(reference, space.seed, space.arena.shared())) {
             self.arena_bytes -= reference.slot_bytes() as u64;
@@ -331,7 +331,7 @@ impl GroupWriter {
         }
     }
 
-    /// Asks a dictionary, and accounts for what it has grown by.
+    /// Runs an operation on a dictionary and accounts for the change in its size.
     fn ask<R>(&mut self, dictionary: usize, question: impl FnOnce(&mut Dictionary) -> R) -> R {
         let dictionary = &mut self.dictionaries[dictionary];
         let before = dictionary.bytes();
@@ -355,7 +355,7 @@ impl GroupWriter {
         }
     }
 
-    /// Takes a version out of, or into, digest and counts.
+    /// Subtracts the old version from the digest and counts, or adds the new one.
     fn account(&mut self, space: &Space, key: &[u8], side: Side) {
         let group = &*self.group;
         let version = match side {
@@ -385,7 +385,7 @@ impl GroupWriter {
         }
     }
 
-    /// Stores the new version and lets readers see it.
+    /// Stores the new version and makes it visible to readers.
     fn publish(&mut self, space: &mut Space, hash: u64, found: Option<Found>, era: Era) {
         let row = self.allocate();
         self.eras.set(row, era);
@@ -411,24 +411,24 @@ impl GroupWriter {
         })
     }
 
-    /// Takes a row number back that nobody reads any more.
+    /// Frees a row number that no reader can still hold.
     pub fn free(&mut self, row: u32) {
         self.stale = true;
         self.numbers.give_back(row);
     }
 
-    /// Takes a segment of the index back that nobody looks at any more.
+    /// Frees an index segment that no reader can still hold.
     pub fn free_segment(&mut self, place: Place) {
         self.stale = true;
         self.index.free(place);
     }
 
-    /// Whether so much is free, of so many bytes at the least, that it is worth to move rows or segments of the index.
+    /// Whether the rows or the index are fragmented enough to compact, with at least `bytes_min` to reclaim.
     pub fn is_worth_moving(&self, bytes_min: usize) -> bool {
         self.are_rows_worth_moving(bytes_min) || (self.thaw.is_none() && self.index.is_worth_walking(bytes_min))
     }
 
-    /// Whether segments of the index are to merge. While rows are cold the index waits for them as it is.
+    /// Whether index segments should be merged. During hydration, the index keeps its size for the rows still to come.
     pub fn is_index_sparse(&self, bytes_min: usize) -> bool {
         self.thaw.is_none() && self.index.is_sparse(bytes_min)
     }
@@ -437,7 +437,7 @@ impl GroupWriter {
         self.numbers.is_worth(self.group.plan.row_bytes(), bytes_min)
     }
 
-    /// Draws borders if rows or segments are to move so that memory can go back, of so many bytes at the least.
+    /// Sets compaction boundaries for the rows and the index, where at least `bytes_min` can be reclaimed.
     pub fn begin_moving(&mut self, bytes_min: usize) {
         self.stale = true;
         if self.are_rows_worth_moving(bytes_min) {
@@ -448,22 +448,22 @@ impl GroupWriter {
         }
     }
 
-    /// Whether rows or segments that were to move have not all been given back.
+    /// Whether some rows or segments above a compaction boundary have not been freed yet.
     pub fn is_moving(&self) -> bool {
         self.numbers.is_moving() || self.index.is_moving()
     }
 
-    /// Whether something of the group may lie in the arena.
+    /// Whether the table can store keys or values in the arena.
     pub fn has_values_apart(&self) -> bool {
         !self.group.plan.variable.is_empty() || !self.group.plan.key.inline
     }
 
-    /// Moves what is to move of one segment of the index, that of the hash `from`. Gives what that cost, counted in rows that
-    /// are looked at, and the hash of the next segment, if there is one.
+    /// Compacts the index segment of the hash `from`, and its rows. Returns the cost, in units of examined rows, and
+    /// the first hash of the next segment, if any.
     ///
-    /// 1. The segment itself moves if it lies beyond the border of segments, or merges with others into one.
-    /// 2. Then those of its rows do that lie beyond their border, or that have values beyond theirs if `values` says that there
-    ///    are such. A row moves as an update does: a whole new version that says the same.
+    /// 1. The segment merges with its neighbors, or moves if it is above the index's boundary.
+    /// 2. Its rows move if they are above the row boundary or, when `values` says so, if they have arena values above
+    ///    theirs. A row moves like an update, as a new version with the same content.
     pub fn move_segment(&mut self, space: &mut Space, from: u64, values: Values) -> (usize, Option<u64>) {
         self.stale = true;
         let mut cost = 1;
@@ -534,7 +534,8 @@ impl GroupWriter {
         true
     }
 
-    /// Gives memory of rows or segments back beyond their border, up to so many bytes; says how many.
+    /// Returns up to `bytes_max` of drained rows or segments to the operating system. Returns the number of bytes
+    /// released.
     pub fn release(&mut self, bytes_max: usize) -> usize {
         let bytes = match self.release_rows(bytes_max) {
             0 => self.index.release(bytes_max),
@@ -556,7 +557,7 @@ impl GroupWriter {
         bytes
     }
 
-    /// The hash of all rows, computed again from memory, and from the snapshot where they still lie there.
+    /// Recomputes the digest from the rows in memory and those that are not hydrated yet.
     pub fn recompute_digest(&self, space: &Space) -> GroupDigest {
         let arena = space.arena.shared();
         let (mut digest, mut version) = (GroupDigest::default(), RowBuffer::default());
@@ -578,7 +579,7 @@ impl GroupWriter {
         digest
     }
 
-    /// What the group's memory is used for; its share of the arena is without what is free there.
+    /// The table's memory usage. Free arena slots belong to the partition and are not included.
     pub fn memory(&self) -> MemoryReport {
         let used = self.rows_in_memory();
         let row_bytes = self.group.plan.row_bytes() as u64;
@@ -612,7 +613,7 @@ impl GroupWriter {
         .summed()
     }
 
-    /// The memory as it was accounted for last and as it is now, if it may have changed since.
+    /// Returns the previous and the current memory report, if memory usage may have changed.
     pub fn reaccount(&mut self) -> Option<(MemoryReport, MemoryReport)> {
         if !std::mem::take(&mut self.stale) {
             return None;
@@ -621,7 +622,7 @@ impl GroupWriter {
         Some((std::mem::replace(&mut self.accounted, now), now))
     }
 
-    /// Asserts what must hold of the group; adds the arena references in use, and takes from `waiting` its dead rows.
+    /// Asserts the table's invariants, and appends the arena references in use to `live`.
     pub fn check(&self, space: &Space, trash: &Trash, live: &mut Vec<ArenaRef>) {
         let arena = space.arena.shared();
         let plan = &self.group.plan;
@@ -682,7 +683,7 @@ impl GroupWriter {
     }
 }
 
-/// The hashes of the keys of a group's rows.
+/// Recomputes key hashes from a table's rows.
 struct Keys<'a> {
     group: &'a Group,
     arena: &'a Arena,
@@ -699,28 +700,28 @@ impl Rehash for Keys<'_> {
     }
 }
 
-/// Whether values in the arena are to move to other slots.
+/// Whether a compaction pass also moves arena values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Values {
     Move,
     Stay,
 }
 
-/// A row of a snapshot besides its key.
+/// A row from a format 1 snapshot, without its key.
 pub(crate) struct RestoredRow<'a, 'v> {
     pub event_time: i64,
     pub sequence: u64,
-    /// The partition time of the deletion, if it is a tombstone.
+    /// For a tombstone, the partition time of the delete.
     pub tombstone: Option<i64>,
-    /// By place; none of a tombstone.
+    /// Indexed by feature. Empty for a tombstone.
     pub values: &'a [Restored<'v>],
 }
 
-/// What a row of a snapshot has of a feature.
+/// One feature of a [`RestoredRow`].
 #[derive(Clone, Copy)]
 pub(crate) enum Restored<'a> {
     Nothing,
-    /// A null that was written and hides a default.
+    /// An explicit null that overrides a default.
     Null,
     Value(&'a [u8]),
 }
@@ -731,7 +732,7 @@ enum Side {
     New,
 }
 
-/// Logical bytes of a row of a group besides its key and its values of variable length.
+/// The logical size of a row without its key and variable-length values.
 pub(crate) fn row_logical_bytes(definition: &FeatureGroup) -> u64 {
     let width = |feature: &Feature| match feature.stored_width() {
         Width::Fixed(width) => width as u64,

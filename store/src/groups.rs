@@ -1,5 +1,5 @@
-//! The groups of a partition as readers see them. A read of many partitions finds each of them cold, and waits for every pointer that it
-//! follows; so what it needs of a group stands in the list itself.
+//! The list of a partition's tables, as readers see it. A read over many partitions misses the cache on every pointer
+//! that it follows, so each entry holds copies of the fields that reads need.
 
 use std::sync::Arc;
 
@@ -9,15 +9,15 @@ use crate::group::Group;
 use crate::index::Index;
 use crate::lanes::{Slab, prefetch};
 
-/// Ascending.
+/// Sorted by feature group ID.
 #[derive(Default)]
 pub(crate) struct Groups(Box<[Listed]>);
 
-/// A group, and copies of what it says.
+/// A table, with copies of its frequently read fields.
 pub(crate) struct Listed {
     id: FeatureGroupId,
     pub group: Arc<Group>,
-    /// Its first lane.
+    /// The table's first column group.
     pub heads: Arc<Slab>,
     pub index: Arc<Index>,
     pub fingerprint: u128,
@@ -27,7 +27,7 @@ pub(crate) struct Listed {
 }
 
 impl Groups {
-    /// Of groups that ascend.
+    /// `tables` must be sorted by feature group ID.
     pub fn new<'a>(groups: impl Iterator<Item = &'a Arc<Group>>) -> Self {
         let listed = |group: &Arc<Group>| Listed {
             id: group.definition.id,
@@ -42,7 +42,7 @@ impl Groups {
         Self(groups.map(listed).collect())
     }
 
-    /// Asks for the entry that a search looks at first.
+    /// Prefetches the entry that a binary search examines first.
     #[inline]
     pub fn prefetch(&self) {
         self.0.get(self.0.len() / 2).into_iter().for_each(|listed| prefetch(&listed.id));

@@ -1,26 +1,26 @@
-//! In which order the columns of a group are packed into lanes: by the views that read them.
+//! Chooses the order in which columns are packed into column groups, based on the views that read them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use stoa_protocol::FeatureGroupId;
 
-/// In which order the columns of groups are packed into lanes, as far as something is known of those who read them; the rest
-/// follows in the order of the schema. A replica's own affair: it shows in no answer, digest or snapshot, and two replicas of a
-/// partition may have different ones.
+/// The packing order of each feature group's columns. Columns that no known view reads come last, in schema order. The
+/// order is local to a replica and affects no query result, digest or snapshot, so two replicas of a partition may
+/// differ.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LaneOrders(BTreeMap<FeatureGroupId, Vec<u16>>);
 
 impl LaneOrders {
-    /// By views: of each view, and each group that it reads, the places of the features that it reads there. In which order the
-    /// views come makes no difference, nor in which order each has its features.
+    /// Derives the orders from views. Each item lists the feature numbers that one view reads from one feature group.
+    /// The order of the views, and of the features within a view, does not matter.
     ///
-    /// 1. The narrowest views come first: they gain most by few lines of the cache, and what a wide one reads of theirs it finds
-    ///    at the head of the row, which every read has near. Of equally narrow ones the first is the one that more views are equal to.
-    /// 2. Each view takes what those before it have left of its features: those first that more views read, and those that the
-    ///    same views read side by side.
+    /// 1. The narrowest views come first. They gain most from touching few cache lines, and a wider view finds their
+    ///    features next to the row header, which every read loads. Ties go to the feature set that more views share.
+    /// 2. Each view places its features that are not placed yet. Those read by more views come first, and those read by
+    ///    the same views are adjacent.
     ///
-    /// Costs as much as sorting all features of all views.
+    /// The cost is that of sorting all features of all views.
     pub fn by_views(views: impl IntoIterator<Item = (FeatureGroupId, Vec<u16>)>) -> Self {
         let mut groups: BTreeMap<FeatureGroupId, BTreeMap<Vec<u16>, usize>> = BTreeMap::new();
         for (group, mut features) in views {
@@ -31,10 +31,10 @@ impl LaneOrders {
         Self(groups.into_iter().map(|(group, sets)| (group, order(sets))).collect())
     }
 
-    /// The places of all features of a group that has so many.
+    /// Returns the packing order of all `features` features of a feature group.
     pub(crate) fn of(&self, group: FeatureGroupId, features: usize) -> Vec<usize> {
         let known = self.0.get(&group).into_iter().flatten().map(|feature| usize::from(*feature));
-        // A partition may not have learnt yet what a view reads.
+        // The partition's schema may not have all the features that a view reads yet.
         let mut order: Vec<usize> = known.filter(|feature| *feature < features).collect();
         let mut is_placed = vec![false; features];
         order.iter().for_each(|feature| is_placed[*feature] = true);
@@ -43,19 +43,19 @@ impl LaneOrders {
     }
 }
 
-/// Who reads a feature.
+/// The views that read one feature.
 #[derive(Default)]
 struct Readers {
     views: usize,
-    /// The sets of features that it is of, by their places in the order of the narrowest.
+    /// The feature sets that contain it, numbered from the narrowest.
     sets: Vec<u32>,
     is_placed: bool,
 }
 
-/// The features of all sets, each of which so many views read.
+/// Orders the features of all sets. Each set maps to the number of views that read it.
 fn order(sets: BTreeMap<Vec<u16>, usize>) -> Vec<u16> {
     let mut sets: Vec<(Vec<u16>, usize)> = sets.into_iter().collect();
-    // Stable: of those that are equal in both, the one with the lower features.
+    // The sort is stable, so remaining ties go to the set with lower feature numbers.
     sets.sort_by_key(|(features, views)| (features.len(), Reverse(*views)));
     let mut readers: BTreeMap<u16, Readers> = BTreeMap::new();
     for (at, (features, views)) in (0..).zip(&sets) {
@@ -114,7 +114,7 @@ mod tests {
     fn of_one_view_what_others_read_too_comes_first_and_what_the_same_views_read_side_by_side() {
         let wide = [0, 1, 2, 3, 4, 5, 6, 7];
         let (one, other) = ([1, 3, 5, 7, 8, 9, 10, 11], [0, 3, 4, 7, 12, 13, 14, 15]);
-        // All three read 3 and 7; the first and the second 1 and 5; the first and the third 0 and 4; the first alone 2 and 6.
+        // All views read 3 and 7. Two read 1 and 5, another two read 0 and 4, and only the first reads 2 and 6.
         assert_eq!(ordered(&[&wide, &one, &other], 16)[..8], [3, 7, 0, 4, 1, 5, 2, 6]);
     }
 

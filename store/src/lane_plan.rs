@@ -1,31 +1,33 @@
-//! How the columns of a group are packed into lanes.
+//! Plans how a table's columns are packed into column groups.
 //!
-//! A lane is one array over all rows with a fixed stride; a row's values in a lane lie side by side. What is read of a row costs
-//! what memory takes for the lines of the cache that it lies in. So columns share lanes up to [`LANE_BYTES_MAX`], those that views
-//! read together side by side ([`crate::lane_order`]); a long fixed array, which would push its neighbours apart, has a lane of
-//! its own. `stoa-bench widths` measures reads by the width of lanes.
+//! A column group is an array over all rows with a fixed stride, in which the values of one row are adjacent. The cost
+//! of reading a row is the number of cache lines touched. Columns therefore share a column group up to
+//! [`COLUMN_GROUP_BYTES_MAX`], and those that views read together are [adjacent](super::column_order). A long
+//! fixed-size array, which would push its neighbors apart, gets its own column group. `stoa-bench widths` measures
+//! reads by column group width.
+//!
 //!
 //! ```text
-//! lane 0:  0 i64 event time   8 u64 sequence   16 u8 flags   17 validity bits   key   values …
-//! others:  values …
-//! appended features: their first lane begins with their validity bits
+//! column group 0:  0 i64 event time   8 u64 sequence   16 u8 flags   17 validity bits   key   values …
+//! others:          values …
+//! appended features: their first column group starts with their validity bits
 //! ```
 //!
-//! Validity bits stand in the order of the values, so that those of a view are in as few bytes as they can be, here and in its
-//! answers. All else that is kept by feature is in the order of the schema: what a row says must not depend on where it says it.
+//! Validity bits are in the same order as the values, so that a view's bits take as few bytes as possible, here and in
+//! responses. All other per-feature data is in schema order, because the logical content of a row must not depend on
+//! its layout.
 //!
-//! A feature with a default has another bit behind the validity bits, set where a null was written: a row with neither bit
-//! has the default. A feature that was widened has a place of its new width in a new lane, and rows that were written before
-//! keep what they have at its earlier place: whoever looks takes the one that is there. So no schema change touches a row.
-//! Rows that are written again, and those of a snapshot, have the newest place alone.
+//! A feature with a default has an extra bit after the validity bits, which marks an explicit null. A row with neither
+//! bit set reads as the default. A widened feature gets a new location in a new column group. Older rows keep their
+//! value at the earlier location, and readers use whichever is present. Schema changes therefore never touch rows.
+//! Rewritten values, and rows loaded from a snapshot, use only the newest location.
 //!
-//! A feature with a storage ([`stoa_protocol::storage`]) has a place of the narrower width, in which its values are as they were
-//! narrowed; whoever reads them widens them.
+//! A feature with reduced precision ([`stoa_protocol::storage`]) is stored in its narrow form, and readers widen it.
 //!
-//! The key lies in lane 0, not in a lane of its own: a read compares it anyway, and has the rest of the line for free.
-//! Keys of fixed width are stored as they are, others as a reference into the arena. A tombstone keeps the partition
-//! time of its deletion where the first value would be. A row whose values are of several events says so in a lane that its group
-//! gets with the first such row ([`crate::times`]). A null is stored as zero bytes, so that a gather need not ask.
+//! The key is in column group 0, because a read compares it anyway and gets the rest of the cache line for free.
+//! Fixed-width keys are stored inline, and others as an arena reference. A tombstone stores the partition time of the
+//! delete in place of the first value. [Per-value event times](super::times) get their own column group when the first
+//! row needs them. A null is stored as zero bytes, so that reads can copy values without testing them.
 
 use stoa_protocol::aggregate::writable_count;
 use stoa_protocol::codec::put_list;
@@ -36,150 +38,151 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::full_row::FullRow;
 use crate::memory::vec_bytes;
 
-/// Bytes of a lane that columns share, unless the partition was made with others.
+/// The default size limit of a shared column group, in bytes per row.
 pub(crate) const LANE_BYTES_MAX: usize = 256;
-/// Fixed values longer than this have a lane of their own.
+/// Longer fixed-width values get their own column group.
 pub(crate) const SHARED_VALUE_BYTES_MAX: usize = 64;
 
 pub(crate) const EVENT_TIME_AT: usize = 0;
 pub(crate) const SEQUENCE_AT: usize = 8;
 pub(crate) const FLAGS_AT: usize = 16;
 pub(crate) const VALIDITY_AT: usize = 17;
-/// The row was deleted.
+/// The row is a tombstone.
 pub(crate) const FLAG_TOMBSTONE: u8 = 1;
-/// The row says when its values were written ([`LanePlan::times`]).
+/// The row has per-value event times ([`LayoutPlan::times`]).
 pub(crate) const FLAG_TIMES: u8 = 2;
 const STAMP_BYTES: usize = 8;
 const REFERENCE_BYTES: usize = 8;
 
-/// Where a feature's values lie.
+/// The location of a feature within a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FeaturePlace {
     pub ty: FeatureType,
-    /// What the bytes in the lane are, if not a value of the type.
+    /// The reduced-precision encoding, if the stored bytes are not a plain value of the type.
     pub storage: Option<Storage>,
     pub lane: usize,
-    /// First byte in the lane.
+    /// The byte offset within the column group.
     pub offset: usize,
-    /// Bytes in the lane: of the value, or of its reference.
+    /// The stored size in bytes: that of the value, or of its arena reference.
     pub width: usize,
     pub variable: bool,
-    /// The place of its dictionary among those of the group, if its values are of variable width.
+    /// For a variable-width feature, the number of its dictionary in the table.
     pub dictionary: usize,
-    /// The lane with its validity bit.
+    /// The column group that holds its validity bit.
     pub validity_lane: usize,
-    /// The byte in that lane, and the bit in that byte.
+    /// The offset and mask of that bit.
     pub validity_byte: usize,
     pub validity_mask: u8,
-    /// Where it is noted that a null was written, if the feature has a default.
+    /// The bit that marks an explicit null, if the feature has a default.
     pub null: Option<BitPlace>,
-    /// Whether it had narrower types: its values may lie at an earlier place ([`LanePlan::earlier`]).
+    /// Whether it had narrower types, so that values may be at an earlier location ([`LayoutPlan::earlier`]).
     pub widened: bool,
-    /// Whether the feature was dropped: rows lose its values as they are written again.
+    /// Whether the feature was dropped. Rows lose its value when they are next written.
     pub dropped: bool,
 }
 
 impl FeaturePlace {
-    /// Whether there is nothing to know but the validity bit and the value.
+    /// Whether the validity bit and the value are all there is: the feature was never widened and has no default.
     #[inline]
     pub fn is_plain(&self) -> bool {
         !self.widened && self.null.is_none()
     }
 }
 
-/// What a digest does with a feature: what is asked of each feature of each row that changes, in a quarter of a line.
+/// What the row digest needs to know about a feature. It is read for each feature of each changed row, so it fits in a
+/// quarter of a cache line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DigestStep {
-    /// First byte of the value in a row buffer.
+    /// The offset of the value in a row buffer.
     pub at: u32,
-    /// The byte in a row buffer with its validity bit.
+    /// The offset of its validity byte in a row buffer.
     pub validity_at: u32,
     pub feature: u16,
     pub validity_mask: u8,
     pub form: Form,
 }
 
-/// In which form a feature lies in a row.
+/// How a feature is stored in a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     /// Four bytes.
     Four,
     /// Eight bytes.
     Eight,
-    /// Another fixed number of bytes.
+    /// Any other fixed width.
     Fixed,
-    /// A reference.
+    /// An arena reference.
     Variable,
-    /// Not of variable width, and there is more to it than a validity bit and a value: see [`FeaturePlace::is_plain`].
+    /// A fixed-width feature that was widened or has a default; see [`FeatureLocation::is_plain`].
     Changed,
 }
 
-/// Where a bit lies.
+/// The location of a bit within a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BitPlace {
     pub lane: usize,
-    /// The byte in the lane, and the bit in the byte.
+    /// The offset within the column group, and the bit's mask.
     pub byte: usize,
     pub mask: u8,
 }
 
-/// What a feature was before it was widened.
+/// The earlier types and locations of a widened feature.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Earlier {
     pub feature: u16,
     /// Its earlier types, the narrowest first.
     pub types: Vec<FeatureType>,
-    /// The places at which rows may still have it.
+    /// The locations at which rows may still store it.
     pub places: Vec<FeaturePlace>,
 }
 
-/// Where a key lies in lane 0.
+/// The location of the key in column group 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeyPlace {
     pub offset: usize,
-    /// Bytes of the key, or of its reference.
+    /// The size of the key, or of its arena reference.
     pub width: usize,
-    /// Whether the bytes are the key itself.
+    /// Whether the key itself is stored here, rather than a reference.
     pub inline: bool,
 }
 
-/// How the columns of a group are packed into lanes.
+/// The memory layout of a table's rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LanePlan {
-    /// The stride of each lane, multiples of 8.
+    /// The bytes per row of each column group, a multiple of 8.
     pub strides: Vec<usize>,
-    /// Where each lane begins in a row buffer, which holds all lanes of a row.
+    /// The offset of each column group in a row buffer, which holds a whole row.
     pub starts: Vec<usize>,
     pub key: KeyPlace,
-    /// Where a tombstone's stamp lies in lane 0.
+    /// The offset of a tombstone's delete time in column group 0.
     pub stamp_at: usize,
     pub features: Vec<FeaturePlace>,
-    /// What a digest does with each of them.
+    /// One per feature.
     pub digest_steps: Vec<DigestStep>,
-    /// The short way for rows without nulls, if the features allow one.
+    /// The fast path for rows without nulls, if the features allow it.
     pub full: Option<FullRow>,
-    /// Those of variable width among them, and the times of values where rows may have such.
+    /// The variable-width features, followed by the per-value event times if the table has them.
     pub variable: Vec<FeaturePlace>,
-    /// Where rows say when their values were written ([`crate::times`]), once one does: it is kept as a value of variable width,
-    /// and readers are shown no such feature.
+    /// The location of the [per-value event times](super::times), once a row needs them. They are stored like a
+    /// variable-width feature that readers cannot request.
     pub times: Option<FeaturePlace>,
-    /// How many dictionaries the group has: one for each of these.
+    /// The number of dictionaries: one per entry of `variable`.
     pub dictionaries: usize,
-    /// What those that were widened were before, by ascending feature.
+    /// The history of each widened feature, sorted by feature.
     pub earlier: Vec<Earlier>,
-    /// The defaults of features as they are read, by ascending feature.
+    /// The defaults as reads return them, sorted by feature.
     pub defaults: Vec<(u16, Vec<u8>)>,
     /// The features that were dropped.
     pub dropped: Vec<u16>,
     /// Features from this one on are aggregates and their state.
     pub writable: usize,
     lane_bytes_max: usize,
-    /// A hash of all of the above: plans with the same one are the same.
+    /// A hash of the layout. Plans with equal fingerprints can share a compiled projection.
     pub fingerprint: u128,
 }
 
 impl LanePlan {
-    /// The plan of a new group, whose columns share lanes of up to so many bytes, in this order of all features.
+    /// Plans a new table. `order` must list every feature.
     pub fn new(group: &FeatureGroup, lane_bytes_max: usize, order: &[usize]) -> Self {
         assert_eq!(order.len(), group.features.len(), "the order is of all features");
         let widths: Option<Vec<usize>> = group.entity.keys.iter().map(|column| column.ty.canonical_width()).collect();
@@ -213,8 +216,8 @@ impl LanePlan {
         plan
     }
 
-    /// The plan after a change of the schema: the lanes so far stay as they are, and new ones follow for features that were
-    /// appended or have another type, in schema order.
+    /// Returns the plan after a schema change. Existing column groups are unchanged. Appended and widened features go
+    /// into new ones, in schema order.
     pub fn extended(&self, group: &FeatureGroup) -> Self {
         let mut plan = self.clone();
         let is_new = |at: &usize| self.features.get(*at).is_none_or(|place| place.ty != group.features[*at].ty);
@@ -227,8 +230,8 @@ impl LanePlan {
         plan
     }
 
-    /// The plan with a place for times, in a lane of its own: groups whose rows are written whole do without. The bit that says that
-    /// a row has some is one of its flags.
+    /// Returns the plan with a separate column group for per-value event times, which tables with only complete writes
+    /// never need. Its validity bit is one of the row's flags.
     pub fn with_times(&self, group: &FeatureGroup) -> Self {
         assert!(self.times.is_none(), "there is one place for times");
         let mut plan = self.clone();
@@ -253,17 +256,16 @@ impl LanePlan {
         plan
     }
 
-    /// The place of the state, in a group with aggregates.
+    /// The location of the aggregate state, in a feature group with aggregates.
     pub fn state(&self) -> &FeaturePlace {
         self.features.last().expect("a group has features")
     }
 
-    /// Bytes of a row in all lanes.
+    /// The size of a row across all column groups.
     pub fn row_bytes(&self) -> usize {
         self.strides.iter().sum()
     }
 
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         let earlier = |of: &Earlier| vec_bytes(&of.types) + vec_bytes(&of.places);
         vec_bytes(&self.strides)
@@ -279,20 +281,20 @@ impl LanePlan {
             + vec_bytes(&self.dropped)
     }
 
-    /// What a feature was before it was widened.
+    /// The history of a feature, if it was widened.
     pub fn earlier(&self, feature: usize) -> Option<&Earlier> {
         let at = self.earlier.binary_search_by_key(&feature, |earlier| usize::from(earlier.feature)).ok()?;
         Some(&self.earlier[at])
     }
 
-    /// The default of a feature.
     pub fn default(&self, feature: usize) -> Option<&[u8]> {
         let at = self.defaults.binary_search_by_key(&feature, |(at, _)| usize::from(*at)).ok()?;
         Some(&self.defaults[at].1)
     }
 
-    /// Gives these features places in this order, from lane `open` on, whose validity bits begin at `validity_at`. Those that
-    /// have a place already keep it as an earlier one; those that have none are all that follow in the schema.
+    /// Assigns locations to the features in `new`, in that order, starting in column group `open`, with validity bits
+    /// from `validity_at`. A feature that already has a location keeps it as an earlier one. The others must be exactly
+    /// the features appended to the schema.
     fn pack(&mut self, group: &FeatureGroup, new: &[usize], mut open: usize, validity_at: usize) {
         let (validity_lane, mut null_bit) = (open, new.len());
         let mut appended: Vec<(usize, FeaturePlace)> = Vec::new();
@@ -361,7 +363,7 @@ impl LanePlan {
         self.strides.iter_mut().for_each(|stride| *stride = stride.next_multiple_of(8));
     }
 
-    /// Fills in what follows from the rest and from the definition.
+    /// Computes the derived fields from the locations and the definition.
     fn finish(&mut self, group: &FeatureGroup) {
         let mut end = 0;
         let mut start = |stride: &usize| {
@@ -430,14 +432,14 @@ impl LanePlan {
     }
 }
 
-/// Bytes of the validity bits of these features, and of the bits for written nulls of those with a default that have none
-/// yet, which are those from `known` on.
+/// The bytes needed for the validity bits of `features` and for their new explicit-null bits. Only features from number
+/// `known` on that have a default need a new one.
 fn validity_bytes(group: &FeatureGroup, features: &[usize], known: usize) -> usize {
     let nulls = features.iter().filter(|at| **at >= known && group.features[**at].default.is_some()).count();
     (features.len() + nulls).div_ceil(8)
 }
 
-/// The plan of a group that no view is known of.
+/// The plan of a feature group that no view reads.
 #[cfg(test)]
 pub(crate) fn in_schema_order(group: &FeatureGroup, lane_bytes_max: usize) -> LanePlan {
     let order: Vec<usize> = (0..group.features.len()).collect();
@@ -533,7 +535,7 @@ mod tests {
             [80, 136, 256],
             "132 bytes of the first vector, 256 of the second, 48 of 24 numbers"
         );
-        // Of these both storages have eight bytes, and readers must not take one for the other.
+        // Both encodings take eight bytes for this type, and readers must not confuse them.
         let mut alike = group(&[FixedArray { items: 4 }], &[KeyType::Int64]);
         let fingerprints = [Storage::Float16, Storage::Int8Scaled].map(|storage| {
             alike.features[0].storage = Some(storage);

@@ -1,52 +1,53 @@
-//! What a partition's memory is used for.
+//! Memory accounting: the report of a partition's usage, and size estimates for common containers.
 
 use stoa_protocol::{Feature, FeatureGroup};
 
-/// Bytes of a partition, or of one of its groups, by use: what was asked of the allocator, and of mappings the pages that
-/// were written. A slab grows by doubling, and the part of a mapping that was never written is address space, not memory.
+/// The memory of a partition or one of its feature groups by purpose, in bytes. It counts heap allocations and the
+/// written pages of mappings. Slabs grow by doubling, but the unwritten part of a mapping is only address space.
 ///
-/// Values, keys and what replaced them share the arena and the trash of their partition: its free and waiting slots, its
-/// lists and what it is made of are counted for the partition alone, so that the sum over groups is less than its total.
+/// The feature groups of a partition share its arena and garbage queue. Free and retired arena slots, free lists and
+/// shared structures are counted only for the partition, so the sum over feature groups is less than the partition's
+/// total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemoryReport {
-    /// Keys that lie in the lanes, or references to those that do not.
+    /// Inline keys, and the references to keys in the arena.
     pub keys: u64,
     /// Index segments in use, and directories.
     pub index: u64,
-    /// Event times, validity and values in the lanes.
+    /// Event times, validity bits and values in the column groups.
     pub lanes: u64,
     /// Slots of values and keys in the arena.
     pub arena: u64,
-    /// Dictionaries of repeated strings; the strings themselves lie in the arena, once.
+    /// Dictionaries of repeated strings. The strings themselves are counted once, in the arena.
     pub dictionaries: u64,
-    /// Rows, arena slots and index segments that are free or wait for readers. Grows while a snapshot is taken under
-    /// writes, by as much as is overwritten meanwhile: whoever takes a snapshot drops it when this exceeds the reserve.
+    /// Rows, arena slots and index segments that are free or await reclamation. During a snapshot, it grows by
+    /// everything that is overwritten. The caller should abandon the snapshot if this exceeds its reserve.
     pub dead: u64,
-    /// What else there is: definitions, sessions, lists of what is free or waits, ends of slabs that no row has yet.
+    /// Everything else: definitions, sessions, free lists, the garbage queue and the unused ends of slabs.
     pub overhead: u64,
     /// The sum of the above.
     pub total: u64,
-    /// Rows, without tombstones.
+    /// The number of rows, without tombstones.
     pub rows: u64,
-    /// Deleted keys that are remembered.
+    /// The number of tombstones.
     pub tombstones: u64,
-    /// What the limit on writes counts: equal on all replicas.
+    /// The size that counts toward the limit on writes. It is equal on all replicas.
     pub logical_bytes: u64,
 }
 
 impl MemoryReport {
-    /// The report with its total.
+    /// Returns the report with `total` filled in.
     pub(crate) fn summed(self) -> Self {
         let total = self.keys + self.index + self.lanes + self.arena + self.dictionaries + self.dead + self.overhead;
         Self { total, ..self }
     }
 
-    /// Adds another one.
+    /// Adds another report to this one.
     pub fn add(&mut self, other: &Self) {
         self.each(other, |mine, theirs| *mine += theirs);
     }
 
-    /// Takes one out that was added.
+    /// Subtracts a report that was added earlier.
     pub fn subtract(&mut self, other: &Self) {
         self.each(other, |mine, theirs| *mine -= theirs);
     }
@@ -68,22 +69,22 @@ impl MemoryReport {
     }
 }
 
-/// Bytes of the counts before what an `Arc` holds.
+/// The size of an `Arc`'s reference counts.
 pub(crate) const ARC_BYTES: usize = 2 * size_of::<usize>();
 
-/// Bytes of the nodes of a map of so many entries, as std's B-trees are made: 11 entries to a node and a little more; one
-/// node for the first 11, then about six in each, as maps that are filled in order split in the middle.
+/// Estimates the size of a std `BTreeMap`. A node holds 11 entries and a small header. The first 11 entries fit in one
+/// node. After that, nodes hold about six each, because in-order insertion splits them in the middle.
 pub(crate) fn map_bytes(entries: usize, entry_bytes: usize) -> usize {
     let nodes = if entries <= 11 { entries.min(1) } else { entries.div_ceil(6) };
     nodes * (11 * entry_bytes + 16)
 }
 
-/// Bytes of a vector in the heap.
+/// The heap memory of a vector in bytes.
 pub(crate) fn vec_bytes<T>(of: &Vec<T>) -> usize {
     of.capacity() * size_of::<T>()
 }
 
-/// Bytes that a definition has in the heap.
+/// The heap memory of a definition in bytes.
 pub(crate) fn definition_bytes(group: &FeatureGroup) -> usize {
     let FeatureGroup { project, name, entity, event_time, features, description, .. } = group;
     let texts = [project, name, description, &entity.name, &entity.description];

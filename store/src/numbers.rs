@@ -1,28 +1,28 @@
-//! Which numbers of rows, of slots of one size in the arena, or of units of an index, are given out; and how the highest
-//! come to be in use no more, so that their memory can go back.
+//! Allocates slot numbers for rows, for one arena size class or for index units. It can also vacate the highest slots,
+//! so that their memory can be released:
 //!
-//! 1. Many numbers are free: [`Numbers::begin`] draws a border, with room below it for all that is in use and some more.
-//!    From here on only numbers below are given out; free ones beyond wait apart.
-//! 2. Whoever owns the numbers moves what lies beyond the border to numbers below. What it leaves comes back, once no
-//!    reader can be looking at it, by [`Numbers::give_back`] as ever.
-//! 3. All numbers beyond the border have come back: [`Numbers::drained`]. From here on they are in no list.
-//! 4. [`Numbers::release`] takes them out of existence from the highest down, so many at a time.
+//! 1. When many slots are free, [`SlotAllocator::begin_compaction`] sets a boundary, with room below it for all used
+//!    slots and some more. Only slots below it are allocated from then on. Free slots above it go to a separate list.
+//! 2. The owner moves the content above the boundary to slots below. The vacated slots return through
+//!    [`SlotAllocator::deallocate`] as usual, once no reader can access them.
+//! 3. [`SlotAllocator::drained`] detects that all slots above the boundary are free, and drops their list.
+//! 4. [`SlotAllocator::release`] removes them in steps, from the highest down.
 //!
-//! If there is no number left below the border meanwhile, those beyond it are given out again: growth goes before.
+//! Growth takes priority: if the slots below the boundary run out, those above it are allocated again.
 
 use std::ops::Range;
 
 use crate::memory::vec_bytes;
 
-/// Numbers below a border that are free when it is drawn, at the least, if so many are in use.
+/// The minimum number of free slots below a new boundary, provided that at least as many are in use.
 const ROOM_MIN: u32 = 64;
 
-/// Numbers, given out from 0 on.
+/// Allocates slot numbers, starting at 0.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers {
     next: u32,
     free: Vec<u32>,
-    /// Numbers below this one stay where they are.
+    /// Compaction never moves slots below this number.
     kept: u32,
     leaving: Leaving,
 }
@@ -31,19 +31,19 @@ pub(crate) struct Numbers {
 enum Leaving {
     #[default]
     No,
-    /// Numbers from the border on are to come back; those that have are here.
+    /// The slots from `boundary` on are being vacated. `returned` lists those that are already free.
     Moving { border: u32, back: Vec<u32> },
-    /// All numbers from the border on are free, and in no list.
+    /// All slots from `boundary` on are free, and are in no list.
     Drained { border: u32 },
 }
 
 impl Numbers {
-    /// The number after the highest that there is.
+    /// One more than the highest slot number.
     pub fn end(&self) -> u32 {
         self.next
     }
 
-    /// A number that is free, below the border if there is one.
+    /// Allocates a free slot, preferably below the compaction boundary.
     pub fn take(&mut self) -> Option<u32> {
         if self.free.is_empty() {
             match std::mem::take(&mut self.leaving) {
@@ -60,22 +60,22 @@ impl Numbers {
         self.free.pop()
     }
 
-    /// The free number that is taken after so many others, if none comes back meanwhile.
+    /// The slot that [`Self::take`] will return after `after` other calls, if none is freed meanwhile.
     pub fn upcoming(&self, after: usize) -> Option<u32> {
         self.free.iter().rev().nth(after).copied()
     }
 
-    /// The next number, of which the memory has to be seen to.
+    /// Adds a slot at the end. The caller must reserve its memory.
     pub fn grow(&mut self, what: &str) -> u32 {
         let number = self.next;
-        // The last one is none: it stands for no row.
+        // `u32::MAX` is reserved to mean no row.
         assert!(number < u32::MAX, "2^32 {what} do not fit a machine");
         self.next += 1;
         number
     }
 
-    /// So many numbers in a row, the next ones, of which the memory has to be seen to. They lie beyond any border, so there is
-    /// none from now on.
+    /// Adds `count` consecutive slots at the end. The caller must reserve their memory. They are above any boundary, so
+    /// this cancels a compaction.
     pub fn grow_by(&mut self, count: u32, what: &str) -> Range<u32> {
         match std::mem::take(&mut self.leaving) {
             Leaving::No => {}
@@ -89,12 +89,12 @@ impl Numbers {
         first..self.next
     }
 
-    /// What lies below this number is not to be moved: the next border is not drawn below it.
+    /// Keeps the next compaction boundary at or above `end`.
     pub fn keep_below(&mut self, end: u32) {
         self.kept = end;
     }
 
-    /// Takes a number back that nobody uses any more.
+    /// Frees a slot that nothing accesses any more.
     pub fn give_back(&mut self, number: u32) {
         match &mut self.leaving {
             Leaving::Moving { border, back } if number >= *border => back.push(number),
@@ -102,7 +102,7 @@ impl Numbers {
         }
     }
 
-    /// How many are free.
+    /// The number of free slots.
     pub fn free(&self) -> u32 {
         let beyond = match &self.leaving {
             Leaving::No => 0,
@@ -112,7 +112,7 @@ impl Numbers {
         self.free.len() as u32 + beyond
     }
 
-    /// Bytes of the lists.
+    /// The memory of the free lists in bytes.
     pub fn list_bytes(&self) -> usize {
         let back = match &self.leaving {
             Leaving::Moving { back, .. } => vec_bytes(back),
@@ -121,21 +121,22 @@ impl Numbers {
         vec_bytes(&self.free) + back
     }
 
-    /// Whether so many are free, of things of so many bytes, that the highest should go: more than a quarter, and so many
-    /// bytes at the least; and that more than an eighth of all would.
+    /// Whether compaction is worthwhile: more than a quarter of the slots are free, they amount to at least
+    /// `bytes_min`, and more than an eighth of all slots would be released.
     pub fn is_worth(&self, bytes_each: usize, bytes_min: usize) -> bool {
         let free = self.free.len();
         let many = free * 4 > self.next as usize && free * bytes_each >= bytes_min;
         many && matches!(self.leaving, Leaving::No) && self.border() + self.next / 8 < self.next
     }
 
-    /// Where the border would be: an eighth above what is in use, for what is written meanwhile, and above what stays.
+    /// Chooses a boundary an eighth above the used count, which leaves room for concurrent writes, and above all pinned
+    /// slots.
     fn border(&self) -> u32 {
         let used = self.next - self.free.len() as u32;
         (used + (used / 8).max(used.min(ROOM_MIN))).max(self.kept).min(self.next)
     }
 
-    /// Draws the border, which is worth it. Goes through the free ones once.
+    /// Sets the boundary, in one pass over the free list. [`Self::should_compact`] must be true.
     pub fn begin(&mut self) {
         let border = self.border();
         assert!(
@@ -148,18 +149,18 @@ impl Numbers {
         self.leaving = Leaving::Moving { border, back };
     }
 
-    /// Whether what has this number is to be moved.
+    /// Whether the content of this slot must move below the boundary.
     #[inline]
     pub fn leaves(&self, number: u32) -> bool {
         matches!(self.leaving, Leaving::Moving { border, .. } if number >= border)
     }
 
-    /// Whether there is a border, and something beyond it has not come back.
+    /// Whether there is a boundary, and the slots above it are not known to be drained yet.
     pub fn is_moving(&self) -> bool {
         matches!(self.leaving, Leaving::Moving { .. })
     }
 
-    /// Notes it if all beyond the border have come back; says whether there is something to release.
+    /// Checks whether all slots above the boundary have been freed. Returns whether there are slots to release.
     pub fn drained(&mut self) -> bool {
         if let Leaving::Moving { border, back } = &self.leaving
             && back.len() as u32 == self.next - border
@@ -169,8 +170,8 @@ impl Numbers {
         matches!(self.leaving, Leaving::Drained { .. })
     }
 
-    /// The highest numbers beyond the border, so many at the most, which exist no more from now on; none if nothing is
-    /// drained.
+    /// Removes up to `count_max` of the highest slots above the boundary and returns them. The range is empty unless
+    /// they are drained.
     pub fn release(&mut self, count_max: u32) -> Range<u32> {
         let Leaving::Drained { border } = self.leaving else {
             return self.next..self.next;
@@ -183,7 +184,7 @@ impl Numbers {
         self.next..end
     }
 
-    /// Asserts that every number is in use once or free once.
+    /// Asserts that every slot is either in `used` or free, exactly once.
     pub fn check(&self, what: &str, mut used: Vec<u32>) {
         used.extend(&self.free);
         match &self.leaving {

@@ -1,4 +1,4 @@
-//! What a partition is made with.
+//! The settings of a partition.
 
 use std::sync::Arc;
 
@@ -6,30 +6,29 @@ use crate::index::UNIT_ENTRIES_MAX;
 use crate::lane_order::LaneOrders;
 use crate::lane_plan::LANE_BYTES_MAX;
 
-/// What a partition is made with.
+/// The settings that a partition is created or restored with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreOptions {
-    /// The seed of the index hash, drawn at random when the partition is made, so that nobody can compute keys that
-    /// collide. Part of the replicated state: a snapshot carries it, and restore takes the snapshot's. 0 by default.
+    /// The seed of the index hash. The caller draws it at random for a new partition, so that clients cannot compute
+    /// colliding keys. It is replicated state: a restore uses the snapshot's seed instead. Default: 0.
     pub index_seed: u64,
-    /// The incarnation of the partition set, repeated in answers. Raised by restore and unsafe recovery.
+    /// The incarnation of the partition set, which responses include. Restores and unsafe recoveries increase it.
     pub incarnation: u32,
-    /// Logical bytes beyond which [`Partition::admits`](crate::Partition::admits) refuses rows; `None` for no limit.
-    /// Apply does not ask.
+    /// The logical size above which [`Partition::admits`](crate::Partition::admits) rejects rows, or `None` for no
+    /// limit. Apply does not enforce it.
     pub logical_bytes_max: Option<u64>,
-    /// Bytes of a row that columns share one lane for, 256 by default. Narrower lanes are for measurements: a column by
-    /// itself (8), lines of a cache (64). It shows in no answer, digest or snapshot.
+    /// The maximum bytes per row of a shared column group. Default: 256. Smaller values are for benchmarks: 8
+    /// approximates a column store, and 64 is one cache line. It affects no query result, digest or snapshot.
     pub lane_bytes_max: usize,
-    /// In which order the columns of groups are packed into lanes; that of the schema by default. A group's order is chosen
-    /// once, when the partition learns of the group, from its log or from the snapshot that it is restored from. It shows in no
-    /// answer, digest or snapshot. Partitions share one, and none has it in its account of memory: 2 bytes for each feature.
+    /// The order in which columns are packed into column groups. Default: schema order. A feature group's order is
+    /// fixed when the partition first sees it, in the log or in a snapshot. It affects no query result, digest or
+    /// snapshot. Partitions share this value, so their memory reports omit its 2 bytes per feature.
     pub lane_orders: Arc<LaneOrders>,
-    /// Entries with which a segment of the index is full, and splits: 576 by default, at the most, and if there are more.
-    /// Tests have fewer, so that few rows have many segments; 2 at the least. It shows in no answer, digest or snapshot.
+    /// The number of entries at which an index segment splits, clamped to between 2 and the default of 576. Tests lower
+    /// it to get many segments from few rows. It affects no query result, digest or snapshot.
     pub segment_entries_max: usize,
-    /// Free bytes of the rows of a group, of slots of one size in the arena, or of units of a group's index, for which it is
-    /// not worth to move others so that they can go back to the system; 256 KiB by default. Tests have fewer. It shows in no
-    /// answer, digest or snapshot.
+    /// The minimum number of free bytes that triggers memory compaction of a table's rows, its index or an arena size
+    /// class. Default: 256 KiB. Tests lower it. It affects no query result, digest or snapshot.
     pub tidy_bytes_min: usize,
 }
 

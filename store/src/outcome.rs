@@ -1,4 +1,4 @@
-//! What became of a command.
+//! The result of applying a command.
 
 use stoa_protocol::generation::RestoreCounts;
 use stoa_protocol::message::WriteAnswer;
@@ -6,27 +6,27 @@ use stoa_protocol::{ErrorBody, LogIndex};
 
 use crate::RestoreError;
 
-/// What became of a command: the same on every replica, but for damage.
+/// The result of applying a command. It is the same on every replica, except for [`Outcome::Damaged`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing was to do.
+    /// The command has no result.
     Noop,
-    /// The group stands as defined.
+    /// The feature group now has the requested definition.
     Defined,
-    /// The batch was applied, now or before.
+    /// The batch was applied, now or by an earlier entry.
     Wrote(WriteAnswer),
     /// The outcome of each write of a [`Pack`](crate::Pack), in order.
     Packed(Vec<Outcome>),
-    /// So many rows and tombstones were removed.
+    /// The number of rows and tombstones removed.
     Swept(u32),
-    /// A [command of a split or merge](crate::Transfer) was carried out, with this answer.
+    /// A [split or merge step](crate::RepartitionStep) was applied and returned this index.
     Transferred(LogIndex),
     /// Rows were restored. Replaced rows are not counted.
     Restored(RestoreCounts),
-    /// The command changed nothing but the partition's time. The reason follows from the log alone, so it may be
-    /// answered.
+    /// The command was rejected and changed at most the partition time. The reason depends only on the log, so it can
+    /// be returned to the client.
     Refused(ErrorBody),
-    /// Rows that the command touches still lie in the snapshot that the partition was restored from, and are damaged. Nothing was
-    /// applied. This is true of this replica alone: it must stop, and be replaced.
+    /// The command touches rows that are corrupt in the snapshot that the partition was restored from. Nothing was
+    /// applied. Only this replica is affected, and it must stop and be replaced.
     Damaged(RestoreError),
 }

@@ -1,4 +1,8 @@
-//! One partition: the single writer that turns commands into columns.
+//! A partition's state machine: the single writer that applies log commands to tables and publishes the results to
+//! readers.
+//!
+//! It does not know how snapshots are assembled: the `snapshot` module adds those methods to [`Partition`]. Start at
+//! [`Partition::apply`].
 
 mod event_ids;
 mod purge;
@@ -33,29 +37,29 @@ use crate::tidy::Tidy;
 use crate::transfer::{Transfer, Transfers};
 use crate::{Command, Outcome, RestoreError, SnapshotBase, SnapshotSource, StoreOptions};
 
-/// The digest of sessions, definitions and time stands under this number among those of the groups: no group has it.
+/// The reserved feature group ID under which the digest of sessions, definitions and time is reported.
 pub(crate) const STATE_DIGEST_ID: FeatureGroupId = FeatureGroupId(0);
 
-/// The single writer of a partition. Equal commands give equal logical state, whatever else differs.
+/// The single writer of a partition. The same commands always produce the same logical state.
 pub struct Partition {
     pub(crate) shared: Arc<Shared>,
     pub(crate) space: Space,
-    /// In boxes, since a map would keep room for eleven wherever it has one.
+    /// Boxed, because a B-tree node reserves room for eleven values even if it holds one.
     pub(crate) groups: BTreeMap<FeatureGroupId, Box<GroupWriter>>,
     pub(crate) tidy: Tidy,
-    /// The sum of what the groups' memory is used for.
+    /// The sum of the tables' memory reports.
     groups_memory: MemoryReport,
     pub(crate) sessions: Sessions,
     pub(crate) transfers: Transfers,
     pub(crate) purge: PurgeMark,
-    /// Partition time: the largest stamp of the commands so far.
+    /// The partition time: the largest command timestamp so far.
     pub(crate) time_us: i64,
     pub(crate) applied: LogIndex,
     pub(crate) definitions: u128,
 }
 
 impl Partition {
-    /// An empty partition at index 0, and a reader of it.
+    /// Creates an empty partition at log index 0, and a reader for it.
     pub fn new(options: StoreOptions) -> (Partition, PartitionReader) {
         let (epochs, trash) = Epochs::new();
         let space = Space::new(options.index_seed, trash);
@@ -78,9 +82,10 @@ impl Partition {
         (partition, reader)
     }
 
-    /// Applies a command of the log. What a command cannot do is refused by the same words everywhere; the one thing that can fail is
-    /// this replica's own copy of the rows ([`Outcome::Damaged`]).
-    /// Indices rise; anything else is the caller's mistake and panics.
+    /// Applies a log command. An invalid command is rejected with the same error on every replica. The only local
+    /// failure is corruption of this replica's snapshot ([`Outcome::Damaged`]).
+    ///
+    /// Panics unless `index` is greater than the last applied index.
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> Outcome {
         assert!(index > self.applied, "entry {index} comes after {}: the log is applied in its order", self.applied);
         self.reclaim();
@@ -177,28 +182,28 @@ impl Partition {
         self.applied
     }
 
-    /// A group by its number.
+    /// The definition of a feature group.
     pub fn group(&self, id: FeatureGroupId) -> Option<&FeatureGroup> {
         self.groups.get(&id).map(|writer| &writer.group.definition)
     }
 
-    /// All groups, by number.
+    /// The definitions of all feature groups, sorted by ID.
     pub fn groups(&self) -> impl Iterator<Item = &FeatureGroup> {
         self.groups.values().map(|writer| &writer.group.definition)
     }
 
-    /// How far a writer session has come.
+    /// The last batch applied for a writer session.
     pub fn session(&self, session: u128) -> SessionAnswer {
         self.sessions.answer(session)
     }
 
-    /// The writer session that was used last, of those with this upper half of their numbers that are remembered.
+    /// The most recently used of the tracked writer sessions whose IDs have this upper half.
     pub fn newest_session(&self, upper_half: u64) -> Option<u128> {
         self.sessions.newest_with(upper_half)
     }
 
-    /// The partition's time: the largest stamp of the commands so far, microseconds since
-    /// 1970-01-01T00:00:00Z; `i64::MIN` before the first.
+    /// The partition time: the largest command timestamp so far, in microseconds since 1970. It is `i64::MIN` before
+    /// the first.
     pub fn time_us(&self) -> i64 {
         self.time_us
     }
@@ -208,31 +213,33 @@ impl Partition {
         crate::reader::admits(&self.shared, batch)
     }
 
-    /// The state of this moment as chunks of bytes, for another thread to take while commands go on.
+    /// Starts a snapshot of the current state, which another thread can read while commands continue.
     ///
-    /// This call clones the index's list of segments (8 bytes for each 400 rows or so). While the source lives, the
-    /// first change to each segment copies it (4 KiB), and no row number or arena slot that goes out of use is used
-    /// again: memory grows by what is overwritten meanwhile ([`MemoryReport::dead`]), until the source is dropped.
+    /// This call copies the list of index segments, about 8 bytes per 400 rows. While the source lives, the first
+    /// change to each segment copies it (4 KiB), and retired row numbers and arena slots are not reused. Memory
+    /// therefore grows by everything that is overwritten ([`MemoryReport::dead`](crate::MemoryReport::dead)) until the
+    /// source is dropped.
     pub fn snapshot(&self) -> SnapshotSource {
         SnapshotSource::new(self, None, Layout::Ranges)
     }
 
-    /// The same, keeping the chunks of `base`, an earlier snapshot of this partition, whose rows have not changed since.
+    /// Like [`Self::snapshot`], but reuses the unchanged chunks of `base`, an earlier snapshot of this partition.
     pub fn snapshot_over(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
         SnapshotSource::new(self, base, Layout::Ranges)
     }
 
-    /// The same in format 4, which costs what has changed: rows that were written or removed since `base` are a delta over its chunks,
-    /// and now and then deltas are merged, with each other or with all. This call looks at a byte for each row of the groups that have changed.
+    /// Like [`Self::snapshot_over`], but in format 4, whose cost is proportional to the changes. Rows written or
+    /// removed since `base` form a delta over its chunks. Deltas are occasionally merged with each other or with the
+    /// base. This call scans one byte per row of each changed feature group.
     pub fn snapshot_with_deltas(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
         SnapshotSource::new(self, base, Layout::Runs)
     }
 
-    /// Takes rows into memory that still lie in the snapshot that the partition was restored from, looking at `rows_max` at the
-    /// most; whether some are left. Reads and commands go on between two calls, and are right before the first.
+    /// Loads up to `rows_max` rows into memory from the snapshot that the partition was restored from. Returns whether
+    /// any remain. Reads and commands work before and between calls.
     ///
     /// # Errors
-    /// Those rows are damaged, or are not the rows that the snapshot was taken of: the partition is of no use any more.
+    /// The rows are corrupt or do not match the snapshot's digest. The partition must then be discarded.
     pub fn thaw(&mut self, rows_max: usize) -> Result<bool, RestoreError> {
         self.reclaim();
         let mut left = rows_max;
@@ -255,24 +262,24 @@ impl Partition {
         Ok(self.is_cold())
     }
 
-    /// Verifies one snapshot chunk ahead of its first reader. Returns false if all have been checked. Damage is
-    /// reported by whatever reads or thaws the chunk.
+    /// Verifies one snapshot chunk ahead of its first reader. Returns false if all have been checked. Corruption is
+    /// reported by whatever reads or hydrates the chunk.
     pub fn verify_next_chunk(&self) -> bool {
         self.groups.values().filter_map(|writer| writer.group.cold.as_ref()).any(|cold| cold.verify_next())
     }
 
-    /// Whether rows still lie in the snapshot that the partition was restored from.
+    /// Whether some rows are still only in the snapshot that the partition was restored from.
     pub fn is_cold(&self) -> bool {
         self.groups.values().any(|writer| writer.thaw.is_some())
     }
 
-    /// Whether a definition takes the place of another one, neither the same nor refused.
+    /// Whether this definition would replace an existing one: it differs and is a valid successor.
     fn changes_schema(&self, group: &FeatureGroup) -> bool {
         let known = self.groups.get(&group.id).map(|writer| &writer.group.definition);
         known.is_some_and(|known| known != group && group.check().is_ok() && group.follows(known).is_ok())
     }
 
-    /// Takes in the rows of a group up to this hash.
+    /// Hydrates a feature group's rows up to and including `last_hash`.
     fn thaw_to(&mut self, group: FeatureGroupId, last_hash: u64) -> Result<(), RestoreError> {
         let Some(writer) = self.groups.get_mut(&group).filter(|writer| writer.thaw.is_some()) else { return Ok(()) };
         let old_bytes = writer.group.replaced_bytes();
@@ -283,7 +290,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Takes in what a command touches; all rows of a group whose schema changes, and those up to the end of a range that is swept.
+    /// Hydrates the rows that a command touches. A schema change needs its whole feature group, and a sweep needs all
+    /// hashes up to the end of its range.
     fn thaw_for(&mut self, command: &Command) -> Result<(), RestoreError> {
         match command {
             Command::Transfer { transfer: Transfer::Rows(import), .. } => self.thaw_imported(import),
@@ -312,24 +320,24 @@ impl Partition {
         self.groups.get_mut(&batch.group()).map_or(Ok(()), |writer| writer.thaw_batch(&mut self.space, batch))
     }
 
-    /// The digest, as kept by every change.
+    /// The digest, which every change maintains incrementally.
     pub fn digest(&self) -> Digest {
         self.digest_with(|writer| writer.digest.clone())
     }
 
-    /// The digest, computed again from memory: a difference to [`Partition::digest`] is damage.
+    /// Recomputes the digest from the rows. A difference from [`Partition::digest`] indicates corruption.
     pub fn recompute_digest(&self) -> Digest {
         self.digest_with(|writer| writer.recompute_digest(&self.space))
     }
 
-    /// What memory is used for.
+    /// The partition's memory usage.
     pub fn memory(&self) -> MemoryReport {
         let mut report = self.groups_memory;
         report.add(&self.common_memory());
         report
     }
 
-    /// What is of no group.
+    /// The memory that belongs to no single table.
     fn common_memory(&self) -> MemoryReport {
         let arena = self.space.arena.bytes();
         let trash = &self.space.trash;
@@ -337,7 +345,7 @@ impl Partition {
             + map_bytes(self.groups.len(), size_of::<(FeatureGroupId, Box<GroupWriter>)>());
         let made_of = size_of::<Self>() + Shared::BYTES + self.shared.epochs.bytes() + maps;
         MemoryReport {
-            // The groups have counted what they use of the arena, and what they do not use any more waits.
+            // The tables count the arena slots that they use. Retired and free slots are counted here.
             dead: arena.free + self.space.waiting_bytes + trash.memory_bytes() as u64,
             overhead: arena.overhead + (made_of + trash.list_bytes() + self.sessions.bytes()) as u64,
             ..MemoryReport::default()
@@ -381,12 +389,12 @@ impl Partition {
         state_digest(self.sessions.digest(), self.definitions, self.time_us).wrapping_add(transfers)
     }
 
-    /// Only a rewind sets time back, whatever the clock of the next leader says.
+    /// Time never goes back, even if a new leader's clock is behind. Only a rewind lowers it.
     fn raise_time(&mut self, stamp_us: i64) {
         self.time_us = self.time_us.max(stamp_us);
     }
 
-    /// The digest of all definitions, computed again.
+    /// Recomputes the digest of all definitions.
     pub(crate) fn sum_definitions(&self) -> u128 {
         self.groups.values().fold(0, |sum: u128, writer| sum.wrapping_add(writer.definition_digest()))
     }
@@ -438,7 +446,7 @@ impl Partition {
         batch: Option<&RowBatch>,
         rule: Rule,
     ) -> Outcome {
-        // Before anything else: a step that was applied stays applied, whatever has become of the schema since.
+        // Check this first: a retry of an applied batch must succeed even if the schema has changed since.
         if let Some(outcome) = step.and_then(|step| self.settled(step, content)) {
             return outcome;
         }
@@ -460,8 +468,8 @@ impl Partition {
         if let Some(step) = step {
             self.sessions.record(step, index, content);
         }
-        // Rows that do not know all features take a late event for these: what was given to them has to be noted, whatever the
-        // entry's rule.
+        // If existing rows predate some features, a late event can still set those. Per-value times must then be
+        // recorded, whichever rule the entry was logged with.
         let rule = if writer.knows_all() { rule } else { Rule::ByValue };
         if rule == Rule::ByValue && writer.lacks_times(batch) {
             self.add_times(batch.group());
@@ -472,7 +480,8 @@ impl Partition {
         Outcome::Wrote(WriteAnswer { index, incarnation: self.shared.incarnation, applied, older, repeated: false })
     }
 
-    /// Before the first row that has some: whoever finds that one finds the place as well.
+    /// Publishes the column group for per-value times before any row uses it, so that a reader that sees such a row
+    /// also sees the new plan.
     fn add_times(&mut self, group: FeatureGroupId) {
         let writer = self.groups.get_mut(&group).expect("rows are written to it");
         let old_bytes = writer.group.replaced_bytes();
@@ -480,7 +489,7 @@ impl Partition {
         self.publish_groups(old_bytes);
     }
 
-    /// The outcome of a step that is not the next one of its session.
+    /// Returns the outcome for a batch that is not the next one in its session, or `None` if it is.
     fn settled(&self, step: SessionStep, content: u64) -> Option<Outcome> {
         let SessionStep { session, sequence } = step;
         let (code, message) = match self.sessions.verdict(step, content) {
@@ -509,7 +518,7 @@ impl Partition {
         Some(Outcome::Refused(ErrorBody::new(code, message)))
     }
 
-    /// Takes back what no reader can be looking at.
+    /// Frees the retired objects that no reader can still access.
     pub(crate) fn reclaim(&mut self) {
         let Space { arena, trash, waiting_bytes, .. } = &mut self.space;
         trash.collect(|dead| match dead {
@@ -528,14 +537,15 @@ impl Partition {
         self.space.notice_snapshots();
     }
 
-    /// Lets readers see the groups as they are; so many bytes go with those that they saw before, besides their table.
+    /// Publishes the current list of tables to readers. `old_bytes` is the memory freed with the old list, besides the
+    /// list itself.
     pub(crate) fn publish_groups(&mut self, old_bytes: usize) {
         let table = Groups::new(self.groups.values().map(|writer| &writer.group));
         let old_bytes = old_bytes + Shared::table_bytes(self.groups.len());
         self.shared.groups.replace(Arc::new(table), old_bytes, &mut self.space.trash);
     }
 
-    /// Lets readers rely on everything applied so far.
+    /// Publishes the applied index and the statistics to readers.
     pub(crate) fn publish(&mut self) {
         let mut published = self.shared.published();
         published.rows_to_hydrate = 0;
@@ -568,16 +578,17 @@ impl Partition {
         self.shared.untidy.store(self.is_untidy(), Ordering::Relaxed);
         self.shared.logical_bytes.store(memory.logical_bytes, Ordering::Relaxed);
         self.shared.time_us.store(self.time_us, Ordering::Relaxed);
-        // Release, after all rows: a reader that sees the index sees the rows.
+        // Release: a reader that sees this index also sees all rows written up to it.
         self.shared.applied.store(self.applied.0, Ordering::Release);
     }
 }
 
-/// Checks again what apply relies on: version, features, types, keys, and that values can be narrowed to their storage. What it
-/// does not rely on (values of strings, event times) the leader has checked alone.
+/// Checks again what apply relies on: the schema version, features, types, keys, and that values fit their storage
+/// precision. Only the leader checks the rest, such as string contents and event times.
 fn fits(batch: &RowBatch, group: &FeatureGroup, keys: &[stoa_protocol::KeyType]) -> Result<(), ErrorBody> {
     let mismatch = |message| Err(ErrorBody::new(ErrorCode::SchemaMismatch, message));
-    // Features keep their places, and the definition knows which type each had when: a batch of an earlier schema fits.
+    // Feature numbers never change and the definition records each feature's past types, so a batch with an earlier
+    // schema is valid.
     let earlier_fits = !planted!(RefuseEarlierSchema);
     if batch.schema_version() > group.schema_version || (batch.schema_version() < group.schema_version && !earlier_fits)
     {

@@ -1,4 +1,4 @@
-//! A projection, compiled for one lane plan: what a row of the answer looks like, and which pieces of lanes make it up.
+//! Compiles a projection for one layout plan: the layout of a response row, and the byte ranges to copy into it.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,51 +13,48 @@ use crate::expiry::Ageing;
 use crate::lane_plan::{BitPlace, FLAGS_AT as HEAD_AT, FeaturePlace, LanePlan, VALIDITY_AT as LANE_VALIDITY_AT};
 use crate::lanes::{Copied, Copies, Single};
 
-/// Bytes of a lane that a row of the answer has, too.
+/// A byte range to copy from a column group into a response row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// The lane.
     pub lane: usize,
-    /// The first byte there.
+    /// The offset in the column group.
     pub from: usize,
-    /// How many.
     pub bytes: usize,
-    /// The first byte in the row of the answer.
+    /// The offset in the response row.
     pub to: usize,
 }
 
-/// A value that lies in a lane in its feature's storage, and is widened into the row of the answer.
+/// A value that is stored with reduced precision and is widened into the response row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Narrow {
     pub storage: Storage,
-    /// The lane.
     pub lane: usize,
-    /// The first byte there.
+    /// The offset in the column group.
     pub from: usize,
-    /// How many.
+    /// The stored size.
     pub bytes: usize,
-    /// The first byte in the row of the answer.
+    /// The offset in the response row.
     pub to: usize,
-    /// How many there.
+    /// The size in the response row.
     pub wide_bytes: usize,
 }
 
-/// What a value is where its place in the lanes has none.
+/// The fallbacks for a value that is absent from its current location: earlier locations, then the default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Patch {
-    /// Its type in the answer.
+    /// The type in the response.
     pub ty: FeatureType,
-    /// Its first byte in the row of the answer.
+    /// The offset in the response row.
     pub to: usize,
-    /// The byte in the row of the answer with its validity bit, and the bit.
+    /// The offset and mask of the validity bit in the response row.
     pub validity: (usize, u8),
-    /// The places at which earlier versions of a row may have it, in narrower types.
+    /// The locations at which older rows may store the value, in narrower types.
     pub earlier: Vec<FeaturePlace>,
-    /// Where it is noted that a null was written, and what stands for a value that was not.
+    /// The explicit-null bit, and the default for a value that was never written.
     pub default: Option<(BitPlace, Vec<u8>)>,
 }
 
-/// Puts the default of a feature of this type where its value begins in a row of the answer.
+/// Writes a feature's default at the start of `to`. For a variable-width type, it writes a placeholder.
 pub(crate) fn put_default(ty: FeatureType, value: &[u8], to: &mut [u8]) {
     match ty.width() {
         Width::Fixed(width) => to[..width].copy_from_slice(value),
@@ -66,7 +63,7 @@ pub(crate) fn put_default(ty: FeatureType, value: &[u8], to: &mut [u8]) {
     }
 }
 
-/// Words of a lane, from the first to the last.
+/// An inclusive range of words in a column group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Near {
     pub lane: usize,
@@ -74,58 +71,57 @@ pub(crate) struct Near {
     pub last: usize,
 }
 
-/// What the third word of a row's first lane becomes in the row of the answer: the status, and the first validity bits. A status
-/// of 0 says that the row was found.
+/// Converts the third word of a row's first column group into the response row's status and first validity bits. Status
+/// 0 means found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub shift: u32,
-    /// The validity bits that may be seen.
+    /// The requested validity bits.
     pub mask: u64,
 }
 
-/// A projection, compiled.
+/// A compiled projection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Projector {
-    /// What the answer's rows look like.
+    /// The layout of the response rows.
     pub layout: BlockLayout,
-    /// Validity and values, neighbours as one.
+    /// The validity bytes and values to copy, with adjacent ranges merged.
     pub pieces: Vec<Piece>,
-    /// The first validity bits, as they are copied out of lanes.
+    /// Produces the first validity bits.
     pub head: Head,
-    /// The other pieces, by their lane: what is copied out of it.
+    /// The remaining pieces, by column group.
     pub copies: Vec<(usize, Copies)>,
-    /// Whether that is all: nothing is widened or patched, and the mask hides none of the validity bits that the head does not
-    /// have.
+    /// Whether copying is enough: nothing is widened or patched, and the validity bytes outside `head` need no masking.
     pub is_copied: bool,
-    /// The validity bits that may be seen: a lane's bytes have those of other features, too.
+    /// The requested validity bits. The copied bytes also contain those of other features.
     pub mask: Vec<u8>,
-    /// The values that are widened, in the order of their lanes.
+    /// The values to widen, in storage order.
     pub narrow: Vec<Narrow>,
-    /// Where the references of values of variable width stand in the answer's row.
+    /// The offsets of the references to variable-width values in the response row.
     pub references: Vec<usize>,
-    /// What is to be looked at beside validity bit and value, of features that were widened or have a default.
+    /// The fallbacks of features that were widened or have a default.
     pub patches: Vec<Patch>,
-    /// The values, by feature, where some may be older than their row; they expire by themselves.
+    /// The values that can expire before their row, sorted by feature. Empty if the plan has no per-value times.
     pub ageing: Vec<Ageing>,
-    /// What to bring near of each row.
+    /// The parts of each row to prefetch.
     pub near: Vec<Near>,
     /// The columns that are computed from the state, each with the number of its aggregate.
     pub aggregates: Vec<(usize, BlockColumn)>,
 }
 
-/// Projectors that a thread remembers. Of one with 4,096 features there are some 400 KiB, so 7 MiB a thread at the most. A
-/// node that serves more views than this in turn compiles them again, which is what each read of it did before.
+/// The number of projectors cached per thread. One with 4,096 features takes about 400 KiB, so a thread holds at most 7
+/// MiB. A node that cycles through more views recompiles them.
 const REMEMBERED_MAX: usize = 16;
 
 thread_local! {
     static REMEMBERED: RefCell<Remembered> = const { RefCell::new(Remembered { all: Vec::new(), oldest: 0 }) };
 }
 
-/// Projectors of the last reads of a thread, by what they were compiled from, so that none can be out of date. The plan of a
-/// group is the same in all partitions as a rule, so they share one.
+/// A thread's recently compiled projectors. They are keyed by all their inputs, so none can be stale. Partitions
+/// usually have the same plan for a feature group, and then share a projector.
 struct Remembered {
     all: Vec<Known>,
-    /// The place of the one that was compiled first, once there are as many as may be.
+    /// The entry to evict next once the cache is full.
     oldest: usize,
 }
 
@@ -135,7 +131,7 @@ struct Known {
     projector: Rc<Projector>,
 }
 
-/// These features, which the plan has, compiled by this read of the thread or by one before.
+/// Returns the projector for these features from the thread's cache, or compiles it. The plan must have all of them.
 pub(crate) fn compiled(plan: &LanePlan, features: &[u16]) -> Rc<Projector> {
     REMEMBERED.with_borrow_mut(|remembered| remembered.compiled(plan, features))
 }
@@ -159,14 +155,13 @@ impl Remembered {
     }
 }
 
-/// Words of a cache line.
 const LINE_WORDS: usize = 8;
-/// Bytes that are brought near of pieces that lie side by side; the processor sees the pattern after that.
+/// The most bytes prefetched of a contiguous range. After those, the hardware prefetcher recognizes the pattern.
 const NEAR_BYTES_MAX: usize = 256;
 
 impl Projector {
-    /// Compiles these features, which the plan has. Values come in the order in which they lie in their lanes, whatever the
-    /// order asked for, so that neighbours are copied as one; a feature that is asked for twice is there once.
+    /// Compiles a projection of features that the plan has. Values are laid out in storage order rather than request
+    /// order, so that adjacent ones are copied together. A feature that is requested twice is copied once.
     pub fn new(plan: &LanePlan, features: &[u16]) -> Self {
         let place = |feature: &u16| &plan.features[usize::from(*feature)];
         let mut bytes: Vec<_> =
@@ -225,7 +220,8 @@ impl Projector {
         };
         let columns = features.iter().map(place).map(column).collect();
         let layout = BlockLayout::new(columns, bytes.len(), stride);
-        // A place that nobody is to look at twice costs nothing; what earlier versions have is as far away as any lane.
+        // Drop the patches that have no fallback, so that they cost nothing. The others can touch any column group, and
+        // are prefetched too.
         patches.retain(|patch| !patch.earlier.is_empty() || patch.default.is_some());
         let near = near(plan, &pieces, &narrow, &patches);
         let (head, headed) = Head::of(&bytes, &mask);
@@ -239,7 +235,7 @@ impl Projector {
         Self { layout, pieces, head, copies, is_copied, mask, narrow, references, patches, ageing, near, aggregates }
     }
 
-    /// What a row of the answer has beside its head, if that is one piece of lane 0.
+    /// Returns the only copy needed after the header, if that is a single range of column group 0.
     #[inline]
     pub fn single(&self) -> Option<Single> {
         match &self.copies[..] {
@@ -248,7 +244,7 @@ impl Projector {
         }
     }
 
-    /// The default of the value that begins at a place of the answer's row.
+    /// The default of the value at this offset of the response row.
     pub fn default_at(&self, to: usize) -> &[u8] {
         let patch = self.patches.iter().find(|patch| patch.to == to);
         patch.and_then(|patch| patch.default.as_ref()).map_or(&[], |(_, value)| value)
@@ -256,8 +252,8 @@ impl Projector {
 }
 
 impl Head {
-    /// Of rows with these bytes of validity bits, by lane and place: the first ones that lie side by side in the word. And
-    /// how many these are.
+    /// `bytes` lists the requested validity bytes by column group and offset. Covers the leading ones that are adjacent
+    /// within the header word, and returns their number.
     fn of(bytes: &[(usize, usize)], mask: &[u8]) -> (Self, usize) {
         const { assert!(RowStatus::Found as u8 == 0 && LANE_VALIDITY_AT == HEAD_AT + 1 && VALIDITY_AT == STATUS_AT + 1) };
         let first = bytes.first().map_or(LANE_VALIDITY_AT, |(_, byte)| *byte);
@@ -272,7 +268,8 @@ impl Head {
     }
 }
 
-/// What is copied out of each lane, into rows of `stride` bytes: these pieces, from byte `done` of the row on.
+/// Groups the pieces by column group, for response rows of `stride` bytes. The first `done` bytes of the row are left
+/// out.
 fn copies(plan: &LanePlan, stride: usize, pieces: &[Piece], done: usize) -> Vec<(usize, Copies)> {
     let left = |piece: &Piece| {
         let gone = done.saturating_sub(piece.to).min(piece.bytes);
@@ -288,7 +285,8 @@ fn copies(plan: &LanePlan, stride: usize, pieces: &[Piece], done: usize) -> Vec<
     left.chunk_by(|one, next| one.0 == next.0).map(of_lane).collect()
 }
 
-/// The words of the pieces and of the key, which is compared with each row, and of what patches look at.
+/// The words to prefetch: the pieces, the values to widen, the locations that patches read, and the key, which is
+/// always compared.
 fn near(plan: &LanePlan, pieces: &[Piece], narrow: &[Narrow], patches: &[Patch]) -> Vec<Near> {
     let mut ranges: Vec<_> = pieces.iter().map(|piece| (piece.lane, piece.from, piece.from + piece.bytes)).collect();
     ranges.extend(narrow.iter().map(|value| (value.lane, value.from, value.from + value.bytes)));
@@ -316,7 +314,7 @@ fn near(plan: &LanePlan, pieces: &[Piece], narrow: &[Narrow], patches: &[Patch])
     merged.into_iter().map(words).collect()
 }
 
-/// Adds a piece, to the one before if they are neighbours on both sides.
+/// Appends a piece, merging it with the previous one if they are adjacent in both source and destination.
 fn push(pieces: &mut Vec<Piece>, piece: Piece) {
     match pieces.last_mut() {
         Some(last)

@@ -1,4 +1,4 @@
-//! Reads, on any thread, beside the writer.
+//! The entry points for reads, which run on any thread concurrently with the writer.
 
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -28,7 +28,7 @@ use crate::projector::{self, Projector};
 use crate::shared::Shared;
 use crate::sweep::{self, SweepLook};
 
-/// Reads of one partition. Takes no lock and never waits for the writer; clone it for each thread.
+/// Reads one partition. Row reads take no lock and never wait for the writer. Clone it for each thread.
 pub struct PartitionReader {
     pub(crate) shared: Arc<Shared>,
     /// The reader slot to try first, so that threads do not share a cache line.
@@ -46,12 +46,12 @@ impl PartitionReader {
         Self { home: shared.epochs.home(), shared }
     }
 
-    /// Reads these keys by themselves, at the time that the partition's log says. Every row is whole and at least as new as
-    /// the index in the answer; a deleted row is not found. Reads of several partitions, or at a time that is known better,
-    /// are done by [`read_sections`].
+    /// Reads keys from this partition alone, at the partition time in its log. Each row is read atomically and is at
+    /// least as new as the index in the response. A deleted row is not found. Use [`read_sub_requests`] for several
+    /// partitions or a more current time.
     ///
     /// # Errors
-    /// As [`read_sections`].
+    /// See [`read_sub_requests`].
     pub fn read(&self, projection: &Projection, keys: &KeyBlock, at_least: LogIndex) -> Result<SectionRows, ErrorBody> {
         let source = SectionSource { reader: self, at_least, time_us: self.time_us(), keys: keys.range(0, keys.len()) };
         let mut answer = AnswerWriter::new(1);
@@ -60,42 +60,43 @@ impl PartitionReader {
         parse_answer(answer.finish(&[result]).into_body().into()).expect("what was just written").remove(0)
     }
 
-    /// Tells all who keep a reader of this partition that another one takes its place.
+    /// Tells everything that caches a reader of this partition that another instance has replaced it.
     pub fn supersede(&self) {
         self.shared.superseded.store(true, Ordering::Release);
     }
 
-    /// Whether none has.
+    /// Whether the partition has not been [superseded](Self::supersede).
     #[inline]
     pub fn is_current(&self) -> bool {
         !self.shared.superseded.load(Ordering::Acquire)
     }
 
-    /// The index of the last command that reads are sure to see.
+    /// The index of the last command that reads are guaranteed to see.
     #[inline]
     pub fn applied(&self) -> LogIndex {
         LogIndex(self.shared.applied.load(Ordering::Acquire))
     }
 
-    /// The entry from which on it refuses writes, for a split or merge.
+    /// The log index from which the partition rejects writes because of a split or merge.
     #[inline]
     pub fn sealed(&self) -> Option<LogIndex> {
         Some(LogIndex(self.shared.sealed.load(Ordering::Acquire))).filter(|index| index.0 > 0)
     }
 
-    /// The entry from which on others may take writes in its place. Asked after [`applied`](Self::applied), it is no older than that.
+    /// The log index from which its successors may accept writes. If called after [`applied`](Self::applied), the
+    /// result is at least as new.
     #[inline]
     pub fn retired(&self) -> Option<LogIndex> {
         Some(LogIndex(self.shared.retired.load(Ordering::Acquire))).filter(|index| index.0 > 0)
     }
 
-    /// The entry with which it had all rows of those whose place it takes, if it came of a split or merge.
+    /// For the target of a split or merge, the log index at which it had received all rows from its sources.
     #[inline]
     pub fn opened(&self) -> Option<LogIndex> {
         Some(LogIndex(self.shared.opened.load(Ordering::Acquire))).filter(|index| index.0 > 0)
     }
 
-    /// The split or merge that takes its rows away, as its log says.
+    /// The ID of the split or merge that this partition is a source of, according to its log.
     pub fn leaving(&self) -> Option<u64> {
         self.shared.published().leaving
     }
@@ -105,14 +106,14 @@ impl PartitionReader {
         self.shared.published().purge
     }
 
-    /// The partition's time as its log says it: the largest stamp so far, microseconds since 1970-01-01T00:00:00Z;
-    /// `i64::MIN` before the first. As old as the last command is; what a node knows besides is the node's to add.
+    /// The partition time: the largest timestamp in the log so far, in microseconds since 1970, or `i64::MIN` before
+    /// the first. It is only as recent as the last command, so the node may have to advance it.
     pub fn time_us(&self) -> i64 {
         self.shared.time_us.load(Ordering::Relaxed)
     }
 
-    /// Looks at the rows of a group from a hash on, until `rows_max` or more have been seen, for what a sweep would remove
-    /// at this time; `None` if there is no such group. Rows that are not in memory yet are not looked at. Takes as long as reading the heads of so many rows.
+    /// Counts what a sweep at `time_us` would remove, starting at `first_hash`, until at least `rows_max` rows have
+    /// been examined. It reads only the headers of hydrated rows. Returns `None` if the feature group is unknown.
     pub fn look_for_sweep(
         &self,
         group: FeatureGroupId,
@@ -140,13 +141,13 @@ impl PartitionReader {
         (look.removable as u64, look.last_hash.checked_add(1))
     }
 
-    /// Whether the partition has learnt a group.
+    /// Whether the partition has received the definition of a feature group.
     pub fn has_group(&self, group: FeatureGroupId) -> bool {
         let guard = self.shared.epochs.pin(self.home);
         self.shared.groups.load(&guard).get(&group).is_some()
     }
 
-    /// Whether some rows of a group still lie in the snapshot that the partition was restored from.
+    /// Whether some rows of a feature group are still only in the snapshot that the partition was restored from.
     pub fn is_cold(&self, group: FeatureGroupId) -> bool {
         let guard = self.shared.epochs.pin(self.home);
         self.shared.groups.load(&guard).get(&group).is_some_and(|group| group.cold.is_some())
@@ -157,7 +158,7 @@ impl PartitionReader {
         self.shared.published().rows_to_hydrate
     }
 
-    /// The digests of one instant between two commands; those of sessions, definitions and time stand under number 0.
+    /// The digests at one point between two commands. That of sessions, definitions and time has feature group ID 0.
     pub fn digest(&self) -> DigestAnswer {
         let published = self.shared.published();
         let groups = published.groups.iter().map(|(id, group)| (*id, group.digest));
@@ -168,46 +169,48 @@ impl PartitionReader {
         }
     }
 
-    /// Rows of all groups, without tombstones, after the last command.
+    /// The number of rows in all feature groups after the last command, without tombstones.
     pub fn rows(&self) -> u64 {
         self.shared.published().memory.rows
     }
 
-    /// Writer sessions that are remembered after the last command.
+    /// The number of tracked writer sessions after the last command.
     pub fn sessions(&self) -> usize {
         self.shared.published().sessions
     }
 
-    /// What memory was used for after the last command.
+    /// The memory usage after the last command.
     pub fn memory(&self) -> MemoryReport {
         self.shared.published().memory
     }
 
-    /// What memory was used for after the last command: by all, which is what [`PartitionReader::memory`] says, and by each
-    /// group. What groups share is in the first alone.
+    /// The memory usage after the last command, in total (as in [`PartitionReader::memory`]) and by feature group.
+    /// Shared memory appears only in the total.
     pub fn memory_by_group(&self) -> (MemoryReport, Vec<(FeatureGroupId, MemoryReport)>) {
         let published = self.shared.published();
         (published.memory, published.groups.iter().map(|(id, group)| (*id, group.memory)).collect())
     }
 
-    /// Whether memory waits to be given back: worth a call of [`Partition::tidy`](crate::Partition::tidy) if no commands come.
+    /// Whether memory can be reclaimed. If no commands arrive, call
+    /// [`Partition::compact_memory`](crate::Partition::compact_memory).
     pub fn is_untidy(&self) -> bool {
         self.shared.untidy.load(Ordering::Relaxed)
     }
 
-    /// What the limit on logical bytes is; `None` if there is none.
+    /// The limit on the partition's logical size, if any.
     pub fn logical_bytes_max(&self) -> Option<u64> {
         self.shared.logical_bytes_max
     }
 
-    /// Whether the limit on logical bytes leaves room for a batch: for the leader, before it proposes. Counts the rows
-    /// that are new and all values of variable length as growth; a batch of deletes alone is always let through, as it
-    /// is what makes room.
+    /// Checks that a batch fits within the logical size limit. The leader calls this before it proposes. New rows and
+    /// all variable-length values count as growth. A batch of only deletes is always admitted, because deletes free
+    /// space.
     pub fn admits(&self, batch: &RowBatch) -> Result<(), ErrorBody> {
         admits(&self.shared, batch)
     }
 
-    /// Whether that limit leaves room for a batch all of whose rows are new, of a group that need not have been learnt.
+    /// Whether a batch fits within the logical size limit if all its rows are new. The partition need not know the
+    /// feature group yet.
     pub fn has_room_for_new(&self, group: &FeatureGroup, batch: &RowBatch) -> bool {
         let used = self.shared.logical_bytes.load(Ordering::Relaxed);
         self.shared.logical_bytes_max.is_none_or(|limit| {
@@ -217,33 +220,36 @@ impl PartitionReader {
     }
 }
 
-/// What a section of a multi-get asks of one partition.
+/// One sub-request of a multi-get: the keys to read from one partition.
 #[derive(Clone, Copy)]
 pub struct SectionSource<'a> {
     /// The partition.
     pub reader: &'a PartitionReader,
-    /// The answer must cover this index.
+    /// The response must reflect at least this log index.
     pub at_least: LogIndex,
-    /// The partition's time, by which rows expire; microseconds since 1970-01-01T00:00:00Z.
+    /// The partition time by which rows expire, in microseconds since 1970.
     pub time_us: i64,
     /// Canonical keys.
     pub keys: KeyRange<'a>,
 }
 
-/// Answers sections of one projection, each of whatever partition, into blocks of the answer: one for all, or one for each
-/// lane plan, where partitions have come to different ones. Every row is whole and at least as new as the index in its
-/// section's head; a deleted row is not found. A row that has outlived its group's time to live is marked as expired, with
-/// its last values or none, as the group says.
+/// Serves sub-requests with the same projection, for any partitions. The rows go into one response block per layout
+/// plan, usually just one. Each row is read atomically and is at least as new as the index in its sub-request's result.
+/// A deleted row is not found. A row past its TTL is marked as expired, and keeps its last values if the feature group
+/// says so.
 ///
-/// A section of an older schema version than the group's is answered, as feature places never change. The answer is of the
-/// group's schema as a whole, in its types, and its head says of which.
+/// A sub-request with an older schema version is served, because feature numbers never change. The response uses the
+/// types of the partition's current schema, and reports that schema's version.
 ///
 /// # Errors
-/// Of a section, in its place. [`ErrorCode::NotCaughtUp`] if the index asked for is not applied;
-/// [`ErrorCode::SchemaNotReady`] if the group, or the schema version, has not been learnt; [`ErrorCode::NotFound`] for a
-/// feature that the group does not have, or not any more; [`ErrorCode::BadKey`]; [`ErrorCode::TooLarge`] where answers would
-/// not fit a frame; [`ErrorCode::NotReady`] if schemas changed over and over while it was read; [`ErrorCode::ReplicaOut`] where
-/// rows still lie in the snapshot of the last start and are damaged.
+/// Each sub-request fails on its own:
+/// - [`ErrorCode::NotCaughtUp`]: the requested index has not been applied.
+/// - [`ErrorCode::SchemaNotReady`]: the partition has not received the feature group or schema version.
+/// - [`ErrorCode::NotFound`]: a feature does not exist or was dropped.
+/// - [`ErrorCode::BadKey`]: a key is malformed.
+/// - [`ErrorCode::TooLarge`]: the response would not fit in a frame.
+/// - [`ErrorCode::NotReady`]: schemas changed repeatedly during the read.
+/// - [`ErrorCode::ReplicaOut`]: a row is still in the startup snapshot, which is corrupt.
 pub fn read_sections(
     projection: &Projection,
     sources: &[SectionSource<'_>],
@@ -258,13 +264,14 @@ pub fn read_sections(
     vec![Err(changed); sources.len()]
 }
 
-/// Reads that a change of schemas may spoil before one is given up. Changes come at the pace of people.
+/// The number of attempts that schema changes may invalidate before a read fails. People make these changes, so they
+/// are rare.
 const SCHEMA_CHANGES_MAX: usize = 4;
 
-/// Reads all sections, each under the schema that its partition has; `None` if one has changed meanwhile. A row that was
-/// written under the new schema may have values where the old one does not look. Whoever finds such a row, finds the new
-/// schema as well, since that was published before the row was; so it is enough to look once more when all is read. What
-/// such a read has put into the answer stays there, and no section's result names it.
+/// Reads all sub-requests, each with its partition's schema. Returns `None` if a schema changed meanwhile, because a
+/// row written with the new schema may have values where the old plan does not look. The schema is published before any
+/// such row, so one check at the end is enough. The blocks of a failed attempt stay in the response, but no result
+/// refers to them.
 fn read_under_one_schema(
     projection: &Projection,
     sources: &[SectionSource<'_>],
@@ -282,7 +289,7 @@ fn read_under_one_schema(
     let mut results = Vec::with_capacity(sources.len());
     let mut classes: Vec<Class<'_>> = Vec::with_capacity(1);
     for (at, source) in sources.iter().enumerate() {
-        // Before the probes, which come after all sections: every row found is at least as new.
+        // Load the applied index before any lookup, so that every row found is at least as new.
         let applied = source.check_applied();
         let shared = &source.reader.shared;
         let guard = stays.of(at);
@@ -298,7 +305,7 @@ fn read_under_one_schema(
                 schema_version: listed.schema_version,
                 applied,
                 incarnation: shared.incarnation,
-                // Nobody here knows the time, nor what the leader has: the node adds it.
+                // The store knows neither the time nor the leader's progress. The node fills in the staleness.
                 age: None,
                 stale: false,
                 block: 0,
@@ -326,18 +333,19 @@ fn read_under_one_schema(
     stays.schemas(sources).eq(before).then_some(results)
 }
 
-/// What is held while a read looks at its partitions.
+/// The epoch guards that a read holds on its partitions.
 struct Stays<'a> {
     guards: Vec<Guard<'a>>,
-    /// The guard of each section; empty if each has its own.
+    /// The guard number of each sub-request. Empty if each has its own guard.
     shared: Vec<usize>,
 }
 
-/// Threads that have read.
+/// The number of threads that have read so far.
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// Half of the slot that a thread's reads try first: threads may share a reader.
+    /// The thread's number. Its reads try reader slot `2 * THREAD` first, because threads may share a
+    /// `PartitionReader`.
     pub(crate) static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -349,8 +357,8 @@ impl<'a> Stays<'a> {
         Epochs::pin_all(all).map_or_else(|| Self::enter_crowded(sources), |guards| Self { guards, shared: Vec::new() })
     }
 
-    /// A partition has not so many places for readers as a request may have sections, so each is entered once. In one order
-    /// everywhere: threads that hold the last places of some partitions never wait for each other in a circle.
+    /// A request can have more sub-requests than a partition has reader slots, so this pins each partition only once.
+    /// All threads pin in address order, so those that hold the last slots of some partitions cannot deadlock.
     #[cold]
     fn enter_crowded(sources: &[SectionSource<'a>]) -> Self {
         let mut readers: Vec<&'a PartitionReader> = sources.iter().map(|source| source.reader).collect();
@@ -369,13 +377,14 @@ impl<'a> Stays<'a> {
         &self.guards[self.shared.get(section).copied().unwrap_or(section)]
     }
 
-    /// What tells the groups of each partition from those that it has after another definition.
+    /// The address of each partition's table list, which changes whenever a definition does.
     fn schemas(&self, sources: &[SectionSource<'_>]) -> impl Iterator<Item = *const Groups> {
         sources.iter().enumerate().map(|(at, source)| std::ptr::from_ref(source.reader.shared.groups.load(self.of(at))))
     }
 }
 
-/// Asks for the way to a group's rows, one step in all partitions and then the next: so their misses overlap.
+/// Prefetches the pointer chain to a feature group's rows. Each step runs over all partitions, so that their cache
+/// misses overlap.
 pub(crate) fn bring_near<'g>(
     partitions: impl Iterator<Item = (&'g Shared, &'g Guard<'g>)> + Clone,
     group: FeatureGroupId,
@@ -406,7 +415,8 @@ impl SectionSource<'_> {
         Ok(applied)
     }
 
-    /// The group, if the section fits it; `fitting` is one that the projection is known to fit.
+    /// Validates the sub-request and returns its table. `fitting` caches a table that the projection has already been
+    /// checked against.
     fn group<'g>(
         &'g self,
         projection: &Projection,
@@ -419,7 +429,7 @@ impl SectionSource<'_> {
                 format!("the partition has not received the schema of feature group {} yet", projection.group);
             return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
         };
-        // A schema of a group is the same in all partitions.
+        // A schema version of a feature group is the same in all partitions.
         let alike = match *fitting {
             Some(alike) if (alike.schema_version, alike.fingerprint) == (group.schema_version, group.fingerprint) => {
                 alike
@@ -465,24 +475,24 @@ pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result
     Ok(())
 }
 
-/// Sections whose groups have one lane plan.
+/// The sub-requests whose tables have the same layout plan.
 struct Class<'g> {
     fingerprint: u128,
     projector: Rc<Projector>,
-    /// The places of the sections among all, and what is read for each.
+    /// The position of each sub-request in the request, and its target.
     sections: Vec<usize>,
     targets: Vec<Target<'g>>,
     rows: usize,
 }
 
 impl<'g> Class<'g> {
-    /// The class of a group, which is made if it is the first of its plan.
+    /// Returns the batch for a table's plan, and creates it if necessary.
     fn of<'a>(classes: &'a mut Vec<Self>, listed: &Listed, projection: &Projection, sections: usize) -> &'a mut Self {
         let fingerprint = listed.fingerprint;
         let known = classes.iter().position(|class| class.fingerprint == fingerprint);
         let at = known.unwrap_or_else(|| {
             let projector = projector::compiled(&listed.group.plan, &projection.features);
-            // The first has all sections, as a rule.
+            // The first plan usually covers all sub-requests.
             let room = if classes.is_empty() { sections } else { 0 };
             classes.push(Self {
                 fingerprint,
@@ -512,7 +522,7 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
     let row_bytes = row_logical_bytes(&group.definition);
     let used = shared.logical_bytes.load(Ordering::Relaxed);
     let mut growth = state_growth_max(group.aggregates.as_deref(), batch);
-    // Far from the limit no key has to be looked for.
+    // Far from the limit, an upper bound is enough and no key has to be looked up.
     if used.saturating_add(growth + growth_max(&group.definition, batch)) <= limit {
         return Ok(());
     }

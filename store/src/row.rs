@@ -1,5 +1,5 @@
-//! One version of a row outside its lanes: all lanes one after the other, as the plan lays them out. The writer builds a
-//! version here before it is stored, and digests and snapshots read one here.
+//! A copy of one row version, with its column groups concatenated as the plan lays them out. The writer builds new
+//! versions in it, and digests and snapshots read rows through it.
 
 use std::ops::Deref;
 
@@ -9,20 +9,18 @@ use stoa_protocol::widen::{Scalar, narrowest, widen};
 use crate::arena::{Arena, ArenaRef};
 use crate::lane_plan::{EVENT_TIME_AT, FLAG_TOMBSTONE, FLAGS_AT, FeaturePlace, LanePlan, SEQUENCE_AT};
 
-/// One version of a row.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RowBuffer {
     pub bytes: Vec<u8>,
 }
 
 impl RowBuffer {
-    /// Makes it a row of nulls.
+    /// Resets the buffer to a row of nulls.
     pub fn clear(&mut self, plan: &LanePlan) {
         self.bytes.clear();
         self.bytes.resize(plan.row_bytes(), 0);
     }
 
-    /// Makes it the same as another.
     pub fn copy_from(&mut self, other: &Self) {
         self.bytes.clone_from(&other.bytes);
     }
@@ -38,7 +36,7 @@ impl RowBuffer {
         self.set_eight(SEQUENCE_AT, sequence);
     }
 
-    /// The partition time of the deletion, if it is a tombstone.
+    /// For a tombstone, the partition time of the delete.
     pub fn tombstone(&self, plan: &LanePlan) -> Option<i64> {
         (self.bytes[FLAGS_AT] & FLAG_TOMBSTONE != 0).then(|| self.eight(plan.stamp_at) as i64)
     }
@@ -47,19 +45,19 @@ impl RowBuffer {
         self.set_eight(plan.stamp_at, stamp_us as u64);
     }
 
-    /// Where it says when its values were written, if that is not one time for all.
+    /// The reference to the row's per-value event times, if it has any.
     pub fn times(&self, plan: &LanePlan) -> Option<ArenaRef> {
         self.reference(plan, plan.times.as_ref()?)
     }
 
-    /// The key where its width is fixed; else its reference.
+    /// The key if it is inline, and otherwise its arena reference.
     pub fn key_bytes(&self, plan: &LanePlan) -> &[u8] {
         &self.bytes[plan.key.offset..plan.key.offset + plan.key.width]
     }
     pub fn set_key_bytes(&mut self, plan: &LanePlan, bytes: &[u8]) {
         self.bytes[plan.key.offset..plan.key.offset + plan.key.width].copy_from_slice(bytes);
     }
-    /// The reference of a key that lies in the arena.
+    /// The key's reference, if the key is in the arena.
     pub fn key_reference(&self, plan: &LanePlan) -> Option<ArenaRef> {
         (!plan.key.inline).then(|| ArenaRef(self.eight(plan.key.offset)))
     }
@@ -77,31 +75,32 @@ impl RowBuffer {
         self.bytes[plan.starts[place.validity_lane] + place.validity_byte] & place.validity_mask != 0
     }
 
-    /// The bytes of a feature in its lane.
+    /// The stored bytes at a location.
     #[inline]
     pub fn value(&self, plan: &LanePlan, place: &FeaturePlace) -> &[u8] {
         let at = plan.starts[place.lane] + place.offset;
         &self.bytes[at..at + place.width]
     }
 
-    /// The reference of a feature whose value is present and lies in the arena.
+    /// The arena reference at a location, if the value is present and has a variable width.
     #[inline]
     pub fn reference(&self, plan: &LanePlan, place: &FeaturePlace) -> Option<ArenaRef> {
         let here = place.variable && self.is_present(plan, place);
         here.then(|| ArenaRef(self.eight(plan.starts[place.lane] + place.offset)))
     }
 
-    /// The references of all values that lie in the arena.
+    /// The references of all values in the arena.
     pub fn references<'a>(&'a self, plan: &'a LanePlan) -> impl Iterator<Item = ArenaRef> + 'a {
         self.values_apart(plan).map(|(_, reference)| reference)
     }
 
-    /// The same, each behind the place of its dictionary.
+    /// Like [`Self::references`], with the number of each value's dictionary.
     pub fn values_apart<'a>(&'a self, plan: &'a LanePlan) -> impl Iterator<Item = (usize, ArenaRef)> + 'a {
         plan.variable.iter().filter_map(|place| Some((place.dictionary, self.reference(plan, place)?)))
     }
 
-    /// The value of a feature of fixed width in the type that it has now, whatever it has been; or in its storage.
+    /// The value of a fixed-width feature, widened to its current type. A reduced-precision value stays in its stored
+    /// form.
     pub fn fixed<'a>(&'a self, plan: &LanePlan, feature: usize) -> Option<Fixed<'a>> {
         let place = &plan.features[feature];
         if self.is_present(plan, place) {
@@ -111,8 +110,8 @@ impl RowBuffer {
         Some(Fixed::Converted(widen(before.ty, place.ty, self.value(plan, before))))
     }
 
-    /// The value of a feature of fixed width in the narrowest type that it ever had and that has the value: the same on all
-    /// replicas, whatever form it has here.
+    /// The value of a fixed-width feature in the narrowest of its past types that can hold it. The result is the same
+    /// on all replicas, however each stores the value.
     pub fn narrowest<'a>(&'a self, plan: &LanePlan, feature: usize) -> Option<Fixed<'a>> {
         let place = &plan.features[feature];
         let place = match self.is_present(plan, place) {
@@ -124,17 +123,17 @@ impl RowBuffer {
         Some(narrowest(place.ty, types, value).map_or(Fixed::Here(value), Fixed::Converted))
     }
 
-    /// Whether there is a value of a feature.
+    /// Whether the feature has a value, at its current or an earlier location.
     pub fn holds(&self, plan: &LanePlan, feature: usize) -> bool {
         self.is_present(plan, &plan.features[feature]) || self.earlier_place(plan, feature).is_some()
     }
 
-    /// Whether a null was written that hides the feature's default.
+    /// Whether the feature has an explicit null, which overrides its default.
     pub fn is_null(&self, plan: &LanePlan, place: &FeaturePlace) -> bool {
         place.null.is_some_and(|null| self.bytes[plan.starts[null.lane] + null.byte] & null.mask != 0)
     }
 
-    /// The earlier place of a feature that has a value.
+    /// The earlier location that holds a widened feature's value, if any.
     fn earlier_place<'a>(&self, plan: &'a LanePlan, feature: usize) -> Option<&'a FeaturePlace> {
         if !plan.features[feature].widened {
             return None;
@@ -142,12 +141,12 @@ impl RowBuffer {
         plan.earlier(feature)?.places.iter().find(|place| self.is_present(plan, place))
     }
 
-    /// Sets a feature to these bytes in its lane, or to null.
+    /// Sets a feature to these stored bytes, or to null.
     pub fn set_value(&mut self, plan: &LanePlan, feature: usize, bytes: Option<&[u8]>) {
         self.set_values(plan).set(feature, &plan.features[feature], bytes);
     }
 
-    /// Takes all away that a row has of a feature, as if it had never been written.
+    /// Clears a feature, as if it had never been written.
     pub fn forget(&mut self, plan: &LanePlan, feature: usize) {
         let place = &plan.features[feature];
         self.put(plan, place, None);
@@ -167,12 +166,12 @@ impl RowBuffer {
         }
     }
 
-    /// Sets what a row has at a place, or that it has nothing there, and touches no other place of the feature.
+    /// Sets or clears one location, without touching the feature's other locations or its explicit-null bit.
     pub fn put(&mut self, plan: &LanePlan, place: &FeaturePlace, bytes: Option<&[u8]>) {
         self.set_values(plan).put(place, bytes);
     }
 
-    /// For setting several, which is cheaper in the order of their lanes.
+    /// Returns a setter for several values. It is fastest if they are set in storage order.
     pub fn set_values<'a>(&'a mut self, plan: &'a LanePlan) -> SetValues<'a> {
         SetValues { row: self, plan, validity_at: 0, present: 0, null: 0 }
     }
@@ -186,11 +185,11 @@ impl RowBuffer {
     }
 }
 
-/// The bytes of a value of fixed width.
+/// The bytes of a fixed-width value.
 pub(crate) enum Fixed<'a> {
-    /// As they lie in the row.
+    /// Borrowed from the row.
     Here(&'a [u8]),
-    /// In another type.
+    /// Converted to another type.
     Converted(Scalar),
 }
 
@@ -205,19 +204,19 @@ impl Deref for Fixed<'_> {
     }
 }
 
-/// Sets values of a row. Validity bits are collected until one of another byte comes: eight changes of a byte in memory wait
-/// for each other.
+/// Sets values of a row. It buffers the updates to one validity byte, because eight updates of the same byte in memory
+/// would each wait for the previous one.
 pub(crate) struct SetValues<'a> {
     row: &'a mut RowBuffer,
     plan: &'a LanePlan,
-    /// The byte of the row that they are of, and which of its bits are to be set and to be cleared.
+    /// The offset of the buffered validity byte, and the bits to set and clear in it.
     validity_at: usize,
     present: u8,
     null: u8,
 }
 
 impl SetValues<'_> {
-    /// Sets a feature, whose place is this, to these bytes in its lane, or to null.
+    /// Sets the feature at `location` to these stored bytes, or to null.
     #[inline]
     pub fn set(&mut self, feature: usize, place: &FeaturePlace, bytes: Option<&[u8]>) {
         self.put(place, bytes);
@@ -226,16 +225,16 @@ impl SetValues<'_> {
         }
     }
 
-    /// What else there is of a feature that was widened or has a default.
+    /// For a feature that was widened or has a default, clears the earlier locations and updates the explicit-null bit.
     #[cold]
     fn set_rest(&mut self, feature: usize, place: &FeaturePlace, is_null: bool) {
-        // The bits may be in the byte that is collected.
+        // Those bits may be in the buffered byte, so flush it first.
         self.put_validity();
         self.row.forget_earlier(self.plan, feature);
         self.row.set_null(self.plan, place, is_null);
     }
 
-    /// The same of a value of the feature's type, which is narrowed to its storage.
+    /// Like [`Self::set`], but reduces the value to the feature's storage precision.
     pub fn set_narrowed(&mut self, feature: usize, place: &FeaturePlace, storage: Storage, value: &[u8]) {
         self.put_validity_of(place, true);
         storage.narrow(value, self.room_of(place));
@@ -273,7 +272,7 @@ impl SetValues<'_> {
         }
     }
 
-    /// The reference that a feature has which has not been set yet.
+    /// The arena reference of a feature that this setter has not set yet.
     #[inline]
     pub fn reference(&self, place: &FeaturePlace) -> Option<ArenaRef> {
         self.row.reference(self.plan, place)
@@ -292,7 +291,7 @@ impl Drop for SetValues<'_> {
     }
 }
 
-/// Copies a value. A call of the C library's copy costs more than those of the usual widths do.
+/// Copies a value. For the common widths, a call to `memcpy` would cost more than the copy.
 #[inline]
 fn copy_value(to: &mut [u8], from: &[u8]) {
     if let (Ok(to), Ok(from)) = (<&mut [u8; 4]>::try_from(&mut *to), <&[u8; 4]>::try_from(from)) {

@@ -1,4 +1,4 @@
-//! Writer sessions: which batch of a writer was applied last, so that one sent again is not applied again.
+//! Writer sessions: records each writer's last applied batch, so that a retry is not applied twice.
 
 use std::collections::BTreeSet;
 
@@ -9,51 +9,51 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::memory::vec_bytes;
 
-/// What a step of a session asks for.
+/// How a batch's sequence number relates to its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StepVerdict {
-    /// It is the next one.
+    /// The batch is the next one.
     Next,
-    /// It was applied before; the last one of its session stands at this index.
+    /// The batch is the session's last one, and was applied at this index.
     Repeated(LogIndex),
-    /// Another batch has its number, and was applied: to answer that this one was would lose it.
+    /// The number was already used, possibly for different rows. Acknowledging the batch could lose them.
     Other,
-    /// Steps before it are missing; this was the last one.
+    /// Earlier batches are missing. The value is the last sequence number applied.
     Gap(u64),
 }
 
-/// The last step of a session.
+/// The last batch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LastStep {
     sequence: u64,
     index: LogIndex,
-    /// Of the batch's bytes, so that a number that was given to two batches is found out.
+    /// The hash of the batch, to detect a sequence number that was used for two batches.
     content: u64,
 }
 
-/// What tells a batch from another one under the same number.
+/// Distinguishes batches that have the same sequence number.
 pub(crate) fn content_hash(batch: &RowBatch) -> u64 {
     xxh3_64(batch.bytes())
 }
 
-/// At most [`WRITER_SESSIONS_MAX`] sessions; the one whose last applied batch is oldest in the log is forgotten first.
+/// Up to [`WRITER_SESSIONS_MAX`] sessions. The one whose last batch has the lowest log index is evicted first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Sessions {
-    /// By session. So few that to insert one, or to look for the oldest, is to go through 48 KiB at the most.
+    /// Sorted by session ID. A vector is enough, because an insertion or eviction scans at most 48 KiB.
     last: Vec<(u128, LastStep)>,
     digest: u128,
 }
 
 impl Sessions {
-    /// How far a session has come.
+    /// The last batch applied for a session.
     pub fn answer(&self, session: u128) -> SessionAnswer {
         let none = SessionAnswer { last: 0, index: LogIndex(0) };
         self.step(session).map_or(none, |step| SessionAnswer { last: step.sequence, index: step.index })
     }
 
-    /// What a step with a batch of this content asks for. Of earlier batches than the last the content is not known. Such a step
-    /// may be that of a second writer, whose rows must not be acknowledged: only a sender whose numbers always mean the same rows, as
-    /// those of a load do, knows better.
+    /// Classifies a batch by its sequence number and content hash. Only the last batch's hash is stored, so an earlier
+    /// number is a conflict: it could come from a second writer, whose rows must not be acknowledged. Only a sender
+    /// whose numbers always identify the same rows, such as a load, can treat that as success.
     pub fn verdict(&self, step: SessionStep, content: u64) -> StepVerdict {
         let SessionAnswer { last, index } = self.answer(step.session);
         if step.sequence != 0 && step.sequence <= last {
@@ -69,7 +69,7 @@ impl Sessions {
         }
     }
 
-    /// Records a step that was applied, at an index beyond those of all others.
+    /// Records that a batch was applied at `index`, which is higher than that of all other batches.
     pub fn record(&mut self, step: SessionStep, index: LogIndex, content: u64) {
         let entry = LastStep { sequence: step.sequence, index, content };
         self.digest = self.digest.wrapping_add(entry_digest(step.session, entry));
@@ -88,36 +88,35 @@ impl Sessions {
         self.last.insert(at, (step.session, entry));
     }
 
-    /// Notes a session that another partition knew, as one without steps at index 0: such are forgotten first.
+    /// Adds a session from another partition, with no batches and at index 0. Such sessions are evicted first.
     pub fn inherit(&mut self, session: u128) {
         if self.step(session).is_none() {
             self.record(SessionStep { session, sequence: 0 }, LogIndex(0), 0);
         }
     }
 
-    /// All, ascending.
+    /// All session IDs, ascending.
     pub fn numbers(&self) -> Vec<u128> {
         self.last.iter().map(|(session, _)| *session).collect()
     }
 
-    /// The session that was used last, of those whose upper half is this.
+    /// The most recently used session whose ID has this upper half.
     pub fn newest_with(&self, prefix: u64) -> Option<u128> {
         let first = self.last.partition_point(|(session, _)| upper(*session) < prefix);
         let with = self.last[first..].iter().take_while(|(session, _)| upper(*session) == prefix);
         with.max_by_key(|(_, entry)| entry.index).map(|(session, _)| *session)
     }
 
-    /// The highest index of all.
+    /// The highest log index of any session.
     pub fn newest(&self) -> Option<LogIndex> {
         self.last.iter().map(|(_, entry)| entry.index).max()
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.last.len()
     }
 
-    /// A sum over all sessions.
+    /// The sum of a hash per session.
     pub fn digest(&self) -> u128 {
         self.digest
     }
@@ -130,12 +129,11 @@ impl Sessions {
         self.place(session).ok().map(|at| &self.last[at].1)
     }
 
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         vec_bytes(&self.last)
     }
 
-    /// Asserts that sessions ascend, each with an entry of the log to itself, if it has steps.
+    /// Asserts that the sessions are sorted, and that those with batches have distinct log indexes.
     pub fn check(&self) {
         assert!(self.last.len() <= WRITER_SESSIONS_MAX);
         assert!(self.last.is_sorted_by(|a, b| a.0 < b.0));
@@ -151,7 +149,8 @@ fn upper(session: u128) -> u64 {
     (session >> 64) as u64
 }
 
-/// A count, then session, last sequence, index and content hash of each, by session.
+/// The encoding is a count, followed by each session's ID, last sequence number, log index and content hash, in ID
+/// order.
 impl Wire for Sessions {
     fn put(&self, out: &mut Vec<u8>) {
         (self.last.len() as u32).put(out);

@@ -1,4 +1,4 @@
-//! What the writer and the readers of a partition have in common.
+//! The state that a partition's writer shares with its readers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
@@ -13,29 +13,27 @@ use crate::lane_order::LaneOrders;
 use crate::lanes::{EpochCell, Epochs, sync};
 use crate::memory::{ARC_BYTES, MemoryReport, map_bytes};
 
-/// What the writer and the readers have in common.
 pub(crate) struct Shared {
     pub incarnation: u32,
     pub seed: u64,
     pub logical_bytes_max: Option<u64>,
     pub lane_bytes_max: usize,
-    /// Many partitions have one, so it is in the account of none.
+    /// Many partitions share this, so it is in no memory report.
     pub lane_orders: Arc<LaneOrders>,
     pub segment_entries_max: usize,
     pub tidy_bytes_min: usize,
     pub epochs: Arc<Epochs>,
     pub arena: Arc<Arena>,
     pub groups: EpochCell<Groups>,
-    /// The index of the last command that readers can rely on: stored with release after all its rows.
+    /// The index of the last command that readers can rely on. It is stored with release after the command's rows.
     pub applied: sync::AtomicU64,
     pub logical_bytes: AtomicU64,
-    /// The partition's time as its log says it.
+    /// The partition time according to the log.
     pub time_us: AtomicI64,
-    /// Whether there is something to tidy up.
     pub untidy: AtomicBool,
-    /// Whether another partition has taken the place of this one.
+    /// Whether another instance has replaced this partition.
     pub superseded: AtomicBool,
-    /// The indices at which it was sealed, retired and opened, or 0: stored before `applied`.
+    /// The log indexes at which the partition was sealed, retired and opened, or 0. They are stored before `applied`.
     pub sealed: AtomicU64,
     pub retired: AtomicU64,
     pub opened: AtomicU64,
@@ -67,32 +65,32 @@ impl Shared {
         }
     }
 
-    /// Bytes of what it is itself, behind an `Arc`.
+    /// The memory of this structure behind an `Arc`, in bytes.
     pub const BYTES: usize = ARC_BYTES + size_of::<Self>();
 
-    /// Bytes of the maps in it, which have one entry a group.
+    /// The memory of the collections that have one entry per feature group, in bytes.
     pub fn maps_bytes(groups: usize) -> usize {
         Self::table_bytes(groups) + map_bytes(groups, size_of::<(FeatureGroupId, PublishedGroup)>())
     }
 
-    /// Bytes of a table of so many groups.
+    /// The memory of a table list with `groups` entries, in bytes.
     pub fn table_bytes(groups: usize) -> usize {
         ARC_BYTES + size_of::<Groups>() + groups * size_of::<Listed>()
     }
 
-    /// The figures for status and scrub. Reads never come here.
+    /// Locks the figures for status reports and scrubs. Row reads never take this lock.
     pub fn published(&self) -> MutexGuard<'_, Published> {
         self.published.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 }
 
-/// Figures of one instant between two commands.
+/// A partition's figures at one point between two commands.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Published {
     pub applied: LogIndex,
     pub state_digest: u128,
     pub groups: BTreeMap<FeatureGroupId, PublishedGroup>,
-    /// Of all groups, and of what they share.
+    /// Covers all feature groups and the memory that they share.
     pub memory: MemoryReport,
     pub sessions: usize,
     pub rows_to_hydrate: u64,
@@ -100,12 +98,12 @@ pub(crate) struct Published {
     pub purge: crate::PurgeMark,
 }
 
-/// Figures of one group.
+/// The figures of one feature group.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PublishedGroup {
     pub digest: u128,
     pub latest: Latest,
-    /// Features from this one on were never written in rows without times of their own.
+    /// In rows without per-value times, the features from this number on were never written.
     pub known: u16,
     pub memory: MemoryReport,
 }

@@ -1,7 +1,9 @@
-//! Reads of keys of any partitions. The way to a partition's rows leads over a dozen cold pages, and a read has a key or two in each. So a
-//! thread goes each way once for many reads, and keeps what it has found side by side on a [`Shelf`].
+//! A per-thread cache for multi-partition reads. Reaching a partition's rows touches a dozen uncached pages, and a read
+//! has only a key or two in each partition. A thread therefore follows these pointers once for many reads, and stores
+//! the results contiguously in a [`ReaderCache`].
 //!
-//! A partition is read as of when it came onto the shelf or was [renewed](Shelf::renew), or later.
+//! A read sees at least the state that a partition had when it was added to the cache or last
+//! [renewed](ReaderCache::renew).
 
 use std::cell::OnceCell;
 
@@ -17,25 +19,26 @@ use crate::projector;
 use crate::reader::{PartitionReader, THREAD, bring_near, check_projection};
 use crate::shared::Shared;
 
-/// A thread's stay in partitions, each from when it comes onto a shelf. They reuse no memory meanwhile, so it lasts milliseconds.
+/// Epoch guards for the partitions in this thread's reader caches. A pinned partition reuses no memory, so keep the
+/// guards only for milliseconds.
 pub struct Stay<'a> {
     partitions: usize,
     guards: OnceCell<Box<[OnceCell<Guard<'a>>]>>,
 }
 
-/// A partition that comes onto a shelf.
+/// A partition to add to a [`ReaderCache`].
 #[derive(Clone, Copy)]
 pub struct Newcomer<'a> {
     /// The partition.
     pub reader: &'a PartitionReader,
-    /// Its number in the [`Stay`]: the same on all shelves, and that of no other.
+    /// Its number in the [`CacheGuards`]. The number must be unique, and the same for all caches that share the guards.
     pub number: usize,
-    /// Its time, by which rows expire; microseconds since 1970-01-01T00:00:00Z.
+    /// The partition time by which rows expire, in microseconds since 1970.
     pub time_us: i64,
 }
 
 impl<'a> Stay<'a> {
-    /// In up to so many partitions.
+    /// Creates room for up to `partitions` guards.
     pub fn new(partitions: usize) -> Self {
         Self { partitions, guards: OnceCell::new() }
     }
@@ -44,7 +47,7 @@ impl<'a> Stay<'a> {
         &self.guards.get_or_init(|| (0..self.partitions).map(|_| OnceCell::new()).collect())[of.number]
     }
 
-    /// Enters those that it is not in; `None` if one has no place for this thread.
+    /// Pins the partitions that are not pinned yet. Returns `None` if one has no free reader slot.
     fn enter(&self, all: &[Newcomer<'a>]) -> Option<()> {
         let (new, thread) = (all.iter().filter(|one| self.place(one).get().is_none()), THREAD.with(|thread| *thread));
         let epochs = new.clone().map(|one| &*one.reader.shared.epochs);
@@ -61,20 +64,21 @@ impl<'a> Stay<'a> {
     }
 }
 
-/// One group in some partitions, which are numbered from 0 in the order in which they came.
+/// Cached readers of one feature group in several partitions, which are numbered from 0 in the order of addition.
 pub struct Shelf<'g> {
     group: FeatureGroupId,
-    /// The group once for each lane plan, and how many partitions have that: one plan, unless replicas have other histories. All are of one schema.
+    /// One table per layout plan, with the number of partitions that use it. There is one plan unless the replicas have
+    /// different histories. All have the same schema.
     plans: Vec<(&'g Listed, usize)>,
     incarnation: Option<u32>,
-    /// For each partition that has the group.
+    /// One entry per partition, or `None` if it does not have the feature group.
     places: Vec<Option<Place>>,
     targets: Vec<Target<'g>>,
-    /// For each partition: what tells whether it has come to other definitions.
+    /// For each partition, the table list that was cached, to detect changed definitions.
     schemas: Vec<(&'g Shared, &'g Guard<'g>, &'g Groups)>,
 }
 
-/// The numbers of a partition's target and plan.
+/// The positions of a partition's target and plan.
 #[derive(Clone, Copy)]
 struct Place {
     target: u16,
@@ -82,7 +86,7 @@ struct Place {
 }
 
 impl<'g> Shelf<'g> {
-    /// An empty one.
+    /// Creates an empty cache.
     pub fn new(group: FeatureGroupId) -> Self {
         Self {
             group,
@@ -94,7 +98,8 @@ impl<'g> Shelf<'g> {
         }
     }
 
-    /// Adds partitions. `None`, after which it is of no use, if one has another schema than the others, or no place for a reader.
+    /// Adds partitions. Returns `None` if one has a different schema or incarnation, or no free reader slot. The cache
+    /// must then be discarded.
     pub fn add<'a: 'g>(&mut self, stay: &'g Stay<'a>, new: &[Newcomer<'a>]) -> Option<()> {
         stay.enter(new)?;
         if new.len() > 1 {
@@ -128,7 +133,8 @@ impl<'g> Shelf<'g> {
         Some(())
     }
 
-    /// Reads a partition as of now from here on, or later; false if it has other definitions by now, and needs a new shelf.
+    /// Makes later reads see at least the partition's current state. Returns false if its definitions have changed,
+    /// which requires a new cache.
     pub fn renew(&mut self, partition: u16) -> bool {
         if let Some(target) = self.target(partition) {
             target.index = target.group.index.view(target.guard);
@@ -136,14 +142,14 @@ impl<'g> Shelf<'g> {
         self.is_as_defined(partition)
     }
 
-    /// Has the rows of a partition expire by this time from here on.
+    /// Sets the partition time by which a partition's rows expire.
     pub fn set_time(&mut self, partition: u16, time_us: i64) {
         if let Some(Target { expiry: Some(expiry), group, .. }) = self.target(partition) {
             *expiry = crate::expiry::Expiry::at(&group.definition, time_us);
         }
     }
 
-    /// Whether the rows on it expire.
+    /// Whether the feature group's rows depend on the time.
     pub fn expires(&self) -> bool {
         self.plans.first().is_some_and(|(listed, _)| listed.expires)
     }
@@ -157,15 +163,17 @@ impl<'g> Shelf<'g> {
         std::ptr::eq(shared.groups.load(guard), groups)
     }
 
-    /// Whether some partition on it has learnt the group.
+    /// Whether any cached partition has the feature group.
     pub fn has_group(&self) -> bool {
         !self.plans.is_empty()
     }
 
-    /// Reads keys, each in the partition of its number in `partitions`, into a block of the answer, in their order; one that has not learnt the
-    /// group has no rows. `touched` has each of these numbers once. Index and age in the head are the caller's to say.
+    /// Reads each key from the partition with the corresponding number in `partitions`, into one response block in key
+    /// order. A partition without the feature group has no rows. `touched` must list each of these partition numbers
+    /// once. The caller fills in the result's applied index and staleness.
     ///
-    /// `None`, and an answer that is of no use, where [`read_sections`](crate::read_sections) may do better or would say what is wrong.
+    /// If it returns `None`, discard the response and use [`read_sub_requests`](crate::read_sub_requests), which will
+    /// either succeed or report the error.
     pub fn read(
         &self,
         projection: &Projection,
@@ -185,7 +193,7 @@ impl<'g> Shelf<'g> {
             self.read_unusual(plan, projection, (keys, partitions), &mut block)?;
         }
         block.finish();
-        // Whoever finds a row of a new schema finds that schema, too.
+        // A reader that sees a row with a new schema also sees that schema, so one check at the end is enough.
         (failed.is_empty() && touched.iter().all(|partition| self.is_as_defined(*partition))).then_some(SectionHead {
             schema_version: model.schema_version,
             applied: LogIndex(0),
@@ -198,7 +206,7 @@ impl<'g> Shelf<'g> {
         })
     }
 
-    /// The keys whose partitions have a plan, each between its target and its place among all.
+    /// The keys whose partitions use this plan, each with its target and its position in the request.
     fn keys_of<'k>(
         &'k self,
         plan: usize,
@@ -210,7 +218,8 @@ impl<'g> Shelf<'g> {
         })
     }
 
-    /// Reads the keys of a plan into a block of their own, and copies them value by value into one that is laid out for another.
+    /// Reads the keys of a less common plan into a temporary block, and copies them value by value into `block`, which
+    /// has another layout.
     fn read_unusual(
         &self,
         plan: usize,

@@ -1,4 +1,5 @@
-//! What all groups of a partition share for writing: the arena, the trash, and what snapshots hold.
+//! The write-side state that all tables of a partition share: the arena, the garbage queue and the snapshots in
+//! progress.
 
 use std::sync::{Arc, Mutex, Weak};
 
@@ -7,26 +8,25 @@ use stoa_planted::planted;
 use crate::arena::{ArenaRef, ArenaWriter};
 use crate::lanes::{Dead, Trash};
 
-/// The writer's shared means.
 pub(crate) struct Space {
     pub arena: ArenaWriter,
     pub trash: Trash,
-    /// Bytes of arena slots that wait for readers.
+    /// The size of the retired arena slots that await reclamation.
     pub waiting_bytes: u64,
     /// The seed of the index hash.
     pub seed: u64,
-    /// Snapshots begun before this command; index segments carry the number of their time.
+    /// The number of snapshots started before the current command. New index segments are tagged with it.
     pub generation: u64,
-    /// Index segments older than this belong to a snapshot that is being read.
+    /// Index segments of an earlier generation are shared with a snapshot in progress.
     pub shared_before: u64,
     snapshots: Mutex<Snapshots>,
 }
 
-/// A snapshot is begun through a shared reference, hence the lock; apply takes it once a command.
+/// Behind a lock, because a snapshot starts through a shared reference. Apply reads it once per command.
 #[derive(Default)]
 struct Snapshots {
     begun: u64,
-    /// Those that may still be read, by their number.
+    /// The snapshots that may still be in progress, with their numbers.
     live: Vec<(u64, Weak<()>)>,
 }
 
@@ -43,7 +43,7 @@ impl Space {
         }
     }
 
-    /// Takes a value out of use.
+    /// Retires an arena slot that new readers can no longer reach.
     pub fn retire_value(&mut self, reference: ArenaRef) {
         if planted!(ReuseValueTooEarly) {
             return self.arena.free(reference);
@@ -54,12 +54,12 @@ impl Space {
         }
     }
 
-    /// Whether a snapshot may be read, as it was noticed last.
+    /// Whether a snapshot was in progress at the last call of [`Self::refresh_snapshots`].
     pub fn has_snapshots(&self) -> bool {
         self.shared_before > 0
     }
 
-    /// Counts a snapshot that begins now; it ends when the token is dropped.
+    /// Registers a new snapshot, which ends when the returned token is dropped.
     pub fn begin_snapshot(&self) -> Arc<()> {
         let token = Arc::new(());
         let mut snapshots = self.snapshots.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
@@ -69,7 +69,7 @@ impl Space {
         token
     }
 
-    /// Notices snapshots that have begun or ended; before each command.
+    /// Detects snapshots that have started or ended. It runs before each command.
     pub fn notice_snapshots(&mut self) {
         let snapshots = self.snapshots.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
         snapshots.live.retain(|(_, token)| token.strong_count() > 0);

@@ -1,48 +1,46 @@
-//! Physical removal of what has had its time: rows that have been expired for their group's late horizon, and tombstones
-//! past it.
+//! Sweeps physically remove tombstones past their retention, and rows that have been expired for that long.
 //!
-//! A sweep is a command like any other, so that replicas remove the same rows at the same place of the log. It names a
-//! range of index hashes, which all replicas of a partition share with the seed, and a time; what is removed follows from
-//! these and the rows. The leader first looks where a sweep would find anything ([`look`]), without writing anything, and
-//! so proposes none that does nothing.
+//! A sweep is a log command, so all replicas remove the same rows at the same index. It specifies a time and a range of
+//! index hashes, which are equal on all replicas because they share the seed. The leader first
+//! [estimates](crate::PartitionReader::estimate_sweep) what a sweep would remove, and proposes only those that have an
+//! effect.
 
 use stoa_protocol::FeatureGroupId;
 
 use crate::group::Group;
 use crate::lanes::Guard;
 
-/// What a sweep removes: in one range of hashes of one group, up to a number of rows and tombstones, by ascending hash
-/// and key.
+/// Removes up to `rows_max` rows and tombstones from one hash range of a feature group, in order of hash and key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sweep {
-    /// The leader's time when it proposed it, microseconds since 1970-01-01T00:00:00Z.
+    /// The leader's time when it proposed the sweep, in microseconds since 1970.
     pub stamp_us: i64,
-    /// The group.
+    /// The feature group.
     pub group: FeatureGroupId,
     /// The lowest hash of the range.
     pub first_hash: u64,
     /// The highest hash of the range.
     pub last_hash: u64,
-    /// How many rows and tombstones it removes at the most, 1 to
+    /// The maximum number of rows and tombstones to remove, from 1 to
     /// [`SWEEP_ROWS_MAX`](stoa_protocol::limits::SWEEP_ROWS_MAX).
     pub rows_max: u32,
 }
 
 stoa_protocol::wire_struct!(Sweep { stamp_us, group, first_hash, last_hash, rows_max });
 
-/// What a look at a part of a group found.
+/// The result of examining part of a feature group for removable rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SweepLook {
-    /// The highest hash of the part, which began at the hash that was asked for.
+    /// The highest hash of the examined range, which starts at the requested hash.
     pub last_hash: u64,
-    /// Rows and tombstones that were looked at.
+    /// The number of rows and tombstones examined.
     pub examined: usize,
-    /// How many of them a sweep would remove; a few of those may lie below the hash asked for.
+    /// How many of them a sweep would remove. A few of those may be below the requested hash.
     pub removable: usize,
 }
 
-/// Looks at rows in memory from `first_hash` on, segment by segment, until `rows_max` or more have been seen.
-/// `count` returns how many rows of a segment would be removed.
+/// Examines the rows in memory from `first_hash` on, segment by segment, until it has seen at least `rows_max`. `count`
+/// returns how many rows of a segment would be removed.
 pub(crate) fn look(
     group: &Group,
     guard: &Guard<'_>,

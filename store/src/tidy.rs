@@ -1,50 +1,49 @@
-//! Memory goes back when much of it has come out of use: after a mass delete, or a snapshot under which much was
-//! overwritten. What is done is local to a replica and shows in no answer, digest or snapshot, and it is done in steps.
+//! Memory compaction: returns memory to the operating system after a mass delete, or after a snapshot during which many
+//! rows were overwritten. It is incremental and local to a replica, and affects no query result, digest or snapshot.
 //!
-//! 1. More than a quarter of the row numbers of a group, of the units of its index, or of the slots of one size in the arena,
-//!    are free, and 256 KiB of them ([`crate::StoreOptions::tidy_bytes_min`]): borders are drawn ([`crate::numbers`]). Or as
-//!    many units would be free if segments of the index merged.
-//! 2. The index is gone through, a segment a step.
+//! 1. It starts when more than a quarter of a table's row numbers, of its index units or of an arena size class are
+//!    free, and they amount to 256 KiB ([`crate::StoreOptions`]). The [allocators](crate::memory::slot_allocator) then
+//!    set boundaries. It also starts if merging index segments would free that much.
+//! 2. It walks the index, one segment per step.
 //!
-//!    | what | when it is to move | how it moves |
+//!    | Object | Condition | Action |
 //!    |---|---|---|
-//!    | segments | they have few entries, beside others that have | they merge into one (`index/writer/tidy.rs`) |
-//!    | a segment | it lies beyond the border of units | a copy takes its place |
-//!    | a row | it lies beyond its border | as a new version that says the same |
-//!    | a value or key in the arena | it lies beyond its border | with a new version of its row |
+//!    | Segments | They and their neighbors are sparse | They merge (`index/writer/compaction.rs`) |
+//!    | A segment | It is above the unit boundary | A copy replaces it |
+//!    | A row | It is above the row boundary | It is rewritten as an identical new version |
+//!    | An arena value or key | It is above its class's boundary | It moves with a new version of its row |
 //!
-//!    At the end the directory is as large as the deepest segment needs. No reader sees a difference.
-//! 3. What they leave comes back once no reader can be looking at it, as everything that is overwritten does. If many units
-//!    of the index are among it, all this begins anew with a border for them.
-//! 4. All numbers beyond a border have come back: nobody can reach what lies there, and the system gets its pages, 4 MiB a
-//!    step.
+//!    At the end, the directory shrinks to what the deepest segment needs. Readers see no difference.
+//! 3. The vacated slots are freed once no reader can access them, like any overwritten data. If that frees many index
+//!    units, compaction starts again with a boundary for them.
+//! 4. Once all slots above a boundary are free, their pages are released, 4 MiB per step.
 //!
-//! While a snapshot is read nothing moves: what a row leaves would stay for the snapshot, so that memory would grow instead.
-//! A step belongs to the commands before it: each row of theirs pays for some of its work, so that apply takes so many times
-//! as long at the most. Where no commands come, the node calls [`crate::Partition::tidy`].
+//! Nothing moves during a snapshot, which would pin the old versions and make memory grow. Each written row pays for a
+//! fixed amount of compaction work, which bounds the slowdown of apply. When no commands arrive, the node calls
+//! [`crate::Partition::compact_memory`].
 
 use stoa_protocol::FeatureGroupId;
 
 use crate::Partition;
 use crate::group_writer::Values;
 
-/// Rows that are looked at for each row of a command.
+/// The compaction work that each written row pays for, in units of examined rows.
 const LOOKS_PER_ROW: usize = 8;
 
-/// Looks that may be owed to the next steps by the commands so far: what a few segments take.
+/// The limit on accumulated credit: enough for a few segments.
 const CREDIT_MAX: i64 = 1 << 14;
 
-/// Bytes that a step gives back: a few hundred microseconds of the kernel's.
+/// The bytes released per step, which takes the kernel a few hundred microseconds.
 const RELEASE_BYTES: usize = 4 << 20;
 
-/// What it costs to give back as much, counted in looks at rows.
+/// The cost of one such step, in units of examined rows.
 const RELEASE_COST: usize = 2_000;
 
-/// How far the moving has come.
+/// The progress of a partition's memory compaction.
 #[derive(Debug, Default)]
 pub(crate) struct Tidy {
     phase: Phase,
-    /// Looks that may be spent.
+    /// The work that may still be done, in units of examined rows.
     credit: i64,
 }
 
@@ -52,16 +51,16 @@ pub(crate) struct Tidy {
 enum Phase {
     #[default]
     Idle,
-    /// The segment of hash `from` of a group is the next.
+    /// The next step handles the segment of the hash `from` in this feature group.
     Moving { group: FeatureGroupId, from: u64, values: Values },
-    /// All has moved; what was left comes back, and then goes.
+    /// Everything has moved. The vacated slots are being freed and then released.
     Leaving,
 }
 
 impl Partition {
-    /// Gives memory back that has come out of use, if there is much of it: does a part of the work, as long as it takes to
-    /// look at so many rows or a few hundred more. Says whether there is more to do, now or later; for times in which no
-    /// command comes, as each command does some of it.
+    /// Does some memory compaction, if enough memory is free: about as much work as examining `rows_max` rows, or a few
+    /// hundred more. Returns whether work remains, now or later. Call it when no commands arrive, since commands do
+    /// this work themselves.
     pub fn tidy(&mut self, rows_max: usize) -> bool {
         self.reclaim();
         let credit = std::mem::replace(&mut self.tidy.credit, rows_max as i64);
@@ -71,12 +70,12 @@ impl Partition {
         self.is_untidy()
     }
 
-    /// Whether something waits for readers, or for [`Partition::tidy`].
+    /// Whether retired objects await reclamation, or [`Partition::compact_memory`] has work to do.
     pub(crate) fn is_untidy(&self) -> bool {
         self.tidy.phase != Phase::Idle || self.space.trash.iter().next().is_some() || self.is_worth_moving()
     }
 
-    /// Does what the rows of a command pay for.
+    /// Does the compaction work that a command with `rows` rows pays for.
     pub(crate) fn tidy_after(&mut self, rows: usize) {
         self.tidy.credit = (self.tidy.credit + (rows * LOOKS_PER_ROW) as i64).min(CREDIT_MAX);
         self.spend();
@@ -89,7 +88,7 @@ impl Partition {
         }
     }
 
-    /// One step; what it cost, or `None` if there is nothing to do now.
+    /// Runs one step. Returns its cost, or `None` if nothing can be done now.
     fn step(&mut self) -> Option<usize> {
         match self.tidy.phase {
             Phase::Idle => self.begin(),
@@ -117,7 +116,8 @@ impl Partition {
         Some(1)
     }
 
-    /// The first segment of the first group after this one in which something is to move.
+    /// The phase that starts on the next feature group after `after` that has something to move, or else the release
+    /// phase.
     fn next_group(&self, after: FeatureGroupId, values: Values) -> Phase {
         let mut later = self.groups.iter().filter(|(id, _)| **id > after);
         let bytes_min = self.shared.tidy_bytes_min;
@@ -139,7 +139,7 @@ impl Partition {
         cost
     }
 
-    /// Gives pages back that nobody can reach any more.
+    /// Releases pages that nothing can access any more.
     fn release(&mut self) -> Option<usize> {
         let groups = &mut self.groups;
         let of_rows = groups.values_mut().map(|writer| writer.release(RELEASE_BYTES)).find(|bytes| *bytes > 0);

@@ -1,18 +1,18 @@
-//! When the values of a row were written, where that is not one time for all.
+//! Per-value event times, for rows whose values come from different events.
 //!
-//! A row's head has the time of its newest event. Most rows have been written whole, by that event, and say no more. Others
-//! have a string beside their values that lists what differs: features that were never written, and those whose newest event is
-//! an older one. What an event gives a feature is a value, a null or, if it is a delete, nothing.
+//! A row's header holds the time of its newest event. Most rows were written completely by that event and store nothing
+//! more. The others store a byte string that lists the exceptions: features that were never written, and features last
+//! set by an older event. An event sets a feature to a value or to null, or clears it if it is a delete.
 //!
 //! ```text
-//!  0  u16  features from this one on were never written; bit 15: neither were some before it, and their runs follow
-//!          then, by ascending time, those of each older event:
+//!  0  u16  features from this one on were never written; bit 15: neither were some earlier ones, whose runs follow
+//!          then, for each older event by ascending time:
 //!          i64 event time   u64 sequence   runs of features
 //! runs     u16 first feature, bit 15: another run follows, bit 14: a u16 with the last feature of the run follows
 //! ```
 //!
-//! Equal times have equal bytes, so that digests and snapshots can have them as they are, and rows of one load share a string.
-//! Features that were dropped are in no run; rows keep what they said of them until they are written again.
+//! The encoding is canonical, so digests and snapshots use it unchanged, and the rows of one load share a string.
+//! Dropped features are left out, but a row keeps its old entries for them until it is next written.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -25,10 +25,10 @@ use stoa_protocol::{FeatureGroup, Wire};
 
 use crate::memory::vec_bytes;
 
-/// The place of an event among those of its key: event time, then the sequence of its source.
+/// Orders the events of a key: the event time, then the source's sequence.
 pub(crate) type Stamp = (i64, u64);
 
-/// The longest string there is: every feature is of another event.
+/// The size of the longest encoding, in which every feature has a different event.
 const TIMES_BYTES_MAX: usize = 2 + GROUP_FEATURES_MAX * (size_of::<i64>() + size_of::<u64>() + 2);
 
 const _: () = {
@@ -36,31 +36,30 @@ const _: () = {
     assert!(TIMES_BYTES_MAX <= VALUE_BYTES_MAX, "the arena has a slot for every string");
 };
 
-/// Features of a group, one bit each.
+/// A bitmap of feature numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Features(Vec<u64>);
 
 impl Features {
-    /// Those of `all` features that `has` accepts.
+    /// The features in `0..all` that `has` accepts.
     pub fn of(all: usize, has: impl Fn(usize) -> bool) -> Self {
         let mut features = Self(vec![0; all.div_ceil(64)]);
         (0..all).filter(|feature| has(*feature)).for_each(|feature| features.insert(feature));
         features
     }
 
-    /// Those of `all` that are named.
+    /// The features in `named` that are also in `all`.
     pub fn of_each(all: &Self, named: impl Iterator<Item = usize>) -> Self {
         let mut features = Self::none(all.0.len());
         named.for_each(|feature| features.insert(feature));
         features.and(all)
     }
 
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         vec_bytes(&self.0)
     }
 
-    /// All from a number on, in so many words of bits.
+    /// All features from `first` on, in a bitmap of `words` words.
     fn from_on(first: usize, words: usize) -> Self {
         let word = |at: usize| match first.saturating_sub(at * 64) {
             below @ 0..64 => u64::MAX << below,
@@ -77,22 +76,20 @@ impl Features {
         self.0[feature / 64] |= 1 << (feature % 64);
     }
 
-    /// Whether one is among them.
     pub fn has(&self, feature: usize) -> bool {
         self.0.get(feature / 64).is_some_and(|word| word >> (feature % 64) & 1 == 1)
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// Whether all of the others are among them.
+    /// Whether this set contains all of `others`.
     pub fn contain(&self, others: &Self) -> bool {
         self.0.iter().zip(&others.0).all(|(mine, theirs)| theirs & !mine == 0)
     }
 
-    /// By ascending number.
+    /// The feature numbers in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> {
         let bits = |(at, word): (usize, &u64)| {
             let mut left = *word;
@@ -119,21 +116,21 @@ impl Features {
         self.each(others, |mine, theirs| *mine &= !theirs)
     }
 
-    /// Appends them as runs.
+    /// Appends the set, encoded as runs.
     fn put(&self, out: &mut Vec<u8>) {
         put_runs(self.iter(), out);
     }
 }
 
-/// What a group says of rows without a string of their own: the features that stand, and how many there were when such rows
-/// were written.
+/// The meaning of a row that stores no per-value times: its newest event set the first `known` features, and the rest
+/// were never written.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Whole {
-    /// The features that were not dropped.
+    /// The writable features that have not been dropped.
     pub live: Features,
-    /// Features of the group from this one on were never written in such rows.
+    /// In such rows, the features from this number on were never written.
     pub known: u16,
-    /// These features.
+    /// The live features from `known` on.
     unknown: Features,
 }
 
@@ -145,12 +142,11 @@ impl Whole {
         Self { live, known, unknown }
     }
 
-    /// Whether such rows were written when the group had all features that stand.
+    /// Whether such rows were written with all live features.
     pub fn know_all(&self) -> bool {
         self.unknown.is_empty()
     }
 
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         self.live.bytes() + self.unknown.bytes()
     }
@@ -160,25 +156,25 @@ impl Whole {
     }
 }
 
-/// When the features of a row were written. Those that are of no event here are of the newest one of the row.
+/// The decoded per-value event times of a row. Features that are not listed were set by the row's newest event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Times {
-    /// By event; `None` for those that were never written.
+    /// The features that each older event set. The key `None` holds those that were never written.
     older: BTreeMap<Option<Stamp>, Features>,
 }
 
 impl Times {
-    /// All features are of the newest event.
+    /// The times of a row whose newest event set all features.
     pub fn of_one_event() -> Self {
         Self { older: BTreeMap::new() }
     }
 
-    /// None was ever written.
+    /// The times of a row in which no feature was ever written.
     pub fn unwritten(whole: &Whole) -> Self {
         Self { older: BTreeMap::from([(None, whole.live.clone())]) }
     }
 
-    /// What a row's string says, which has been checked; an empty one is none.
+    /// Decodes a row's times, which must be valid. Empty bytes mean the implicit times.
     pub fn read(bytes: &[u8], whole: &Whole) -> Self {
         let words = whole.words();
         let mut older = BTreeMap::new();
@@ -198,13 +194,13 @@ impl Times {
         Self { older }
     }
 
-    /// Those of these features that an event gives something to which is older than the row's newest: nothing newer has.
+    /// The subset of `features` that a late event may set, because no newer event has set them.
     pub fn open_to(&self, features: &Features, event: Stamp) -> Features {
         let of_older = self.older.range(..=Some(event)).map(|(_, of)| of);
         of_older.fold(Features::none(features.0.len()), |sum, of| sum.or(of)).and(features)
     }
 
-    /// Notes that an event has given something to these features, of a row whose newest event has been `head` so far.
+    /// Records that `event` has set these features. `head` is the row's newest event before this one.
     pub fn give(&mut self, features: &Features, event: Stamp, head: Option<Stamp>, whole: &Whole) {
         if let Some(head) = head.filter(|head| event > *head) {
             let of_head = self.older.values().fold(whole.live.clone(), |left, of| left.without(of));
@@ -218,7 +214,7 @@ impl Times {
         }
     }
 
-    /// Makes `out` the string of a row; an empty one if the row says no more than its head.
+    /// Encodes the times into `out`. The result is empty if they equal the implicit times.
     pub fn write(&self, whole: &Whole, out: &mut Vec<u8>) {
         out.clear();
         let live = |of: &Features| of.clone().and(&whole.live);
@@ -291,7 +287,7 @@ mod tests {
         let whole = Whole::new(&group(GROUP_FEATURES_MAX), GROUP_FEATURES_MAX as u16);
         let mut times = Times::unwritten(&whole);
         let mut head = None;
-        // Every second one first, so that no two neighbours are of neighbouring events.
+        // Write every second feature first, so that adjacent features are not written consecutively.
         for at in (0..GROUP_FEATURES_MAX).step_by(2).chain((1..GROUP_FEATURES_MAX).step_by(2)) {
             let event = (at as i64 + 1, 0);
             times.give(&Features::of(GROUP_FEATURES_MAX, |feature| feature == at), event, head, &whole);

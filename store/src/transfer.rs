@@ -1,68 +1,73 @@
-//! A partition's part in a split or merge: the commands of it, and what they leave in its state. The rows themselves go out by
-//! [`Export`](crate::Export), and come in by `group_writer/import.rs`.
+//! The steps of a split or merge, and the state that they leave in a partition. A source sends its rows with an
+//! [`Export`](crate::Export), and a target applies them in `table/writer/import.rs`.
 
 use bytes::Bytes;
 use stoa_planted::planted;
 use stoa_protocol::codec::put_bytes;
 use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId, Reader, Wire};
 
-/// Partitions that one takes rows from: those of a merge.
+/// The most sources that a target can have: the two of a merge.
 const SOURCES_MAX: usize = 2;
 
-/// A command of a repartition. The first four are for a source, and name the repartition; one that comes late changes nothing of a later one.
+/// A step of a split or merge. The first four go to a source and carry the repartition's ID, so that a delayed step
+/// cannot affect a later repartition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Transfer {
-    /// Sweeps remove nothing from here on: a target would not hear of it.
+    /// Makes the partition a source. Sweeps remove nothing from here on, because the targets would not learn of it.
     Leave(u64),
-    /// Writes are refused as well. Answers the index from which on that is so.
+    /// Makes the source reject writes. Returns the log index from which it does.
     Seal(u64),
-    /// Its last rows are copied, and the switch may come at any moment: from here on it does not know how old its rows are.
+    /// Records that the source's last rows are copied. The targets may take over at any moment, so the source can no
+    /// longer bound the staleness of its rows.
     Retire(u64),
-    /// The repartition was given up: all is as before.
+    /// Aborts the repartition and returns the source to normal operation.
     Stay(u64),
-    /// Rows of a source take the place of what there is of their keys.
+    /// Replaces rows of a target with rows from a source.
     Rows(Import),
-    /// A target has all rows of a source as of an index. Answers the highest such index; as of 0 it only asks.
+    /// Records that a target has all rows of a source as of an index, and returns the highest such index. With index 0,
+    /// it only queries.
     Mark(Round),
-    /// The same of a sealed source. With the last of them the target is open. Answers an index before all its writes.
+    /// Like [`Self::Mark`], for a sealed source. The target opens after the last source. Returns an index before all of
+    /// the target's writes.
     Finish(Finish),
 }
 stoa_protocol::wire_enum!(Transfer { 1 => Leave(x), 2 => Seal(x), 3 => Stay(x), 4 => Rows(x), 5 => Mark(x), 6 => Finish(x), 7 => Retire(x) });
 
-/// The rows of a source at one place of its log.
+/// One round of copying: the rows of a source as of one log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Round {
-    /// The source.
+    /// The source partition.
     pub source: PartitionId,
-    /// The place.
+    /// The index in the source's log.
     pub as_of: LogIndex,
 }
 stoa_protocol::wire_struct!(Round { source, as_of });
 
-/// The end of what a source gives.
+/// The last message from a source to a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finish {
-    /// Its last round.
+    /// The source's last round.
     pub round: Round,
-    /// Sources of the target.
+    /// The number of sources that the target has.
     pub sources: u8,
-    /// The writer sessions that it knows. The target knows them too from then on, without steps: each partition counts its own.
+    /// The source's writer sessions. The target adopts them without sequence numbers, because each partition counts its
+    /// own.
     pub sessions: Vec<u128>,
 }
 stoa_protocol::wire_struct!(Finish { round, sources, sessions: list });
 
-/// Rows and tombstones of one group.
+/// Rows and tombstones of one feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Import {
-    /// Whose, and as of when.
+    /// The source and the log index that the rows reflect.
     pub round: Round,
-    /// The group.
+    /// The feature group.
     pub group: FeatureGroupId,
-    /// The schema that they are laid out by.
+    /// The schema version that the rows are encoded with.
     pub schema_version: u32,
-    /// The features that rows without times were written with.
+    /// The number of features that rows without per-value times were written with.
     pub known: u16,
-    /// Each as a snapshot has it, behind a u32 length.
+    /// The rows in snapshot encoding, each with a u32 length prefix.
     pub rows: Bytes,
 }
 
@@ -78,41 +83,41 @@ impl Wire for Import {
     }
 }
 
-/// What the commands so far have left.
+/// A partition's replicated split and merge state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Transfers {
-    /// The repartition that it is a source of.
+    /// The ID of the repartition that this partition is a source of.
     pub leaving: Option<u64>,
-    /// The entry from which on it refuses writes.
+    /// The log index from which it rejects writes.
     pub sealed: Option<LogIndex>,
-    /// The entry from which on others may take writes in its place.
+    /// The log index from which its successors may accept writes.
     pub retired: Option<LogIndex>,
-    /// The entry with which it had all rows, if it began as a target.
+    /// If it started as a target, the log index at which it had all rows.
     pub opened: Option<LogIndex>,
-    /// Until then.
+    /// The progress of each source, until the target opens.
     intakes: Vec<Intake>,
 }
 stoa_protocol::wire_struct!(Transfers { leaving, sealed, retired, opened, intakes: list });
 
-/// What a target has of one source.
+/// What a target has received from one source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Intake {
     source: PartitionId,
-    /// No row is newer than as of this index, and none that is older is taken: a leader that was deposed may still send.
+    /// The newest round seen. Older rounds are rejected, because a deposed leader may still send them.
     newest: LogIndex,
-    /// No row is older.
+    /// The target has all of the source's rows as of this index.
     whole: LogIndex,
     is_finished: bool,
 }
 stoa_protocol::wire_struct!(Intake { source, newest, whole, is_finished });
 
 impl Transfers {
-    /// Whether the partition has no part in any repartition, and did not come of one.
+    /// Whether the partition is in no repartition and was not created by one.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Carries out the command at `index`, but for the rows of it, and gives its answer.
+    /// Applies the step at `index`, except for importing its rows, and returns its result.
     pub fn apply(&mut self, index: LogIndex, transfer: &Transfer) -> Result<LogIndex, ErrorBody> {
         match *transfer {
             Transfer::Leave(id) => {
@@ -161,7 +166,7 @@ impl Transfers {
         Ok(index)
     }
 
-    /// Lets a round go on, unless a later one has begun.
+    /// Accepts a round, unless a later one has started.
     fn take(&mut self, Round { source, as_of }: Round) -> Result<&mut Intake, ErrorBody> {
         let is_new = self.opened.is_none() && self.intakes.iter().all(|of| of.source != source);
         if is_new && self.intakes.len() < SOURCES_MAX {
@@ -176,7 +181,7 @@ impl Transfers {
         Ok(intake)
     }
 
-    /// The refusal of a write, if it is sealed.
+    /// The error for a write, if the partition is sealed.
     pub fn refusal(&self) -> Option<ErrorBody> {
         let message = "the partition is being split or merged and no longer accepts writes";
         self.sealed.filter(|_| !planted!(WriteBehindSeal)).map(|_| ErrorBody::new(ErrorCode::Sealed, message))

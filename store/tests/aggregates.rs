@@ -1,6 +1,6 @@
 //! Aggregates against a brute-force model, as time passes and through repeats, erasures and snapshots.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
-//! What is readable does not depend on the order in which events come: partial rows, deletes, and repeats of either.
+//! The readable state does not depend on the order in which events arrive, including partial rows, deletes and
+//! duplicates.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use proptest::prelude::*;
 use stoa_protocol::key::{KeyBlock, encode_key};
@@ -16,10 +17,10 @@ const KEYS: i64 = 3;
 const FEATURES: usize = 6;
 /// Event times are multiples of this, and rows live for ten of them.
 const UNIT: i64 = TTL_US_MIN / 10;
-/// When all of it arrives.
+/// The time at which all events arrive.
 const NOW: i64 = 20 * UNIT;
 
-/// What a source says of a row: a delete if it gives nothing.
+/// An event from a source. It is a delete if it sets no feature.
 #[derive(Debug, Clone)]
 struct Event {
     key: i64,
@@ -86,7 +87,7 @@ impl Tested {
         assert!(matches!(outcome, Outcome::Wrote(_)));
     }
 
-    /// The partition that a replica has which starts from a snapshot of this one.
+    /// Returns a partition restored from a snapshot of this one.
     fn restarted(&self) -> Self {
         let chunks: Vec<_> = self.0.snapshot().map(|part| part.unwrap().into_chunk().unwrap()).collect();
         let (partition, reader) = Partition::restore(StoreOptions::default(), chunks).unwrap();
@@ -105,7 +106,7 @@ impl Tested {
     }
 }
 
-/// What a key shows at a time of all its events, in whatever order they came: status, event time, values.
+/// The expected status, event time and values of a key at `time_us`, for any arrival order of its events.
 fn wanted(group: &FeatureGroup, events: &[Event], time_us: i64) -> (RowStatus, i64, Vec<Option<Value>>) {
     let newest = events.iter().max_by_key(|event| (event.time, event.sequence));
     let Some(newest) = newest.filter(|event| event.gives.is_some()) else {

@@ -1,6 +1,6 @@
-//! Partitions that answer from the snapshot they were restored from, and snapshots that keep what has not changed.
+//! Partitions that serve reads from their snapshot during hydration, and snapshots that reuse unchanged chunks.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -53,7 +53,7 @@ fn apply(partition: &mut Partition, command: &Command) {
     assert!(matches!(outcome, Outcome::Wrote(_) | Outcome::Defined), "{outcome:?}");
 }
 
-/// Rows 0 to 24,000, in the first round.
+/// A partition with rows 0 to 24,000, written in the first round.
 fn filled() -> Partition {
     let (mut partition, _) = Partition::new(StoreOptions { index_seed: 5, ..StoreOptions::default() });
     apply(&mut partition, &Command::Define(group()));
@@ -71,7 +71,7 @@ fn restore(chunks: &[Bytes]) -> (Partition, PartitionReader) {
     Partition::restore(StoreOptions::default(), chunks.iter().cloned()).unwrap()
 }
 
-/// The round of each key, `None` where it is not there, after its values have been compared.
+/// Checks each key's values and returns the round that wrote them, or `None` if the key is missing.
 fn rounds(reader: &PartitionReader, ids: &[i64]) -> Vec<Option<i64>> {
     let projection = Projection { group: FeatureGroupId(1), schema_version: 1, features: vec![1, 0] };
     let mut keys = KeyBlock::new();
@@ -79,7 +79,7 @@ fn rounds(reader: &PartitionReader, ids: &[i64]) -> Vec<Option<i64>> {
     let rows = reader.read(&projection, &keys, LogIndex(0)).unwrap();
     let round = |(row, id): (usize, &i64)| {
         (rows.status(row) == RowStatus::Found).then(|| {
-            // The columns stand in the order asked for.
+            // The columns are in the requested order.
             let (pad_found, round) = (rows.value(0, row).unwrap(), rows.value(1, row).unwrap());
             let round = i64::from_le_bytes(round.try_into().unwrap());
             assert_eq!(pad_found, pad(*id, round).as_bytes(), "key {id}");
@@ -113,7 +113,7 @@ fn rows_are_answered_before_they_are_in_memory_and_commands_touch_them_there() {
     for each in [&mut partition, &mut restored] {
         apply(each, &write(100..200, 3));
         apply(each, &delete(200..300, 3));
-        // Older than the tombstone, which is cold in one of them.
+        // This write is older than the tombstone, which one of the partitions has not hydrated.
         apply(each, &write(0..10, 1));
     }
     assert_eq!(restored.digest(), partition.digest());
@@ -139,7 +139,7 @@ fn a_snapshot_of_a_partition_that_is_cold_in_part_is_that_of_one_that_is_not() {
     assert!(restored.thaw(ROWS as usize / 2 + 7).unwrap(), "a chunk has been begun, others not");
     let wanted = whole(&partition);
     let source = restored.snapshot();
-    // What happens after it was begun is not in it.
+    // The snapshot must not include changes made after it started.
     restored.thaw(usize::MAX).unwrap();
     apply(&mut restored, &write((0..ROWS).step_by(7), 4));
     let taken: Vec<_> = source.map(|part| part.unwrap().into_chunk().unwrap()).collect();
@@ -172,13 +172,13 @@ fn chunks_whose_rows_have_not_changed_are_kept() {
     assert_eq!(over(&partition, &chunks), of_rows - 1);
     let later = whole(&partition);
     assert_eq!(over(&partition, &later), of_rows);
-    // What was restored knows what has not changed, whether its rows are in memory or not.
+    // A restored partition knows which chunks are unchanged, whether or not its rows are hydrated.
     let (mut restored, _) = restore(&later);
     assert_eq!(over(&restored, &later), of_rows);
     restored.thaw(usize::MAX).unwrap();
     apply(&mut restored, &write(9..10, 3));
     assert_eq!(over(&restored, &later), of_rows - 1);
-    // A change of the schema changes the bytes of every row.
+    // A schema change alters the encoding of every row.
     let mut wider = group();
     wider.schema_version = 2;
     wider.features.push(stoa_protocol::Feature::new("late", FeatureType::Bool));
@@ -342,7 +342,8 @@ fn keys_whose_hashes_begin_alike_are_told_apart() {
 fn rows_that_are_not_those_of_the_table_are_found_once_all_are_in_memory() {
     let chunks = whole(&filled());
     let mut table = chunks.last().unwrap().to_vec();
-    // The first byte of the first range's digest: behind frame, digest of the state, number of groups, number of the group.
+    // Flip the first byte of the first range's digest. It follows the frame, the state digest, the group count and the
+    // group ID.
     table[24 + 16 + 4 + 8] ^= 1;
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&table[..20]);
@@ -358,7 +359,7 @@ fn rows_that_are_not_those_of_the_table_are_found_once_all_are_in_memory() {
 fn the_first_row_of_a_chunk_is_found_when_the_chunk_before_has_been_taken_in() {
     let chunks = whole(&filled());
     let rows = |chunk: &Bytes| u32::from_le_bytes(*chunk[24 + 8..].first_chunk().unwrap()) as usize;
-    // The keys that stand first in each chunk of rows: behind frame, head and table, two bytes of length.
+    // The first key of each row chunk. It follows the frame, the payload header, the entries and a 2-byte length.
     let of_rows = &chunks[2..chunks.len() - 1];
     let first = |chunk: &Bytes| chunk[24 + 12 + rows(chunk) * 8 + 2..][..9].to_vec();
     let firsts: Vec<i64> = of_rows.iter().map(|chunk| (0..ROWS).find(|id| key(*id) == first(chunk)).unwrap()).collect();
@@ -369,7 +370,7 @@ fn the_first_row_of_a_chunk_is_found_when_the_chunk_before_has_been_taken_in() {
         let left = restored.thaw(rows(chunk)).unwrap();
         assert_eq!(left, at + 1 < of_rows.len(), "exactly a chunk was taken in");
         if let Some(next) = firsts.get(at + 1) {
-            // Older than what is there, wherever it is.
+            // This write is older than the existing row, whether that is hydrated or not.
             let older = write(std::iter::once(*next), 0);
             [&mut partition, &mut restored].into_iter().for_each(|each| apply(each, &older));
             assert_eq!(restored.digest(), partition.digest(), "after chunk {at}");

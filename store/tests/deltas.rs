@@ -1,6 +1,6 @@
-//! Snapshots that cost what has changed, and partitions that start from them.
+//! Incremental snapshots, and partitions that are restored from them.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use bytes::Bytes;
 use stoa_protocol::key::{KeyBlock, encode_key};
@@ -10,7 +10,7 @@ use stoa_store::{Command, Outcome, Partition, PartitionReader, SnapshotPart, Sto
 
 use crate::layers;
 
-/// A row with its entry, and all of a snapshot that is no row.
+/// The size of a row with its entry, and the size of everything in a snapshot other than rows.
 const ROW_BYTES: usize = 49;
 const REST_BYTES: usize = 1_500;
 
@@ -20,7 +20,7 @@ fn key(id: i64) -> Vec<u8> {
     key
 }
 
-/// A partition and its last snapshot. A row has the index at which it was written.
+/// A partition and its last snapshot. Each row stores the log index that wrote it.
 struct Replica {
     group: FeatureGroup,
     partition: Partition,
@@ -65,7 +65,7 @@ impl Replica {
         assert_eq!(self.apply(&Command::Sweep(sweep)), Outcome::Swept(rows_max));
     }
 
-    /// Says how many bytes it wrote.
+    /// Takes a snapshot and returns the number of new bytes.
     fn snapshot(&mut self) -> usize {
         let (chunks, written) = layers::over(&self.partition, &self.chunks);
         self.chunks = chunks;
@@ -89,7 +89,7 @@ impl Replica {
         Ok((rows.status(0) == RowStatus::Found).then(|| rows.value(0, 0).unwrap().to_vec()))
     }
 
-    /// A start from the snapshot answers as this one does: before, while and after its rows are taken in.
+    /// Asserts that a partition restored from the snapshot gives the same results before, during and after hydration.
     fn assert_restarts(&self) {
         let mut other = self.restarted();
         for rows in [0, self.reader.rows() as usize / 2, usize::MAX] {
@@ -168,7 +168,7 @@ fn a_delta_holds_its_instant_and_one_that_is_given_up_loses_nothing() {
     (0..20).for_each(|_| replica.write(150..300));
     replica.chunks = layers::finish(source, &replica.chunks).0;
     assert_eq!(replica.restarted().partition.recompute_digest(), digest);
-    // The rows that were written meanwhile move to lower numbers.
+    // Compaction moves the rows written meanwhile to lower row numbers.
     while replica.partition.tidy(10_000) {}
     assert!(replica.snapshot() < 150 * ROW_BYTES + REST_BYTES);
     replica.assert_restarts();

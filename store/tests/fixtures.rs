@@ -1,6 +1,6 @@
-//! Snapshots that earlier versions wrote must open for ever: their bytes are kept below `fixtures/`.
+//! Snapshots from earlier releases must always open. Their bytes are in `fixtures/`.
 
-#![allow(clippy::unwrap_used)] // a test that cannot go on says where
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use stoa_store::{Command, Outcome, Partition, StoreOptions, Sweep};
 
 use crate::layers;
 
-/// A partition with a row of every kind: all types at their ends, nulls, a group that grew, tombstones, sessions.
+/// A partition with every kind of data: extreme values of all types, nulls, appended features, tombstones and sessions.
 fn partition() -> Partition {
     let (mut partition, _) = Partition::new(StoreOptions { index_seed: 99, incarnation: 3, ..StoreOptions::default() });
     let mut index = 0;
@@ -115,7 +115,7 @@ fn partition() -> Partition {
     partition
 }
 
-/// A partition whose group has changed in every way, with rows from before, between and after the changes.
+/// A partition with every kind of schema change, and rows from before, between and after the changes.
 fn changed_partition() -> Partition {
     let (mut partition, _) = Partition::new(StoreOptions { index_seed: 99, incarnation: 3, ..StoreOptions::default() });
     let mut index = 0;
@@ -165,7 +165,7 @@ fn changed_partition() -> Partition {
     partition
 }
 
-/// A partition whose group has features in every storage, with values that were rounded, nulls and defaults.
+/// A partition with every reduced-precision encoding, including rounded values, nulls and defaults.
 fn narrow_partition() -> Partition {
     let (mut partition, _) = Partition::new(StoreOptions { index_seed: 99, incarnation: 3, ..StoreOptions::default() });
     let vector = FeatureType::FixedArray { items: 5 };
@@ -195,7 +195,8 @@ fn narrow_partition() -> Partition {
     partition
 }
 
-/// A partition whose rows have values of several events, beside rows that were written whole, before and after the group grew.
+/// A partition with per-value event times and with completely written rows, from before and after features were
+/// appended.
 fn timed_partition() -> Partition {
     let (mut partition, _) = Partition::new(StoreOptions { index_seed: 99, incarnation: 3, ..StoreOptions::default() });
     let mut index = 0;
@@ -213,7 +214,7 @@ fn timed_partition() -> Partition {
         }
         assert_eq!(apply(Command::Define(group.clone())), Outcome::Defined);
         assert_eq!(apply(Command::Define(other.clone())), Outcome::Defined);
-        // Event times fall: most of them come late.
+        // The event times decrease, so most events are late.
         for (time, places) in [(9, &[0, 1, 2, 3][..]), (7, &[1]), (5, &[0, 2]), (3, &[]), (1, &[0, 1, 2, 3])] {
             let places: Vec<u16> = places.iter().copied().filter(|at| *at < version + 2).collect();
             let mut rows = RowBatchBuilder::new(&group, &places);
@@ -245,7 +246,8 @@ fn timed_partition() -> Partition {
     partition
 }
 
-/// The partition with times after more commands, and its snapshot: deltas of a row, a tombstone and removed keys over format 3.
+/// The partition with per-value times after more commands, and its snapshot: a format 3 base with deltas for a row, a
+/// tombstone and removed keys.
 fn layered_partition() -> (Partition, Vec<Bytes>) {
     let mut partition = timed_partition();
     let mut chunks = written(&partition);
@@ -270,7 +272,7 @@ fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
-/// Chunks, each behind its length.
+/// Splits a fixture into its length-prefixed chunks.
 fn chunks(mut bytes: &[u8]) -> Vec<&[u8]> {
     let mut chunks = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<4>() {
@@ -281,7 +283,7 @@ fn chunks(mut bytes: &[u8]) -> Vec<&[u8]> {
     chunks
 }
 
-/// The partition that a fixture holds, with all rows in memory.
+/// Restores and fully hydrates the partition in a fixture.
 fn restored(name: &str) -> (Partition, Vec<Bytes>) {
     let bytes = std::fs::read(path(name)).unwrap();
     let chunks: Vec<Bytes> = chunks(&bytes).into_iter().map(Bytes::copy_from_slice).collect();
@@ -365,7 +367,7 @@ fn a_snapshot_with_deltas_opens_and_holds_what_it_held() {
     assert_eq!((written(&restored), chunks), (written(&wanted), again));
 }
 
-/// Writes the fixtures of the present format: to be run once, when there is a new one.
+/// Writes the fixtures for the current format. Run it once when a format is added.
 #[test]
 #[ignore = "it writes fixtures, of which there is one for each format"]
 fn write_fixture() {

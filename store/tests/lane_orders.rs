@@ -1,6 +1,7 @@
-//! Replicas whose columns lie in other orders, as their nodes knew other views when they were started: what they say is the same.
+//! Replicas can have different column orders, because their nodes knew different views at startup. Their results must
+//! be equal.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use stoa_store::{
 const GROUP: FeatureGroupId = FeatureGroupId(1);
 const ROWS: i64 = 300;
 
-/// The first features of the group: every type, storages, defaults, arrays that share lanes and such that have one of their own.
+/// The initial features: every type, reduced precision, defaults, and arrays in shared and in separate column groups.
 fn first() -> Vec<Feature> {
     use FeatureType::*;
     let types = [
@@ -66,7 +67,7 @@ fn group() -> FeatureGroup {
     group
 }
 
-/// The same after some were widened, one was dropped, and two were appended.
+/// The feature group after some features were widened, one was dropped and two were appended.
 fn changed() -> FeatureGroup {
     let mut changed = group();
     let mut wanted = changed.features.clone();
@@ -88,7 +89,7 @@ fn key(id: i64) -> Vec<u8> {
     key
 }
 
-/// A value of a type, or a null now and then.
+/// A value of this type, or occasionally a null.
 fn value(ty: FeatureType, from: i64) -> Value {
     if from % 7 == 3 {
         return Value::Null;
@@ -109,7 +110,7 @@ fn value(ty: FeatureType, from: i64) -> Value {
     }
 }
 
-/// Rows of some features, every `step`-th of all.
+/// Writes rows with every `step`-th feature.
 fn write(group: &FeatureGroup, step: usize, ids: std::ops::Range<i64>, time: i64) -> Command {
     let live = |at: &usize| !group.features[*at].dropped;
     let features: Vec<u16> = (0..group.features.len()).step_by(step).filter(live).map(|at| at as u16).collect();
@@ -137,10 +138,10 @@ fn chunks(partition: &Partition) -> Vec<Bytes> {
     partition.snapshot().map(|part| part.unwrap().into_chunk().unwrap()).collect()
 }
 
-/// What is read of a row: what it is, its event time, its values.
+/// The status, event time and values of a row.
 type Read = (RowStatus, i64, Vec<Option<Vec<u8>>>);
 
-/// What a reader says of all features of all rows, deleted ones among them.
+/// Reads all features of all rows, including deleted rows.
 fn answers(reader: &PartitionReader, group: &FeatureGroup) -> Vec<Read> {
     let features: Vec<u16> = group.live_features().map(|(at, _)| at).collect();
     let mut keys = KeyBlock::new();
@@ -152,7 +153,8 @@ fn answers(reader: &PartitionReader, group: &FeatureGroup) -> Vec<Read> {
     (0..rows.rows()).map(|row| (rows.status(row), rows.event_time(row), values(row))).collect()
 }
 
-/// Orders by views of which nobody but some are known: none, a view of every third feature, many views that overlap.
+/// Column orders for different sets of views, such as none, one view of every third feature, and many overlapping
+/// views.
 fn orders() -> [Arc<LaneOrders>; 4] {
     let of = |views: Vec<Vec<u16>>| Arc::new(LaneOrders::by_views(views.into_iter().map(|view| (GROUP, view))));
     let backwards = (1..=20).map(|count| (0..20).rev().take(count).collect());
@@ -168,7 +170,7 @@ fn options(lane_orders: &Arc<LaneOrders>) -> StoreOptions {
     StoreOptions { index_seed: 4, lane_orders: lane_orders.clone(), ..StoreOptions::default() }
 }
 
-/// The log up to a change of the schema, and what follows it.
+/// The log before a schema change, and the rest.
 fn log() -> [Vec<Command>; 2] {
     let (group, changed) = (group(), changed());
     let before = vec![
@@ -231,7 +233,7 @@ fn a_snapshot_of_one_order_opens_in_another_and_comes_out_of_it_as_it_was() {
             assert_eq!(answers(&reader, group), wanted, "from lanes of another order");
             assert_eq!((restored.digest(), restored.recompute_digest()), (digest.clone(), digest));
             assert_eq!(chunks(&restored), saved);
-            // Both go on alike.
+            // Both partitions must behave the same from here on.
             let mut twin = Partition::restore(options(written), saved).unwrap().0;
             for each in [&mut restored, &mut twin] {
                 apply(each, &write(group, 2, 30..90, 100));

@@ -1,11 +1,11 @@
-//! What a partition says of its memory, beside what the allocator and the kernel say.
+//! Compares a partition's memory report with the figures of the allocator and the kernel.
 //!
-//! The heap is what the program has asked of its allocator and not given back. Slabs from 128 KiB on are mappings of their
-//! own, of which the pages count that were written: that is the kernel's figure, of all mappings without a name. So that
-//! these two do not overlap, the C library is told to map nothing for the heap (in a second process, as it must know that
-//! from its start), and the test has one thread, whose heap has a name.
+//! The heap figure is the total of live allocations. Slab segments of 128 KiB or more are mappings, whose written pages
+//! the kernel reports among the unnamed mappings. The two figures must not overlap. The test therefore tells the C
+//! library not to use mappings for the heap, which requires starting a second process. It also has only one thread,
+//! whose heap is a named mapping.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::alloc::System;
 use std::ops::Range;
@@ -74,7 +74,7 @@ fn main() {
     println!("{} passed, 0 failed", shapes.len());
 }
 
-/// Bytes of memory in mappings that have no name.
+/// The resident size of all unnamed mappings, in bytes.
 fn mapped_bytes() -> usize {
     let mut sum = 0;
     let mut counts = false;
@@ -95,7 +95,7 @@ type Make = fn() -> Shape;
 
 struct Shape {
     partitions: Vec<Tested>,
-    /// What lives beside them.
+    /// A snapshot that stays open during the measurement.
     _held: Option<stoa_store::SnapshotSource>,
 }
 
@@ -160,7 +160,7 @@ fn float(row: u64, feature: u64) -> Value {
     Value::Float32((row + feature) as f32)
 }
 
-/// Of 0 to 99 bytes, each another one.
+/// A distinct string of 0 to 99 bytes.
 fn text(row: u64, feature: u64) -> Value {
     let length = (row * 7 + feature * 31) % 100;
     Value::String(format!("{row} {feature} {:<100}", "").chars().take(length as usize).collect())
@@ -220,7 +220,7 @@ fn after_a_snapshot() -> Shape {
     shape
 }
 
-/// Nothing is left but what lies in rows, their tombstones among them.
+/// After compaction, only the rows and tombstones remain.
 fn deletes_tidied_up() -> Shape {
     let mut shape = deletes();
     let before = shape.partitions[0].partition.memory();
@@ -231,7 +231,7 @@ fn deletes_tidied_up() -> Shape {
     shape
 }
 
-/// Rows that were mostly index, in huge pages; nothing is left of it but what the rest takes.
+/// Narrow rows, whose memory was mostly index in huge pages. After compaction, only the surviving rows' share remains.
 fn swept_tidied_up() -> Shape {
     let mut group = group(1, KeyType::Int64, FeatureType::Int8, 1);
     group.late_horizon_us = 1;
@@ -251,7 +251,7 @@ fn swept_tidied_up() -> Shape {
     tested.alone()
 }
 
-/// A third of the rows that there were under the snapshot, and a little more.
+/// After compaction, a little more than a third of the row slots used during the snapshot remain.
 fn snapshot_tidied_up() -> Shape {
     let mut shape = after_a_snapshot();
     let before = shape.partitions[0].partition.memory();
@@ -275,7 +275,7 @@ fn features_appended() -> Shape {
     tested.alone()
 }
 
-/// Definitions and plans are most of it.
+/// Most of the memory is in definitions and plans.
 fn schemas_changed() -> Shape {
     let mut partitions = Vec::with_capacity(100);
     for _ in 0..partitions.capacity() {

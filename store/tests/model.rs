@@ -1,6 +1,6 @@
-//! Command sequences against a small model: every row, every answer, digests, snapshots.
+//! Checks command sequences against a small model, comparing every row, response, digest and snapshot.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,12 +27,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::layers;
 
-/// What times are multiples of: the shortest time to live is four of them.
+/// All times are multiples of this. The shortest TTL is four units.
 const UNIT: i64 = TTL_US_MIN / 4;
 const HORIZON_US: i64 = 10 * UNIT;
 const KEYS: i64 = 6;
 
-/// Bytes of a segment of the index.
+/// The size of an index segment in bytes.
 const SEGMENT_BYTES: u64 = 4 << 10;
 
 // ---- the model -------------------------------------------------------------------------------------------------------
@@ -44,19 +44,20 @@ struct ModelRow {
     event: Event,
     deleted_at: Option<i64>,
     values: BTreeMap<u16, Value>,
-    /// The newest event of each feature that was ever given something; `None` if that is `event` for all that its group knew then.
+    /// The newest event of each feature that was ever set. `None` means that `event` set all features known at the
+    /// time.
     given: Option<BTreeMap<u16, Event>>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Model {
     time_us: i64,
-    /// Whether commands are of a cluster in which a row has one time for all of its values.
+    /// Whether commands use the rule from before cluster version 5, with one event time per row.
     by_row: bool,
     rows: BTreeMap<(u64, i64), ModelRow>,
-    /// How many features rows of each group know whose `given` is `None`.
+    /// For each feature group, the number of features that rows without per-value times were written with.
     known: BTreeMap<u64, u16>,
-    /// The last step of each session, and the bytes of its batch.
+    /// The last sequence number of each session, and the bytes of that batch.
     sessions: BTreeMap<u128, (u64, Vec<u8>)>,
 }
 
@@ -79,7 +80,7 @@ impl Model {
     }
 
     fn write(&mut self, group: &FeatureGroup, row: &Row) -> RowOutcome {
-        // Where rows do not know all features, each value has a time of its own whatever the command says.
+        // If existing rows predate some features, per-value times apply regardless of the command's rule.
         let by_row = self.by_row && usize::from(self.known[&group.id.0]) == group.features.len();
         let place = (group.id.0, row.key);
         let event = (row.time, row.sequence);
@@ -106,7 +107,7 @@ impl Model {
             if newer || !(row.delete || row.values.contains_key(feature)) {
                 continue;
             }
-            // A null that was written stays there: it hides a default.
+            // An explicit null is stored, because it overrides a default.
             match row.values.get(feature).filter(|_| !row.delete) {
                 Some(value) => values.insert(*feature, value.clone()),
                 None => values.remove(feature),
@@ -128,7 +129,7 @@ impl Model {
         RowOutcome::Applied
     }
 
-    /// The keys of what may be removed at a time.
+    /// The keys that a sweep at this time may remove.
     fn removable(&self, group: &FeatureGroup, stamp_us: i64) -> Vec<i64> {
         let ended = |row: &ModelRow| match (row.deleted_at, group.ttl) {
             (Some(at), _) => stamp_us - at > HORIZON_US,
@@ -144,17 +145,17 @@ fn has_expired(group: &FeatureGroup, row: &ModelRow, time_us: i64) -> bool {
     is_hidden(group, Some(&row.event), time_us)
 }
 
-/// Whether what an event gave has had its time.
+/// Whether a value that this event set has expired.
 fn is_hidden(group: &FeatureGroup, given: Option<&Event>, time_us: i64) -> bool {
     group.ttl.zip(given).is_some_and(|(ttl, given)| given.0 + ttl.after_us <= time_us)
 }
 
-// ---- what is generated -----------------------------------------------------------------------------------------------
+// ---- generated operations -------------------------------------------------------------------------------------------
 
 #[derive(Debug, Clone)]
 struct Row {
     key: i64,
-    /// Microseconds; in an [`Op`], units: since 0, or, if the seed is odd, before the stamp.
+    /// In microseconds. In an [`Op`], it is in units: since 0, or before the command's timestamp if the seed is odd.
     time: i64,
     sequence: u64,
     delete: bool,
@@ -170,13 +171,13 @@ enum Op {
         features: Vec<u16>,
         rows: Vec<(Row, u64)>,
     },
-    /// Changes of the schema, one version each; the partition learns the last one alone.
+    /// Schema changes, one version each. The partition receives only the last version.
     Evolve(u64, Vec<Change>),
     Contradict(u64),
     NewerSchema(u64),
     Expire(u64, Option<Ttl>),
     Stamp(i64),
-    /// The cluster is at a version in which a row has one time for all of its values, or not any more.
+    /// Switches between one event time per row, as before cluster version 5, and per-value times.
     ByRow(bool),
     Sweep {
         group: u64,
@@ -185,13 +186,14 @@ enum Op {
         rows_max: u32,
     },
     Snapshot,
-    /// A snapshot of the second replica begins, if there is none, or goes on by a chunk, or ends.
+    /// Starts a snapshot of the second replica if there is none, or advances it by one chunk, or finishes it.
     Hold(bool),
     Tidy(usize),
     Thaw(usize),
 }
 
-/// Columns of both groups in this order, by views of which each reads one feature more than the one before.
+/// Produces this column order for both feature groups, from views that each read one more feature than the previous
+/// one.
 fn lanes_in(order: &[u16]) -> Arc<LaneOrders> {
     let views = (1..=order.len()).flat_map(|end| [1, 2].map(|group| (FeatureGroupId(group), order[..end].to_vec())));
     Arc::new(LaneOrders::by_views(views))
@@ -206,7 +208,7 @@ fn chunk(part: Result<SnapshotPart, RestoreError>) -> Bytes {
     part.unwrap().into_chunk().unwrap()
 }
 
-/// A change of a schema; a feature is the one of this number, counted round.
+/// A schema change. Feature numbers wrap around.
 #[derive(Debug, Clone)]
 enum Change {
     Append { ty: FeatureType, storage: Option<Storage>, default: Option<u64> },
@@ -231,7 +233,7 @@ fn types() -> Vec<FeatureType> {
     TYPES.iter().map(|name| FeatureType::parse(name).unwrap()).collect()
 }
 
-/// Features that every group has from the start.
+/// The number of features that every feature group starts with.
 const FIRST: usize = 5;
 
 fn group(id: u64) -> FeatureGroup {
@@ -277,7 +279,7 @@ fn value(ty: FeatureType, from: u64) -> Value {
     }
 }
 
-/// What a read of a feature finds of what was written, if it was.
+/// The value that a read returns for a feature, given what was written to it, if anything.
 fn as_read(feature: &Feature, written: Option<&Value>) -> Option<Value> {
     let default = feature.default.as_ref().map(|bytes| Value::decode(feature.ty, bytes).unwrap());
     match written.or(default.as_ref()) {
@@ -294,7 +296,7 @@ fn as_read(feature: &Feature, written: Option<&Value>) -> Option<Value> {
 }
 
 impl Change {
-    /// Makes the change, if it is one; the features are those of a group at schema version `version` then.
+    /// Applies the change, if it is applicable, and returns the features at schema version `version`.
     fn make(&self, features: &[Feature], version: u32) -> Option<Vec<Feature>> {
         let mut wanted = features.to_vec();
         wanted.iter_mut().for_each(|feature| feature.earlier.clear());
@@ -382,19 +384,19 @@ fn any_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-// ---- both together ---------------------------------------------------------------------------------------------------
+// ---- the store against the model ------------------------------------------------------------------------------------
 
-/// Partitions that apply the same log: the first from the start, the second perhaps with another seed, the third made anew
-/// from every snapshot. The first has its columns in the order of the schema, the second in another one, the third in the one
-/// that is the second's from its end.
+/// Three partitions that apply the same log. The first runs from the start, the second may have another seed, and the
+/// third is restored from every snapshot. The first has its columns in schema order, the second in another order, and
+/// the third in the reverse of the second's.
 struct Bench {
-    /// Whether all have one index seed, as replicas have: ranges of hashes mean the same rows to all.
+    /// Whether all have the same index seed, as real replicas do, so that a hash range selects the same rows in each.
     one_seed: bool,
-    /// The order of the third.
+    /// The column order of the third partition.
     turned: Arc<LaneOrders>,
     replicas: Vec<(Partition, PartitionReader)>,
     definitions: BTreeMap<u64, FeatureGroup>,
-    /// Every schema that a group ever had: writers and readers that were opened then know no other.
+    /// Every past schema of each feature group, for writers and readers that still use it.
     schemas: BTreeMap<u64, Vec<FeatureGroup>>,
     model: Model,
     index: u64,
@@ -402,7 +404,7 @@ struct Bench {
     last: Vec<Bytes>,
     /// The last snapshot with deltas of each replica.
     layered: [Vec<Bytes>; 3],
-    /// A snapshot of the second replica that is being read, and what it will have been.
+    /// A snapshot of the second replica that is in progress, and its expected content.
     held: Option<(SnapshotSource, Vec<Bytes>, Vec<Bytes>)>,
 }
 
@@ -412,8 +414,7 @@ impl Bench {
     }
 
     fn with(one_seed: bool, order: &[u16]) -> Self {
-        // How columns are packed shows nowhere, nor how keys are spread over segments, nor what moves so that memory can go
-        // back.
+        // Column packing, index segmentation and memory compaction must not affect any result.
         let make = |index_seed, lane_bytes_max, lane_orders, (segment_entries_max, tidy_bytes_min)| {
             let options = StoreOptions { index_seed, lane_bytes_max, lane_orders, ..StoreOptions::default() };
             Partition::new(StoreOptions { segment_entries_max, tidy_bytes_min, ..options })
@@ -550,7 +551,7 @@ impl Bench {
         self.check();
     }
 
-    /// Every replica takes a snapshot over its last one, which must hold what the replica holds.
+    /// Takes an incremental snapshot of every replica, and checks that it matches the replica.
     fn add_deltas(&mut self) {
         for ((partition, _), chunks) in self.replicas.iter().zip(&mut self.layered) {
             *chunks = layers::over(partition, chunks).0;
@@ -575,7 +576,7 @@ impl Bench {
         hashed.iter().for_each(|(_, _, k)| drop(self.model.rows.remove(&(id, *k))));
     }
 
-    /// Tidies up until nothing is to do.
+    /// Compacts memory until no work remains.
     fn rest(&mut self) {
         for _ in 0..100 {
             let mut untidy = false;
@@ -593,7 +594,7 @@ impl Bench {
     }
 
     fn write(&mut self, id: u64, stamp_by: i64, step: Option<(u128, u64)>, features: Vec<u16>, rows: Vec<(Row, u64)>) {
-        // A writer that was opened before a change lays batches out by the schema it knows.
+        // A writer that was opened before a schema change encodes its batches with the old schema.
         let schemas = &self.schemas[&id];
         let behind = if stamp_by % 2 == 1 { rows.len() % schemas.len() } else { 0 };
         let definition = schemas[schemas.len() - 1 - behind].clone();
@@ -712,7 +713,7 @@ impl Bench {
         }
     }
 
-    /// Looks through a group for what a sweep would remove: all of it, and nothing else.
+    /// Checks that sweep estimates over a whole feature group find exactly the removable rows.
     fn look(&self, (partition, reader): &(Partition, PartitionReader), group: &FeatureGroup, time_us: i64) {
         let is_cold = partition.is_cold();
         let (mut from, mut examined, mut removable) = (Some(0), 0, 0);
@@ -771,11 +772,10 @@ fn read_at(reader: &PartitionReader, projection: &Projection, keys: &[Vec<u8>], 
     parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
 }
 
-/// How often segments of an index have merged.
+/// The number of index segment merges observed.
 static MERGES: AtomicUsize = AtomicUsize::new(0);
 
-/// Does something, and looks whether there are fewer segments for it: what is written has more of them, and what is removed as
-/// many.
+/// Runs an action and counts a merge if the index shrank. Writes only add segments, and removals keep their number.
 fn counting_merges<R>(partition: &mut Partition, act: impl Fn(&mut Partition) -> R) -> R {
     let before = partition.memory().index;
     let answer = act(partition);
@@ -861,7 +861,7 @@ fn damaged_cut_and_foreign_snapshots_are_refused() {
     bench.write(1, 5, Some((7, 1)), vec![0, 1], (0..4).map(|k| (upsert(k, 1, 0, 1), k as u64)).collect());
     bench.write(2, 5, None, vec![0, 2], (0..4).map(|k| (upsert(k, 1, 0, 1), k as u64)).collect());
     let chunks: Vec<Vec<u8>> = whole(bench.replicas[0].0.snapshot()).iter().map(|chunk| chunk.to_vec()).collect();
-    // What is not seen when the partition is made is seen before all rows are in memory.
+    // Corruption that the restore does not detect must be detected before hydration ends.
     let restore = |chunks: &[Vec<u8>]| {
         Partition::restore(StoreOptions::default(), chunks.to_vec()).and_then(|(mut partition, _)| partition.thaw(9))
     };
@@ -918,9 +918,9 @@ fn a_snapshot_holds_its_instant_while_commands_go_on() {
 #[test]
 fn the_bytes_of_a_dropped_feature_are_given_back_as_rows_are_written_again() {
     let mut bench = Bench::new();
-    // Their other features were never written, and they need not say so.
+    // Use the per-row rule, so that the rows need no per-value times for their unwritten features.
     bench.run(Op::ByRow(true));
-    // Each of these rows has a text of its own, of 32 bytes and more.
+    // Each of these rows has a distinct string of at least 32 bytes.
     let rows = || (0..KEYS).map(|k| (upsert(k, 1, 0, 0), 101 + 4 * k as u64)).collect::<Vec<_>>();
     let texts: u64 = (0..KEYS as u64).map(|k| 32 + 4 * k).sum();
     bench.write(1, 1, None, vec![0, 1], rows());
@@ -932,7 +932,7 @@ fn the_bytes_of_a_dropped_feature_are_given_back_as_rows_are_written_again() {
     bench.run(Op::Snapshot);
     bench.write(1, 1, None, vec![0], rows());
     bench.check();
-    // Five rows of one who knows the first of two schemas, and still has texts.
+    // Five rows from a writer that still uses the first of two schemas, which has the strings.
     bench.write(1, 1, None, vec![0, 1], rows().split_off(1));
     bench.check();
     for (partition, _) in &bench.replicas {

@@ -1,6 +1,6 @@
 //! Scans return each row once, and restoring their rows gives a partition that behaves like the original.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Reads of several sections at once: whatever partitions, schemas and failures they have, each is what it would be by
-//! itself.
+//! Reads with several sub-requests. Each must give the same result as it would alone, whatever the partitions, schemas
+//! and failures of the others.
 
-#![allow(clippy::unwrap_used)] // a test that cannot go on says where
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::key::{KeyBlock, encode_key};
@@ -36,7 +36,7 @@ fn schema(version: u32) -> FeatureGroup {
     FeatureGroup { schema_version: version, ..FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &all[..count]) }
 }
 
-/// What a feature of a row in a partition is; some are null.
+/// The value of a feature in a row of a partition. Some are null.
 fn value(partition: i64, id: i64, feature: usize, ty: FeatureType) -> Value {
     let number = partition * 1_000_000 + id * 100 + feature as i64;
     if number % 7 == 3 {
@@ -52,7 +52,7 @@ fn value(partition: i64, id: i64, feature: usize, ty: FeatureType) -> Value {
     }
 }
 
-/// A partition that has come to its schema by these steps, with rows of every key but each ninth, some deleted.
+/// A partition that went through these schema versions. It has a row for all but every ninth key, and some are deleted.
 fn partition(number: i64, schemas: &[u32]) -> (Partition, PartitionReader) {
     let (mut partition, reader) = Partition::new(StoreOptions { index_seed: number as u64, ..StoreOptions::default() });
     let mut index = 0;
@@ -108,7 +108,7 @@ fn assert_rows(rows: &SectionRows, partition: i64, ids: impl Iterator<Item = i64
 
 #[test]
 fn partitions_of_every_history_and_failures_between_them_answer_as_if_each_were_alone() {
-    // Those that have come to their schema in other steps have other lanes.
+    // Partitions that reached their schema through different versions have different layouts.
     let histories: [&[u32]; 5] = [&[3], &[1, 2, 3], &[3], &[1, 3], &[2]];
     let partitions: Vec<_> = histories.iter().zip(0..).map(|(history, number)| partition(number, history)).collect();
     let features = [2, 0, 3, 1, 0];
@@ -151,7 +151,7 @@ fn newcomers(readers: &[PartitionReader]) -> Vec<Newcomer<'_>> {
     readers.iter().enumerate().map(|(number, reader)| Newcomer { reader, number, time_us: i64::MAX }).collect()
 }
 
-/// Keys 0 and up, each of the partition that its rest by so many says.
+/// Reads the keys from 0 to `count`, each from the partition with its number modulo `partitions`.
 fn read_shelf(shelf: &Shelf<'_>, projection: &Projection, count: i64, partitions: u16) -> Option<SectionRows> {
     let (block, mut answer) = (keys(0..count), AnswerWriter::default());
     let of_keys: Vec<u16> = (0..count as u16).map(|id| id % partitions).collect();
@@ -162,7 +162,7 @@ fn read_shelf(shelf: &Shelf<'_>, projection: &Projection, count: i64, partitions
 
 #[test]
 fn a_shelf_gives_each_key_the_row_of_its_partition_in_the_order_of_the_keys() {
-    // Those that have come to their schema in other steps have other lanes.
+    // Partitions that reached their schema through different versions have different layouts.
     let histories: [&[u32]; 4] = [&[1, 2, 3], &[3], &[3], &[1, 3]];
     let (_writers, mut readers): (Vec<_>, Vec<_>) = (0..).zip(histories).map(|(at, of)| partition(at, of)).unzip();
     readers.push(Partition::new(StoreOptions::default()).1);
@@ -170,12 +170,12 @@ fn a_shelf_gives_each_key_the_row_of_its_partition_in_the_order_of_the_keys() {
     let mut shelf = Shelf::new(FeatureGroupId(1));
     for partitions in [2, 5] {
         shelf.add(&stay, if partitions == 2 { &all[..2] } else { &all[2..] }).unwrap();
-        // More than a chunk.
+        // Read more keys than fit in one chunk.
         let rows = read_shelf(&shelf, &projection(3, &features), 200, partitions).unwrap();
         for id in 0..200 {
             let (mut alone, of) = (rows.clone(), id % i64::from(partitions));
             (alone.head.first_row, alone.head.rows) = (id as u32, 1);
-            // The last partition has not learnt the group.
+            // The last partition has not received the feature group.
             assert_rows(&alone, of, std::iter::once(if of == 4 { KEYS } else { id }), &features);
         }
     }
@@ -208,7 +208,7 @@ fn a_shelf_finds_every_row_while_the_index_is_replaced_and_no_memory_is_used_aga
         writer.apply(LogIndex(writer.applied().0 + 1), &command);
         writer.memory().dead
     };
-    // The first write of some features gives the group a place for their times, which no shelf outlasts.
+    // The first partial write adds a column group for per-value times, which would invalidate the cache.
     write(1_000..1_001);
     let readers = [reader];
     let stay = Stay::new(1);
@@ -258,7 +258,7 @@ fn a_section_that_makes_the_answer_too_large_fails_and_leaves_the_others_as_they
         time_us: i64::MAX,
         keys: block.range(first, count),
     };
-    // 4 MB, then one that would not fit, whose keys are in several chunks, then 2 MB, and one of rows that are not there.
+    // The sub-requests: 4 MB, one that is too large and spans several chunks, 2 MB, and one with only missing rows.
     let none = keys(1_000..1_090);
     let empty = SectionSource { reader: &reader, at_least: LogIndex(0), time_us: i64::MAX, keys: none.range(0, 90) };
     let sources = [section(100, 70), section(0, 200), section(110, 30), empty];
@@ -275,7 +275,7 @@ fn a_section_that_makes_the_answer_too_large_fails_and_leaves_the_others_as_they
     assert!((0..90).all(|row| none.status(row) == RowStatus::NotFound));
 }
 
-/// A group of which feature 0 became an Int64 and feature 1 a Float64 with schema 2, which feature 3 came with, too.
+/// In schema 2 of this feature group, feature 0 becomes an Int64, feature 1 becomes a Float64, and feature 3 is added.
 fn changing(version: u32) -> FeatureGroup {
     use FeatureType::*;
     let mut group =
@@ -290,7 +290,7 @@ fn changing(version: u32) -> FeatureGroup {
     group
 }
 
-/// Rows `ids`, written under a schema; every third has no feature 0 and every fourth a null there.
+/// Writes rows with a schema version. Every third row omits feature 0, and every fourth sets it to null.
 fn write_changing(index: u64, version: u32, ids: std::ops::Range<i64>, partition: &mut Partition) {
     let group = changing(version);
     for part in 0..2 {

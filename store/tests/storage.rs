@@ -1,7 +1,6 @@
-//! Features that are kept in a narrower storage: what is read of every value that was written, on every way that it can take,
-//! and what a row takes.
+//! Features with reduced precision: the values that every read path returns, and the size of a row.
 
-#![allow(clippy::unwrap_used)] // a test that cannot go on says where
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use bytes::Bytes;
 use stoa_protocol::key::{KeyBlock, encode_key};
@@ -19,10 +18,10 @@ const ITEMS: u16 = 3;
 /// A key, and the values of features 1 to 3.
 type Row = (i64, Value, Value, Value);
 
-/// The bytes that are read of features 1 to 5.
+/// The bytes read for features 1 to 5.
 type Read = [Vec<u8>; 5];
 
-/// A number, a vector in each storage, one as it is, and a vector with a default; strings around them.
+/// A number, a vector in each encoding, a full-precision vector and a vector with a default, between two strings.
 fn group() -> FeatureGroup {
     let vector = FeatureType::FixedArray { items: ITEMS };
     let features = [
@@ -43,7 +42,7 @@ fn group() -> FeatureGroup {
     group
 }
 
-/// The same without storages: what a leader of another opinion would take.
+/// The same feature group at full precision, as a leader with a different definition would see it.
 fn plain_group() -> FeatureGroup {
     let mut group = group();
     group.features.iter_mut().for_each(|feature| feature.storage = None);
@@ -60,7 +59,7 @@ fn key(id: i64) -> Vec<u8> {
     key
 }
 
-/// Rows of these values, in features 1 to 3 and as it is in 4; strings around them.
+/// Builds rows with these values in features 1 to 3, a full-precision copy in feature 4, and strings around them.
 fn batch(group: &FeatureGroup, rows: &[Row]) -> RowBatch {
     let mut batch = RowBatchBuilder::new(group, &[0, 1, 2, 3, 4, 6]);
     for (id, number, half, scaled) in rows {
@@ -75,7 +74,7 @@ fn write(batch: RowBatch) -> Command {
     Command::Write { stamp_us: 1, step: None, batch }
 }
 
-/// The values of interest: what is written, and what is read of it in binary16.
+/// Edge cases: the value written, and the value read back from binary16.
 fn halves() -> Vec<(f32, f32)> {
     let nan = |bits: u32| f32::from_bits(bits);
     vec![
@@ -85,12 +84,12 @@ fn halves() -> Vec<(f32, f32)> {
         (-2.5, -2.5),
         (0.1, 0.099_975_586),
         (2_048.0, 2_048.0),
-        // Ties go to the even one.
+        // Ties round to even.
         (2_049.0, 2_048.0),
         (2_051.0, 2_052.0),
         (65_504.0, 65_504.0),
         (-65_504.0, -65_504.0),
-        // Subnormal ones, the least of them, and what is nothing beside it.
+        // Subnormal values, the smallest one, and values that round to zero.
         (6.0e-5, 6.002_187_7e-5),
         (5.960_464_5e-8, 5.960_464_5e-8),
         (-2.980_232_2e-8, -0.0),
@@ -98,14 +97,14 @@ fn halves() -> Vec<(f32, f32)> {
         (f32::from_bits(1), 0.0),
         (f32::INFINITY, f32::INFINITY),
         (f32::NEG_INFINITY, f32::NEG_INFINITY),
-        // Quiet, with the upper ten bits of the payload.
+        // NaNs become quiet and keep the upper ten bits of their payload.
         (nan(0x7fc0_0000), nan(0x7fc0_0000)),
         (nan(0xffc1_2345), nan(0xffc1_2000)),
         (nan(0x7f80_0001), nan(0x7fc0_0000)),
     ]
 }
 
-/// Vectors, and what is read of them with a scale.
+/// Vectors, and the values read back from scaled integers.
 fn scaled() -> Vec<([f32; 3], [f32; 3])> {
     let tiny = f32::MIN_POSITIVE;
     vec![
@@ -114,12 +113,12 @@ fn scaled() -> Vec<([f32; 3], [f32; 3])> {
         ([-254.0, 3.0, 5.0], [-254.0, 4.0, 4.0]),
         ([127.0, 1.5, -126.5], [127.0, 2.0, -126.0]),
         ([tiny, -tiny, tiny / 2.0], [tiny, -tiny, 0.0]),
-        // The greatest, beside which the others are nothing.
+        // The largest value, next to which the others round to zero.
         ([f32::from_bits(0x7f7f_fff8), 1e30, -1e36], [f32::from_bits(0x7f7f_fff8), 0.0, 0.0]),
     ]
 }
 
-/// Rows of all of them, and what is to be read: the bytes of features 1 to 5.
+/// Rows with all these cases, and the expected bytes of features 1 to 5.
 fn all() -> (Vec<Row>, Vec<Read>) {
     let (halves, scaled) = (halves(), scaled());
     let row = |at: usize| {
@@ -136,7 +135,7 @@ fn all() -> (Vec<Row>, Vec<Read>) {
     (0..halves.len()).map(row).unzip()
 }
 
-/// The bytes of features 1 to 5 of a row, and their neighbours, asked for out of order.
+/// Reads features 1 to 5 of a row. It requests them out of order, together with their neighbors.
 fn read(reader: &PartitionReader, id: i64) -> [Option<Vec<u8>>; 5] {
     let features = vec![6, 5, 3, 1, 2, 4, 0];
     let projection = Projection { group: FeatureGroupId(1), schema_version: 1, features };
@@ -157,10 +156,11 @@ fn check_all(reader: &PartitionReader, how: &str) {
     }
 }
 
-/// The default of feature 5, and a value that takes its place.
+/// The default of feature 5, and a value that overrides it.
 const GIVEN: [[f32; 3]; 2] = [[0.099_975_586, -0.099_975_586, 0.0], [2_048.0, -0.0, 0.099_975_586]];
 
-/// All of them; row 1,000, which is null but for the default, 1,001 with a null in its place, and 1,002 with a value after it.
+/// A partition with all cases and three more rows: 1,000 has only the default, 1,001 has an explicit null instead, and
+/// 1,002 has a value instead.
 fn filled(lane_bytes_max: usize) -> (Partition, PartitionReader) {
     let (mut partition, reader) =
         Partition::new(StoreOptions { index_seed: 4, lane_bytes_max, ..StoreOptions::default() });
@@ -176,7 +176,7 @@ fn filled(lane_bytes_max: usize) -> (Partition, PartitionReader) {
         write(values.finish().unwrap()),
     ];
     for (index, command) in (1..).zip(&commands) {
-        // As the log gives it.
+        // Round-trip the command through its log encoding.
         let command = Command::decode(&command.encode()).unwrap();
         assert!(!matches!(partition.apply(LogIndex(index), &command), Outcome::Refused(_)));
     }
@@ -310,8 +310,8 @@ fn a_row_takes_as_many_bytes_less_as_its_storage_says_in_memory_in_snapshots_and
         (memory.lanes / ROWS as u64, memory.logical_bytes / ROWS as u64, snapshot as u64 / ROWS as u64)
     };
     let (wide, float16, int8) = (used(None), used(Some(Storage::Float16)), used(Some(Storage::Int8Scaled)));
-    // Beside the vector there are 31 bytes: event time, sequence, flags, validity, a tombstone's stamp; and lanes end at a multiple
-    // of eight.
+    // A row has 31 bytes besides the vector: event time, sequence, flags, validity, key, tombstone time, and padding of
+    // each column group to a multiple of eight.
     assert_eq!([wide.0, float16.0, int8.0], [31 + 512, 31 + 256, 31 + 136]);
     assert_eq!([wide.1, float16.1, int8.1], [32 + 9 + 512, 32 + 9 + 256, 32 + 9 + 132]);
     assert_eq!([wide.2 - float16.2, wide.2 - int8.2], [512 - 256, 512 - 132]);

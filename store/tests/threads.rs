@@ -1,6 +1,6 @@
-//! One writer, two readers, rows that can check themselves.
+//! Runs one writer against two readers, with self-checking rows.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -30,7 +30,7 @@ fn key(id: i64) -> Vec<u8> {
     out
 }
 
-/// What every value of a row of key `id` in round `round` is made of.
+/// The number from which all values of key `id` in round `round` are derived.
 fn mark(id: i64, round: i64) -> i64 {
     id * 1_000 + round
 }
@@ -39,8 +39,8 @@ fn text(mark: i64) -> String {
     format!("{mark}:").repeat((mark % 7) as usize + 1)
 }
 
-/// Writes every key; odd rounds leave out the embedding and the second half of the numbers, which stay of the round
-/// before.
+/// Writes every key. Odd rounds omit the embedding and the second half of the numbers, which keep their previous
+/// values.
 fn write(group: &FeatureGroup, ids: std::ops::Range<i64>, round: i64) -> Command {
     let whole = round % 2 == 0;
     let features: Vec<u16> = (0..group.features.len() as u16).filter(|f| whole || (*f != 2 && *f < 23)).collect();
@@ -114,7 +114,7 @@ fn readers_see_whole_rows_of_their_key_that_never_go_back() {
             scope.spawn(move || read_until(done, &reader, group, chance));
         }
         let (mut index, mut shrunk) = (1, 0);
-        // Readers that are interrupted keep what they look at, so that a round may end before anything can go back.
+        // A descheduled reader pins memory, so a round can end before any is released.
         for round in 0..20 * ROUNDS {
             if round >= ROUNDS && shrunk > 0 {
                 break;
@@ -127,7 +127,7 @@ fn readers_see_whole_rows_of_their_key_that_never_go_back() {
                     source.next();
                 }
             }
-            // What was overwritten under the snapshot is much: rows and values move, and what they leave goes back.
+            // Much was overwritten during the snapshot, so compaction moves rows and values and releases memory.
             drop(snapshot);
             let (before, mut steps) = (partition.memory().total, 0);
             while partition.tidy(1_000) && steps < 200 {
@@ -145,7 +145,8 @@ fn readers_see_whole_rows_of_their_key_that_never_go_back() {
     assert!(memory.dead < 8 * lanes, "row numbers are used again: {memory:?}");
 }
 
-/// Reads rows that are written, swept and written anew: each is whole and its own, or not there.
+/// Reads rows while they are written, swept and rewritten. Each must be either missing, or untorn and for the right
+/// key.
 fn read_swept_until(done: &AtomicBool, reader: &PartitionReader) {
     let keys: Vec<Vec<u8>> = (0..KEYS).map(text_key).collect();
     let projection = Projection { group: FeatureGroupId(2), schema_version: 1, features: vec![0, 1] };
@@ -166,7 +167,7 @@ fn read_swept_until(done: &AtomicBool, reader: &PartitionReader) {
     }
 }
 
-/// Event times of two rounds are so far apart that the rows of one have had their time when the next comes.
+/// The event times of two rounds are far enough apart that one round's rows have expired by the next.
 const EVENT_STEP: i64 = 10 * TTL_US_MIN;
 
 fn text_key(id: i64) -> Vec<u8> {
@@ -221,7 +222,7 @@ fn readers_see_whole_rows_or_none_while_rows_are_swept_and_their_places_used_aga
         done.store(true, Ordering::Relaxed);
     });
     partition.check();
-    // Nobody reads any more, so one command more takes back what waited for readers.
+    // The readers have finished, so one more command reclaims everything that was retired.
     partition.apply(LogIndex(1_000), &Command::Noop);
     partition.check();
     let memory = partition.memory();
@@ -236,7 +237,7 @@ fn readers_see_whole_rows_or_none_while_rows_are_swept_and_their_places_used_aga
 const GROUPS: u64 = 6;
 const WIDTHS: [FeatureType; 4] = [FeatureType::Int8, FeatureType::Int16, FeatureType::Int32, FeatureType::Int64];
 
-/// A group whose one feature was widened so often.
+/// A feature group whose only feature was widened `times` times.
 fn widened(id: u64, times: u32) -> FeatureGroup {
     let mut group = FeatureGroup::simple(id, "w", &[("id", KeyType::Int64)], &[("n", WIDTHS[times as usize])]);
     group.schema_version = times + 1;
@@ -244,13 +245,13 @@ fn widened(id: u64, times: u32) -> FeatureGroup {
     group
 }
 
-/// What key `id` has when it was written after so many widenings; the type before could not hold all of it.
+/// The value of key `id` when written after `times` widenings. Some of these values do not fit in the previous type.
 fn widened_value(id: i64, times: i64) -> Value {
     let scale = [1, 200, 60_000, 5_000_000_000][times as usize];
     Value::Int((id % 100 - 50) * scale)
 }
 
-/// Reads all keys by the first schema, over and over. The whole of an answer is of the schema that it names.
+/// Repeatedly reads all keys with the first schema. Each response must consistently use the schema that it reports.
 fn read_widened(done: &AtomicBool, rounds: &AtomicU64, reader: &PartitionReader) {
     let mut keys = KeyBlock::new();
     (0..KEYS).for_each(|id| keys.push(&key(id)));
@@ -292,7 +293,7 @@ fn an_answer_is_of_one_schema_whatever_becomes_of_the_schema_while_it_is_read() 
             for times in 0..WIDTHS.len() as u32 {
                 let group = widened(id, times);
                 let mut builder = RowBatchBuilder::new(&group, &[0]);
-                // From the end: who reads from the front is there when the new rows are.
+                // Write from the end, so that a reader that starts at the front meets the new rows.
                 for key_of in (0..KEYS).rev() {
                     let value = widened_value(key_of, times.into());
                     builder.upsert(&key(key_of), times.into(), 0, &[value]).unwrap();
@@ -300,7 +301,7 @@ fn an_answer_is_of_one_schema_whatever_becomes_of_the_schema_while_it_is_read() 
                 let write = Command::Write { stamp_us: 0, step: None, batch: builder.finish().unwrap() };
                 apply(&Command::Define(group));
                 apply(&write);
-                // Until readers have been through all groups again, and are at work.
+                // Wait until the readers have gone through all feature groups again and are running.
                 let seen = rounds.load(Ordering::Relaxed);
                 while rounds.load(Ordering::Relaxed) < seen + 6 && !readers.iter().any(|reader| reader.is_finished()) {
                     std::thread::yield_now();

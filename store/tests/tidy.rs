@@ -1,7 +1,7 @@
-//! Memory goes back after mass deletes whatever it is that lies beyond a border: nothing may stay there, or come there
-//! meanwhile, that would hold all of it. And readers see no difference.
+//! Memory is released after mass deletes, for every kind of object above a compaction boundary. Nothing may stay there,
+//! or be allocated there meanwhile, because it would pin the memory. Readers must see no difference.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,13 +12,13 @@ use stoa_protocol::{FeatureGroup, FeatureType, KeyType, KeyValue, LogIndex, RowB
 use stoa_store::{Command, Outcome, Partition, PartitionReader, StoreOptions, Sweep};
 
 const ROWS: i64 = 20_000;
-/// Those that are left. They were written last, so that all of them lie beyond the borders; and to move them costs more than
-/// the commands before pay for.
+/// The surviving rows. They were written last, so all are above the boundaries. Moving them costs more than the
+/// preceding commands pay for.
 const LEFT: Range<i64> = 15_000..ROWS;
 const BATCH: i64 = 500;
 const HORIZON_US: i64 = 1_000_000;
 
-/// Steps of tidying, by far more than all segments and pages take.
+/// A bound on compaction steps, far above what all segments and pages need.
 const STEPS_MAX: usize = 2_000;
 
 struct Bench {
@@ -57,7 +57,7 @@ impl Bench {
         }
     }
 
-    /// Deletes rows, and has their tombstones removed.
+    /// Deletes rows and sweeps their tombstones.
     fn delete(&mut self, ids: Range<i64>) {
         let mut batch = RowBatchBuilder::new(&self.group, &[]);
         ids.clone().for_each(|id| batch.delete(&self.key(id), 2, 0));
@@ -74,7 +74,8 @@ impl Bench {
         assert_eq!(self.apply(&Command::Sweep(sweep)), Outcome::Swept(ids.count() as u32));
     }
 
-    /// Tidies up, with `between` after each step, until there is nothing to do: that comes, and what is free then is little.
+    /// Compacts until no work remains, calling `between` after each step. Asserts that this ends, with little free
+    /// memory left.
     fn tidy_up(&mut self, mut between: impl FnMut(&mut Self)) {
         let before = self.partition.memory();
         let mut steps = 0;
@@ -101,7 +102,7 @@ fn key(group: &FeatureGroup, id: i64) -> Vec<u8> {
     out
 }
 
-/// Reads rows, which are all there and have these values.
+/// Asserts that all these rows exist and have the expected values.
 fn check(group: &FeatureGroup, reader: &PartitionReader, ids: Range<i64>, value: impl Fn(i64) -> Value) {
     let projection = Projection { group: group.id, schema_version: 1, features: vec![0] };
     let mut keys = KeyBlock::new();
@@ -114,7 +115,7 @@ fn check(group: &FeatureGroup, reader: &PartitionReader, ids: Range<i64>, value:
     }
 }
 
-/// Raised when it goes, however that comes.
+/// Sets a flag when it is dropped, even in a panic.
 struct Raised<'a>(&'a AtomicBool);
 
 impl Drop for Raised<'_> {
@@ -132,7 +133,7 @@ fn keys_in_the_arena_move_below_the_border_and_what_they_leave_goes_back() {
     bench.check(LEFT, Value::Int);
 }
 
-/// Three rows in a row share a value.
+/// Every three consecutive rows share a value.
 fn shared(of: i64) -> Value {
     Value::String(format!("a value of three rows: {:>40}", of / 3))
 }
@@ -142,7 +143,7 @@ fn a_row_that_comes_meanwhile_takes_no_shared_slot_that_is_being_left() {
     let mut bench = Bench::new(KeyType::Int64, FeatureType::String);
     bench.write(0..ROWS, shared);
     bench.delete(0..LEFT.start);
-    // New rows with values that are moving, in segments that the moving has passed and in such that it has not.
+    // Add rows whose values are being moved, in segments both before and after the compaction's position.
     let left = LEFT.end - LEFT.start;
     let value = |id: i64| shared(LEFT.start + (id - ROWS) % left);
     let mut next = ROWS;
@@ -153,7 +154,7 @@ fn a_row_that_comes_meanwhile_takes_no_shared_slot_that_is_being_left() {
         }
     });
     assert!(next > ROWS + 500, "rows came meanwhile: {next}");
-    // 63 bytes of each value lie in a slot of 64.
+    // Each value has 63 bytes, in a slot of 64.
     let values = (left as u64).div_ceil(3);
     assert_eq!(bench.partition.memory().arena, values * 64, "old rows and new ones share a slot for each value");
     bench.check(LEFT, shared);
@@ -162,7 +163,7 @@ fn a_row_that_comes_meanwhile_takes_no_shared_slot_that_is_being_left() {
 
 #[test]
 fn an_index_with_few_entries_left_is_as_large_as_one_that_never_had_more_and_readers_find_all_the_time_what_is_left() {
-    // The few are about as many as 16 segments take.
+    // The surviving rows fill about 16 segments.
     const MANY: i64 = 178_600;
     const FEW: Range<i64> = MANY - 8_600..MANY;
     let value = |id: i64| Value::Int(id * 3);
@@ -177,7 +178,7 @@ fn an_index_with_few_entries_left_is_as_large_as_one_that_never_had_more_and_rea
         let reading = scope.spawn(|| {
             let mut last = false;
             while !last {
-                // Once more when all is done.
+                // Read once more after the writer has finished.
                 last = done.load(Ordering::Relaxed);
                 for first in FEW.step_by(100) {
                     check(&group, &reader, first..first + 100, value);
@@ -198,10 +199,10 @@ fn an_index_with_few_entries_left_is_as_large_as_one_that_never_had_more_and_rea
         });
     });
     let (after, never_had_more) = (bench.partition.memory(), never.partition.memory());
-    // Segments that have merged are half full at the most; those that have split, at the least.
+    // A merged segment is at most half full, whereas a split one is at least half full.
     assert!(after.index <= never_had_more.index * 3 / 2, "{after:?}, and never had more: {never_had_more:?}");
     assert!(after.index * 20 < full.index && after.total < full.total / 10, "full {full:?}, after {after:?}");
-    // All rows come back, and the index is what it was.
+    // After all rows are written again, the index has its original size.
     bench.write(0..FEW.start, value);
     bench.partition.check();
     bench.check(0..MANY, value);
@@ -221,7 +222,7 @@ fn nothing_merges_while_a_snapshot_is_read_and_it_has_what_there_was() {
     let held = bench.partition.memory();
     assert_eq!((held.index, held.dead), (before.index, before.dead));
     assert!(snapshot.map(Result::unwrap).eq(wanted), "a snapshot holds its instant");
-    // The next one comes when some segments have merged, and others are to.
+    // The next snapshot starts when only some segments have merged.
     let mut steps = 0..STEPS_MAX;
     while bench.partition.memory().index == held.index {
         assert!(steps.next().is_some() && bench.partition.tidy(1), "segments merge now");
@@ -240,7 +241,7 @@ fn nothing_merges_while_a_snapshot_is_read_and_it_has_what_there_was() {
 
 #[test]
 fn an_index_that_was_restored_becomes_small_as_any_other() {
-    // Segments are as full of these as they become before most of them split.
+    // This many rows fill the segments to just below the point at which most of them split.
     const ROWS: i64 = 17_000;
     const LEFT: Range<i64> = 12_500..ROWS;
     let mut bench = Bench::new(KeyType::Int64, FeatureType::Int64);

@@ -1,6 +1,6 @@
-//! Partitions that take the place of others answer as one would that had been given all their events.
+//! The targets of a split or merge must behave like a single partition that received all events.
 
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::ops::RangeInclusive;
 
@@ -20,7 +20,7 @@ use stoa_store::{
 use crate::layers;
 
 const KEYS: u8 = 8;
-/// Features of the first schema, and of the last.
+/// The number of features in the first and the last schema.
 const FEATURES: (usize, usize) = (3, 6);
 const WHOLE: [RangeInclusive<u64>; 1] = [0..=u64::MAX];
 const HALVES: [RangeInclusive<u64>; 2] = [0..=u64::MAX / 2, u64::MAX / 2 + 1..=u64::MAX];
@@ -85,7 +85,7 @@ impl Replica {
         }
     }
 
-    /// It learns a group at its first write, as partitions do.
+    /// Defines the feature group before its first write, as real partitions do.
     fn take(&mut self, group: &FeatureGroup, write: &Command) -> Outcome {
         self.apply(&Command::Define(group.clone()));
         self.apply(write)
@@ -106,7 +106,7 @@ impl Replica {
         (rows.status(0) == RowStatus::Found).then(|| (rows.event_time(0), values.collect()))
     }
 
-    /// One round, or its first parts alone; the bytes of its rows.
+    /// Copies one round, or only its first `parts_max` parts. Also returns the size of the copied rows.
     fn copy(&self, targets: &mut [Self], parts_max: usize) -> (Finish, usize) {
         let source = PartitionId(*self.hashes.start());
         let whole =

@@ -1,4 +1,5 @@
-//! Going through all runs of a group at once: each key once, by hash and key, as the newest run that has it says.
+//! A merging iterator over all runs of a feature group. It yields each key once, ordered by hash and key, with the row
+//! from the newest run that contains it.
 
 use std::ops::Range;
 
@@ -9,33 +10,34 @@ use crate::index::index_hash;
 use crate::memory::vec_bytes;
 use crate::snapshot::RestoreError;
 
-/// A place among the keys of a [`Cold`]. Every row that it passes is verified, also one that a newer run hides.
+/// A position among the keys of a [`MappedRows`]. It verifies every row that it passes, even one shadowed by a newer
+/// run.
 #[derive(Clone)]
 pub(crate) struct Cursor {
     seed: u64,
-    /// Of the runs, newest first.
+    /// One per run, newest first.
     heads: Vec<Head>,
 }
 
-/// The next row of a run.
+/// The position of the next row in one run.
 #[derive(Clone)]
 struct Head {
-    /// The chunks that are left; it is in the first.
+    /// The remaining chunks. The row is in the first.
     chunks: Range<usize>,
     row: usize,
-    /// Its hash once it is verified; until then that of the row before.
+    /// The row's hash once it is verified, and the previous row's hash until then.
     hash: u64,
     is_verified: bool,
 }
 
 impl Cursor {
-    /// Before the first key.
+    /// Creates a cursor before the first key.
     pub fn new(cold: &Cold, seed: u64) -> Self {
         let head = |run: &Range<usize>| Head { chunks: run.clone(), row: 0, hash: 0, is_verified: false };
         Self { seed, heads: cold.runs.iter().map(head).collect() }
     }
 
-    /// The next key's hash and row, which may say that it was removed.
+    /// Returns the hash and row of the next key. The row may be a removal marker.
     pub fn peek<'a>(&mut self, cold: &'a Cold) -> Result<Option<(u64, ColdRow<'a>)>, RestoreError> {
         self.heads.iter_mut().filter(|head| !head.is_verified).try_for_each(|head| head.verify(cold, self.seed))?;
         let mut least: Option<&Head> = None;
@@ -49,7 +51,7 @@ impl Cursor {
         least.map(|head| Ok((head.hash, head.get(cold)?))).transpose()
     }
 
-    /// Goes past the key that [`Cursor::peek`] gave.
+    /// Advances past the key that [`Cursor::peek`] returned.
     pub fn pass(&mut self, cold: &Cold, hash: u64, key: &[u8]) {
         for head in self.heads.iter_mut().filter(|head| head.is_verified && head.hash == hash) {
             if head.get(cold).is_ok_and(|row| row.key == key) {
@@ -58,7 +60,7 @@ impl Cursor {
         }
     }
 
-    /// Goes past all keys below a hash; chunks that have no others are not read.
+    /// Skips all keys below `first_hash`. Chunks that contain only such keys are not read.
     pub fn skip_to(&mut self, cold: &Cold, first_hash: u64) -> Result<(), RestoreError> {
         for head in &mut self.heads {
             while head.chunks.len() > 1 && cold.first_hash(head.chunks.start + 1) < first_hash {
@@ -71,7 +73,6 @@ impl Cursor {
         Ok(())
     }
 
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         vec_bytes(&self.heads)
     }

@@ -1,17 +1,19 @@
-//! Looking for many keys at once, as the writer does for a batch: all take each step together, so that they wait for memory together.
+//! Looks up the keys of a write batch in the mapped rows. Each stage runs over all keys, so that their cache misses
+//! overlap.
 
 use super::sieve::Sieve;
 use super::{Cold, ColdRow, Lookup, Rows};
 use crate::memory::vec_bytes;
 use crate::snapshot::RestoreError;
 
-/// The sieves of the chunks that commands have touched. They are the writer's: readers never wait for one to be made.
+/// The hash filters of the chunks that commands have touched. Only the writer uses them, so readers never wait for one
+/// to be built.
 pub(super) struct Finder {
     sieves: Vec<Option<Sieve>>,
     sieve_bytes: usize,
 }
 
-/// The newest row whose hash begins as that of a key does; as a rule it is the key's.
+/// The newest row whose hash has the same upper half as a key's hash. It is almost always that key's row.
 #[derive(Clone, Copy)]
 pub(super) struct Lead<'a> {
     rows: Rows<'a>,
@@ -23,12 +25,11 @@ impl Finder {
         Self { sieves: (0..cold.len()).map(|_| None).collect(), sieve_bytes: 0 }
     }
 
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         vec_bytes(&self.sieves) + self.sieve_bytes
     }
 
-    /// The lead of each hash, whose row is asked for; `None` if no run has the hash.
+    /// Finds and prefetches a candidate row for each hash. `None` means that no run contains the hash.
     pub fn leads<'a>(&mut self, cold: &'a Cold, hashes: &[u64]) -> Result<Vec<Option<Lead<'a>>>, RestoreError> {
         let mut leads = vec![None; hashes.len()];
         let (mut spots, mut probes) = (Vec::with_capacity(hashes.len()), Vec::with_capacity(hashes.len()));
@@ -72,7 +73,7 @@ impl Finder {
 }
 
 impl<'a> Lead<'a> {
-    /// The row of the key, if it has one.
+    /// Returns the key's row, if it has one. Falls back to a full lookup if the candidate belongs to another key.
     pub fn follow(self, cold: &'a Cold, hash: u64, key: &[u8]) -> Result<Option<ColdRow<'a>>, RestoreError> {
         let row = self.rows.get(self.row)?;
         if row.key == key {

@@ -1,19 +1,20 @@
-//! Rows that still lie in the chunks of the snapshot that a partition was restored from.
+//! Rows that are still served from the chunks of the snapshot that a partition was restored from.
 //!
-//! Restoring reads the snapshot's head and its table, and no row. From then on a key that the index does not know is looked for in
-//! the chunk that its hash belongs to, run by run from the newest delta to the base; what is touched is verified first. The writer takes
-//! rows into its own memory: one by one where a command touches them, and by ascending hash in bounded steps for the rest ([`thaw`]).
-//! Once all are thawed, the group forgets the chunks, and their memory (mapped files, as a rule) is given back when the last reader has
-//! left.
+//! A restore reads the snapshot's header and trailer, but no rows. A key that is missing from the index is then looked
+//! up in the chunk for its hash, run by run from the newest delta to the base. Data is verified before first use. The
+//! writer [hydrates](super::hydration) rows, that is, loads them into its own memory: individually when a command
+//! touches them, and otherwise in bounded steps by ascending hash. When all rows are hydrated, the table drops the
+//! chunks. Their memory, usually mapped files, is released when the last reader has left.
 //!
-//! Why readers are right without a lock:
-//! 1. A row is taken in by an insertion into the index like any other, so a row that the index knows is never looked for here: it
-//!    is the newer one.
-//! 2. A reader that has not found a key in the index looks into the chunks unless its hash is thawed. What it finds there was true when
-//!    the index was asked: nobody had written the key then, and a chunk's bytes never change. If the hash is thawed, it looks into the
-//!    index once more: all rows of that hash were inserted before it was said to be (release).
-//! 3. A deleted row leaves a tombstone in the index, which is a row: it hides the one here. Who removes tombstones for good thaws
-//!    their hashes first.
+//! Reads are correct without a lock, for these reasons:
+//! 1. Hydration inserts a row into the index like any other write. A row in the index is always the newer one, so it is
+//!    never looked up here.
+//! 2. A reader that misses in the index searches the chunks, unless the hash is already hydrated. The row that it finds
+//!    was current at the time of the index lookup: the key had not been written, and chunks are immutable. If the hash
+//!    is hydrated, the reader searches the index again. All rows with that hash were inserted before the watermark
+//!    advanced with a release store.
+//! 3. A delete leaves a tombstone in the index, which shadows the mapped row. A sweep hydrates its hash range before it
+//!    removes tombstones.
 
 mod cursor;
 mod finder;
@@ -36,22 +37,22 @@ use crate::lanes::sync::{AtomicU8, AtomicU64, Ordering};
 use crate::memory::{ARC_BYTES, vec_bytes};
 use crate::snapshot::{ChunkEntry, ChunkKind, ChunkSource, Layout, RestoreError, chunk_of_rows, payload_of};
 
-/// The chunks of one group.
+/// The snapshot chunks of one feature group.
 pub(crate) struct Cold {
     group: FeatureGroupId,
-    /// Features of the definition that the rows were written under.
+    /// The number of features in the schema that the rows were written with.
     features: usize,
     chunks: Vec<Chunk>,
-    /// Those of each run, by ascending first hash; the newest run first.
+    /// The chunks of each run, by ascending first hash. The newest run comes first.
     runs: Vec<Range<usize>>,
-    /// All rows of lower hashes have been taken in.
+    /// All rows with lower hashes have been hydrated.
     thawed_below: AtomicU64,
 }
 
-/// One chunk. Nothing of its bytes is believed, or touched, before they are verified.
+/// A chunk, whose bytes must not be accessed before they are fetched and verified.
 struct Chunk {
     source: ChunkSource,
-    /// Its place among the chunks of the snapshot, for people.
+    /// Its position in the snapshot, for error messages.
     place: u32,
     entry: ChunkEntry,
     state: AtomicU8,
@@ -60,26 +61,24 @@ struct Chunk {
 const UNSEEN: u8 = 0;
 const GOOD: u8 = 1;
 const DAMAGED: u8 = 2;
-/// The device did not give it. Readers do not ask again: each of them might wait for the device for seconds.
+/// The disk read failed. It is not retried, because every reader could block on the disk for seconds.
 const UNREADABLE: u8 = 3;
 
-/// What became of a key that was looked for.
+/// The result of looking up a key.
 pub(crate) enum Lookup<'a> {
-    /// Its hash has been taken in: what there is of the key is in the index.
+    /// The hash has been hydrated, so the index is authoritative for this key.
     Thawed,
-    /// No such row.
     Missing,
-    /// Here it is.
     Row(ColdRow<'a>),
 }
 
-/// As if what cannot be read had never been.
+/// An injected bug: treats unreadable data as absent.
 fn ignores_damage() -> bool {
     planted!(BelieveRottenSnapshot)
 }
 
 impl Cold {
-    /// The chunks of a group, each with its entry of the table and its place in the snapshot; and its runs, oldest first.
+    /// Takes each chunk with its position in the snapshot and its trailer entry. `runs` lists the oldest run first.
     pub fn new(
         group: FeatureGroupId,
         features: usize,
@@ -91,22 +90,22 @@ impl Cold {
         Self { group, features, chunks: chunks.into_iter().map(chunk).collect(), runs, thawed_below: AtomicU64::new(0) }
     }
 
-    /// How many chunks there are.
+    /// The number of chunks.
     pub fn len(&self) -> usize {
         self.chunks.len()
     }
 
-    /// How many rows they can have by their size, whatever they say of themselves.
+    /// An upper bound on the row count. It is derived from the chunk sizes and does not trust the stored counts.
     pub fn rows_max(&self) -> u64 {
         self.chunks.iter().map(|chunk| (chunk.source.bytes().len() / Layout::Ranges.entry_bytes()) as u64).sum()
     }
 
-    /// Bytes in the heap, without the chunks themselves.
+    /// Heap memory in bytes, without the chunk data.
     pub fn bytes(&self) -> usize {
         ARC_BYTES + size_of::<Self>() + vec_bytes(&self.chunks) + vec_bytes(&self.runs)
     }
 
-    /// Looks for a key that the index did not know.
+    /// Looks up a key that was not found in the index.
     pub fn lookup(&self, hash: u64, key: &[u8]) -> Result<Lookup<'_>, RestoreError> {
         if self.is_thawed(hash) {
             return Ok(Lookup::Thawed);
@@ -129,14 +128,14 @@ impl Cold {
         unseen.inspect(|at| drop(self.doubted(*at))).is_some()
     }
 
-    /// The chunks of a run that may have a hash: its rows may go over the end of one.
+    /// The chunks of a run that may contain `hash`. Rows with equal hashes can span a chunk boundary.
     #[inline]
     fn chunks_of(&self, run: &Range<usize>, hash: u64) -> impl Iterator<Item = usize> {
         let before = self.chunks[run.clone()].partition_point(|chunk| chunk.entry.first_hash < hash);
         (run.start + before.saturating_sub(1)..run.end).take_while(move |at| self.first_hash(*at) <= hash)
     }
 
-    /// The rows of a chunk, whose frame and entries are verified.
+    /// Returns the rows of a chunk, and verifies its frame and entries on first use.
     #[inline]
     fn rows(&self, at: usize) -> Result<Rows<'_>, RestoreError> {
         match self.chunks[at].state.load(Ordering::Acquire) {
@@ -164,7 +163,7 @@ impl Cold {
             Err(_) => DAMAGED,
         };
         if state == UNSEEN {
-            // Others may verify it at the same time, to the same end.
+            // Other threads may verify the chunk concurrently, with the same result.
             let _ = chunk.state.compare_exchange(UNSEEN, found, Ordering::AcqRel, Ordering::Acquire);
         }
         match rows {
@@ -191,7 +190,7 @@ impl Cold {
         Ok(rows)
     }
 
-    /// The rows of a chunk that has been verified before.
+    /// Returns the rows of a chunk that has already been verified.
     #[inline]
     fn trusted<'a>(&'a self, chunk: &'a Chunk) -> Result<Rows<'a>, RestoreError> {
         let rows =
@@ -199,13 +198,12 @@ impl Cold {
         payload_of(chunk.source.bytes()).and_then(rows).ok_or(RestoreError::Damaged { chunk: chunk.place })
     }
 
-    /// Asks the device again for a chunk, all of which is about to be read: what was verified may have left memory since.
+    /// Fetches a chunk again before all of it is read, because its pages may have been evicted since it was verified.
     fn fetch(&self, at: usize) -> Result<(), RestoreError> {
         let chunk = &self.chunks[at];
         chunk.source.fetched(chunk.place).map(drop)
     }
 
-    /// The first hash that may be in a chunk.
     fn first_hash(&self, at: usize) -> u64 {
         self.chunks[at].entry.first_hash
     }
@@ -215,7 +213,7 @@ impl Cold {
     }
 
     fn set_thawed_below(&self, hash: u64) {
-        // Release: all their rows are in the index.
+        // Release: readers that see the watermark also see the hydrated rows in the index.
         self.thawed_below.store(hash, Ordering::Release);
     }
 }

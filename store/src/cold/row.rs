@@ -1,4 +1,4 @@
-//! One row of a chunk: where its parts lie.
+//! Decodes a row from the payload of a chunk.
 
 use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::widen::narrowest;
@@ -11,37 +11,37 @@ use crate::row::RowBuffer;
 use crate::times::visit_times;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// What a row is, in the byte behind its sequence.
+/// Values of the flags byte, which follows the row's sequence.
 pub(crate) const WITHOUT_TIMES: u8 = 0;
 pub(crate) const TOMBSTONE: u8 = 1;
-/// A row, before whose values stands when they were written.
+/// The row's values are preceded by their per-value event times.
 pub(crate) const WITH_TIMES: u8 = 2;
-/// In a delta: the key has no row, whatever older runs say.
+/// A removal marker in a delta: the key has no row, even if older runs contain one.
 pub(crate) const REMOVED: u8 = 3;
 
-/// One row; the layout is that of docs/internals/snapshots.md.
+/// A row in the encoding described in docs/internals/snapshots.md.
 #[derive(Clone, Copy)]
 pub(crate) struct ColdRow<'a> {
     payload: &'a [u8],
-    /// Behind the key.
+    /// The offset of the first byte after the key.
     at: usize,
     features: usize,
     /// Its canonical key.
     pub key: &'a [u8],
 }
 
-/// What every row has.
+/// The fields that precede a row's values.
 struct Head<'a> {
     event_time: i64,
     sequence: u64,
-    /// The partition time of the deletion, of a tombstone.
+    /// For a tombstone, the partition time of the delete.
     tombstone: Option<i64>,
-    /// When its values were written, and where that begins in the payload; empty if that is one time.
+    /// The payload offset and bytes of the per-value event times. Empty if the row has none.
     times: (usize, &'a [u8]),
 }
 
 impl<'a> ColdRow<'a> {
-    /// The row that begins at a byte of a payload.
+    /// Parses the key of the row that starts at offset `at` of `payload`.
     pub fn new(payload: &'a [u8], at: usize, features: usize) -> Result<Self, DecodeError> {
         let mut input = Reader::new(payload.get(at..).unwrap_or_default());
         let length = usize::from(u16::get(&mut input)?);
@@ -49,28 +49,26 @@ impl<'a> ColdRow<'a> {
         Ok(Self { payload, at: at + 2 + length, features, key })
     }
 
-    /// The bytes of a value that [`ColdRow::lay_out`] gave a reference to.
+    /// Resolves a reference that [`EncodedRow::lay_out`] produced.
     pub fn value(&self, reference: ArenaRef) -> &'a [u8] {
         let at = reference.0 as u32 as usize;
         self.payload.get(at..at + reference.len()).unwrap_or_default()
     }
 
-    /// Whether it is a tombstone.
     pub fn is_tombstone(&self) -> bool {
         self.payload.get(self.at + 16) == Some(&TOMBSTONE)
     }
 
-    /// Whether it says that the key has no row; then it says nothing else.
+    /// Whether this is a removal marker, which carries only a key.
     pub fn is_removed(&self) -> bool {
         self.payload.get(self.at + 16) == Some(&REMOVED)
     }
 
-    /// Whether it says when its values were written.
     pub fn has_times(&self) -> bool {
         self.payload.get(self.at + 16) == Some(&WITH_TIMES)
     }
 
-    /// When its values were written; nothing if that is one time, or if the row breaks off.
+    /// The encoded per-value event times. Empty if the row has none or is truncated.
     pub fn times(&self) -> &'a [u8] {
         let mut input = Reader::new(self.payload.get(self.at..).unwrap_or_default());
         self.head(&mut input).map_or(&[], |head| head.times.1)
@@ -96,8 +94,8 @@ impl<'a> ColdRow<'a> {
         Ok(head)
     }
 
-    /// Goes through the values that are present, and the nulls that were written and hide a default: place, where they begin in
-    /// the payload, bytes. The plan is that of the definition which the row was written under.
+    /// Visits each present value, and each explicit null that overrides a default, with its feature number, payload
+    /// offset and bytes. `plan` must be for the schema that the row was written with.
     fn walk(
         &self,
         plan: &LanePlan,
@@ -138,8 +136,8 @@ impl<'a> ColdRow<'a> {
         Ok(())
     }
 
-    /// Makes `out` this row, but for its key. Values of variable width are references whose length is right and whose lower half
-    /// says where they begin: [`ColdRow::value`] knows what to make of one, the arena does not.
+    /// Decodes the row into `out`, except for its key. A variable-width value becomes a reference with the correct
+    /// length and the payload offset in its lower half. Resolve it with [`EncodedRow::value`], never with the arena.
     pub fn lay_out(&self, plan: &LanePlan, out: &mut RowBuffer) -> Result<(), DecodeError> {
         if self.lay_out_full(plan, out) {
             return Ok(());
@@ -172,7 +170,8 @@ impl<'a> ColdRow<'a> {
         Ok(())
     }
 
-    /// The same the short way, if it has all values and no times; says whether it has. If not, `out` is a row of nulls.
+    /// The fast path of [`Self::lay_out`], for a row with no nulls and no per-value times. For any other row, it
+    /// returns false and leaves `out` all null.
     pub fn lay_out_full(&self, plan: &LanePlan, out: &mut RowBuffer) -> bool {
         out.clear(plan);
         let rest = self.payload.get(self.at..).and_then(<[u8]>::split_first_chunk::<16>);
@@ -185,8 +184,8 @@ impl<'a> ColdRow<'a> {
         is_full
     }
 
-    /// The digest of the row, as [`row_digest`](crate::digest::row_digest) has it of the same row in its lanes; and the bytes of
-    /// its values of variable width.
+    /// Returns the row's digest and the total size of its variable-width values. The digest equals the
+    /// [`row_digest`](crate::layout::digest::row_digest) of the same row in memory.
     pub fn digest(
         &self,
         group: FeatureGroupId,
@@ -217,7 +216,7 @@ impl<'a> ColdRow<'a> {
     }
 }
 
-/// What stands for a value of variable width in a row that was laid out.
+/// Encodes the reference to a variable-width value at payload offset `at`.
 fn reference_to(at: usize, bytes: &[u8]) -> [u8; 8] {
     if bytes.is_empty() { [0; 8] } else { ((bytes.len() as u64) << 32 | at as u64).to_le_bytes() }
 }

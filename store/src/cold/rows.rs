@@ -1,11 +1,11 @@
-//! The rows of one chunk, and the entries that lead to them.
+//! Finds rows within one chunk through its entry table.
 
 use super::ColdRow;
 use crate::lanes::prefetch;
 use crate::snapshot::{Layout, ROWS_HEAD_BYTES, RestoreError, row_checksum};
 
-/// Hashes are spread evenly, so this many steps by the distance that is left end beside a row; halving would wait for a dozen lines of
-/// memory.
+/// The number of interpolation search steps. Hashes are uniform, so these end next to the wanted row, whereas a binary
+/// search would miss the cache a dozen times.
 const GUESSES: usize = 3;
 
 /// A chunk of rows whose frame has been verified.
@@ -21,7 +21,7 @@ pub(super) struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    /// Those of a payload that says it has `count`, if there is room for their entries.
+    /// Returns `None` if the payload is too short for the entries of `count` rows.
     pub fn new(payload: &'a [u8], layout: Layout, count: usize, place: u32, features: usize) -> Option<Self> {
         let bytes = count * layout.entry_bytes();
         let (payload, entries) = match layout {
@@ -31,12 +31,10 @@ impl<'a> Rows<'a> {
         Some(Self { payload, entries, layout, count, place, features })
     }
 
-    /// No rows.
     pub fn none() -> Self {
         Self { payload: &[], entries: &[], layout: Layout::Ranges, count: 0, place: 0, features: 0 }
     }
 
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.count
     }
@@ -47,7 +45,7 @@ impl<'a> Rows<'a> {
         self.field(row, 0)
     }
 
-    /// A row by its number, verified.
+    /// Returns a row after verifying its checksum, if it has its own.
     pub fn get(&self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
         match self.layout == Layout::Ranges || row_checksum(self.bytes(row)) == self.field(row, 2) {
             true => self.get_again(row),
@@ -55,7 +53,7 @@ impl<'a> Rows<'a> {
         }
     }
 
-    /// A row that has been verified before.
+    /// Returns a row that has already been verified.
     pub fn get_again(&self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
         ColdRow::new(&self.payload[..self.end(row)], self.start(row), self.features).map_err(|_| self.damaged())
     }
@@ -65,7 +63,7 @@ impl<'a> Rows<'a> {
         self.candidates_near((0..GUESSES).fold(0, |at, _| self.nearer(at, hash)), hash)
     }
 
-    /// The same, looked for from a row on, to either side.
+    /// Like [`Self::candidates`], but searches linearly from row `at` in both directions.
     #[inline]
     pub fn candidates_near(&self, mut at: usize, hash: u64) -> impl Iterator<Item = usize> {
         let wanted = (hash >> 32) as u32;
@@ -78,7 +76,7 @@ impl<'a> Rows<'a> {
         (at..self.count).take_while(move |row| self.upper(*row) == wanted)
     }
 
-    /// A better guess than `at` of the row with a hash.
+    /// One step of interpolation search: improves the guess `at` for the row with this hash.
     #[inline]
     fn nearer(&self, at: usize, hash: u64) -> usize {
         let Some(last) = self.count.checked_sub(1) else { return 0 };
@@ -87,20 +85,21 @@ impl<'a> Rows<'a> {
         at.saturating_add_signed(distance as isize).min(last)
     }
 
-    /// Asks for what leads to a row to be brought near, and for the entries on both sides.
+    /// Prefetches the entry of a row and those on both sides of it.
     #[inline]
     pub fn prefetch_entry(&self, row: usize) {
         let at = |row: usize| self.entries.get(row * self.layout.entry_bytes());
         [row.saturating_sub(1), row + 2].into_iter().filter_map(at).for_each(prefetch);
     }
 
-    /// Asks for the first lines of a row to be brought near.
+    /// Prefetches the first cache lines of a row, and its last one.
     pub fn prefetch(&self, row: usize) {
         let bytes = self.bytes(row);
         bytes.iter().step_by(64).take(4).chain(bytes.last()).for_each(prefetch);
     }
 
-    /// That the entries ascend and lead into the payload. Nothing else is asked before this has passed.
+    /// Checks that the entries are ascending and point into the payload. This must pass before any other method is
+    /// used.
     pub fn check(&self, first_hash: u64) -> Result<(), RestoreError> {
         let rows_at = ROWS_HEAD_BYTES + if self.layout == Layout::Ranges { self.entries.len() } else { 0 };
         let follows = |row| self.upper(row - 1) <= self.upper(row) && self.start(row - 1) < self.start(row);

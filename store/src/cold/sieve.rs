@@ -1,19 +1,20 @@
-//! Which hashes a chunk has not, and near which row it has the others, from two bytes for each row.
+//! A per-chunk filter of two bytes per row. It rules out most absent hashes and estimates the row number of the others.
 //!
-//! A key is looked for in every run, and most have it not. Their entries take six times the room of a sieve.
+//! A key is looked up in every run, and most runs do not contain it. A chunk's entries are six times as large as its
+//! filter.
 
 use crate::lanes::prefetch;
 
-/// Rows for each word, so eight bits for each: one of eight hashes that are not there passes.
+/// Four rows per word give eight bits per row, so about one in eight absent hashes is a false positive.
 const WORD_ROWS: usize = 4;
 const WORD_BITS: u64 = u32::BITS as u64;
 
-/// The upper halves of a chunk's hashes, spread over bits in their order.
+/// A bitmap over the upper halves of a chunk's hashes. The mapping from hash to bit preserves order.
 pub(super) struct Sieve {
     first: u32,
-    /// From the first to the last, inclusive.
+    /// The size of the range from the first to the last hash, inclusive.
     span: u64,
-    /// Bits for each 2^32 of the span.
+    /// Filter bits per unit of the span, as a fixed-point number with 32 fractional bits.
     scale: u64,
     words: Box<[Word]>,
 }
@@ -21,11 +22,10 @@ pub(super) struct Sieve {
 #[derive(Clone, Copy, Default)]
 struct Word {
     bits: u32,
-    /// The first row that has set one.
+    /// The first row that sets a bit in this word.
     row: u32,
 }
 
-/// One bit of a sieve.
 #[derive(Clone, Copy)]
 pub(super) struct Spot {
     word: usize,
@@ -33,7 +33,7 @@ pub(super) struct Spot {
 }
 
 impl Sieve {
-    /// Of so many rows, whose upper halves ascend.
+    /// Builds the filter for `rows` rows, whose upper hash halves must be ascending.
     pub fn new(rows: usize, upper: impl Fn(usize) -> u32) -> Self {
         let Some(last) = rows.checked_sub(1) else { return Self { first: 0, span: 0, scale: 0, words: Box::new([]) } };
         let (first, words) = (upper(0), rows.div_ceil(WORD_ROWS));
@@ -47,7 +47,8 @@ impl Sieve {
         sieve
     }
 
-    /// Where it tells of an upper half, which is asked for and not looked at yet; `None` only if no row has that.
+    /// Locates and prefetches the bit for an upper hash half, without testing it. Returns `None` only if no row
+    /// matches.
     #[inline]
     pub fn spot(&self, upper: u32) -> Option<Spot> {
         let offset = upper.checked_sub(self.first).filter(|offset| u64::from(*offset) < self.span)?;
@@ -56,19 +57,18 @@ impl Sieve {
         Some(Spot { word, bit })
     }
 
-    /// A row at or just before the first that has the upper half of a spot; `None` only if none has.
+    /// Tests a bit. Returns a row at or just before the first match, and `None` only if no row matches.
     #[inline]
     pub fn near(&self, Spot { word, bit }: Spot) -> Option<usize> {
         let Word { bits, row } = self.words[word];
         (bits & bit != 0).then(|| (row + (bits & (bit - 1)).count_ones()) as usize)
     }
 
-    /// Bytes in the heap.
     pub fn bytes(&self) -> usize {
         size_of_val(&*self.words)
     }
 
-    /// The word, and the bit in it.
+    /// Returns the word number and the bit mask.
     #[inline]
     fn place(&self, offset: u32) -> (usize, u32) {
         let bit = (u64::from(offset) * self.scale) >> 32;

@@ -1,4 +1,4 @@
-//! Taking cold rows into memory: the writer's side.
+//! Hydration: the writer loads [mapped rows](super::mapped) into memory.
 
 use std::sync::Arc;
 
@@ -16,28 +16,27 @@ use crate::row::RowBuffer;
 use crate::snapshot::{GroupTable, RestoreError};
 use crate::space::Space;
 
-/// Rows that are taken in at once where many must be: about a chunk.
+/// Rows per step when a whole hash range must be hydrated: about one chunk.
 const CHUNK_ROWS: usize = 4_096;
 
-/// Keys of a batch that are looked for together: what is asked for of them fits the nearest caches.
+/// Keys of a batch that are looked up together. The data prefetched for them fits in the L1 and L2 caches.
 const KEYS_AT_ONCE: usize = 64;
 
-/// How far a group has been taken in.
+/// The hydration progress of one table.
 pub(crate) struct Thaw {
     cold: Arc<Cold>,
-    /// The next key to take in.
+    /// The next key to hydrate.
     cursor: Cursor,
     finder: Finder,
-    /// Rows that are not in memory yet.
+    /// The number of rows that are not in memory yet.
     left: u64,
-    /// What the rows seen come to, and what all must come to.
+    /// The totals of the rows that the cursor has passed, and those that the snapshot's trailer promises.
     seen: Sums,
     expected: Sums,
     version: RowBuffer,
     scratch: Scratch,
 }
 
-/// What rows come to.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Sums {
     digest: GroupDigest,
@@ -47,7 +46,7 @@ struct Sums {
 }
 
 impl Thaw {
-    /// Nothing has been taken in of these rows, which come to what the table says.
+    /// Starts with no row hydrated. `summary` supplies the totals to verify at the end.
     pub fn new(cold: Arc<Cold>, table: &GroupTable, seed: u64) -> Self {
         let expected = Sums {
             digest: table.digest.clone(),
@@ -61,7 +60,6 @@ impl Thaw {
         Self { cursor, finder, cold, left, seen: Sums::default(), expected, version, scratch }
     }
 
-    /// Rows that are not in memory yet.
     pub fn left(&self) -> u64 {
         self.left
     }
@@ -71,12 +69,12 @@ impl Thaw {
         (self.expected.rows + self.expected.tombstones).saturating_sub(self.seen.rows + self.seen.tombstones)
     }
 
-    /// The keys that it has not come to; those that commands have touched are in memory as well.
+    /// The keys that the cursor has not reached. Those that commands have touched are also in memory.
     pub fn rest(&self) -> (Arc<Cold>, Cursor) {
         (self.cold.clone(), self.cursor.clone())
     }
 
-    /// Bytes in the heap, without the chunks themselves.
+    /// Heap memory in bytes, without the chunk data.
     pub fn bytes(&self) -> usize {
         let buffers = self.version.bytes.capacity() + self.scratch.bytes();
         size_of::<Self>() + buffers + self.cursor.bytes() + self.finder.bytes() + self.cold.bytes()
@@ -84,12 +82,12 @@ impl Thaw {
 }
 
 impl GroupWriter {
-    /// Takes in the rows that a batch touches, so that it finds them in memory.
+    /// Hydrates the rows that a batch touches, so that apply finds them in memory.
     pub fn thaw_batch(&mut self, space: &mut Space, batch: &RowBatch) -> Result<(), RestoreError> {
         self.thaw_each(space, &(0..batch.rows()).map(|row| batch.key(row)).collect::<Vec<_>>())
     }
 
-    /// Takes in the rows of these keys.
+    /// Hydrates the rows with these keys.
     pub fn thaw_each(&mut self, space: &mut Space, keys: &[&[u8]]) -> Result<(), RestoreError> {
         let Some(mut thaw) = self.thaw.take() else { return Ok(()) };
         self.stale = true;
@@ -114,8 +112,8 @@ impl GroupWriter {
         Ok(())
     }
 
-    /// Takes in rows that nobody has touched, looking at `rows_max` at the most, and says at how many it looked. Once the group
-    /// has none left, it forgets where they were; the caller publishes it then.
+    /// Advances hydration by up to `rows_max` keys and returns how many it examined. After the last key, it verifies
+    /// the totals and replaces the table by one without mapped rows, which the caller must publish.
     pub fn thaw_some(&mut self, space: &mut Space, rows_max: usize) -> Result<usize, RestoreError> {
         let Some(mut thaw) = self.thaw.take() else { return Ok(0) };
         self.stale = true;
@@ -135,7 +133,7 @@ impl GroupWriter {
         Ok(seen)
     }
 
-    /// Takes in all rows up to a hash.
+    /// Hydrates all rows up to and including `last_hash`.
     pub fn thaw_to(&mut self, space: &mut Space, last_hash: u64) -> Result<(), RestoreError> {
         while self.thaw.as_ref().is_some_and(|thaw| !thaw.cold.is_thawed(last_hash)) {
             self.thaw_some(space, CHUNK_ROWS)?;
@@ -143,7 +141,7 @@ impl GroupWriter {
         Ok(())
     }
 
-    /// Takes in up to so many keys; if those were the last, says how many they were.
+    /// Hydrates up to `keys_max` keys. Returns their number if it reached the end, and `None` otherwise.
     fn thaw_keys(
         &mut self,
         space: &mut Space,
@@ -166,7 +164,7 @@ impl GroupWriter {
         Ok(Some(seen))
     }
 
-    /// Adds a row to the sums, and takes it in unless a command has.
+    /// Adds a row to the totals, and loads it unless a command already has.
     fn thaw_row(
         &mut self,
         space: &mut Space,
@@ -192,7 +190,7 @@ impl GroupWriter {
         Ok(())
     }
 
-    /// Visits the rows that are not in memory, up to the first damage.
+    /// Visits the rows that are not in memory. Stops at the first corrupt one.
     pub fn visit_cold(&self, space: &Space, mut visit: impl FnMut(ColdRow<'_>)) {
         let Some((cold, mut cursor)) = self.thaw.as_deref().map(Thaw::rest) else { return };
         while let Ok(Some((hash, row))) = cursor.peek(&cold) {
@@ -208,10 +206,10 @@ impl GroupWriter {
         self.index.find(hash, |row| self.group.is_key(row, key, arena)).is_some()
     }
 
-    /// Takes in one row, whose key is not in memory. Digest and counts have it already.
+    /// Loads one row whose key is not in memory. The table's digest and counts already include it.
     fn take_in(&mut self, space: &mut Space, thaw: &mut Thaw, row: ColdRow<'_>, hash: u64) -> Result<(), RestoreError> {
         let plan = &self.group.plan;
-        // Read whole before anything is taken from the arena.
+        // Decode the whole row first, so that an error leaks no arena slots.
         row.lay_out(plan, &mut thaw.version)?;
         thaw.left = thaw.left.checked_sub(1).ok_or_else(|| RestoreError::Digest {
             what: format!("the row count of feature group {}", self.group.definition.id),
@@ -225,7 +223,6 @@ impl GroupWriter {
 }
 
 impl Group {
-    /// The same group, with all its rows in memory.
     fn without_cold(&self) -> Self {
         Self {
             definition: self.definition.clone(),

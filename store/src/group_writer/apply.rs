@@ -1,4 +1,4 @@
-//! How a row of a batch becomes a version.
+//! Applies the rows of a write batch, each as a new row version.
 
 mod events;
 
@@ -20,37 +20,37 @@ use crate::snapshot::depth_of;
 use crate::space::Space;
 use crate::times::{Features, Stamp, Times, Whole, visit_times};
 
-/// How many rows ahead apply asks for index and lanes.
+/// The prefetch distance in rows. Index lines are prefetched twice as far ahead.
 const AHEAD: usize = 8;
 
-/// By which rule a command is applied: the one under which it was logged.
+/// The conflict resolution rule. A command is always applied by the rule that it was logged with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Of each feature the newest event stands that gives it something. Since cluster version 5.
+    /// For each feature, the newest event that sets it wins. Used since cluster version 5.
     ByValue,
-    /// An event that is older than its row changes nothing, and a newer one makes all of the row as new as itself.
+    /// An event older than its row changes nothing. A newer one gives the whole row its event time.
     ByRow,
 }
 
-/// A batch on its way into the rows of a group.
+/// A batch that is being applied, with the data derived from it.
 struct Coming<'a> {
     batch: &'a RowBatch,
     rule: Rule,
     time_us: i64,
     columns: BatchColumns<'a>,
-    /// The same columns for events that come late, which may give a row some of their values alone.
+    /// The individual columns, for late events, which may set only some of their features.
     one_by_one: OnceCell<Vec<Column<'a>>>,
     whole: Whole,
-    /// The features that its updates give something.
+    /// The features that the batch's upserts set.
     gives: Features,
-    /// What a row says of its times that is written whole by it; `None` if none is.
+    /// The encoded times of a row that the batch overwrites completely. `None` if the batch lacks some features.
     times_of_whole: Option<Vec<u8>>,
-    /// What the last row has come to say of its times, and from where: rows of one job as a rule all do the same.
+    /// The inputs and result of the last computation of per-value times. Rows from the same job usually repeat them.
     last: RefCell<Option<(Turn, Vec<u8>)>>,
 }
 
-/// What decides of the times of a row that an event of a batch is given to: the event, what there is, its newest event, and where it
-/// says its times. No slot of the arena is used again within a batch.
+/// The inputs that determine a row's new per-value times: the event, the key's state, the row's newest event and the
+/// reference to its old times. References can be compared, because no arena slot is reused within a batch.
 type Turn = (Stamp, Standing, Option<Stamp>, Option<ArenaRef>);
 
 impl<'a> Coming<'a> {
@@ -67,25 +67,26 @@ impl<'a> Coming<'a> {
     }
 }
 
-/// The features that the updates of a batch give something, without those that were dropped.
+/// The features that a batch's upserts set, without dropped ones.
 fn given(batch: &RowBatch, whole: &Whole) -> Features {
     Features::of_each(&whole.live, batch.columns().iter().map(|column| column.feature.into()))
 }
 
-/// Values that a new version does not have, each behind the place of its dictionary.
+/// The old values that a new version no longer uses, each with the number of its dictionary.
 pub(super) type Retired = Vec<(usize, ArenaRef)>;
 
 impl GroupWriter {
-    /// Whether rows of a batch may have to say when their values were written, and the group has no place for that.
+    /// Whether the batch may need per-value event times, and the table has no column group for them yet.
     pub fn lacks_times(&self, batch: &RowBatch) -> bool {
         let is_partial = || !given(batch, &self.whole).contain(&self.whole.live);
         let updates = || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Upsert);
         self.group.plan.times.is_none() && (!self.whole.know_all() || (is_partial() && updates()))
     }
 
-    /// Applies the rows of a batch that fits the group, in their order; gives the places of those that changed nothing, as what
-    /// was there is newer. Readers see each row change at once, and the rows of a batch one after the other.
-    /// Also returns the number of events whose IDs could not be checked.
+    /// Applies the rows of a validated batch in order. Readers see each row change atomically, but not the whole batch.
+    ///
+    /// Returns the positions of the rows that newer events had fully superseded, and the number of events whose IDs
+    /// could not be checked.
     pub fn apply(
         &mut self,
         space: &mut Space,
@@ -99,7 +100,8 @@ impl GroupWriter {
         self.eras.begin_write(index, space.generation);
         self.stale = true;
         let group = self.group.clone();
-        // Spread over many partitions a batch has few rows for each: the first ones are most of them.
+        // A write that is spread over many partitions has few rows for each, so this initial prefetch often covers most
+        // of them.
         hashes.iter().take(2 * AHEAD).for_each(|hash| self.index.prefetch(*hash));
         let coming = Coming::new(&group.plan, &self.whole, batch, rule, time_us);
         let (mut older, mut unchecked) = (Vec::new(), 0);
@@ -139,7 +141,8 @@ impl GroupWriter {
         }
     }
 
-    /// Asks for the row that a hash most likely leads to, and for the place of its new version, so many rows ahead.
+    /// Prefetches the likely row for a hash, and the free slot that its new version will get, `ahead` allocations from
+    /// now.
     fn prefetch_rows(&self, hash: u64, ahead: usize) {
         let standing = self.index.find(hash, |_| true).map(|found| found.row);
         for row in standing.into_iter().chain(self.numbers.upcoming(ahead)) {
@@ -148,12 +151,12 @@ impl GroupWriter {
         }
     }
 
-    /// 1. Finds the version that stands and decides whether the event is newer. If not, see [`GroupWriter::apply_late`].
-    /// 2. Builds the new version beside it: the old values or nulls, and over them the values of the batch. Here, and here alone, a
-    ///    value is narrowed to its feature's storage: what is accounted for, stored and read from now on is what has become of it.
-    /// 3. Accounts for the change.
-    /// 4. Writes it to a free row number and publishes that.
-    /// 5. Takes the old row number, and the values that the new version does not have, out of use.
+    /// 1. Finds the current version and checks that the event is not older. Otherwise see [`TableWriter::apply_late`].
+    /// 2. Builds the new version from the old values, or nulls, and the batch's values. Values are reduced to their
+    ///    storage precision only here, so digests, storage and reads all see the reduced value.
+    /// 3. Updates the digest and counts.
+    /// 4. Stores the version under a free row number and publishes it.
+    /// 5. Retires the old row number and the values that the new version no longer uses.
     #[inline(always)]
     fn apply_row(
         &mut self,
@@ -170,7 +173,7 @@ impl GroupWriter {
         if let Some(found) = found {
             group.load(found.row, &mut self.old);
             let tombstone = self.old.tombstone(plan);
-            // A tombstone past the late horizon counts as no row at all, whether it has been swept or not.
+            // A tombstone past its retention counts as no row, whether or not it has been swept.
             let in_force = tombstone.is_none_or(|stamp_us| !definition.forgets_delete(stamp_us, time_us));
             let sequence = if planted!(TieIgnoresSequence) { event.1 } else { self.old.sequence() };
             if in_force && event < (self.old.event_time(), sequence) && !planted!(OlderEventWins) {
@@ -189,8 +192,8 @@ impl GroupWriter {
         }
         let delete = batch.op(row) == RowOp::Delete;
         let stands = standing == Standing::Row;
-        // What has expired does not come back as part of a newer row, whether it has been swept or not. Where values have times
-        // of their own, reads see to that.
+        // Expired values must not reappear in a newer row, whether or not they have been swept. With per-value times,
+        // reads hide them instead.
         let has_expired = rule == Rule::ByRow && stands && self.old.event_time() < definition.expired_before(time_us);
         let inherits = stands && !delete && !has_expired && !planted!(ForgetAbsent);
         let mut retired = Retired::new();
@@ -228,9 +231,9 @@ impl GroupWriter {
         RowOutcome::Applied
     }
 
-    /// An event that is older than the newest of its row gives the row what nothing newer has given it: an update its values of
-    /// features that were not written since, a delete nothing. Either is remembered, so that what is older still changes none of
-    /// these features.
+    /// Applies an event that is older than its row's newest one, to the features that no newer event has set. An upsert
+    /// sets them and a delete clears them. Both record their event time, so that even older events cannot change these
+    /// features.
     fn apply_late(
         &mut self,
         space: &mut Space,
@@ -268,7 +271,7 @@ impl GroupWriter {
         RowOutcome::Applied
     }
 
-    /// Begins the new version as what the old one says, without features that were dropped and without its times.
+    /// Initializes the new version from the old one, without dropped features and per-value times.
     fn inherit(&mut self, plan: &LanePlan, retired: &mut Retired) {
         self.new.copy_from(&self.old);
         plan.dropped.iter().for_each(|feature| self.forget(plan, (*feature).into(), retired));
@@ -278,14 +281,14 @@ impl GroupWriter {
         }
     }
 
-    /// Takes all away that the new version has of a feature.
+    /// Clears a feature in the new version, as if it had never been written.
     fn forget(&mut self, plan: &LanePlan, feature: usize, retired: &mut Retired) {
         let place = &plan.features[feature];
         retired.extend(self.new.reference(plan, place).map(|reference| (place.dictionary, reference)));
         self.new.forget(plan, feature);
     }
 
-    /// Takes away what is older than `before`, of a new version that is to have one time for all.
+    /// Clears the values older than `before`, for a new version that will have a single event time.
     fn forget_expired(&mut self, space: &Space, plan: &LanePlan, before: i64, retired: &mut Retired) {
         let Some(times) = self.old.times(plan) else { return };
         let (mut bytes, mut expired) = (Vec::new(), Vec::new());
@@ -295,7 +298,7 @@ impl GroupWriter {
         expired.into_iter().flatten().for_each(|feature| self.forget(plan, feature.into(), retired));
     }
 
-    /// Sets what the new version has of a feature to what a row of a batch gives it.
+    /// Copies one value from the batch into the new version.
     #[inline]
     fn set_column(
         &mut self,
@@ -312,7 +315,7 @@ impl GroupWriter {
                 let reference = self.put_value(space, place.dictionary, bytes).0.to_le_bytes();
                 new.set(*feature, place, Some(&reference));
             }
-            // The batch is of an earlier schema.
+            // The batch uses an earlier schema, with a narrower type.
             Some(bytes) if *ty != place.ty => {
                 let wide = widen(*ty, place.ty, bytes);
                 if planted!(EarlierByPlace) {
@@ -327,7 +330,7 @@ impl GroupWriter {
         }
     }
 
-    /// Lets the new version say when its values were written, of which an event has given some that is the newest of the row.
+    /// Sets the new version's per-value times after `event`, the row's newest, has set the batch's features.
     fn note_event(
         &mut self,
         space: &mut Space,
@@ -365,7 +368,7 @@ impl GroupWriter {
         Times::read(&self.times, whole)
     }
 
-    /// Gives the new version, which has none, the times that were written last.
+    /// Stores the encoded times from `self.times` in the new version, which must have none yet.
     pub(super) fn set_times(&mut self, space: &mut Space, plan: &LanePlan) {
         if self.times.is_empty() {
             return;
@@ -377,7 +380,7 @@ impl GroupWriter {
         self.new.put(plan, place, Some(&reference));
     }
 
-    /// Puts the new version in the place of the old one, or of nothing.
+    /// Accounts for and publishes the new version, replacing the old one if there is one.
     pub(super) fn replace(
         &mut self,
         space: &mut Space,
@@ -398,10 +401,10 @@ impl GroupWriter {
     }
 }
 
-/// What there is of a key when an event comes.
+/// The state of a key when an event arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// Nothing, or a tombstone that is past its time.
+    /// No row, or a tombstone past its retention.
     Nothing,
     Tombstone,
     Row,

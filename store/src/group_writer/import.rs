@@ -1,4 +1,5 @@
-//! How rows of another partition become versions: as they are, with their times, whatever stands.
+//! Imports encoded rows from a split, merge or restore. They keep their event times and replace existing rows
+//! unconditionally.
 
 use stoa_protocol::key::check_key;
 use stoa_protocol::{DecodeError, LogIndex, Reader};
@@ -12,7 +13,7 @@ use crate::times::{Times, Whole};
 use crate::transfer::Import;
 
 impl GroupWriter {
-    /// The rows of an import of this group's schema.
+    /// Parses the rows of an import, which must use this table's schema.
     pub fn rows_of<'i>(&self, import: &'i Import) -> Result<Vec<ColdRow<'i>>, DecodeError> {
         let features = self.group.definition.features.len();
         if usize::from(import.known) > features {
@@ -29,7 +30,8 @@ impl GroupWriter {
         Ok(rows)
     }
 
-    /// While the group is empty, rows without times come to mean what those of the import do: else each of them would need times.
+    /// An empty table adopts the import's implicit event times. Otherwise every imported row would need per-value
+    /// times.
     pub fn adopt_known(&mut self, import: &Import) {
         if self.rows + self.tombstones == 0 {
             self.whole = Whole::new(&self.group.definition, import.known);
@@ -37,12 +39,12 @@ impl GroupWriter {
         }
     }
 
-    /// Whether these rows may have to say when their values were written, and the group has no place for that.
+    /// Whether these rows may need per-value event times, and the table has no column group for them yet.
     pub fn lacks_times_of(&self, import: &Import, rows: &[ColdRow<'_>]) -> bool {
         self.group.plan.times.is_none() && (import.known != self.whole.known || rows.iter().any(ColdRow::has_times))
     }
 
-    /// Puts rows in the place of what there is of their keys, up to the first that is none.
+    /// Replaces the existing rows with the imported ones. Stops at the first malformed row.
     pub fn import(
         &mut self,
         space: &mut Space,

@@ -1,17 +1,20 @@
-//! From a key's hash to the row that holds it now.
+//! The primary index: maps a key's hash to the number of its current row. It stores no keys and does not know the row
+//! layout.
 //!
-//! An extendible directory: the first bits of the hash choose a [`Segment`], which is a small open-addressed table. A
-//! full segment splits alone, so no pause ever covers the whole table; when its prefix is as long as the directory's,
-//! the directory doubles, 4 bytes a segment. Segments with few entries merge again, the directory halves, and units that are
-//! free go back to the system, step by step (`writer/tidy.rs`).
+//! The index uses extendible hashing. The first bits of the hash select a [`Segment`], which is a small open-addressing
+//! table. A full segment splits on its own, so growth never pauses for the whole table. If its prefix is as long as the
+//! directory's, the directory doubles, at 4 bytes per entry. Compaction incrementally merges sparse segments, shrinks
+//! the directory and releases free memory (`writer/compaction.rs`).
 //!
-//! All segments lie in one slab, and the directory has their numbers: so a reader goes from the directory, which fits the
-//! caches, straight to the line with the tags and rows of its hash. What the epochs are for rows they are for segments: one
-//! that is out of use is filled again when nobody can be looking at it, and a reader that holds one from before a split, or a
-//! merge, still finds every row that was there when it came.
+//! All segments are in one slab, and the directory holds their addresses. A reader therefore goes from the directory,
+//! which fits in the CPU caches, straight to the cache line with the tags and row numbers for its hash. Segments are
+//! reclaimed by epochs, like rows. A reader that holds a segment from before a split or merge still finds every row
+//! that existed when it started.
 //!
-//! The hash is XXH3-64 under a seed of the partition, so that keys which collide cannot be computed outside. Even if all
-//! hashes were equal the index would stay right: a segment that cannot be divided doubles in place.
+//! The hash is XXH3-64 with a secret per-partition seed, so clients cannot compute colliding keys. The index stays
+//! correct even if all hashes are equal, because a segment that cannot be split doubles in size instead.
+//!
+//! Start at [`IndexView`] for reads and at [`writer`] for updates.
 
 mod segment;
 mod writer;
@@ -26,13 +29,13 @@ use crate::lanes::{EpochCell, Guard, prefetch};
 use crate::memory::ARC_BYTES;
 use segment::Segments;
 
-/// The hash of a key in the index of a partition. The partition hash has seed 0 and is public; this one is not.
+/// Hashes a key for a partition's index. Unlike the partition hash, which uses seed 0, this hash is secret.
 #[inline]
 pub(crate) fn index_hash(seed: u64, key: &[u8]) -> u64 {
     xxh3_64_with_seed(key, seed)
 }
 
-/// The segments by hash prefix.
+/// Maps hash prefixes to segments.
 struct Directory {
     depth: u32,
     places: Box<[AtomicU32]>,
@@ -47,7 +50,6 @@ impl Directory {
         ARC_BYTES + size_of::<Self>() + self.places.len() * size_of::<AtomicU32>()
     }
 
-    /// Where the segment of a hash lies.
     #[inline]
     fn place(&self, hash: u64) -> Place {
         self.at(prefix(hash, self.depth))
@@ -61,84 +63,79 @@ impl Directory {
 
 #[inline]
 fn place_at(places: &[AtomicU32], entry: usize) -> Place {
-    // Acquire: a segment is filled before its place is stored.
+    // Acquire: a segment is filled before its address is stored.
     Place::of_number(places[entry].load(Ordering::Acquire))
 }
 
-/// What readers and writer of an index have in common.
+/// The part of an index that readers and the writer share.
 pub(crate) struct Index {
     segments: Segments,
     directory: EpochCell<Directory>,
 }
 
 impl Index {
-    /// The index of this moment or later.
+    /// Returns a view that is at least as new as the index is now.
     #[inline]
     pub fn view<'g>(&'g self, guard: &'g Guard<'_>) -> IndexView<'g> {
         let Directory { depth, places } = self.directory.load(guard);
         IndexView { segments: &self.segments, depth: *depth, places }
     }
 
-    /// Asks for the directory.
     #[inline]
     pub fn prefetch_directory(&self, guard: &Guard<'_>) {
         prefetch(self.directory.load(guard));
     }
 
-    /// Asks for what a probe begins with.
+    /// Prefetches the fields that a lookup reads first.
     #[inline]
     pub fn prefetch(&self) {
         prefetch(&self.directory);
         self.segments.prefetch();
     }
 
-    /// The rows of a segment that cannot be filled again meanwhile, in no order.
+    /// The rows of a segment, in no particular order. The caller must keep the segment from being reused.
     pub fn rows(&self, place: Place) -> impl Iterator<Item = u32> {
         self.segments.at(place).rows()
     }
 
-    /// The same, each behind its slot.
+    /// Like [`Self::rows`], with each row's slot.
     pub fn entries(&self, place: Place) -> impl Iterator<Item = (usize, u32)> {
         self.segments.at(place).entries()
     }
 }
 
-/// An index under a guard.
+/// A reader's view of an index, valid while its guard is held.
 #[derive(Clone, Copy)]
 pub(crate) struct IndexView<'g> {
     segments: &'g Segments,
-    /// What its directory says.
+    /// Copied from the directory.
     depth: u32,
     places: &'g [AtomicU32],
 }
 
 impl<'g> IndexView<'g> {
-    /// The segment of a hash.
     #[inline]
     pub fn segment(self, hash: u64) -> Segment<'g> {
         self.at(self.place(hash))
     }
 
-    /// Asks for the entry of a hash in the directory.
     #[inline]
     pub fn prefetch_place(self, hash: u64) {
         prefetch(&self.places[prefix(hash, self.depth)]);
     }
 
-    /// Where the segment of a hash lies.
     #[inline]
     pub fn place(self, hash: u64) -> Place {
         place_at(self.places, prefix(hash, self.depth))
     }
 
-    /// The segment at a place.
     #[inline]
     pub fn at(self, place: Place) -> Segment<'g> {
         self.segments.at(place)
     }
 
-    /// The segment of a hash, and the highest hash that leads to it. While the writer puts another one in its place that may
-    /// be less than all of them: what follows then leads to the other one.
+    /// Returns the segment of a hash and the highest hash that maps to it. While the writer is replacing the segment,
+    /// that bound may be too low; the hashes above it then map to the replacement.
     pub fn segment_with_end(self, hash: u64) -> (Segment<'g>, u64) {
         let Self { depth, places, .. } = self;
         let mut at = prefix(hash, depth);
@@ -152,16 +149,16 @@ impl<'g> IndexView<'g> {
 
 #[inline]
 fn prefix(hash: u64, depth: u32) -> usize {
-    // A shift by 64, for depth 0, would be no shift.
+    // Two shifts, because a single shift by 64 would overflow at depth 0.
     (hash >> 1 >> (63 - depth)) as usize
 }
 
-/// The lowest hash that begins with the same bits as `hash`, so many of them.
+/// The lowest hash that shares its first `depth` bits with `hash`.
 fn first_hash(hash: u64, depth: u32) -> u64 {
     hash & !u64::MAX.checked_shr(depth).unwrap_or(0)
 }
 
-/// The highest hash that begins with the same bits as `hash`, so many of them.
+/// The highest hash that shares its first `depth` bits with `hash`.
 fn last_hash(hash: u64, depth: u32) -> u64 {
     hash | u64::MAX.checked_shr(depth).unwrap_or(0)
 }

@@ -1,7 +1,7 @@
-//! The parts of the index: open addressing over cache lines of twelve slots, in one slab.
+//! Index segments: open-addressing tables of cache lines with twelve slots each, stored in one slab.
 //!
-//! A probe touches one line, or two where the first is full. A slab of any size is in huge pages, so that a probe does not
-//! miss the translation caches either. What belongs to a segment beside its slots the writer alone knows.
+//! A probe touches one line, or usually two if the first is full. All but the smallest slabs use huge pages, so that
+//! probes also avoid TLB misses. A segment holds only slots; the writer keeps its metadata separately.
 //!
 //! ```text
 //! line    0  twelve one-byte tags: 0 empty, else the top bit and 7 bits of hash
@@ -16,42 +16,44 @@ use crate::lanes::tags::{ALL_SLOTS, LINE_SLOTS, TAG_WORDS, has_mark, matching, t
 use crate::lanes::{Growth, Slab};
 
 const LINE_WORDS: usize = 8;
-/// Lines of a unit of memory. Filling one anew is a pause of some tens of microseconds, when it splits. (Models pay for every
-/// word that there is.)
+/// Cache lines per allocation unit. Rebuilding a unit in a split pauses the writer for tens of microseconds. Loom
+/// models use one line, because their cost grows with every atomic.
 const UNIT_LINES: usize = if cfg!(loom) { 1 } else { 64 };
-/// Bytes of a unit, a page of 4 KiB.
+/// The size of a unit: one 4 KiB page.
 pub(super) const UNIT_BYTES: usize = UNIT_LINES * LINE_WORDS * 8;
-/// Entries with which a segment of one unit is full, at the most: three quarters, so that every probe ends at an empty slot, and
-/// few go on behind a full line. Of random keys 3.4 % do in a full segment, and 18 % of its last tenth, against 8 % and 42 %
-/// with seven eighths, which would take an eighth less memory on average. Models fill one.
+/// The maximum number of entries in a one-unit segment. At 75% occupancy every probe ends at an empty slot, and few
+/// overflow their first line: 3.4% of the random keys in a full segment, and 18% of the last tenth inserted. At 87.5%,
+/// which would save an eighth of the memory on average, the figures are 8% and 42%. The limit for loom is low enough
+/// that models reach it.
 pub(crate) const UNIT_ENTRIES_MAX: usize = if cfg!(loom) { 7 } else { UNIT_LINES * LINE_SLOTS / 4 * 3 };
 
-/// A small index has little memory: one unit, then two, four and so on; what has a huge page or more is made of them. When the
-/// first is begun there are 2 MiB of index, which is of some 200,000 rows: what stays unused of it is little beside those.
+/// The slab starts with one unit and doubles, so a small index takes little memory. Allocations of 2 MiB or more use
+/// huge pages. By then the index has 2 MiB, for about 200,000 rows, so a partly used huge page adds comparatively
+/// little.
 const GROWTH: Growth = Growth { first_slots_log2: 0, huge_bytes_min: 2 << 20 };
 
 type Line = [AtomicU64; LINE_WORDS];
 
-/// Where a segment lies: the number of its first unit, and how many it has, a power of two.
+/// The address of an index segment: its first unit and its unit count, which is a power of two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place(u32);
 
-/// Bits of a [`Place`] that say how many units there are. 27 are left for their numbers: enough for the 2^32 rows that a
-/// group can have.
+/// The bits of a [`SegmentAddr`] that encode the unit count. The other 27 bits address enough units for a table's 2^32
+/// rows.
 const SIZE_BITS: u32 = 5;
 
 impl Place {
-    /// So many units, as a power of two, from `first` on.
+    /// Addresses `1 << units_log2` units, starting at `first`.
     pub fn new(first: u32, units_log2: u32) -> Self {
         assert!(first < 1 << (32 - SIZE_BITS) && units_log2 < 1 << SIZE_BITS, "unit {first} of an index has no place");
         Self(first << SIZE_BITS | units_log2)
     }
 
-    /// The number that a directory has.
+    /// The encoded address, as a directory stores it.
     pub fn number(self) -> u32 {
         self.0
     }
-    /// The place of that number.
+    /// The inverse of [`Self::number`].
     #[inline]
     pub fn of_number(number: u32) -> Self {
         Self(number)
@@ -62,12 +64,12 @@ impl Place {
     pub fn first(self) -> u32 {
         self.0 >> SIZE_BITS
     }
-    /// How many there are, as a power of two.
+    /// The base 2 logarithm of the unit count.
     #[inline]
     pub fn units_log2(self) -> u32 {
         self.0 & ((1 << SIZE_BITS) - 1)
     }
-    /// The numbers of all of them.
+    /// The numbers of all its units.
     pub fn units(self) -> std::ops::Range<u32> {
         self.first()..self.first() + (1 << self.units_log2())
     }
@@ -79,47 +81,46 @@ pub(crate) struct Segments {
 }
 
 impl Segments {
-    /// Without memory yet.
+    /// Allocates no memory yet.
     pub fn new() -> Self {
         Self { units: Slab::growing(UNIT_BYTES, GROWTH) }
     }
 
-    /// Gives a place its memory. What is new of that is zero and so without entries. For the writer.
+    /// Allocates the memory of a segment. New memory is zero, which means empty. Only the writer may call this.
     pub fn reserve(&self, place: Place) {
         self.units.reserve(place.units().end - 1);
     }
 
-    /// Bytes of memory once the first so many units have been written.
+    /// The memory used once the first `units` units have been written, in bytes.
     pub fn bytes(&self, units: u32) -> usize {
         self.units.bytes(units)
     }
 
-    /// Makes a unit zero that nobody looks at any more. For the writer.
+    /// Zeroes a unit that no reader can still access. Only the writer may call this.
     pub fn clear(&self, unit: u32) {
         self.units.words_of(unit).iter().for_each(|word| word.store(0, Ordering::Relaxed));
     }
 
-    /// Gives the memory of the highest units back, which nobody looks at any more: they are reserved and cleared again before
-    /// they are filled. For the writer.
+    /// Releases the memory of the highest units, which no reader may still access. They must be reserved and cleared
+    /// before their next use. Only the writer may call this.
     pub fn release(&self, units: std::ops::Range<u32>) {
         self.units.release(units);
     }
 
-    /// Asks for what tells where they lie.
+    /// Prefetches the slab's base pointers.
     #[inline]
     pub fn prefetch(&self) {
         self.units.prefetch_firsts();
     }
 
-    /// The segment at a place.
     #[inline]
     pub fn at(&self, place: Place) -> Segment<'_> {
         Segment { units: &self.units, place }
     }
 }
 
-/// A part of the index. A slot is filled once and never emptied; its row number changes. Entries go with their
-/// segment, which another one without them replaces.
+/// One hash table of the index. A slot is filled once and never emptied, but its row number can change. To remove
+/// entries, the writer replaces the whole segment.
 #[derive(Clone, Copy)]
 pub(crate) struct Segment<'a> {
     units: &'a Slab,
@@ -143,25 +144,25 @@ impl<'a> Segment<'a> {
         (hash >> 7) as usize & (self.lines() - 1)
     }
 
-    /// Asks for the first line of a hash to be brought near.
+    /// Prefetches the first line of a hash.
     #[inline]
     pub fn prefetch(self, hash: u64) {
         self.first_line(hash).prefetch();
     }
 
-    /// The first line of a hash.
+    /// The line at which a probe for this hash starts.
     #[inline]
     pub fn first_line(self, hash: u64) -> ProbeLine<'a> {
         ProbeLine { line: self.line(self.home(hash)) }
     }
 
-    /// The line behind it, where a probe goes on if it is full.
+    /// The line at which a probe continues if the first one is full.
     #[inline]
     pub fn second_line(self, hash: u64) -> ProbeLine<'a> {
         ProbeLine { line: self.line((self.home(hash) + 1) & (self.lines() - 1)) }
     }
 
-    /// The slot and row of the first entry of this hash that `is` accepts.
+    /// Returns the slot and row of the first entry for this hash whose row `matches` accepts.
     #[inline]
     pub fn find(self, hash: u64, mut is: impl FnMut(u32) -> bool) -> Option<(usize, u32)> {
         let mut at = self.home(hash);
@@ -183,7 +184,7 @@ impl<'a> Segment<'a> {
         }
     }
 
-    /// Adds an entry whose key is not there. For the writer, who knows that there is room.
+    /// Inserts an entry for a new key. Only the writer may call this, and the segment must have room.
     pub fn insert(self, hash: u64, row: u32) {
         let mut at = self.home(hash);
         loop {
@@ -192,7 +193,8 @@ impl<'a> Segment<'a> {
             let slot = used(tags).trailing_ones() as usize;
             if slot < LINE_SLOTS {
                 put_row(line, slot, row);
-                // A mark is there before its tag is seen, which is loaded first if it is in the first word.
+                // All marks are in the second word, which is stored first and loaded last. A reader that sees a tag
+                // therefore sees its mark.
                 let tags = with_entry(tags, slot, hash);
                 line[1].store(tags[1], Ordering::Release);
                 if slot < 8 {
@@ -204,13 +206,13 @@ impl<'a> Segment<'a> {
         }
     }
 
-    /// Publishes another row in a slot. For the writer, after the row is written.
+    /// Publishes a new row number in a slot. Only the writer may call this, after it has written the row.
     pub fn replace(self, slot: usize, row: u32) {
         put_row(self.line(slot / LINE_SLOTS), slot % LINE_SLOTS, row);
     }
 
-    /// Makes this one, which has no entries, the same as another of its size: the same entries in the same slots. For the
-    /// writer.
+    /// Copies another segment of the same size into this empty one, keeping each entry's slot. Only the writer may call
+    /// this.
     pub fn copy_from(self, other: Segment<'_>) {
         for at in 0..self.lines() {
             for (to, from) in self.line(at).iter().zip(other.line(at)) {
@@ -219,12 +221,12 @@ impl<'a> Segment<'a> {
         }
     }
 
-    /// All rows, in no order.
+    /// All rows, in no particular order.
     pub fn rows(self) -> impl Iterator<Item = u32> + use<'a> {
         self.entries().map(|(_, row)| row)
     }
 
-    /// The same, each behind its slot.
+    /// Like [`Self::rows`], with each row's slot.
     pub fn entries(self) -> impl Iterator<Item = (usize, u32)> + use<'a> {
         (0..self.lines()).flat_map(move |at| {
             let line = self.line(at);
@@ -235,25 +237,24 @@ impl<'a> Segment<'a> {
     }
 }
 
-/// The first line of a hash in a segment, to be looked at when it has come.
+/// A line that has been located, so that it can be prefetched now and searched later.
 #[derive(Clone, Copy)]
 pub(crate) struct ProbeLine<'a> {
     line: &'a Line,
 }
 
-/// What the first line of a hash says of it.
+/// The result of searching one line for a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum First {
-    /// The row of the first entry with its tag and mark, and whether there are more of them in the line.
+    /// The row of the first entry with a matching tag and mark, and whether the line has further matches.
     Row(u32, bool),
-    /// There is no entry of it.
+    /// The segment has no entry for the hash.
     Nothing,
-    /// There is none of it here, and the line is full: it may be in another one.
+    /// The line has no match but is full, so a later line may have one.
     Behind,
 }
 
 impl<'a> ProbeLine<'a> {
-    /// Asks for it to be brought near.
     #[inline]
     pub fn prefetch(self) {
         prefetch(self.line);
@@ -265,7 +266,7 @@ impl<'a> ProbeLine<'a> {
         [self.line[0].load(Ordering::Acquire), self.line[1].load(Ordering::Acquire)]
     }
 
-    /// What it says of the hash.
+    /// Searches this line only.
     #[inline]
     pub fn first(self, hash: u64) -> First {
         let tags = self.tags();
@@ -278,19 +279,18 @@ impl<'a> ProbeLine<'a> {
         }
     }
 
-    /// Whether no slot is free.
     #[cfg(test)]
     fn is_full(self) -> bool {
         used(self.tags()) == ALL_SLOTS
     }
 
-    /// The rows of all entries of the line with tag and mark of the hash.
+    /// The rows of all entries in this line whose tag and mark match the hash.
     pub fn candidates(self, hash: u64) -> impl Iterator<Item = u32> + use<'a> {
         slots_of(self.tags(), hash).map(move |slot| row_of(self.line, slot, Ordering::Acquire))
     }
 }
 
-/// The slots of a line with tag and mark of a hash.
+/// The slots of a line whose tag and mark match the hash.
 #[inline]
 fn slots_of(tags: [u64; TAG_WORDS], hash: u64) -> impl Iterator<Item = usize> {
     let mut matches = matching(tags, tag(hash));
@@ -311,8 +311,8 @@ fn row_of(line: &Line, slot: usize, ordering: Ordering) -> u32 {
     (line[TAG_WORDS + slot / 2].load(ordering) >> (slot % 2 * 32)) as u32
 }
 
-/// Two rows share a word. There is one writer, so nobody stores the other one meanwhile; to who reads that, it is the same
-/// as before.
+/// Two row numbers share a word. There is only one writer, so the other half cannot change concurrently, and its
+/// readers see the same value before and after.
 fn put_row(line: &Line, slot: usize, row: u32) {
     let (word, shift) = (&line[TAG_WORDS + slot / 2], slot % 2 * 32);
     let other = word.load(Ordering::Relaxed) & !(0xffff_ffff << shift);
@@ -358,7 +358,7 @@ mod tests {
         let place = Place::new(0, 0);
         segments.reserve(place);
         let segment = segments.at(place);
-        // One line, one tag, the marks in turn.
+        // All entries have the same line and tag, and cycle through the marks.
         let hash = |entry: u32| u64::from(entry % 4) << 37 | 42;
         (0..8).for_each(|entry| segment.insert(hash(entry), entry));
         for entry in 0..4 {
@@ -377,7 +377,7 @@ mod tests {
             assert_eq!(line.candidates(hash(entry)).collect::<Vec<_>>(), seen);
         }
         assert_eq!(segment.first_line(43).first(43), First::Nothing);
-        // Four more, of another tag: the line is full, and what comes then lies behind it.
+        // Entries with another tag fill the line after four more, so the last one overflows.
         (8..13).for_each(|entry| segment.insert(43, entry));
         assert_eq!(segment.first_line(43).first(43), First::Row(8, true));
         assert_eq!(segment.first_line(44).first(44), First::Behind);
@@ -385,8 +385,8 @@ mod tests {
         assert_eq!(segment.second_line(43).first(43), First::Row(12, false));
     }
 
-    /// Of random keys in segments with so many entries each: how many lie behind a full line, of all and of the last tenth that
-    /// came, in thousandths.
+    /// Fills segments with `entries` random keys each. Returns the share of keys that overflowed their first line, in
+    /// thousandths: among all keys, and among the last tenth inserted.
     fn behind(entries: u32) -> (u32, u32) {
         let (segments, place, mut counts) = (Segments::new(), Place::new(0, 0), [0; 2]);
         segments.reserve(place);

@@ -1,4 +1,4 @@
-//! The writer's half of an index.
+//! The writer's side of an index: inserts, replaces and removes entries, and splits segments.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,16 +15,15 @@ use crate::numbers::Numbers;
 
 mod tidy;
 
-/// Directory entries for each entry that segments need on average, at most: keys with one long common prefix of hash
-/// could otherwise double the directory once a key.
+/// The approximate limit on directory entries per segment. Without it, hashes with a long common prefix could double
+/// the directory once per key.
 const DIRECTORY_SLACK: usize = 8;
 
-/// What gives the hash of the key of a row again, which an index does not keep.
+/// Recomputes the hash of a row's key, which the index does not store.
 pub(crate) trait Rehash {
-    /// The hash.
     fn hash(&self, row: u32) -> u64;
 
-    /// Asks for what that reads to be brought near.
+    /// Prefetches the memory that [`Self::hash`] reads.
     fn prefetch(&self, _row: u32) {}
 }
 
@@ -34,67 +33,68 @@ impl<F: Fn(u32) -> u64> Rehash for F {
     }
 }
 
-/// Rows behind the hashes of their keys. They lie anywhere in memory: one by one each would be waited for. (A key in the arena
-/// still is, but not the reference to it.)
+/// Pairs each row with its key's hash. The rows are scattered in memory, so all are prefetched first. For a key in the
+/// arena, only its reference is prefetched.
 fn hashed(rows: impl Iterator<Item = u32>, rehash: &impl Rehash) -> Vec<(u64, u32)> {
     let rows: Vec<u32> = rows.collect();
     rows.iter().for_each(|row| rehash.prefetch(*row));
     rows.into_iter().map(|row| (rehash.hash(row), row)).collect()
 }
 
-/// A hash has so many bits, and a segment from none of them to all in common.
+/// A segment's prefix has 0 to 64 bits.
 const DEPTHS: usize = u64::BITS as usize + 1;
 
 const UNITS: &str = "units of an index";
 
-/// Where a key was found; good until the next insertion.
+/// The entry of a key. It is valid until the next insertion.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Found {
-    /// The place in its segment.
+    /// The slot within the segment.
     pub slot: usize,
-    /// The row that holds the key now.
+    /// The key's current row.
     pub row: u32,
 }
 
-/// What the writer knows of a segment, by the number of its first unit.
+/// The writer's metadata about a segment, indexed by the segment's first unit.
 #[derive(Debug, Clone, Copy, Default)]
 struct Head {
-    /// When it was made, counted in snapshots: one from before a snapshot is copied before it is changed.
+    /// The number of snapshots started before the segment was created. A segment that a snapshot shares is copied on
+    /// write.
     generation: u64,
     /// Number of entries.
     used: u32,
-    /// Bits of hash prefix that all its keys share.
+    /// The length in bits of the hash prefix that all its keys share.
     depth: u32,
 }
 
-/// The writer's half.
 pub(crate) struct IndexWriter {
-    /// Whose it is: what goes to the trash says so.
+    /// The owning feature group, which identifies retired segments in the garbage queue.
     group: FeatureGroupId,
     shared: Arc<Index>,
     directory: Arc<Directory>,
     heads: Vec<Head>,
-    /// Entries with which a segment of one unit is full.
+    /// The number of entries at which a one-unit segment is full.
     unit_entries_max: usize,
-    /// The numbers of units: which are in a segment, or were and may be looked at, and which are free.
+    /// Allocates units. Those of a retired segment stay allocated until no reader can access them.
     units: Numbers,
     segment_count: usize,
-    /// Units of those segments.
+    /// The number of units in live segments.
     used_units: usize,
-    /// Those that have more than one.
+    /// The live segments with more than one unit.
     large: BTreeSet<Place>,
-    /// Places of such that nobody looks at any more, for the next of their size: no more of them than there are large segments.
+    /// Freed multi-unit ranges, kept for the next segment of the same size. There are at most as many as large
+    /// segments.
     runs: VecDeque<Place>,
-    /// Segments by their depth.
+    /// The number of segments at each depth.
     depths: Box<[u32; DEPTHS]>,
-    /// Entries of all segments.
+    /// The total number of entries.
     entries: usize,
-    /// Whether segments may have come to have few entries since the last walk over them began.
+    /// Whether entries were removed or segments merged since the last compaction walk began.
     thinned: bool,
 }
 
 impl IndexWriter {
-    /// An index without keys, of this group. A segment is full with so many entries, 2 to [`UNIT_ENTRIES_MAX`].
+    /// Creates an empty index. `unit_entries_max` is clamped to between 2 and [`UNIT_ENTRIES_MAX`].
     pub fn new(group: FeatureGroupId, unit_entries_max: usize) -> Self {
         let segments = Segments::new();
         let mut units = Numbers::default();
@@ -121,10 +121,10 @@ impl IndexWriter {
         }
     }
 
-    /// Makes the directory of an index without keys as large as so many will need, which come in the order of their hashes, as
-    /// those of a snapshot do. While all hashes begin alike splitting divides nothing, and the directory would not grow: the
-    /// segment would double in place, and half of all keys come to lie in one. So that chance does not bring more to a place
-    /// than fit, there is room for twice as many.
+    /// Sizes the directory of an empty index for `keys` keys that will arrive in hash order, as they do from a
+    /// snapshot. While all hashes share a prefix, a split cannot separate them. The segment would double instead of the
+    /// directory, and end up with half of all keys. The directory gets room for twice as many keys, so that random
+    /// variation does not overfill a segment.
     pub fn expect(&mut self, keys: u64, trash: &mut Trash) {
         assert_eq!((self.entries, self.segment_count), (0, 1), "keys are expected before the first has come");
         let depth = (keys * 2).div_ceil(self.unit_entries_max as u64).max(1).next_power_of_two().ilog2();
@@ -132,12 +132,12 @@ impl IndexWriter {
         self.replace_directory(Directory::new(depth, std::iter::repeat_n(place, 1 << depth)), trash);
     }
 
-    /// The readers' half.
+    /// The part that readers access.
     pub fn shared(&self) -> &Arc<Index> {
         &self.shared
     }
 
-    /// Bytes in memory, those of segments that wait for readers and of free ones among them.
+    /// Memory in bytes, including free and retired segments.
     pub fn bytes(&self) -> usize {
         let units = self.shared.segments.bytes(self.heads.len() as u32);
         let lists = vec_bytes(&self.heads) + self.units.list_bytes() + self.runs.capacity() * size_of::<Place>();
@@ -145,23 +145,22 @@ impl IndexWriter {
         units + lists + large + size_of_val(&*self.depths) + self.directory.bytes() + ARC_BYTES + size_of::<Index>()
     }
 
-    /// Bytes among them of segments that wait for readers, and of free ones.
+    /// The part of [`Self::bytes`] in free and retired segments.
     pub fn dead_bytes(&self) -> usize {
         (self.heads.len() - self.used_units) * UNIT_BYTES
     }
 
-    /// Where the key with this hash stands; `is` compares keys.
+    /// Finds the entry of a key. `matches` tells whether a candidate row has that key.
     pub fn find(&self, hash: u64, is: impl FnMut(u32) -> bool) -> Option<Found> {
         self.segment(hash).find(hash, is).map(|(slot, row)| Found { slot, row })
     }
 
-    /// Asks for the place of a hash to be brought near.
+    /// Prefetches the first index line of a hash.
     pub fn prefetch(&self, hash: u64) {
         self.segment(hash).prefetch(hash);
     }
 
-    /// Publishes the row of a key that was not there. `rehash` gives the hash of the key of a row; `generation` and
-    /// `shared_before` as in [`IndexWriter::replace`].
+    /// Publishes the row of a new key. See [`IndexWriter::replace`] for `generation` and `shared_before`.
     pub fn insert(
         &mut self,
         hash: u64,
@@ -180,8 +179,8 @@ impl IndexWriter {
         self.entries += 1;
     }
 
-    /// Publishes another row of a key that is there. Segments older than generation `shared_before` are part of a
-    /// snapshot: such a one is copied first, as of generation `generation`.
+    /// Publishes a new row for an existing key. A segment from before generation `shared_before` is shared with a
+    /// snapshot, so it is first replaced by a copy of generation `generation`.
     pub fn replace(
         &mut self,
         hash: u64,
@@ -195,9 +194,9 @@ impl IndexWriter {
         self.shared.segments.at(place).replace(found.slot, row);
     }
 
-    /// Takes entries out, which are given by ascending hash: each segment that has some is replaced by one without them.
-    /// Nothing is taken out of a segment in place, since a probe ends at the first empty slot; and a snapshot or a reader
-    /// that holds the old one goes on with it.
+    /// Removes entries, which must be sorted by hash, by replacing each affected segment. Entries cannot be removed in
+    /// place, because a probe ends at the first empty slot. Snapshots and readers that hold an old segment keep using
+    /// it.
     pub fn remove(&mut self, entries: &[(u64, u32)], rehash: impl Rehash, generation: u64, trash: &mut Trash) {
         debug_assert!(entries.is_sorted_by_key(|(hash, _)| *hash));
         let mut rest = entries;
@@ -220,7 +219,7 @@ impl IndexWriter {
         self.thinned |= !entries.is_empty();
     }
 
-    /// Takes a segment back that nobody looks at any more.
+    /// Frees a segment that no reader can still access.
     pub fn free(&mut self, place: Place) {
         match place.units_log2() {
             0 => self.units.give_back(place.first()),
@@ -229,10 +228,10 @@ impl IndexWriter {
         self.trim_runs();
     }
 
-    /// Gives units back that lie in a row for large segments which are no more.
+    /// Breaks up free multi-unit ranges until there are no more of them than large segments.
     fn trim_runs(&mut self) {
         while self.runs.len() > self.large.len() {
-            // The oldest first: those of segments that have grown since.
+            // The oldest go first, because they come from segments that have grown since.
             let run = self.runs.pop_front().expect("there are more than none");
             run.units().for_each(|unit| self.units.give_back(unit));
         }
@@ -241,18 +240,18 @@ impl IndexWriter {
         }
     }
 
-    /// Puts a row number into all slots of a segment, for models: nobody may see it.
+    /// For loom models: overwrites all entries of a segment with a row number that no reader may see.
     #[cfg(all(test, loom))]
     pub fn spoil(&self, place: Place, row: u32) {
         (0..self.head(place).used as usize).for_each(|slot| self.shared.segments.at(place).replace(slot, row));
     }
 
-    /// All segments, in the order of their hashes, each once.
+    /// All segments in hash order, each once.
     pub fn places(&self) -> impl Iterator<Item = Place> {
         self.places_and_entries().map(|(place, _)| place)
     }
 
-    /// The same, each with its first entry of the directory.
+    /// Like [`Self::addrs`], with each segment's first directory entry.
     fn places_and_entries(&self) -> impl Iterator<Item = (Place, usize)> {
         let mut at = 0;
         std::iter::from_fn(move || {
@@ -263,7 +262,7 @@ impl IndexWriter {
         })
     }
 
-    /// The segments that have hashes of a range, in their order, each once.
+    /// The segments that overlap an inclusive hash range, in hash order, each once.
     pub fn places_between(&self, first: u64, last: u64) -> impl Iterator<Item = Place> {
         let mut next = Some(first).filter(|first| *first <= last);
         std::iter::from_fn(move || {
@@ -275,13 +274,13 @@ impl IndexWriter {
         })
     }
 
-    /// The segment that a hash leads to, and the lowest hash that leads to the next one, if there is a next one.
+    /// Returns the segment of a hash, and the first hash of the next segment, if any.
     pub fn place_from(&self, hash: u64) -> (Place, Option<u64>) {
         let place = self.place(hash);
         (place, last_hash(hash, self.depth(place)).checked_add(1))
     }
 
-    /// Bits of hash that all keys of a segment share.
+    /// The length in bits of the hash prefix that all keys of a segment share.
     pub fn depth(&self, place: Place) -> u32 {
         self.head(place).depth
     }
@@ -307,7 +306,7 @@ impl IndexWriter {
         &mut self.heads[place.first() as usize]
     }
 
-    /// Entries with which a segment of so many units, as a power of two, is full.
+    /// The capacity of a segment with `1 << units_log2` units.
     fn entries_max(&self, units_log2: u32) -> usize {
         self.unit_entries_max << units_log2
     }
@@ -316,16 +315,16 @@ impl IndexWriter {
         self.head(place).used as usize >= self.entries_max(place.units_log2())
     }
 
-    /// The size of a segment for so many of the entries of `old`, and one more if they are not all of a full one: what is left
-    /// of a large one may fit a smaller one.
+    /// The smallest segment size that holds `entries` entries and one more, but at most the size of `old`. The
+    /// remainder of a large segment may fit in a smaller one.
     fn units_log2_for(&self, entries: usize, old: Place) -> u32 {
         let fits = |size: &u32| entries < self.entries_max(*size);
         (0..old.units_log2()).find(fits).unwrap_or(old.units_log2())
     }
 
-    /// A segment without entries.
+    /// Allocates an empty segment.
     fn allocate(&mut self, units_log2: u32, head: Head) -> Place {
-        // One unit is what nearly all have.
+        // Almost all segments have one unit.
         let free = match units_log2 {
             0 => self.units.take(),
             _ => self.take_run(units_log2).map(Place::first),
@@ -336,7 +335,7 @@ impl IndexWriter {
             self.shared.segments.reserve(place);
             self.heads.resize(self.units.end() as usize, Head::default());
         }
-        // Memory that went back to the system, or could not, is given out again as if it were new.
+        // Always clear the units: even memory that was released may have kept its content.
         place.units().for_each(|unit| self.shared.segments.clear(unit));
         if units_log2 > 0 {
             self.large.insert(place);
@@ -348,14 +347,14 @@ impl IndexWriter {
         place
     }
 
-    /// The lowest units in a row that were a segment of this size.
+    /// Takes the lowest free multi-unit range of this size.
     fn take_run(&mut self, units_log2: u32) -> Option<Place> {
         let fits = self.runs.iter().enumerate().filter(|(_, run)| run.units_log2() == units_log2);
         let (at, _) = fits.min_by_key(|(_, run)| **run)?;
         self.runs.remove(at)
     }
 
-    /// Takes a segment out of use, which nobody who comes now can reach.
+    /// Retires a segment that new readers can no longer reach.
     fn retire(&mut self, place: Place, trash: &mut Trash) {
         self.depths[self.head(place).depth as usize] -= 1;
         self.used_units -= place.units().len();
@@ -366,12 +365,12 @@ impl IndexWriter {
         trash.push(Dead::Segment(self.group, place));
     }
 
-    /// Large segments stay where they are, as units in a row are seldom free; and so does what lies below them.
+    /// Compaction does not move large segments, because contiguous units are rarely free. Its boundary must stay above
+    /// them.
     fn keep_large(&mut self) {
         self.units.keep_below(self.large.last().map_or(0, |place| place.units().end));
     }
 
-    /// A segment of these entries.
     fn filled(&mut self, units_log2: u32, head: Head, entries: impl Iterator<Item = (u64, u32)>) -> Place {
         let place = self.allocate(units_log2, head);
         for (hash, row) in entries {
@@ -381,7 +380,7 @@ impl IndexWriter {
         place
     }
 
-    /// The segment of a hash, no part of a snapshot.
+    /// Returns the segment of a hash, after copying it if a snapshot shares it.
     fn own(&mut self, hash: u64, generation: u64, shared_before: u64, trash: &mut Trash) -> Place {
         let place = self.place(hash);
         let head = self.head(place);
@@ -391,7 +390,7 @@ impl IndexWriter {
         self.copy(hash, generation, trash)
     }
 
-    /// Puts a copy in the place of the segment of a hash.
+    /// Replaces the segment of a hash by a copy.
     fn copy(&mut self, hash: u64, generation: u64, trash: &mut Trash) -> Place {
         let place = self.place(hash);
         let copy = self.allocate(place.units_log2(), Head { generation, ..self.head(place) });
@@ -402,8 +401,8 @@ impl IndexWriter {
         copy
     }
 
-    /// Makes room for `hash`: its segment splits, or doubles if splitting would not divide it and the directory had to grow for
-    /// that.
+    /// Makes room for `hash` by splitting its segment. If that needs a larger directory, and either the split would not
+    /// separate the keys or the directory is at its limit, the segment doubles instead.
     fn grow(&mut self, hash: u64, rehash: &impl Rehash, generation: u64, trash: &mut Trash) {
         let old = self.place(hash);
         let depth = self.head(old).depth;
@@ -431,13 +430,13 @@ impl IndexWriter {
         self.retire(old, trash);
     }
 
-    /// Puts a segment in all entries that begin with its prefix of `hash`.
+    /// Points all directory entries for the segment's prefix of `hash` at the segment.
     fn put(&self, hash: u64, place: Place) {
         let depth = self.head(place).depth;
         let width = 1 << (self.directory.depth - depth);
         let first = prefix(hash, depth) * width;
         let entries = &self.directory.places[first..first + width];
-        // Release, after all that the segment has.
+        // Release: readers that see the address also see the segment's entries.
         entries.iter().for_each(|entry| entry.store(place.number(), Ordering::Release));
     }
 
@@ -451,8 +450,8 @@ impl IndexWriter {
         self.shared.directory.replace(self.directory.clone(), old.bytes(), trash);
     }
 
-    /// Asserts that every row is found where its hash leads, and that every unit is in use once, free once or waiting once;
-    /// `hash_of` gives the hash of the key of a row.
+    /// Asserts that every row is found by its hash, and that every unit is live, free or retired exactly once.
+    /// `hash_of` returns the hash of a row's key.
     pub fn check(&self, hash_of: impl Fn(u32) -> u64, trash: &Trash) {
         assert_eq!(self.directory.places.len(), 1 << self.directory.depth);
         assert_eq!(self.places().count(), self.segment_count);
@@ -505,7 +504,7 @@ mod tests {
 
     pub(super) const GROUP: FeatureGroupId = FeatureGroupId(1);
 
-    /// Takes back what nobody looks at.
+    /// Frees the retired segments that no reader holds.
     pub(super) fn collect(index: &mut IndexWriter, trash: &mut Trash) {
         trash.collect(|dead| {
             if let Dead::Segment(group, place) = dead {
@@ -552,7 +551,7 @@ mod tests {
 
     #[test]
     fn keys_that_come_in_the_order_of_their_hashes_are_spread_as_others_if_they_are_expected() {
-        // The second count would nearly fill the places of half as many, and more than fill some of them by chance.
+        // The second count would almost fill a directory of half the size, and overfill some of its segments by chance.
         for rows in [60_000_u32, 73_700] {
             let mut hashes: Vec<u64> = (0..rows).map(|row| index_hash(7, &row.to_le_bytes())).collect();
             hashes.sort_unstable();
@@ -587,7 +586,7 @@ mod tests {
         }
         assert!(ends.iter().all(|end| *end == ends[0]), "{ends:?}");
         assert_eq!(index.large.last().unwrap().units_log2(), large.units_log2());
-        // Without large segments there is nothing that units in a row are for.
+        // Free multi-unit ranges are dropped when no large segment is left.
         let gone: Vec<(u64, u32)> = (0..3_000).map(|row| (same(row), row)).collect();
         index.remove(&gone, same, 9, &mut trash);
         collect(&mut index, &mut trash);
@@ -627,7 +626,7 @@ mod tests {
             collect(&mut index, &mut trash);
             let all = index.heads.len();
             gone.iter().for_each(|&(hash, row)| index.insert(hash, row, hash_of, 4, 0, &mut trash));
-            // What has one unit finds the units that were free; larger ones double twice.
+            // One-unit segments reuse the free units. Larger ones double twice.
             let grown = index.heads.len() - all;
             assert!(grown <= if units(&old) == old.len() { 0 } else { 2 * units(&old) }, "{grown} units");
             index.check(hash_of, &trash);

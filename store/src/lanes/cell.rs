@@ -7,34 +7,34 @@ use super::epochs::Guard;
 use super::sync::{AtomicPtr, Ordering, last_pointer};
 use super::trash::{Dead, Retired, Trash};
 
-/// Holds one `Arc<T>`. A replaced value goes to the trash of the cell's epochs and lives until every guard of its time
-/// is gone.
+/// Holds one `Arc<T>`. A replaced value goes to the garbage queue of the cell's epochs, and lives until every guard
+/// that could have seen it is dropped.
 pub(crate) struct EpochCell<T> {
     pointer: AtomicPtr<T>,
     owned: PhantomData<Arc<T>>,
 }
 
 impl<T: Send + Sync + 'static> EpochCell<T> {
-    /// A cell with its first value.
     pub fn new(value: Arc<T>) -> Self {
         Self { pointer: AtomicPtr::new(Arc::into_raw(value).cast_mut()), owned: PhantomData }
     }
 
-    /// The value of this moment, or a later one. The guard must be of the partition that the cell belongs to.
+    /// Returns the current value. The guard must belong to the same partition as the cell.
     #[inline]
     pub fn load<'g>(&'g self, _guard: &'g Guard<'_>) -> &'g T {
         let pointer = self.pointer.load(Ordering::Acquire);
-        // SAFETY: the pointer comes from `Arc::into_raw` and the cell holds that count until `replace` hands it to the
-        // trash or the cell is dropped. It is not dropped during 'g, which borrows it. The trash gives the count up
-        // only after all guards that were there at the replacement are gone (module `epochs`), and a guard that came
-        // later cannot have loaded the old pointer. Acquire pairs with the release of `replace`.
+        // SAFETY: the pointer comes from `Arc::into_raw`, and the cell owns that count until `replace` moves it to the
+        // garbage queue or the cell is dropped. The cell is borrowed for 'g, so it is not dropped. The queue releases
+        // the count only after all guards that existed at the replacement are gone (see `epochs`), and a later guard
+        // cannot have loaded the old pointer. Acquire pairs with the release in `replace`.
         unsafe { &*pointer }
     }
 
-    /// Puts another value in place. For the one writer, who says how many bytes go with the old one.
+    /// Replaces the value. Only the single writer may call this. `old_bytes` is the memory that dropping the old value
+    /// frees.
     pub fn replace(&self, value: Arc<T>, old_bytes: usize, trash: &mut Trash) {
         let old = self.pointer.swap(Arc::into_raw(value).cast_mut(), Ordering::AcqRel);
-        // SAFETY: the pointer comes from `Arc::into_raw`, and the swap took it out of the cell, so its count is ours.
+        // SAFETY: the pointer comes from `Arc::into_raw`, and the swap removed it from the cell, so we own its count.
         let old = unsafe { Arc::from_raw(old.cast_const()) };
         trash.push(Dead::Memory(Box::new(Retired { memory: old, bytes: old_bytes })));
     }
@@ -43,8 +43,8 @@ impl<T: Send + Sync + 'static> EpochCell<T> {
 impl<T> Drop for EpochCell<T> {
     fn drop(&mut self) {
         let pointer = last_pointer(&mut self.pointer);
-        // SAFETY: `&mut self` shows that nobody borrows the cell, and the pointer with its count comes from
-        // `Arc::into_raw`; it is not used again.
+        // SAFETY: `&mut self` proves that the cell is not borrowed. The pointer and its count come from
+        // `Arc::into_raw`, and the pointer is not used again.
         unsafe { drop(Arc::from_raw(pointer.cast_const())) };
     }
 }

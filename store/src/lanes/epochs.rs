@@ -1,21 +1,21 @@
-//! Who may still be looking at memory that is out of use.
+//! Epoch-based reclamation: determines when no reader can still access retired memory.
 //!
-//! There is one writer. A reader writes the current epoch into a slot of its own before it follows any pointer or row
-//! number, and clears the slot when it has copied what it wanted. What the writer takes out of use it marks with the
-//! current epoch, then raises the epoch; it uses the memory again once every occupied slot shows a later epoch.
+//! There is one writer. A reader stores the current epoch in a slot of its own before it follows any pointer or row
+//! number, and clears the slot when it has finished copying. The writer tags whatever it retires with the current epoch
+//! and then advances the epoch. It reuses the memory once every occupied slot shows a later epoch.
 //!
-//! Why that is enough. Let the writer (1) unlink X, (2) mark it with epoch E, (3) store E + 1 as the current epoch with
-//! release, (4) run a SeqCst fence, (5) load all slots; and a reader (a) load the current epoch with acquire, (b) write
-//! it into its slot, (c) run a SeqCst fence, (d) follow pointers.
+//! To see why this is safe, let the writer (1) unlink X, (2) tag it with epoch E, (3) store E + 1 as the current epoch
+//! with release, (4) run a SeqCst fence and (5) load all slots. Let a reader (a) load the current epoch with acquire,
+//! (b) store it in its slot, (c) run a SeqCst fence and (d) follow pointers.
 //!
-//! - If (5) does not see (b), then the fence (4) precedes (c) in the one order of all SeqCst fences (had (c) come first,
-//!   (5) would see (b)), so (d) sees (1): the reader cannot reach X.
-//! - If (5) sees an epoch above E, the reader loaded it in (a) from a store after (1), so (d) sees (1) again.
-//! - If (5) sees E or less, the writer waits.
+//! - If (5) does not see (b), then (4) precedes (c) in the total order of SeqCst fences; otherwise (5) would see (b).
+//!   So (d) sees (1), and the reader cannot reach X.
+//! - If (5) sees an epoch above E, then (a) loaded it from a store after (1), so again (d) sees (1).
+//! - If (5) sees E or less, the writer defers reuse.
 //!
-//! The copies that a reader made happen before its slot is cleared with release, and (5) loads with acquire; taking a
-//! slot over is an AcqRel exchange, which passes the former holder's release on. So the writer's next use of the memory
-//! comes after those copies.
+//! A reader's copies happen before it clears its slot with release, and (5) loads with acquire. A slot is claimed with
+//! an AcqRel exchange, which carries the previous holder's release forward. The writer's next use of the memory
+//! therefore happens after those copies.
 
 use std::any::Any;
 use std::sync::{Arc, Mutex};
@@ -24,10 +24,10 @@ use super::sync::{AtomicU64, AtomicUsize, Ordering, fence, yield_now};
 use super::trash::Trash;
 use crate::memory::ARC_BYTES;
 
-/// Readers and snapshots of one partition at the same instant. A read holds its slot for microseconds and never waits
-/// while it does, so there are as many as threads run reads at once (one a core), and a snapshot holds one more. Were
-/// they all taken, the next reader would yield its thread until one is free. Models have two: what can happen grows with
-/// each slot that the writer looks at.
+/// The number of concurrent readers and snapshots per partition. A read holds its slot for microseconds and never
+/// blocks meanwhile, so one slot per reading thread (one per core) and one per snapshot are enough. If all are taken,
+/// the next reader yields its thread until one is free. Loom models have two, because each slot that the writer scans
+/// enlarges the state space.
 pub(crate) const READERS_MAX: usize = if cfg!(loom) { 2 } else { 128 };
 
 /// The [`Epochs::extra`] slots of new partitions.
@@ -40,11 +40,12 @@ pub fn reserve_readers(threads: usize) {
 
 const FREE: u64 = 0;
 
-/// A cache line of its own, so that threads do not slow each other down.
+/// Gives a value its own cache line, to avoid false sharing.
 #[repr(align(64))]
 struct Padded<T>(T);
 
-/// Slots in a line: two neighbours, of which a thread tries the even one first, and those of the thread that is 32 further.
+/// Slots per cache line: the pair of one thread, which tries the even slot first, and the pair of the thread whose
+/// number is 32 higher.
 const LINE_SLOTS: usize = 4;
 const LINES: usize = READERS_MAX.div_ceil(LINE_SLOTS);
 
@@ -53,21 +54,22 @@ const LINES: usize = READERS_MAX.div_ceil(LINE_SLOTS);
 pub(crate) struct Epochs {
     current: Padded<AtomicU64>,
     slots: [Padded<[AtomicU64; LINE_SLOTS]>; LINES],
-    /// Further slots for kept guards on large machines, numbered from [`READERS_MAX`].
+    /// Extra slots for cached readers on large machines, numbered from [`READERS_MAX`].
     extra: Box<[Padded<AtomicU64>]>,
     homes: AtomicUsize,
-    /// What waited for readers when the writer went away; goes with the last of them.
+    /// Retired memory that readers could still access when the writer was dropped. It is freed with the last reference
+    /// to the epochs.
     graveyard: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
 }
 
 impl Epochs {
-    /// Bytes in memory, behind an `Arc`.
+    /// The memory of this structure behind an `Arc`, in bytes.
     pub fn bytes(&self) -> usize {
         ARC_BYTES + size_of::<Self>() + size_of_val(&*self.extra)
     }
 
-    /// The epochs of one partition, and the writer's half. All cells that are read under a guard of these epochs must
-    /// be changed with this trash.
+    /// Creates the epochs of one partition and the writer's garbage queue. Every cell that is read under a guard of
+    /// these epochs must be replaced through this queue.
     pub fn new() -> (Arc<Self>, Trash) {
         Self::with_extra(EXTRA_SLOTS.load(Ordering::Relaxed))
     }
@@ -83,22 +85,23 @@ impl Epochs {
         (epochs.clone(), Trash::new(epochs))
     }
 
-    /// A slot to try first, another one for each caller.
+    /// Returns a slot to try first. Successive callers get different ones.
     pub fn home(&self) -> usize {
         self.homes.fetch_add(1, Ordering::Relaxed) % READERS_MAX
     }
 
-    /// Keeps everything that can be reached now from being used again while the guard lives.
+    /// Prevents the reuse of everything that is reachable now, until the guard is dropped.
     pub fn pin(&self, home: usize) -> Guard<'_> {
         Guard { epochs: self, slot: self.claim(home) }
     }
 
-    /// As [`Epochs::pin`], for as long as a snapshot takes.
+    /// Like [`Epochs::pin`], but the guard borrows nothing, so that a snapshot can keep it.
     pub fn pin_long(self: &Arc<Self>) -> LongGuard {
         LongGuard { slot: self.claim(self.home()), epochs: self.clone() }
     }
 
-    /// As [`Epochs::pin`] of each, with one fence for all. It never waits: `None` unless each has a free slot near its home.
+    /// Pins several partitions with a single fence. It never waits: it returns `None` unless each has a free slot near
+    /// the preferred one.
     pub fn pin_all<'a>(all: impl ExactSizeIterator<Item = (&'a Self, usize)>) -> Option<Vec<Guard<'a>>> {
         const NEAR: usize = 4;
         let mut guards = Vec::with_capacity(all.len());
@@ -109,8 +112,8 @@ impl Epochs {
         Some(guards)
     }
 
-    /// As [`Epochs::pin_all`], for a thread that keeps its guards while it pins others. It gets only even and extra slots, so that whoever waits
-    /// for a slot never waits for such a thread.
+    /// Like [`Epochs::pin_all`], for a thread that keeps its guards while it pins more. It takes only even and extra
+    /// slots, so a reader that waits for a slot never depends on such a thread.
     pub fn pin_kept<'a>(all: impl Iterator<Item = &'a Self>, thread: usize) -> Option<Vec<Guard<'a>>> {
         let slots = (thread..thread + READERS_MAX / 2).map(|at| at * 2);
         let slot = |epochs: &Self| {
@@ -124,7 +127,7 @@ impl Epochs {
         guards
     }
 
-    /// Asks for what a pin looks at.
+    /// Prefetches the memory that pinning accesses.
     #[inline]
     pub fn prefetch(&self, home: usize) {
         super::prefetch(&self.current);
@@ -149,7 +152,7 @@ impl Epochs {
         }
     }
 
-    /// Steps (a) and (b), with the first free one of these slots.
+    /// Performs steps (a) and (b) of the module's protocol, with the first free one of these slots.
     #[inline]
     fn occupy(&self, slots: impl Iterator<Item = usize>) -> Option<usize> {
         slots.map(|at| at % READERS_MAX).find(|at| self.try_occupy(*at))
@@ -172,12 +175,12 @@ impl Epochs {
         self.slot(slot).store(FREE, Ordering::Release);
     }
 
-    /// The current epoch, for the writer.
+    /// The current epoch. Only the writer may call this.
     pub(super) fn current(&self) -> u64 {
         self.current.0.load(Ordering::Relaxed)
     }
 
-    /// Raises the epoch; gives the lowest epoch that a reader holds. For the writer alone.
+    /// Advances the epoch and returns the lowest one that a reader holds, or `u64::MAX`. Only the writer may call this.
     pub(super) fn advance(&self) -> u64 {
         self.current.0.store(self.current() + 1, Ordering::Release);
         fence(Ordering::SeqCst);
@@ -191,14 +194,14 @@ impl Epochs {
     }
 }
 
-/// A reader's stay.
+/// Pins an epoch for a reader until it is dropped.
 pub(crate) struct Guard<'a> {
     epochs: &'a Epochs,
     slot: usize,
 }
 
 impl Guard<'_> {
-    /// Whether it is of these epochs.
+    /// Whether the guard belongs to these epochs.
     #[inline]
     pub fn is_of(&self, epochs: &Epochs) -> bool {
         std::ptr::eq(self.epochs, epochs)
@@ -212,7 +215,7 @@ impl Drop for Guard<'_> {
     }
 }
 
-/// A snapshot's stay.
+/// Pins an epoch for a snapshot until it is dropped.
 pub(crate) struct LongGuard {
     epochs: Arc<Epochs>,
     slot: usize,

@@ -1,29 +1,28 @@
-//! What the lanes and the index promise to readers beside the writer, as models for loom: each is run in every order
-//! that its threads can be scheduled in (the larger ones: with so many preemptions) and with every value that a load may
-//! give by the memory model. `.ci/models` runs them, in a build of their own.
+//! Loom models of the guarantees that the store gives to readers that run concurrently with the writer. Each model runs
+//! under every thread schedule (the larger ones with a bound on preemptions), and with every load result that the
+//! memory model allows. `.ci/models` runs them in a separate build.
 //!
-//! A thing that readers look at has a [`Witness`]. The writer touches it when it fills the thing and when it uses it
-//! again; loom fails if a look of a reader is not ordered after the one and before the other. So it is the order that
-//! is checked, and not only which values came out of it.
+//! Each object that readers access has an [`AccessCheck`]. The writer marks it as written when it fills or reuses the
+//! object. Loom fails unless every read is ordered after the one and before the other. The models therefore check the
+//! happens-before relation, not just the resulting values.
 //!
-//! What loom 0.7.3 sees, and what it does not:
+//! Limits of loom 0.7.3:
 //!
-//! - It has SeqCst fences, on which the epochs rest, and a model fails without either of the two. But a fence comes
-//!   after an earlier one together with all that was done before that one, which is more than C++20 promises: there,
-//!   two such fences order what they stand between on atomics alone. So a mistake could hide whose two sides both run
-//!   a fence; the sides of publishing a row do not. loom takes SeqCst loads and stores for AcqRel; there are none
-//!   here.
-//! - It runs a fence at once with the access before it; that of [`super::sync`] is an access by itself.
-//! - A load never gives a value that is stored later in the schedule (load buffering). That a relaxed word is
-//!   overwritten too early in no other way than that is told by its witness.
-//! - It knows the last seven values of an atomic; no atomic here is stored to more often while threads run.
-//! - The `Arc`s, what a slab reaches its segments by, and the `Mutex` of the graveyard are those of std, which order more than
-//!   loom is told of. So it is checked that a row can be read by what publishes its number, without their help. The end of a
-//!   snapshot, which the writer sees in the count of an `Arc`, is not checked.
+//! - It supports the SeqCst fences that the epochs rely on, and removing either fence fails a model. But it orders a
+//!   fence after everything that preceded an earlier fence, whereas C++20 orders only the atomic accesses around them.
+//!   It could therefore miss a bug in which both sides run a fence; publishing a row is not such a case. Loom treats
+//!   SeqCst loads and stores as AcqRel, but the store has none.
+//! - It runs a fence together with the preceding access, so [`crate::memory::sync`] gives each fence its own access.
+//! - It does not model load buffering: a load never returns a value that is stored later in the schedule. A relaxed
+//!   word that is overwritten too early in only that way is caught by its access check.
+//! - It remembers the last seven values of an atomic. No atomic here is stored more often while threads run.
+//! - The `Arc`s, a slab's segment pointers and the `Mutex` for orphaned memory come from std, and synchronize in ways
+//!   that loom does not see. The models thus show that publishing a row number is enough to make the row readable. They
+//!   do not check the end of a snapshot, which the writer detects from an `Arc` count.
 //!
-//! There are two slots for readers here, a slab begins with two rows, and a segment has one line, which is full with seven
-//! entries.
-#![allow(clippy::unwrap_used)] // a helper of a test may panic as the test may
+//! In this build, there are two reader slots, a slab starts with two rows, and an index segment is one line of at most
+//! seven entries.
+#![allow(clippy::unwrap_used)] // test helpers may panic, like the tests themselves
 
 use std::any::Any;
 use std::sync::Arc;
@@ -41,10 +40,10 @@ use crate::index::{Index, IndexWriter, Place, UNIT_ENTRIES_MAX};
 
 mod partition;
 
-/// Runs a model to its end; with `preemptions`, in those orders only that interrupt a running thread so often at most.
+/// Runs a model under all schedules, or under those with at most `preemptions` preemptions.
 fn explore(preemptions: Option<usize>, model: impl Fn() + Send + Sync + 'static) {
     let mut builder = loom::model::Builder::new();
-    // LOOM_MAX_PREEMPTIONS goes before.
+    // LOOM_MAX_PREEMPTIONS takes precedence.
     builder.preemption_bound = builder.preemption_bound.or(preemptions);
     let runs = Arc::new(AtomicUsize::new(0));
     let counted = runs.clone();
@@ -56,10 +55,10 @@ fn explore(preemptions: Option<usize>, model: impl Fn() + Send + Sync + 'static)
     println!("{} runs", runs.load(Ordering::Relaxed));
 }
 
-/// Stands for memory that is looked at and used again.
+/// Represents memory that is read and later reused. Loom reports a data race if a read and a write are not ordered.
 struct Witness(UnsafeCell<()>);
 
-// SAFETY: there is nothing in it to be shared; loom watches who comes by in which order.
+// SAFETY: the cell contains no data. Loom only records the order of the accesses.
 unsafe impl Sync for Witness {}
 
 impl Witness {
@@ -74,7 +73,7 @@ impl Witness {
     }
 }
 
-/// What a cell holds.
+/// The content of a cell.
 struct Held {
     number: u32,
     witness: Witness,
@@ -84,8 +83,8 @@ fn held(number: u32) -> Arc<Held> {
     Arc::new(Held { number, witness: Witness::new() })
 }
 
-/// A cell and its writer, which uses again what comes back to it. The memory itself is kept to the end, so that a
-/// mistake shows as a failure of the model.
+/// A cell and its writer, which reuses each value that it reclaims. The memory stays allocated to the end, so that a
+/// bug fails the model instead of causing undefined behavior.
 struct CellWriter {
     cell: Arc<EpochCell<Held>>,
     trash: Trash,
@@ -111,14 +110,14 @@ impl CellWriter {
         });
     }
 
-    /// Once all readers have left, all is used again.
+    /// Asserts that everything is reclaimed once all readers have left.
     fn finish(&mut self) {
         self.collect();
         assert_eq!(self.trash.iter().count(), 0, "nobody is left that it could wait for");
     }
 }
 
-/// Follows the cell so many times, each in a stay of its own.
+/// Spawns a reader that loads the cell `times` times, each under a new guard.
 fn look(epochs: &Arc<Epochs>, cell: &Arc<EpochCell<Held>>, times: usize) -> JoinHandle<()> {
     let (epochs, cell) = (epochs.clone(), cell.clone());
     thread::spawn(move || {
@@ -161,7 +160,7 @@ fn two_readers_that_want_one_slot_do_not_give_up_each_others_values() {
     });
 }
 
-/// Memory that is used again as soon as it is dropped.
+/// Memory that counts as reused as soon as it is dropped.
 struct Dropped(Arc<Witness>);
 
 impl Drop for Dropped {
@@ -192,22 +191,21 @@ fn what_waits_when_the_writer_goes_is_not_dropped_before_its_reader_has_left() {
     });
 }
 
-/// No row has this number: it is what stands in an empty slot, and what a segment is filled with that is used again.
+/// An invalid row number. Empty slots contain it, and reclaimed segments are poisoned with it.
 const NO_ROW: u32 = 0;
 const ROWS: usize = 9;
-/// The group whose rows these are.
 const GROUP: FeatureGroupId = FeatureGroupId(1);
 
-/// Rows that say whose they are, and the index over them; what readers have of a group.
+/// A minimal table as readers see it: self-identifying rows and an index over them.
 struct Table {
     epochs: Arc<Epochs>,
     index: Arc<Index>,
-    /// Two words to a row, both `entity * 100 + version`.
+    /// Each row has two words, both `entity * 100 + version`.
     rows: Slab,
     witnesses: [Witness; ROWS],
 }
 
-/// Entities that are both odd or both even have one hash, so that a reader comes across rows of others.
+/// Entities with the same parity have the same hash, so that readers encounter the rows of other entities.
 fn hash(entity: u64) -> u64 {
     entity << 63
 }
@@ -219,7 +217,7 @@ impl Table {
         self.rows.slot(row).word(0) / 100 == entity
     }
 
-    /// What a row says, all of it.
+    /// Reads a whole row and checks that it is not torn.
     fn word(&self, row: u32) -> u64 {
         assert_ne!(row, NO_ROW, "an entry before its row, or of a segment that is used again");
         let mut out = [0; 16];
@@ -238,7 +236,7 @@ impl Table {
         word % 100
     }
 
-    /// As a multi-get does it.
+    /// Looks up an entity as a multi-get does.
     fn read(&self, entity: u64) -> Option<u64> {
         let guard = self.epochs.pin(0);
         let segment = self.index.view(&guard).segment(hash(entity));
@@ -247,16 +245,16 @@ impl Table {
     }
 }
 
-/// The writer's half, as a group's writer does it.
+/// A minimal version of the real table writer.
 struct TableWriter {
     table: Arc<Table>,
     index: IndexWriter,
     trash: Trash,
     next_row: u32,
     free_rows: Vec<u32>,
-    /// Snapshots that have begun.
+    /// The number of snapshots started.
     snapshots: u64,
-    /// Directories that were out of use, to the end: a mistake shows as a failure of the model.
+    /// Reclaimed directories. They stay allocated, so that a bug fails the model instead of causing undefined behavior.
     kept: Vec<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -290,7 +288,7 @@ impl TableWriter {
         self.trash.push(Dead::Row(GROUP, found.row));
     }
 
-    /// Takes rows and segments back. Segments are filled with what no reader may see before they are used again.
+    /// Reclaims rows and segments. Segments are poisoned before they are reused.
     fn collect(&mut self) {
         self.trash.collect(|dead| match dead {
             Dead::Row(_, row) => self.free_rows.push(row),
@@ -377,7 +375,7 @@ fn a_reader_that_comes_late_and_one_that_stays_long_both_keep_their_rows() {
     });
 }
 
-/// Reads the segments of a snapshot, whose only entity is 2 in version 0, and ends it.
+/// Reads the segments of a snapshot, which must contain only entity 2 in version 0, and then ends the snapshot.
 fn read_snapshot(table: Arc<Table>, guard: LongGuard, segments: Vec<Place>) -> JoinHandle<()> {
     thread::spawn(move || {
         let rows: Vec<_> = segments.iter().flat_map(|place| table.index.rows(*place)).collect();
@@ -413,7 +411,7 @@ fn a_segment_that_was_copied_for_a_snapshot_is_not_used_again_under_a_reader() {
         let reader = writer.read(2, 2);
         writer.write(2, 1);
         writer.collect();
-        // The copy for the next one would be made where the first segment lay.
+        // The copy for the next snapshot would reuse the memory of the first segment.
         writer.snapshots += 1;
         writer.write(2, 2);
         writer.finish([reader]);
@@ -424,7 +422,7 @@ fn a_segment_that_was_copied_for_a_snapshot_is_not_used_again_under_a_reader() {
 fn a_row_is_found_all_the_time_while_its_segment_splits_and_the_directory_doubles() {
     explore(None, || {
         let mut writer = TableWriter::new();
-        // Seven are all that a segment takes. Every entity has the row of its number.
+        // Seven entries fill a segment. Each entity gets the row with its own number.
         (1..8).for_each(|entity| writer.write(entity, 0));
         let table = writer.table.clone();
         let reader = thread::spawn(move || {
@@ -442,7 +440,7 @@ fn a_row_is_found_all_the_time_while_its_segment_merges_and_those_that_were_are_
         let mut writer = TableWriter::new();
         (1..9).for_each(|entity| writer.write(entity, 0));
         writer.collect();
-        // One is left in each of the two segments.
+        // Leave one entry in each of the two segments.
         let table = writer.table.clone();
         let rehash = |row| hash(table.rows.slot(row).word(0) / 100);
         let mut gone: Vec<_> = (3..9).map(|row| (rehash(row), row)).collect();

@@ -1,6 +1,6 @@
-//! Mapped memory that is too small for huge pages of its own. Pieces of one size lie side by side, whichever partition they are of, and
-//! partitions fill at one pace. So they fill huge pages together, and the rows of many small partitions are read as fast as those of a
-//! large one.
+//! A process-wide pool for allocations that are too small for their own huge pages. Extents of one size are adjacent,
+//! whichever partition owns them. Partitions grow at similar rates, so they fill huge pages together, and many small
+//! partitions are read as fast as one large one.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,33 +11,36 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use memmap2::{MmapOptions, MmapRaw};
 
 pub(super) const PAGE_BYTES: usize = 4 << 10;
-/// Bytes of a huge page, and the alignment of words that are to lie in such: a mapping that begins elsewhere has none at its
+/// The size of a huge page, and the alignment of memory that should use them. An unaligned mapping gets none at its
 /// ends.
 pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
 const PAGES: usize = HUGE_PAGE_BYTES / PAGE_BYTES;
 
-/// Written pages with which a huge page of several plots becomes one: the last plots of partitions are seldom full. An eighth of it is
-/// then memory that no account has, at the most. That of a single plot must be full. A system that gives huge pages `always` does
-/// not wait for this.
+/// The number of written pages at which a range shared by several extents becomes a huge page. It is below 100% because
+/// a partition's last extent is rarely full, so up to an eighth of the huge page is unaccounted memory. The range of a
+/// single extent must be full. With transparent huge pages set to `always`, the kernel does not wait for this.
 const SHARED_PAGES_MIN: usize = PAGES / 8 * 7;
 
-/// Plots of a mapping, and its bytes unless a single plot has more. It is address space alone until it is written.
+/// The maximum number of extents in a region, and its maximum size unless a single extent is larger. A region takes
+/// only address space until it is written.
 const FIELD_PLOTS: usize = 64;
 const FIELD_BYTES_MAX: usize = 64 << 20;
 
-/// By the bytes of its plots: the mapping that has the next one, and how many it has given away. Where memory lies shows in no answer.
+/// For each extent size, the region to allocate from and the number of extents it has handed out. Addresses affect no
+/// results.
 static OPEN: Mutex<BTreeMap<usize, (Weak<Field>, usize)>> = Mutex::new(BTreeMap::new());
 
-/// A mapping for plots of one size. Each is given away once; it goes with the last of them.
+/// A mapping that is divided into extents of one size. Each is handed out once, and the mapping is dropped with the
+/// last of them.
 struct Field {
     map: MmapRaw,
-    /// Where its first huge page begins.
+    /// The offset of the first huge page boundary.
     start: usize,
     plots: usize,
     huge_pages: Mutex<Vec<Use>>,
 }
 
-/// What is written of a huge page.
+/// The written pages within one huge page range, and the number of extents that they belong to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Use {
     pages: usize,
@@ -45,12 +48,12 @@ struct Use {
     is_huge: bool,
 }
 
-/// Zeroed pages, which are backed with memory as they are first written.
+/// A range of zeroed pages, each of which takes physical memory when it is first written.
 pub(super) struct Plot {
     field: Arc<Field>,
-    /// Its pages among those of the field.
+    /// The page numbers within the region.
     pages: Range<usize>,
-    /// How many of them have been written, from the first on. The writer alone looks.
+    /// The number of leading pages that have been written. Only the writer accesses it.
     written: AtomicUsize,
 }
 
@@ -58,17 +61,18 @@ fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// 4 KiB, or a multiple of that.
+/// The system's page size, which is a multiple of 4 KiB.
 fn system_page_bytes() -> usize {
     #[cfg(target_os = "linux")]
-    // SAFETY: it reads a number, and has no conditions.
+    // SAFETY: `sysconf` has no preconditions.
     return usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux knows it");
     #[cfg(not(target_os = "linux"))]
     PAGE_BYTES
 }
 
 impl Field {
-    /// Counts so many more written pages of a huge page, and plots that have some there; whether it is to become one now.
+    /// Adds written pages, and the extents that newly have some, to a huge page range. Returns whether it should become
+    /// a huge page now.
     fn count(&self, huge_page: usize, pages: usize, plots: usize) -> bool {
         let used = &mut lock(&self.huge_pages)[huge_page];
         (used.pages, used.plots) = (used.pages + pages, used.plots + plots);
@@ -84,23 +88,24 @@ impl Field {
         Some(Self { map, start, plots, huge_pages: Mutex::new(vec![Use::default(); huge_pages]) })
     }
 
-    /// A wish about some pages: without it everything works, slower or with more memory.
+    /// Calls `madvise` and ignores errors, which only cost speed or memory.
     ///
     /// # Safety
-    /// What the advice does to their bytes is the caller's to answer for.
+    /// The caller is responsible for the effect of the advice on the content of the pages.
     #[cfg(target_os = "linux")]
     unsafe fn advise(&self, pages: Range<usize>, advice: libc::c_int) {
         assert!(self.start + pages.end * PAGE_BYTES <= self.map.len(), "pages {pages:?} are of this mapping");
         let first = self.map.as_mut_ptr().wrapping_add(self.start + pages.start * PAGE_BYTES);
-        // SAFETY: they are whole pages of our own mapping, as asserted; the rest is as above.
+        // SAFETY: the range consists of whole pages of our own mapping, as asserted. The caller vouches for the
+        // advice's effect.
         let _ = unsafe { libc::madvise(first.cast(), pages.len() * PAGE_BYTES, advice) };
     }
 }
 
 impl Plot {
-    /// `None` if the system maps nothing more.
+    /// Returns `None` if the system refuses a new mapping.
     pub fn new(bytes: usize) -> Option<Self> {
-        // Advice goes to whole pages of the system, and must never reach a neighbour.
+        // Advice applies to whole system pages, and must never reach a neighboring extent.
         let pages = bytes.next_multiple_of(system_page_bytes()) / PAGE_BYTES;
         let mut open = lock(&OPEN);
         let (last, given) = open.entry(pages * PAGE_BYTES).or_default();
@@ -116,13 +121,14 @@ impl Plot {
         Some(Self { field, pages: (*given - 1) * pages..*given * pages, written: AtomicUsize::new(0) })
     }
 
-    /// Its first byte.
+    /// The address of the first byte.
     pub fn first(&self) -> NonNull<u8> {
         let first = self.field.map.as_mut_ptr().wrapping_add(self.field.start + self.pages.start * PAGE_BYTES);
         NonNull::new(first).expect("a mapping has an address")
     }
 
-    /// Its first so many bytes are written, or about to be. Pages that are full with that become a huge one, which costs a copy of them.
+    /// Records that the first `bytes` bytes are written or about to be. A range that becomes full is collapsed into a
+    /// huge page, which copies it.
     #[inline]
     pub fn fill(&self, bytes: usize) {
         let (before, pages) = (self.written.load(Ordering::Relaxed), bytes.div_ceil(PAGE_BYTES).min(self.pages.len()));
@@ -135,11 +141,11 @@ impl Plot {
         self.written.store(new.end, Ordering::Relaxed);
         for (huge_page, pages, is_first) in self.by_huge_page(new) {
             if self.field.count(huge_page, pages, is_first.into()) {
-                /// Since Linux 6.1; not every C library names it.
+                /// Available since Linux 6.1, but not defined by every C library.
                 #[cfg(target_os = "linux")]
                 const MADV_COLLAPSE: libc::c_int = 25;
                 #[cfg(target_os = "linux")]
-                // SAFETY: neither addresses nor bytes change.
+                // SAFETY: this advice changes neither addresses nor content.
                 unsafe {
                     self.field.advise(huge_page * PAGES..(huge_page + 1) * PAGES, MADV_COLLAPSE);
                 }
@@ -147,10 +153,11 @@ impl Plot {
         }
     }
 
-    /// Gives the pages back that lie wholly behind the first so many bytes: they read as zero, and take memory when they are written again.
+    /// Releases the pages that are entirely after the first `bytes` bytes. They then read as zero, and take memory
+    /// again when written.
     ///
     /// # Safety
-    /// They are reached as atomics alone: it is as if another thread had stored zeros.
+    /// The pages must be accessed only as atomics, because the effect is that of another thread storing zeros.
     pub unsafe fn release(&self, bytes: usize) {
         let kept = (bytes.next_multiple_of(system_page_bytes()) / PAGE_BYTES).min(self.pages.len());
         for (huge_page, pages, is_first) in self.by_huge_page(kept..self.written.fetch_min(kept, Ordering::Relaxed)) {
@@ -158,13 +165,15 @@ impl Plot {
             *used = Use { pages: used.pages - pages, plots: used.plots - usize::from(is_first), is_huge: false };
         }
         #[cfg(target_os = "linux")]
-        // SAFETY: the mapping is private and anonymous, and these pages are of this plot alone; the rest is as above.
+        // SAFETY: the mapping is private and anonymous, and these pages belong only to this extent. The caller
+        // guarantees that zeroing them is sound.
         unsafe {
             self.field.advise(self.pages.start + kept..self.pages.end, libc::MADV_DONTNEED);
         }
     }
 
-    /// The huge pages that some of its pages lie in; how many lie in each, and whether its first one there is among them.
+    /// Splits some of the extent's pages by huge page. Yields the huge page number, the page count, and whether they
+    /// include the extent's first page in that huge page.
     fn by_huge_page(&self, own: Range<usize>) -> impl Iterator<Item = (usize, usize, bool)> {
         let (mut at, end) = (self.pages.start + own.start, self.pages.start + own.end);
         std::iter::from_fn(move || {
@@ -177,11 +186,12 @@ impl Plot {
 
 impl Drop for Plot {
     fn drop(&mut self) {
-        // SAFETY: nobody reaches them any more.
+        // SAFETY: the extent is being dropped, so nothing accesses its pages any more.
         unsafe { self.release(0) };
-        // A system that gives huge pages `always` would fill them again for the sake of a neighbour.
+        // With transparent huge pages set to `always`, the kernel would populate these pages again when a neighbor is
+        // used.
         #[cfg(target_os = "linux")]
-        // SAFETY: neither addresses nor bytes change.
+        // SAFETY: this advice changes neither addresses nor content.
         unsafe {
             self.field.advise(self.pages.clone(), libc::MADV_NOHUGEPAGE);
         }

@@ -1,10 +1,10 @@
-//! An array of slots of one width that grows by segments: 64 slots as a rule, then 128, 256 and so on. Nothing ever moves,
-//! so a reader that knows a slot number needs nothing else; half of the largest size is reserved address space at worst,
-//! which the system backs with memory only as slots are first written ([`Words`]).
+//! An array of fixed-width slots that grows by segments: usually 64 slots, then 128, 256 and so on. Slots never move,
+//! so a reader needs only a slot number. Up to half of the capacity is unused address space, which takes no physical
+//! memory until it is written ([`Words`]).
 //!
-//! The words are relaxed atomics. The writer fills a slot, then publishes its number with a release store elsewhere
-//! (the index); a reader that loads the number with acquire sees the whole slot. A slot is filled again only after the
-//! epochs have shown that nobody can be reading it.
+//! The words are relaxed atomics. The writer fills a slot and then publishes its number with a release store in the
+//! index. A reader that loads the number with acquire sees the whole slot. A slot is rewritten only after the epochs
+//! have shown that no reader can access it.
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicPtr;
@@ -15,22 +15,22 @@ use super::sync::{AtomicU64, Ordering};
 use super::wide;
 use super::words::Words;
 
-/// 64 x (2^27 - 1) slots: more than a u32 can name.
+/// Enough for 64 x (2^27 - 1) slots, which is more than a u32 can address.
 const SEGMENTS: usize = 27;
 const WORD: usize = 8;
 
-/// How a slab takes memory.
+/// The allocation policy of a slab.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Growth {
-    /// Slots of the first segment, as a power of two.
+    /// The base 2 logarithm of the number of slots in the first segment.
     pub first_slots_log2: u32,
-    /// From so many bytes on a segment lies in huge pages, if the system grants them.
+    /// Segments of at least this size use huge pages, if the system grants them.
     pub huge_bytes_min: usize,
 }
 
 impl Growth {
-    /// As columns and values do. What stays unused of the last huge page is an eighth of the least segment at worst. (Models
-    /// pay for every word that there is.)
+    /// The policy for column groups and arena values. The unused part of the last huge page is at most an eighth of the
+    /// smallest such segment. Loom models start smaller, because their cost grows with every atomic.
     pub const OF_VALUES: Self =
         Self { first_slots_log2: if cfg!(loom) { 1 } else { 6 }, huge_bytes_min: 8 * HUGE_PAGE_BYTES };
 }
@@ -40,20 +40,21 @@ impl Growth {
 pub(crate) struct Slab {
     words: usize,
     growth: Growth,
-    /// The first word of each segment, null before there is one: all that a reader needs to know of it. (Of std in models,
-    /// too, as the segments are: what they go through is who publishes a slot's number.)
+    /// The address of each segment's first word, or null before it is allocated. Readers need nothing else. These are
+    /// std atomics even under loom, so that the models must rely on the ordering that publishing a slot number
+    /// provides.
     firsts: [AtomicPtr<AtomicU64>; SEGMENTS],
-    /// What they lie in. Boxed, as a partition has many slabs, and most of them few segments.
+    /// Owns the memory. Boxed, because a partition has many slabs and most have few segments.
     segments: [OnceLock<Box<Words>>; SEGMENTS],
 }
 
 impl Slab {
-    /// An empty slab for values, whose slots have `bytes` bytes, a multiple of 8.
+    /// Creates an empty slab with slots of `bytes` bytes, a multiple of 8.
     pub fn new(bytes: usize) -> Self {
         Self::growing(bytes, Growth::OF_VALUES)
     }
 
-    /// The same, which takes its memory in another way.
+    /// Like [`Self::new`], with another allocation policy.
     pub fn growing(bytes: usize, growth: Growth) -> Self {
         assert!(bytes > 0 && bytes.is_multiple_of(WORD), "a slot of {bytes} bytes is not whole words");
         Self {
@@ -64,12 +65,12 @@ impl Slab {
         }
     }
 
-    /// Bytes of a slot.
+    /// The size of a slot in bytes.
     pub fn stride(&self) -> usize {
         self.words * WORD
     }
 
-    /// Gives all slots up to `slot` their memory; to be called before the first write to a slot.
+    /// Allocates all slots up to and including `slot`. It must be called before the first write to a slot.
     pub fn reserve(&self, slot: u32) {
         let (segment, offset) = self.growth.locate(slot);
         if let Some(words) = self.segments[segment].get() {
@@ -82,12 +83,12 @@ impl Slab {
             let slots = 1 << (self.growth.first_slots_log2 as usize + at);
             let words = || Box::new(Words::zeroed(slots * self.words, self.growth.huge_bytes_min));
             let words = self.segments[at].get_or_init(words);
-            // Release: the words are zero before they can be reached.
+            // Release: readers that see the pointer also see the zeroed words.
             self.firsts[at].store(words.as_ptr().cast_mut(), Ordering::Release);
         }
     }
 
-    /// Bytes of its segments' memory once the first so many slots have been written.
+    /// The memory used once the first `slots` slots have been written, in bytes.
     pub fn bytes(&self, slots: u32) -> usize {
         let mut bytes = 0;
         for (at, words) in self.segments.iter().enumerate() {
@@ -98,8 +99,8 @@ impl Slab {
         bytes
     }
 
-    /// Gives the memory of the slots in `slots` back, the highest that were ever written: nobody reads them, and they are
-    /// reserved again before they are written. What shares a page with a lower slot stays.
+    /// Releases the memory of `slots`, which must be the highest ones written. No reader may access them, and they must
+    /// be reserved again before their next write. A page shared with a lower slot is kept.
     pub fn release(&self, slots: std::ops::Range<u32>) {
         if slots.is_empty() {
             return;
@@ -114,7 +115,7 @@ impl Slab {
         }
     }
 
-    /// Fills a slot from its first byte on. The rest of the last word becomes zero, further words stay.
+    /// Writes the start of a slot. The rest of the last word written becomes zero, and later words are unchanged.
     pub fn write(&self, slot: u32, bytes: &[u8]) {
         let words = self.words_of(slot);
         assert!(bytes.len() <= words.len() * WORD, "{} bytes into a slot of {}", bytes.len(), words.len() * WORD);
@@ -140,7 +141,7 @@ impl Slab {
         bytes.len() <= self.stride() && self.slot(slot).equals(0, bytes)
     }
 
-    /// Asks for these bytes of a slot to be brought near, or for as many as are worth it.
+    /// Prefetches a byte range of a slot, up to [`PREFETCH_BYTES_MAX`].
     #[inline]
     pub fn prefetch(&self, slot: u32, offset: usize, bytes: usize) {
         let bytes = bytes.clamp(1, PREFETCH_BYTES_MAX);
@@ -148,7 +149,7 @@ impl Slab {
         self.slot(slot).prefetch(offset / WORD, last);
     }
 
-    /// Asks for what tells where its first million slots lie.
+    /// Prefetches the base pointers for about the first million slots.
     #[inline]
     pub fn prefetch_firsts(&self) {
         prefetch(&self.words);
@@ -156,65 +157,61 @@ impl Slab {
         prefetch(&self.firsts[13]);
     }
 
-    /// A slot, to look into.
     #[inline]
     pub fn slot(&self, slot: u32) -> Slot<'_> {
         Slot { words: self.words_of(slot) }
     }
 
-    /// The words of a slot. They are the caller's to order, who loads and stores them by itself.
+    /// The words of a slot. The caller chooses the memory ordering of its loads and stores.
     #[inline]
     pub fn words_of(&self, slot: u32) -> &[AtomicU64] {
         let (segment, offset) = self.growth.locate(slot);
-        // Acquire: as the store of it is a release.
+        // Acquire pairs with the release in `reserve`.
         let first = self.firsts[segment].load(Ordering::Acquire);
         assert!(!first.is_null(), "a slot is reserved before its number is given away");
-        // SAFETY: a segment that is there has all slots that `locate` places in it, each of so many words, and stays as long
-        // as `self`. They are reached by shared references alone.
+        // SAFETY: an allocated segment contains all slots that `locate` maps to it, each of `self.words` words, and
+        // lives as long as `self`. The words are accessed only through shared references.
         unsafe { std::slice::from_raw_parts(first.add(offset * self.words), self.words) }
     }
 }
 
-/// One slot. Places in it are in bytes, and need not be those of words; what lies beyond its end panics.
+/// A read-only view of one slot. Offsets are in bytes and need not be aligned. Access beyond the end panics.
 #[derive(Clone, Copy)]
 pub(crate) struct Slot<'a> {
     words: &'a [AtomicU64],
 }
 
 impl<'a> Slot<'a> {
-    /// One without bytes.
     pub const EMPTY: Self = Self { words: &[] };
 
-    /// A slot of these words.
     pub(super) fn of(words: &'a [AtomicU64]) -> Self {
         Self { words }
     }
 
-    /// All of its words.
     #[inline]
     pub(super) fn words(self) -> &'a [AtomicU64] {
         self.words
     }
 
-    /// The word at a place, counted in words.
+    /// Loads word number `at`.
     #[inline]
     pub fn word(self, at: usize) -> u64 {
         self.words[at].load(Ordering::Relaxed)
     }
 
-    /// Asks for the lines of the words `first` to `last` to be brought near.
+    /// Prefetches the words from `first` to `last`, inclusive.
     #[inline]
     pub fn prefetch(self, first: usize, last: usize) {
         prefetch_all(&self.words[first..=last]);
     }
 
-    /// Copies `out.len()` bytes from `offset` on.
+    /// Copies `out.len()` bytes, starting at `offset`.
     #[inline]
     pub fn copy(self, offset: usize, out: &mut [u8]) {
         wide::copy(self.words, offset, out);
     }
 
-    /// The same, word by word.
+    /// Like [`Self::copy`], with one atomic load per word.
     pub(super) fn copy_by_words(self, offset: usize, out: &mut [u8]) {
         let (mut at, shift) = (offset / WORD, (offset % WORD) as u32 * 8);
         let (whole, rest) = out.as_chunks_mut::<WORD>();
@@ -227,19 +224,20 @@ impl<'a> Slot<'a> {
         }
     }
 
-    /// The `count` bytes from a place within a word on, and others behind them.
+    /// Loads `count` bytes, starting `shift` bits into word `at`. The higher bytes of the result are unspecified.
     #[inline]
     fn word_from(self, at: usize, shift: u32, count: usize) -> u64 {
         let low = self.word(at) >> shift;
-        // The next word is read only if the bytes reach into it. A shift by 64, for a whole word, would be no shift.
+        // The next word is read only if the bytes extend into it. It is shifted twice, because a single shift by 64
+        // would overflow.
         if count * 8 > 64 - shift as usize { low | self.word(at + 1) << 1 << (63 - shift) } else { low }
     }
 
-    /// Whether these bytes stand at `offset`.
+    /// Whether the slot contains these bytes at `offset`.
     #[inline(always)]
     pub fn equals(self, offset: usize, bytes: &[u8]) -> bool {
         if let (Some(first), Some(last), ..=16) = (bytes.first_chunk(), bytes.last_chunk(), bytes.len()) {
-            // Two words that overlap: keys, as a rule.
+            // Most keys have 8 to 16 bytes, which two overlapping words cover.
             let end = offset + bytes.len() - WORD;
             return wide::eight(self.words, offset) == u64::from_le_bytes(*first)
                 && wide::eight(self.words, end) == u64::from_le_bytes(*last);
@@ -247,7 +245,7 @@ impl<'a> Slot<'a> {
         self.equals_by_words(offset, bytes)
     }
 
-    /// The same, word by word.
+    /// Like [`Self::equals`], with one atomic load per word.
     fn equals_by_words(self, offset: usize, bytes: &[u8]) -> bool {
         let (at, shift) = (offset / WORD, (offset % WORD) as u32 * 8);
         let (whole, rest) = bytes.as_chunks::<WORD>();
@@ -258,29 +256,29 @@ impl<'a> Slot<'a> {
             && (rest.is_empty() || self.word_from(at + whole.len(), shift, rest.len()) & mask == word_of_few(rest))
     }
 
-    /// Eight bytes from `offset` on.
+    /// Loads eight bytes, starting at `offset`.
     pub(super) fn eight_by_words(self, offset: usize) -> u64 {
         self.word_from(offset / WORD, (offset % WORD) as u32 * 8, WORD)
     }
 }
 
-/// Fewer bytes than a word has, the first of it: a call of the C library's copy costs more than they do.
+/// Copies the first `out.len()` bytes of a word, fewer than eight. A call to `memcpy` would cost more than the copy.
 #[inline]
 pub(crate) fn copy_few(out: &mut [u8], word: u64) {
     let count = out.len();
-    // Two halves that overlap where the bytes are not as many.
+    // Four to seven bytes are two overlapping 4-byte stores.
     if let Some(first) = out.first_chunk_mut() {
         *first = (word as u32).to_le_bytes();
         *out.last_chunk_mut().expect("as long as the first") = ((word >> ((count - 4) * 8)) as u32).to_le_bytes();
     } else if count > 0 {
-        // Up to three: first, middle and last, which may be the same.
+        // One to three bytes are the first, middle and last byte, which may coincide.
         for at in [0, count / 2, count - 1] {
             out[at] = (word >> (at * 8)) as u8;
         }
     }
 }
 
-/// The word that fewer bytes than it has are the first of; the others are zero.
+/// Zero-extends fewer than eight bytes to a little-endian word.
 #[inline]
 fn word_of_few(bytes: &[u8]) -> u64 {
     let four = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
@@ -290,16 +288,16 @@ fn word_of_few(bytes: &[u8]) -> u64 {
     }
 }
 
-/// Four lines; the hardware's own prefetcher sees the pattern after that.
+/// Four cache lines. After those, the hardware prefetcher recognizes the pattern.
 const PREFETCH_BYTES_MAX: usize = 256;
 
 impl Growth {
-    /// How many slots are in the segments before this one.
+    /// The number of slots in all earlier segments.
     fn slots_before(self, segment: usize) -> u64 {
         (1 << (self.first_slots_log2 as usize + segment)) - (1 << self.first_slots_log2)
     }
 
-    /// The segment of a slot, and its place there.
+    /// Returns the segment of a slot and the slot's position in it.
     #[inline]
     fn locate(self, slot: u32) -> (usize, usize) {
         let at = u64::from(slot) + (1 << self.first_slots_log2);

@@ -1,5 +1,5 @@
-//! The atomics of all that readers look at beside the writer: those of std, and in a build with `--cfg loom` those of loom, whose
-//! models (`models.rs`) go through the orders in which threads can run and the values that a load may give.
+//! The atomics for all data that readers and the writer share. They come from std, or from loom in a build with `--cfg
+//! loom`, so that the models in `src/models` can explore thread schedules and load results.
 
 #[cfg(loom)]
 pub(crate) use loom::sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ pub(crate) use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, AtomicU64, At
 #[cfg(not(loom))]
 pub(crate) use std::thread::yield_now;
 
-/// The pointer of a cell that nobody else can reach. loom checks that all that was done with it came before.
+/// Reads a pointer with exclusive access. Loom checks that all other accesses happened before.
 #[inline]
 pub(super) fn last_pointer<T>(pointer: &mut AtomicPtr<T>) -> *mut T {
     #[cfg(loom)]
@@ -28,16 +28,17 @@ loom::lazy_static! {
     static ref FENCES: AtomicUsize = AtomicUsize::new(0);
 }
 
-/// A fence that loom may turn to another thread before. By itself it runs a fence at once with the access that comes
-/// first, and takes two fences in one order only if nothing else makes it try both. So all of them have one access in
-/// common, which is relaxed and tells nobody what the fences do not.
+/// A fence before which loom can switch threads. Loom normally runs a fence together with the preceding access, and
+/// tries only one order of two fences unless something else makes them conflict. All fences therefore access one shared
+/// counter. The access is relaxed, so it adds no synchronization.
 #[cfg(loom)]
 pub(crate) fn fence(order: Ordering) {
     FENCES.fetch_add(1, Ordering::Relaxed);
     loom::sync::atomic::fence(order);
 }
 
-/// What fences have in common is there before the first thread is: its making would order who makes it before others.
+/// Initializes the fence counter before any thread starts. Lazy initialization would order the initializing thread
+/// before the others.
 #[cfg(all(test, loom))]
 pub(super) fn prepare_fences() {
     FENCES.load(Ordering::Relaxed);

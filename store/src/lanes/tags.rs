@@ -1,23 +1,21 @@
-//! The tags of a line of the index, looked at together: by SSE2, which every x86_64 has, and elsewhere in two words.
+//! Compares all tags of an index line at once: with SSE2 on x86_64, and as two words elsewhere.
 //!
-//! A tag is a byte: 0 for an empty slot, else the top bit and 7 bits of hash. Twelve are looked at. In the four bytes that
-//! follow each slot has a mark, two more bits of hash: of entries of one line that are not of the key, one in 128 has its tag,
-//! and one in 512 its mark as well. Each of them costs a row that is looked at for nothing.
+//! A tag is one byte: 0 for an empty slot, and otherwise the top bit plus 7 hash bits. A line has twelve tags. The next
+//! four bytes hold a mark for each slot, which is two more hash bits. One in 128 entries for other keys matches the
+//! tag, and one in 512 also matches the mark. Each false match costs a wasted row access.
 
-/// Slots of a line.
 pub(crate) const LINE_SLOTS: usize = 12;
-/// Words of a line that hold tags and marks.
+/// The number of words in a line that hold tags and marks.
 pub(crate) const TAG_WORDS: usize = 2;
 
-/// A bit for each slot of a line.
+/// A bitmap with one bit per slot of a line.
 pub(crate) type Slots = u32;
-/// All of them.
 pub(crate) const ALL_SLOTS: Slots = (1 << LINE_SLOTS) - 1;
 
-/// Bits of a hash that choose neither the line, in a segment of up to 2^30 of them, nor the segment, by a directory of up to 2^25: those
-/// are the bits from 7 on, and the highest.
+/// The position of the mark's bits in the hash. They overlap neither the bits that select the line (up to 30, starting
+/// at bit 7) nor those that select the segment (up to the top 25).
 const MARK_SHIFT: u32 = 37;
-/// Where the marks begin in the second word.
+/// The bit offset of the marks in the second word.
 const MARKS_AT: u32 = 32;
 
 #[cfg(not(target_arch = "x86_64"))]
@@ -25,19 +23,17 @@ pub(crate) use portable::{matching, used};
 #[cfg(target_arch = "x86_64")]
 pub(crate) use sse2::{matching, used};
 
-/// The tag of a hash.
 #[inline]
 pub(crate) fn tag(hash: u64) -> u8 {
     0x80 | hash as u8 & 0x7f
 }
 
-/// Whether a slot has the mark of the hash.
 #[inline]
 pub(crate) fn has_mark(tags: [u64; TAG_WORDS], slot: usize, hash: u64) -> bool {
     (tags[1] >> (MARKS_AT + 2 * slot as u32) ^ hash >> MARK_SHIFT) & 3 == 0
 }
 
-/// The tags and marks of a line with those of the hash in a slot that was empty.
+/// Returns the tag words with the hash's tag and mark added to an empty slot.
 pub(crate) fn with_entry(mut tags: [u64; TAG_WORDS], slot: usize, hash: u64) -> [u64; TAG_WORDS] {
     tags[slot / 8] |= u64::from(tag(hash)) << (slot % 8 * 8);
     tags[1] |= (hash >> MARK_SHIFT & 3) << (MARKS_AT + 2 * slot as u32);
@@ -52,21 +48,21 @@ mod sse2 {
 
     #[inline]
     fn vector(tags: [u64; TAG_WORDS]) -> __m128i {
-        // SAFETY: SSE2 is part of every x86_64.
+        // SAFETY: every x86_64 CPU has SSE2.
         unsafe { _mm_set_epi64x(tags[1] as i64, tags[0] as i64) }
     }
 
     /// The slots in use.
     #[inline]
     pub fn used(tags: [u64; TAG_WORDS]) -> Slots {
-        // SAFETY: as above.
+        // SAFETY: every x86_64 CPU has SSE2.
         unsafe { _mm_movemask_epi8(vector(tags)) as Slots & ALL_SLOTS }
     }
 
     /// The slots whose tag is `tag`.
     #[inline]
     pub fn matching(tags: [u64; TAG_WORDS], tag: u8) -> Slots {
-        // SAFETY: as above.
+        // SAFETY: every x86_64 CPU has SSE2.
         let equal = unsafe { _mm_movemask_epi8(_mm_cmpeq_epi8(vector(tags), _mm_set1_epi8(tag as i8))) };
         equal as Slots & ALL_SLOTS
     }
@@ -82,7 +78,7 @@ mod portable {
     /// The slots in use.
     #[inline]
     pub fn used(tags: [u64; TAG_WORDS]) -> Slots {
-        // The product moves bit 8 n to bit 56 + n, and no other there.
+        // The multiplication moves bit 8n to bit 56 + n, and puts no other bit in the top byte.
         let of_word = |tags: u64| ((tags & HIGH) >> 7).wrapping_mul(0x0102_0408_1020_4080) >> 56;
         (of_word(tags[0]) | of_word(tags[1]) << 8) as Slots & ALL_SLOTS
     }
@@ -90,8 +86,8 @@ mod portable {
     /// The slots whose tag is `tag`.
     #[inline]
     pub fn matching(tags: [u64; TAG_WORDS], tag: u8) -> Slots {
-        // A tag in use has its top bit, as `tag` has: so the sum of the other bits with 0x7f reaches the top bit where they
-        // differ, and cannot reach beyond it.
+        // Used tags and `tag` all have their top bit set. Adding 0x7f to the low seven bits of the difference sets the
+        // top bit exactly if they differ, and never carries into the next byte.
         let equal = |tags: u64| {
             let difference = tags ^ (LOW * u64::from(tag));
             !((difference & !HIGH) + !HIGH) & tags & HIGH

@@ -1,4 +1,4 @@
-//! What is out of use and waits for its last readers.
+//! Deferred reclamation: retired objects wait here until no reader can access them.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -10,34 +10,33 @@ use super::epochs::Epochs;
 use crate::arena::ArenaRef;
 use crate::index::Place;
 
-/// A thing out of use.
+/// A retired object.
 pub(crate) enum Dead {
-    /// A row number of a group.
+    /// A row number of a table.
     Row(FeatureGroupId, u32),
     /// A value or key in the arena.
     Value(ArenaRef),
-    /// A segment of the index of a group.
+    /// A segment of a table's index.
     Segment(FeatureGroupId, Place),
-    /// A directory, a table of groups.
+    /// A heap object: an index directory or a table list.
     Memory(Box<Retired>),
 }
 
-/// Memory out of use.
 pub(crate) struct Retired {
     pub memory: Arc<dyn Any + Send + Sync>,
-    /// What goes with it when it is dropped; 0 if that is counted elsewhere.
+    /// The bytes freed by dropping it, or 0 if they are counted elsewhere.
     pub bytes: usize,
 }
 
-/// The writer's half of the [`Epochs`]: things out of use, oldest first.
+/// The writer's side of the [`Epochs`]: retired objects with their epochs, oldest first.
 pub(crate) struct Trash {
     epochs: Arc<Epochs>,
     queue: VecDeque<(u64, Dead)>,
-    /// Bytes of retired memory that waits, with the boxes around it.
+    /// The size of the queued [`RetiredMemory`], including its boxes.
     memory_bytes: usize,
 }
 
-/// Room that the queue keeps when it has become short again.
+/// The capacity up to which the queue is never shrunk.
 const QUEUE_KEPT: usize = 4_096;
 
 impl Trash {
@@ -45,13 +44,14 @@ impl Trash {
         Self { epochs, queue: VecDeque::new(), memory_bytes: 0 }
     }
 
-    /// Takes a thing that no reader can reach from now on.
+    /// Retires an object that new readers can no longer reach.
     pub fn push(&mut self, dead: Dead) {
         self.memory_bytes += dead.memory_bytes();
         self.queue.push_back((self.epochs.current(), dead));
     }
 
-    /// Hands out what no reader can be looking at any more. One scan of the readers' slots, so once per command.
+    /// Passes everything that no reader can still access to `reuse`. It scans all reader slots, so call it once per
+    /// command.
     pub fn collect(&mut self, mut reuse: impl FnMut(Dead)) {
         if self.queue.is_empty() {
             return;
@@ -62,23 +62,23 @@ impl Trash {
             self.memory_bytes -= dead.memory_bytes();
             reuse(dead);
         }
-        // A long snapshot leaves a long queue behind, once.
+        // A long snapshot makes the queue grow temporarily.
         if self.queue.capacity() > QUEUE_KEPT && self.queue.len() < self.queue.capacity() / 4 {
             self.queue.shrink_to(self.queue.len() * 2);
         }
     }
 
-    /// Bytes of retired memory that waits.
+    /// The size of the queued heap objects in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 
-    /// Bytes of the list itself.
+    /// The size of the queue itself in bytes.
     pub fn list_bytes(&self) -> usize {
         self.queue.capacity() * size_of::<(u64, Dead)>()
     }
 
-    /// What waits, for the accounts.
+    /// The queued objects, for accounting and checks.
     pub fn iter(&self) -> impl Iterator<Item = &Dead> {
         self.queue.iter().map(|(_, dead)| dead)
     }
@@ -94,7 +94,7 @@ impl Dead {
 }
 
 impl Drop for Trash {
-    /// Readers may outlive the writer: what they could be looking at goes with the last of them.
+    /// Readers can outlive the writer, so the epochs take over the memory that they may still access.
     fn drop(&mut self) {
         let memory = self.queue.drain(..).filter_map(|(_, dead)| match dead {
             Dead::Memory(retired) => Some(retired.memory),

@@ -1,10 +1,13 @@
-//! Copies out of relaxed atomics, more than a word at a time.
+//! Copies bytes out of relaxed atomics, more than one word at a time.
 //!
-//! The compiler makes of a loop over atomics what is written there: a load and a store for each word. x86_64 loads two words at
-//! once, and from any byte on; and a relaxed load asks for no order that it would not keep. So the load is an instruction by
-//! itself ([`opaque`]), which the compiler knows nothing of: to it this is code that reads the words in some order, as relaxed
-//! loads do. Elsewhere and in models they are loaded one by one ([`by_words`]). AddressSanitizer does not see into instructions
-//! either: `.ci/asan` runs the tests both ways, once for the loads and once for the stores.
+//! The compiler does not vectorize a loop over atomics: it emits one load and one store per word. But x86_64 can load
+//! two words at once from any byte offset, and such a load provides all the ordering that relaxed loads need. The loads
+//! are therefore inline assembly ([`opaque`]). The compiler treats that as code that reads the words in some order, as
+//! relaxed loads would.
+//!
+//! Other architectures and the loom models load one word at a time ([`by_words`]). AddressSanitizer cannot see into
+//! assembly either, so `.ci/asan` runs the tests both ways: word by word to check the loads, and with assembly to check
+//! the stores.
 
 use super::slab::Slot;
 use super::sync::AtomicU64;
@@ -14,19 +17,19 @@ use by_words as how;
 #[cfg(all(target_arch = "x86_64", not(loom), not(by_words)))]
 use opaque as how;
 
-/// Copies `out.len()` bytes from byte `offset` of these words on; panics if there are not so many.
+/// Copies `out.len()` bytes, starting at byte `offset` of `words`. Panics if they are out of bounds.
 #[inline]
 pub(super) fn copy(words: &[AtomicU64], offset: usize, out: &mut [u8]) {
     check(words, offset, out.len());
-    // SAFETY: the words have so many bytes there, and `out` is as long.
+    // SAFETY: `check` has verified the source range, and the destination is exactly `out`.
     unsafe { how::copy(words, offset, out.as_mut_ptr(), out.len()) };
 }
 
-/// Eight bytes from byte `offset` of these words on; panics if there are not so many.
+/// Loads eight bytes, starting at byte `offset` of `words`. Panics if they are out of bounds.
 #[inline]
 pub(super) fn eight(words: &[AtomicU64], offset: usize) -> u64 {
     check(words, offset, size_of::<u64>());
-    // SAFETY: the words have eight bytes there.
+    // SAFETY: `check` has verified that these eight bytes are in bounds.
     unsafe { how::eight(words, offset) }
 }
 
@@ -36,24 +39,23 @@ fn check(words: &[AtomicU64], offset: usize, bytes: usize) {
     assert!(end <= bytes_of(words), "bytes {offset} to {end} of {}", bytes_of(words));
 }
 
-/// Bytes of words, whatever their atomics are made of.
+/// The logical size of the words in bytes. Under loom, the atomics themselves are larger.
 #[inline]
 fn bytes_of(words: &[AtomicU64]) -> usize {
     words.len() * size_of::<u64>()
 }
 
-/// Some bytes of a slot that a row has, too.
+/// A byte range to copy from a slot into a response row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Copied {
-    /// The first byte in the slot.
+    /// The offset in the slot.
     pub from: u32,
-    /// How many.
     pub bytes: u32,
-    /// The first byte in the row.
+    /// The offset in the row.
     pub to: u32,
 }
 
-/// What of a slot goes where in a row: places that are checked once, and not again for each row.
+/// The ranges to copy from a slot into a row. Their bounds are checked once, instead of for every row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Copies {
     slot_bytes: usize,
@@ -62,7 +64,7 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// These, out of slots and into rows of so many bytes; panics if one is not within them.
+    /// Panics if a range exceeds a slot of `slot_bytes` or a row of `row_bytes`.
     pub fn new(slot_bytes: usize, row_bytes: usize, all: impl Iterator<Item = Copied>) -> Self {
         let all: Box<[_]> = all.collect();
         for &Copied { from, bytes, to } in &all {
@@ -75,13 +77,13 @@ impl Copies {
         Self { slot_bytes, row_bytes, all }
     }
 
-    /// The same, if there is one alone.
+    /// Returns the faster equivalent if there is exactly one range.
     pub fn single(&self) -> Option<Single> {
         let [copied] = *self.all else { return None };
         Some(Single { slot_bytes: self.slot_bytes, row_bytes: self.row_bytes, copied })
     }
 
-    /// Copies out of one slot; panics if it or the row is not as long as was said.
+    /// Copies the ranges from one slot. Panics if the slot or row size differs from the one given to [`Self::new`].
     #[inline(always)]
     pub fn run(&self, slot: Slot<'_>, row: &mut [u8]) {
         let (words, bytes) = (slot.words(), row.len());
@@ -89,13 +91,14 @@ impl Copies {
         assert!(is_as_said, "a slot of {} bytes, a row of {bytes}: {self:?}", bytes_of(words));
         let row = row.as_mut_ptr();
         for &Copied { from, bytes, to } in &self.all {
-            // SAFETY: `new` has seen that these are places of a slot and a row of these lengths.
+            // SAFETY: `new` checked that each range is within a slot and a row of these sizes, which were just
+            // asserted.
             unsafe { how::copy(words, from as usize, row.add(to as usize), bytes as usize) };
         }
     }
 }
 
-/// [`Copies`] of one piece, which a loop over rows has at hand.
+/// A [`CopyList`] with one range, which a loop over rows can keep in registers.
 #[derive(Clone, Copy)]
 pub(crate) struct Single {
     slot_bytes: usize,
@@ -104,44 +107,46 @@ pub(crate) struct Single {
 }
 
 impl Single {
-    /// As [`Copies::run`].
+    /// Like [`CopyList::run`].
     #[inline(always)]
     pub fn run(self, slot: Slot<'_>, row: &mut [u8]) {
         let words = slot.words();
         let is_as_said = bytes_of(words) == self.slot_bytes && row.len() == self.row_bytes;
         assert!(is_as_said, "a slot of {} bytes, a row of {}", bytes_of(words), row.len());
         let Copied { from, bytes, to } = self.copied;
-        // SAFETY: `Copies::new` has seen that this is a place of a slot and a row of these lengths.
+        // SAFETY: `CopyList::new` checked that the range is within a slot and a row of these sizes, which were just
+        // asserted.
         unsafe { how::copy(words, from as usize, row.as_mut_ptr().add(to as usize), bytes as usize) };
     }
 }
 
-/// Words are loaded as what they are.
+/// The portable implementation, with one atomic load per word.
 #[cfg_attr(all(target_arch = "x86_64", not(loom), not(by_words)), allow(dead_code))]
 mod by_words {
     use super::{AtomicU64, Slot};
 
-    /// Copies so many bytes.
+    /// Copies `bytes` bytes, starting at byte `offset` of `words`.
     ///
     /// # Safety
-    /// The words have so many from `offset` on, and those at `to` are there, initialised and the caller's alone.
+    /// The source range must be within `words`. The `bytes` bytes at `to` must be valid, initialized and exclusive to
+    /// the caller.
     pub unsafe fn copy(words: &[AtomicU64], offset: usize, to: *mut u8, bytes: usize) {
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that the destination is valid, initialized and exclusive.
         let out = unsafe { std::slice::from_raw_parts_mut(to, bytes) };
         Slot::of(words).copy_by_words(offset, out);
     }
 
-    /// Eight bytes.
+    /// Loads eight bytes, starting at byte `offset` of `words`.
     ///
     /// # Safety
-    /// None that is needed here.
+    /// There are no requirements. The function is unsafe only to match the other implementation.
     pub unsafe fn eight(words: &[AtomicU64], offset: usize) -> u64 {
         Slot::of(words).eight_by_words(offset)
     }
 }
 
-/// Loads that the compiler knows nothing of. All read bytes of atomics, which other threads may store to meanwhile: they load
-/// what is there, as relaxed loads of the words would, and the compiler takes them for no access of its own that could race.
+/// Loads in inline assembly. They read atomics that other threads may store to concurrently. They return what relaxed
+/// loads of those words could return, and the compiler does not treat them as non-atomic accesses that could race.
 #[cfg(all(target_arch = "x86_64", not(loom), not(by_words)))]
 mod opaque {
     use std::arch::asm;
@@ -149,17 +154,17 @@ mod opaque {
 
     use super::AtomicU64;
 
-    /// Bytes of a vector.
+    /// The size of a vector in bytes.
     const WIDE: usize = 16;
-    /// Bytes of a cache line.
+    /// The size of a cache line in bytes.
     const LINE: usize = 64;
 
     /// # Safety
-    /// The bytes at `from` are of atomics that are there.
+    /// The 16 bytes at `from` must be within live atomics.
     #[inline(always)]
     unsafe fn wide(from: *const u8) -> __m128i {
         let bytes;
-        // SAFETY: as above, and a vector may lie anywhere.
+        // SAFETY: the caller guarantees that the bytes are readable, and `movdqu` needs no alignment.
         unsafe {
             asm!("movdqu {}, [{}]", lateout(xmm_reg) bytes, in(reg) from, options(nostack, preserves_flags, readonly))
         };
@@ -167,11 +172,11 @@ mod opaque {
     }
 
     /// # Safety
-    /// As of [`wide`].
+    /// The 64 bytes at `from` must be within live atomics.
     #[inline(always)]
     unsafe fn line(from: *const u8) -> [__m128i; 4] {
         let (a, b, c, d);
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that the bytes are readable, and `movdqu` needs no alignment.
         unsafe {
             asm!(
                 "movdqu {a}, [{from}]",
@@ -190,21 +195,21 @@ mod opaque {
     }
 
     /// # Safety
-    /// As of [`wide`].
+    /// The 8 bytes at `from` must be within live atomics.
     #[inline(always)]
     unsafe fn word(from: *const u8) -> u64 {
         let bytes;
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that the bytes are readable, and `mov` needs no alignment.
         unsafe { asm!("mov {}, [{}]", lateout(reg) bytes, in(reg) from, options(nostack, preserves_flags, readonly)) };
         bytes
     }
 
     /// # Safety
-    /// As of [`wide`].
+    /// The 4 bytes at `from` must be within live atomics.
     #[inline(always)]
     unsafe fn four(from: *const u8) -> u32 {
         let bytes;
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that the bytes are readable, and `mov` needs no alignment.
         unsafe {
             asm!("mov {:e}, [{}]", lateout(reg) bytes, in(reg) from, options(nostack, preserves_flags, readonly))
         };
@@ -212,35 +217,36 @@ mod opaque {
     }
 
     /// # Safety
-    /// As of [`wide`].
+    /// The byte at `from` must be within a live atomic.
     #[inline(always)]
     unsafe fn one(from: *const u8) -> u8 {
         let byte: u32;
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that the byte is readable.
         unsafe {
             asm!("movzx {:e}, byte ptr [{}]", lateout(reg) byte, in(reg) from, options(nostack, preserves_flags, readonly))
         };
         byte as u8
     }
 
-    /// Eight bytes.
+    /// Loads eight bytes, starting at byte `offset` of `words`.
     ///
     /// # Safety
-    /// The words have so many from `offset` on.
+    /// The eight bytes must be within `words`.
     #[inline(always)]
     pub unsafe fn eight(words: &[AtomicU64], offset: usize) -> u64 {
-        // SAFETY: as above.
+        // SAFETY: the caller guarantees that the bytes are within `words`, which is borrowed.
         unsafe { word(words.as_ptr().cast::<u8>().add(offset)) }
     }
 
-    /// Copies so many bytes. What is not a whole number of vectors, words or halves of them ends with one that overlaps the one
-    /// before.
+    /// Copies `bytes` bytes, starting at byte `offset` of `words`. If the size is not a multiple of the load width, the
+    /// last load overlaps the previous one.
     ///
     /// # Safety
-    /// The words have so many from `offset` on, and those at `to` are the caller's alone.
+    /// The source range must be within `words`. The `bytes` bytes at `to` must be writable and exclusive to the caller.
     #[inline(always)]
     pub unsafe fn copy(words: &[AtomicU64], offset: usize, to: *mut u8, bytes: usize) {
-        // SAFETY: all places are within the bytes, as can be seen at each.
+        // SAFETY: each branch and loop condition keeps its accesses within the first `bytes` bytes of the source and
+        // the destination, which the caller guarantees to be valid. No access needs alignment.
         unsafe {
             let from = words.as_ptr().cast::<u8>().add(offset);
             if bytes >= WIDE {
@@ -300,7 +306,7 @@ mod tests {
         for bytes in 0..SLOT_BYTES {
             for from in [0, 1, 7, 8, 13].into_iter().filter(|from| from + bytes <= SLOT_BYTES) {
                 let mut rows = [const { [0x55; SLOT_BYTES + 4] }; 2];
-                // SAFETY: the slot has so many bytes there, and the rows have, too.
+                // SAFETY: the filter keeps the range within the slot, and each row has room for it at offset 2.
                 unsafe {
                     how::copy(slab.slot(1).words(), from, rows[0].as_mut_ptr().add(2), bytes);
                     by_words::copy(slab.slot(1).words(), from, rows[1].as_mut_ptr().add(2), bytes);

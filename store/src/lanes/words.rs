@@ -1,4 +1,4 @@
-//! Zeroed words that many threads read and one writes.
+//! Allocates zeroed atomic words, which one thread writes and many read.
 
 use std::ops::Deref;
 use std::ptr::NonNull;
@@ -8,42 +8,42 @@ use memmap2::{MmapMut, MmapOptions};
 use super::plots::{HUGE_PAGE_BYTES, PAGE_BYTES, Plot};
 use super::sync::AtomicU64;
 
-/// From here on memory comes from the system itself, not from the heap: pages of it that were never written are none. (The
-/// heap of the C library does the same with what is larger than this.)
+/// Allocations of at least this size are mapped instead of taken from the heap, so that unwritten pages take no memory.
+/// The C library's allocator uses the same threshold.
 const MAPPED_BYTES_MIN: usize = 128 << 10;
 
-/// Bytes of a cache line, and the alignment of words on the heap.
+/// The size of a cache line, and the alignment of words on the heap.
 const LINE_BYTES: usize = 64;
 const WORD_BYTES: usize = size_of::<AtomicU64>();
 
-/// Zeroed words, the first at the start of a cache line. They are backed with memory as they are first written.
+/// Zeroed words that start at a cache line boundary. Mapped ones take physical memory only when they are first written.
 pub(super) struct Words {
     first: NonNull<AtomicU64>,
     count: usize,
     memory: Memory,
 }
 
-/// What words lie in, until they go.
+/// The allocation that backs the words.
 enum Memory {
-    /// A boxed slice that was leaked, with room to begin at a line.
+    /// A leaked boxed slice, with padding for alignment to a cache line.
     Heap(NonNull<[AtomicU64]>),
-    /// Of the system, in small pages until they are full.
+    /// Part of a shared mapping, which uses small pages until they are full.
     Plot(Plot),
-    /// Of the system, in huge pages, which begin so many bytes behind the start of the mapping.
-    #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // there are none
+    /// A separate mapping with huge pages, which begin at offset `start`.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // huge pages are only used on Linux
     Huge { map: MmapMut, start: usize },
 }
 
-// SAFETY: `first` and `memory` point to memory that belongs to this alone and that may change threads as any allocation does,
-// and all that can be reached through a shared reference are atomics.
+// SAFETY: `first` and `memory` point to memory that this value owns exclusively and that, like any allocation, can move
+// between threads. A shared reference gives access only to atomics.
 unsafe impl Send for Words {}
-// SAFETY: as above.
+// SAFETY: a shared reference gives access to the memory only as atomics.
 unsafe impl Sync for Words {}
 
 impl Words {
-    /// So many words, all zero; from `huge_bytes_min` on in huge pages if the system grants them. Random rows of a table of
-    /// gigabytes miss the translation caches at each row with pages of 4 KiB; pages of 2 MiB take that away. Up to a page of
-    /// them stays unused at the end of what was written.
+    /// Allocates `count` zeroed words. From `huge_bytes_min` on, it uses huge pages if the system grants them. With 4
+    /// KiB pages, every random row access in a table of gigabytes misses the TLB, which 2 MiB pages avoid. Up to one
+    /// huge page is wasted after the last written word.
     pub fn zeroed(count: usize, huge_bytes_min: usize) -> Self {
         let bytes = count * WORD_BYTES;
         let mapped = match bytes {
@@ -51,15 +51,15 @@ impl Words {
             _ if cfg!(target_os = "linux") && bytes >= huge_bytes_min => Self::huge(count),
             _ => Plot::new(bytes).map(|plot| Self { first: plot.first().cast(), count, memory: Memory::Plot(plot) }),
         };
-        // A system that maps nothing more refuses the heap, too; that then says so.
+        // If mapping fails, the heap allocation will fail too and report the error.
         mapped.unwrap_or_else(|| Self::heap(count))
     }
 
     fn huge(count: usize) -> Option<Self> {
-        // Whole pages, and room to begin at the border of one where the system does not do that by itself.
+        // Round up to whole huge pages, and add one for alignment in case the system does not align the mapping.
         let bytes = (count * WORD_BYTES).next_multiple_of(HUGE_PAGE_BYTES) + HUGE_PAGE_BYTES;
         let mut map = MmapOptions::new().len(bytes).map_anon().ok()?;
-        // A wish: without it everything works, slower.
+        // This is only advice. If it fails, access is slower but still correct.
         #[cfg(target_os = "linux")]
         let _ = map.advise(memmap2::Advice::HugePage);
         let start = map.as_mut_ptr().align_offset(HUGE_PAGE_BYTES);
@@ -75,10 +75,10 @@ impl Words {
         #[cfg(not(loom))]
         let words = {
             let words = Box::<[AtomicU64]>::new_zeroed_slice(room);
-            // SAFETY: an AtomicU64 has the representation of a u64, for which all bits zero is a value.
+            // SAFETY: `AtomicU64` has the representation of `u64`, for which all zero bits are a valid value.
             NonNull::from(Box::leak(unsafe { words.assume_init() }))
         };
-        // Those of loom are larger and made one by one.
+        // Loom's atomics are larger and must be constructed individually.
         #[cfg(loom)]
         let words = NonNull::from(Box::leak((0..room).map(|_| AtomicU64::new(0)).collect::<Box<[_]>>()));
         let start = words.cast::<AtomicU64>().align_offset(LINE_BYTES).min(room - count);
@@ -87,8 +87,8 @@ impl Words {
         Self { first, count, memory: Memory::Heap(words) }
     }
 
-    /// Bytes of memory once the first so many words have been written: all of a slice of the heap; of a mapping the pages
-    /// up to there, as if every wish for huge pages were granted.
+    /// The memory used once the first `written` words have been written, in bytes. A heap allocation counts in full. A
+    /// mapping counts up to the last written page, assuming that requests for huge pages are granted.
     pub fn bytes(&self, written: usize) -> usize {
         match &self.memory {
             Memory::Heap(words) => words.len() * WORD_BYTES,
@@ -97,7 +97,7 @@ impl Words {
         }
     }
 
-    /// The first so many words are written, or about to be.
+    /// Records that the first `words` words are written or about to be.
     #[inline]
     pub fn fill(&self, words: usize) {
         if let Memory::Plot(plot) = &self.memory {
@@ -105,21 +105,21 @@ impl Words {
         }
     }
 
-    /// Gives the pages back that lie wholly behind the first so many words: they read as zero, and take memory when they are
-    /// written again. Memory of the heap stays.
+    /// Releases the pages that are entirely after the first `kept` words. They then read as zero, and take memory again
+    /// when written. Heap memory is not released.
     pub fn release(&self, kept: usize) {
         if let Memory::Plot(plot) = &self.memory {
-            // SAFETY: they are atomics, and whoever calls has seen that nobody reads them.
+            // SAFETY: the words are accessed only as atomics, and the caller has ensured that no reader needs them.
             unsafe { plot.release(self.bytes(kept)) };
         }
         #[cfg(target_os = "linux")]
         if let Memory::Huge { map, start } = &self.memory {
             let end = start + self.bytes(kept);
             if end < map.len() {
-                // SAFETY: the mapping is private and anonymous, and no file or other mapping shares its pages; so all that
-                // happens is that words behind `end`, a border of pages within the mapping, become zero, as if another
-                // thread had stored that. They are atomics, and whoever calls has seen that nobody reads them.
-                // A wish, as huge pages are: a system that keeps the pages has lost nothing.
+                // SAFETY: the mapping is private and anonymous, so no file or other mapping shares its pages. The only
+                // effect is that the words after `end`, a page boundary within the mapping, become zero, as if another
+                // thread had stored zeros. They are atomics, and the caller has ensured that no reader needs them.
+                // Errors are ignored, because keeping the pages is harmless.
                 let _ = unsafe { map.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, end, map.len() - end) };
             }
         }
@@ -129,7 +129,7 @@ impl Words {
 impl Drop for Words {
     fn drop(&mut self) {
         if let Memory::Heap(words) = self.memory {
-            // SAFETY: this is the slice that `heap` leaked, and nobody borrows it any more.
+            // SAFETY: this is the slice that `heap` leaked, and it is no longer borrowed.
             drop(unsafe { Box::from_raw(words.as_ptr()) });
         }
     }
@@ -140,9 +140,9 @@ impl Deref for Words {
 
     #[inline]
     fn deref(&self) -> &[AtomicU64] {
-        // SAFETY: `first` is the start of `count` words, in a mapping or a leaked slice that lives as long as `self`, and
-        // aligned (a mapping to a page). They are initialised: an anonymous mapping is zero bytes. All access is through
-        // shared references to atomics; nobody makes an exclusive one.
+        // SAFETY: `first` points to `count` aligned words in a mapping or leaked slice that lives as long as `self`.
+        // They are initialized, because both kinds of allocation are zeroed. All access is through shared references to
+        // atomics, and no exclusive reference is ever created.
         unsafe { std::slice::from_raw_parts(self.first.as_ptr(), self.count) }
     }
 }

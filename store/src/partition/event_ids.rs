@@ -11,7 +11,7 @@ use super::{Partition, fits};
 use crate::Command;
 
 impl Partition {
-    /// The time of a batch's newest event that its key may have counted and forgotten. Cold rows are not examined.
+    /// The time of a batch's newest event that its key may have counted and forgotten. Only hydrated rows are examined.
     pub fn newest_forgotten(&self, batch: &RowBatch) -> Option<i64> {
         let rows = self.find_events(batch, |state, events, row| {
             state.is_unchecked(events, row, self.time_us) && !state.starts_after(batch.event_time(row))
@@ -19,7 +19,8 @@ impl Partition {
         rows.into_iter().map(|row| batch.event_time(row)).max()
     }
 
-    /// Whether a batch may repeat an event that the generation of its copy does not have. Cold rows are not examined.
+    /// Whether a batch may repeat an event that the generation of its copy does not have. Only hydrated rows are
+    /// examined.
     pub fn repeats_uncopied(&self, batch: &RowBatch, copy: &RowBatch) -> bool {
         let now_us = self.time_us;
         let repeats = self.find_events(batch, |state, events, row| state.check_id(events, row, now_us) != IdCheck::New);

@@ -1,4 +1,4 @@
-//! The log entry from which on snapshots hold no erased values.
+//! Applies a purge command, after which new snapshots contain no erased values.
 
 use stoa_protocol::{FeatureGroupId, LogIndex, MapVersion};
 

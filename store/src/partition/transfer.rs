@@ -1,4 +1,4 @@
-//! Commands of a split or merge, applied.
+//! Applies the steps of a split or merge.
 
 use stoa_protocol::limits::WRITER_SESSIONS_MAX;
 use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
@@ -21,7 +21,7 @@ impl Partition {
         done.map_or_else(Outcome::Refused, Outcome::Transferred)
     }
 
-    /// Takes in the rows that an import puts others in the place of.
+    /// Hydrates the rows that an import replaces.
     pub(super) fn thaw_imported(&mut self, import: &Import) -> Result<(), RestoreError> {
         let Some(writer) = self.groups.get_mut(&import.group) else { return Ok(()) };
         let keys: Vec<&[u8]> = writer.rows_of(import).unwrap_or_default().iter().map(|row| row.key).collect();

@@ -1,4 +1,4 @@
-//! The frame of a chunk: what it is, and a checksum over that and the rest.
+//! The frame around each snapshot chunk: format version, kind, length and checksum.
 
 use bytes::Bytes;
 use stoa_protocol::limits::{GROUP_FEATURES_MAX, KEY_BYTES_MAX, ROW_FIXED_BYTES_MAX, VALUE_BYTES_MAX};
@@ -8,39 +8,39 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::restore::RestoreError;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"SSN1");
-/// The latest format. Format 1, whose chunks are numbered and which has no table, is read and not written.
+/// The latest format. Format 1, which has numbered chunks and no chunk list, is read but no longer written.
 const VERSION: u16 = 4;
-/// The latest that programs of before cluster version 7 read.
+/// The latest format that releases before cluster version 7 can read.
 const VERSION_WITH_TIMES: u16 = 3;
-/// The format of chunks that say nothing of the times of values: programs of before cluster version 5 read them.
+/// The format of chunks without per-value event times, which releases before cluster version 5 can read.
 const VERSION_WITHOUT_TIMES: u16 = 2;
 pub(super) const HEAD_BYTES: usize = 24;
-/// What a payload of rows begins with: their group and their number.
+/// The size of the header of a row payload: the feature group ID and the row count.
 pub(crate) const ROWS_HEAD_BYTES: usize = 12;
 const CRC_AT: usize = HEAD_BYTES - 4;
 
-/// What ranges of a group are divided by: a chunk has half of it to all of it on average.
+/// The target size of a hash range. An average chunk has between half and all of this size.
 pub(super) const CHUNK_BYTES_TARGET: usize = 1 << 20;
 
-/// A chunk is closed once its payload has this many bytes, whatever its range still has.
+/// A chunk is closed at this payload size, even if its range has more rows.
 pub(super) const CHUNK_BYTES_CLOSED: usize = 3 << 20;
 
-/// The longest payload: a full chunk and the largest row, which partial writes can make much larger than a batch.
+/// The largest payload: a full chunk plus the largest row. Partial writes can make a row much larger than a batch.
 pub(super) const CHUNK_BYTES_MAX: usize = CHUNK_BYTES_CLOSED
     + KEY_BYTES_MAX
     + ROW_FIXED_BYTES_MAX
     + (GROUP_FEATURES_MAX + 1) * (VALUE_BYTES_MAX + 5)
     + ENTRIES_BYTES_MAX;
 
-/// The table of rows at the head of a payload: the smallest row has 20 bytes.
+/// The largest entry table of a payload. The smallest row has 20 bytes.
 const ENTRIES_BYTES_MAX: usize = 64 + (CHUNK_BYTES_CLOSED / 20 + 1) * Layout::Ranges.entry_bytes();
 
-/// How the rows of a group lie in chunks.
+/// How a feature group's rows are organized in chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Layout {
-    /// Up to format 3: each key once, in the chunk of its range of hashes, which has one checksum.
+    /// Up to format 3: each key appears once, in a chunk of its hash range. A chunk has one checksum.
     Ranges,
-    /// Format 4: a base and deltas over it. Each row has a checksum, so that one is read without the others.
+    /// Format 4: a base and deltas. Each row has its own checksum, so it can be verified without reading the others.
     Runs,
 }
 
@@ -49,7 +49,7 @@ impl Layout {
         if version > VERSION_WITH_TIMES { Self::Runs } else { Self::Ranges }
     }
 
-    /// Bytes of what leads to a row: the upper half of its hash, where it begins, and its checksum if it has one.
+    /// The size of a row's entry: the upper half of its hash, its offset and, in format 4, its checksum.
     #[inline]
     pub const fn entry_bytes(self) -> usize {
         match self {
@@ -59,7 +59,7 @@ impl Layout {
     }
 }
 
-/// What a chunk holds.
+/// The content of a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
 pub(crate) enum ChunkKind {
@@ -69,7 +69,7 @@ pub(crate) enum ChunkKind {
     Trailer = 4,
 }
 
-/// A frame that has been checked.
+/// A verified frame.
 pub(super) struct Opened<'a> {
     pub version: u16,
     pub kind: ChunkKind,
@@ -77,18 +77,18 @@ pub(super) struct Opened<'a> {
     pub crc: u32,
 }
 
-/// Whether a chunk says something of the times of values.
+/// The format to write a chunk in. It is the oldest one that can represent the content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Says {
-    /// No: it is written as it was before there were any.
+    /// Format 2: the chunk has no per-value event times.
     NoTimes,
-    /// Yes.
+    /// Format 3: the chunk has per-value event times.
     Times,
-    /// It may, and it belongs to [`Layout::Runs`].
+    /// Format 4: the chunk belongs to [`ChunkLayout::Runs`], and may have per-value event times.
     Runs,
 }
 
-/// Whether a chunk of this format may say something of the times of values.
+/// Whether this format version supports per-value event times.
 pub(super) fn has_times(version: u16) -> bool {
     version > VERSION_WITHOUT_TIMES
 }
@@ -98,7 +98,7 @@ pub(super) fn seal(kind: ChunkKind, says: Says, payload: &[u8]) -> Bytes {
     seal_in_place(kind, says, [&[0; HEAD_BYTES], payload].concat())
 }
 
-/// Frames a payload before which there is room for the head.
+/// Frames a payload in place. `chunk` must start with [`HEAD_BYTES`] spare bytes.
 pub(super) fn seal_in_place(kind: ChunkKind, says: Says, mut chunk: Vec<u8>) -> Bytes {
     let (room, payload) = chunk.split_at_mut(HEAD_BYTES);
     assert!(payload.len() <= CHUNK_BYTES_MAX, "a chunk of {} bytes", payload.len());
@@ -117,27 +117,27 @@ pub(super) fn seal_in_place(kind: ChunkKind, says: Says, mut chunk: Vec<u8>) -> 
     chunk.into()
 }
 
-/// The checksum of a row in its entry.
+/// The checksum in a row's entry.
 #[inline]
 pub(crate) fn row_checksum(row: &[u8]) -> u32 {
     xxh3_64(row) as u32
 }
 
-/// The checksum in a frame that was just made.
+/// Reads the checksum from a frame that was just sealed.
 pub(super) fn crc_of(sealed: &[u8]) -> u32 {
     u32::from_le_bytes(*sealed[CRC_AT..].first_chunk().expect("a sealed chunk has a head"))
 }
 
-/// Layout and payload of a chunk that was checked before.
+/// The layout and payload of a chunk that has already been verified.
 pub(crate) fn payload_of(bytes: &[u8]) -> Option<(Layout, &[u8])> {
     let (head, payload) = bytes.split_first_chunk::<HEAD_BYTES>()?;
     Some((Layout::of(u16::from_le_bytes([head[4], head[5]])), payload))
 }
 
-/// Checks the frame of the chunk at a place.
+/// Verifies the frame of the chunk at this position of the snapshot.
 pub(super) fn open(bytes: &[u8], place: u32) -> Result<Opened<'_>, RestoreError> {
     open_frame(bytes, place).map_err(|error| match error {
-        // It breaks off.
+        // The frame is truncated.
         RestoreError::Bytes(_) => RestoreError::Damaged { chunk: place },
         other => other,
     })
@@ -165,7 +165,7 @@ fn open_frame(bytes: &[u8], place: u32) -> Result<Opened<'_>, RestoreError> {
     if checksum(&bytes[..CRC_AT], (version, kind), payload) != Some(crc) {
         return Err(damaged);
     }
-    // From format 2 on the table says where a chunk belongs.
+    // From format 2 on, chunks are not numbered, because the trailer lists them.
     let numbered = if version == 1 { place } else { 0 };
     if number != numbered {
         return Err(RestoreError::Order { expected: numbered, found: number });
@@ -175,7 +175,7 @@ fn open_frame(bytes: &[u8], place: u32) -> Result<Opened<'_>, RestoreError> {
     Ok(Opened { version, kind, payload, crc })
 }
 
-/// Kind, payload and checksum of a chunk of rows of the format that has a table.
+/// Verifies a row chunk of format 2 or later, and returns its kind, payload and checksum.
 pub(crate) fn chunk_of_rows(bytes: &[u8], place: u32) -> Result<(ChunkKind, &[u8], u32), RestoreError> {
     let opened = open(bytes, place)?;
     match opened.version {
@@ -184,7 +184,8 @@ pub(crate) fn chunk_of_rows(bytes: &[u8], place: u32) -> Result<(ChunkKind, &[u8
     }
 }
 
-/// The checksum of a frame, which leaves rows out that have their own; `None` if there is no room for their entries.
+/// The checksum of a frame, without rows that have their own. Returns `None` if the payload is too short for their
+/// entries.
 fn checksum(head: &[u8], (version, kind): (u16, u16), payload: &[u8]) -> Option<u32> {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(head);

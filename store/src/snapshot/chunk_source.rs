@@ -1,4 +1,4 @@
-//! A chunk as a partition is restored from it.
+//! The input of a restore: a chunk in memory or in a mapped file.
 
 use std::fmt;
 use std::io;
@@ -8,23 +8,23 @@ use bytes::Bytes;
 
 use super::restore::RestoreError;
 
-/// Bytes of a snapshot, which may lie on a device still.
+/// The bytes of a snapshot chunk, which may not have been read from disk yet.
 #[derive(Clone)]
 pub struct ChunkSource {
     bytes: Bytes,
     fetch: Option<Fetch>,
 }
 
-/// Brings bytes in, or says that they cannot be read.
+/// Pages the bytes in, or reports an I/O error.
 type Fetch = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
 
 impl ChunkSource {
-    /// Bytes that may not be touched before `fetch` has succeeded: those of a mapped file.
+    /// Wraps the bytes of a mapped file. They must not be accessed before `fetch` has succeeded.
     pub fn mapped(bytes: Bytes, fetch: impl Fn() -> io::Result<()> + Send + Sync + 'static) -> Self {
         Self { bytes, fetch: Some(Arc::new(fetch)) }
     }
 
-    /// The bytes, for their first reader. `place` is that of the chunk in the snapshot.
+    /// Fetches and returns the bytes. `position` is the chunk's position in the snapshot, for error messages.
     pub(crate) fn fetched(&self, place: u32) -> Result<&[u8], RestoreError> {
         if let Some(fetch) = &self.fetch {
             fetch().map_err(|error| RestoreError::Unreadable { chunk: place, reason: error.to_string() })?;
@@ -32,7 +32,7 @@ impl ChunkSource {
         Ok(&self.bytes)
     }
 
-    /// The bytes, for those who come after the first reader, and for all if they were not mapped.
+    /// Returns the bytes without fetching them. Mapped bytes must have been fetched before they are accessed.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }

@@ -1,4 +1,4 @@
-//! A chunk of rows in the making.
+//! Encodes rows into snapshot chunks.
 
 use bytes::Bytes;
 use stoa_protocol::{FeatureGroupId, Wire};
@@ -12,36 +12,37 @@ use crate::cold::{REMOVED, TOMBSTONE, WITH_TIMES, WITHOUT_TIMES};
 use crate::lane_plan::LanePlan;
 use crate::row::RowBuffer;
 
-/// What a file holds, and from where on a chunk of a run is closed: so that it fits one, and is mapped, unless its last row is huge.
+/// The capacity of a snapshot file, and the size at which a run's chunk is closed. The margin lets a chunk fit in one
+/// file, and so be mapped, unless its last row is huge.
 const FILE_BYTES: usize = 4 << 20;
 const RUN_CHUNK_BYTES_CLOSED: usize = FILE_BYTES - (256 << 10);
 
 const ROWS_AT: usize = HEAD_BYTES + ROWS_HEAD_BYTES;
 
-/// Takes rows by hash and key, and gives chunks.
+/// Builds chunks from rows, which must be added in order of hash and key.
 pub(crate) struct ChunkWriter {
     group: FeatureGroupId,
     layout: Layout,
-    /// Room for the heads, then the rows: the chunk is sealed where it is.
+    /// Room for the frame and payload headers, followed by the rows, so that the chunk can be sealed in place.
     out: Vec<u8>,
-    /// Of each row the upper half of its hash, where it begins in the payload, and its checksum.
+    /// For each row, the upper half of its hash, its payload offset and its checksum.
     entries: Vec<[u32; 3]>,
     first_hash: u64,
     says: Says,
-    /// About how many bytes are still to come.
+    /// An estimate of the bytes still to be written.
     expected_bytes: usize,
-    /// Bytes of keys and of values of variable width, in all chunks so far.
+    /// The total length of keys and variable-width values in all chunks so far.
     pub variable_bytes: u64,
 }
 
 impl ChunkWriter {
-    /// For rows of about so many logical bytes.
+    /// `logical_bytes` estimates the size of all rows, to size the buffer.
     pub fn new(group: FeatureGroupId, layout: Layout, logical_bytes: u64) -> Self {
         let (out, entries, expected_bytes) = (Vec::new(), Vec::new(), logical_bytes as usize / 4 * 5);
         Self { group, layout, out, entries, first_hash: 0, says: Says::NoTimes, expected_bytes, variable_bytes: 0 }
     }
 
-    /// Bytes of the rows of this chunk.
+    /// The size of the rows in the current chunk.
     pub fn row_bytes(&self) -> usize {
         self.out.len().saturating_sub(ROWS_AT)
     }
@@ -53,7 +54,7 @@ impl ChunkWriter {
         }
     }
 
-    /// Adds a row or a tombstone; `read` appends the value that a reference of the version leads to.
+    /// Adds a row or a tombstone. `read` resolves one of the version's references and appends the value.
     #[inline]
     pub fn put(
         &mut self,
@@ -87,20 +88,20 @@ impl ChunkWriter {
         }
     }
 
-    /// Adds that a key has no row, whatever older runs say.
+    /// Adds a removal marker, which shadows the key's rows in older runs.
     pub fn put_removed(&mut self, hash: u64, key: &[u8]) {
         self.begin_row(hash, key, (0, 0));
         self.out.push(REMOVED);
     }
 
-    /// Takes its only row out, if it has one, and shows the key and all bytes of it.
+    /// Removes the only row, if there is one, and calls `visit` with its key and its complete encoding.
     pub fn take_row<V>(&mut self, look: impl FnOnce(&[u8], &[u8]) -> V) -> Option<V> {
         self.entries.pop()?;
         let row = &self.out[ROWS_AT..];
         Some(look(&row[2..][..usize::from(u16::from_le_bytes([row[0], row[1]]))], row))
     }
 
-    /// Closes the chunk, if it has rows; the next row begins another.
+    /// Finishes the current chunk, unless it is empty. The next row starts a new one.
     pub fn close(&mut self) -> Option<(Bytes, ChunkEntry)> {
         self.end_row()?;
         let (mut out, rows) = (std::mem::take(&mut self.out), self.entries.len() as u32);
@@ -139,7 +140,7 @@ impl ChunkWriter {
         self.out.extend_from_slice([event_time.to_le_bytes(), sequence.to_le_bytes()].as_flattened());
     }
 
-    /// Notes the checksum of the last row, if there is one.
+    /// Stores the checksum of the last row. Returns `None` if the chunk has no rows.
     #[inline]
     fn end_row(&mut self) -> Option<()> {
         let [_, at, checksum] = self.entries.last_mut()?;
@@ -150,7 +151,7 @@ impl ChunkWriter {
     }
 }
 
-/// Appends validity, written nulls and values.
+/// Appends the validity bitmap, the explicit-null bitmap and the values.
 fn put_values(
     plan: &LanePlan,
     version: &RowBuffer,

@@ -1,4 +1,4 @@
-//! The rows of a partition on their way to those that take its place.
+//! Exports a partition's rows to the targets of a split or merge.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -18,25 +18,27 @@ use crate::group::Group;
 use crate::lanes::LongGuard;
 use crate::transfer::{Finish, Import, Round};
 
-/// Bytes of the rows of one command, unless one row has more: about a millisecond to make, and two to apply.
+/// The maximum size of the rows in one command, unless a single row is larger. They take about 1 ms to encode and 2 ms
+/// to apply.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// Rows that are looked at between two pauses.
+/// The number of rows examined between two pauses.
 const PIECE_ROWS: usize = 4_096;
 
-/// A piece of an export.
+/// One item of an [`Export`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExportPart {
-    /// The rows that follow are of this definition.
+    /// The definition of the rows that follow.
     Group(FeatureGroup),
-    /// Rows for the target at this place.
+    /// Rows for the target with this number.
     Rows(usize, Import),
-    /// Others may have the thread.
+    /// The caller should yield to other tasks.
     Pause,
 }
 
-/// What has changed of a partition up to one index, in pieces that are made as they are asked for, on whatever thread. It holds memory
-/// as a [snapshot](Partition::snapshot) does. After an error, which is damage of the snapshot that rows still lie in, it is of no use.
+/// The changes to a partition up to one log index, produced lazily on any thread. It pins memory as a
+/// [snapshot](Partition::snapshot) does. An error means that rows in the startup snapshot are corrupt, and the export
+/// must then be discarded.
 pub struct Export {
     round: Round,
     sessions: Vec<u128>,
@@ -49,17 +51,17 @@ pub struct Export {
 struct GroupRows {
     group: Arc<Group>,
     known: u16,
-    /// `None` after the last one.
+    /// `None` after the last row.
     rows: Option<SortedRows>,
     row: ChunkWriter,
-    /// For each target.
+    /// The pending rows for each target.
     pieces: Vec<Vec<u8>>,
     is_announced: bool,
 }
 
 impl Partition {
-    /// The rows and tombstones of the `wanted` groups that were written after an index, and maybe others, for targets with these ranges of
-    /// the partition hash. `source` is this partition.
+    /// Exports at least the rows and tombstones of the `wanted` feature groups that were written after the index
+    /// `after`. `targets` gives each target's range of the partition hash, and `source` is this partition's ID.
     pub fn export(
         &self,
         source: PartitionId,
@@ -101,12 +103,12 @@ impl Partition {
 }
 
 impl Export {
-    /// Whose rows these are, and as of when.
+    /// The source partition and the log index that the export reflects.
     pub fn round(&self) -> Round {
         self.round
     }
 
-    /// What ends the rows of a sealed partition, which is one of so many sources.
+    /// The final step of a sealed partition's export, for a target that has `sources` sources.
     pub fn finish(&self, sources: u8) -> Finish {
         Finish { round: self.round, sources, sessions: self.sessions.clone() }
     }
@@ -148,7 +150,8 @@ impl GroupRows {
         Ok(Some(self.part(round, target, rest)))
     }
 
-    /// Gives the row that was written last, if any, to its target; and gives back the piece that had no room for it.
+    /// Adds the row just encoded, if any, to its target's piece. If that piece was too full for it, returns the piece
+    /// and starts a new one.
     fn sort_row(&mut self, targets: &[RangeInclusive<u64>]) -> Option<(usize, Vec<u8>)> {
         let Group { definition, key_types, .. } = &*self.group;
         self.row.take_row(|key, row| {

@@ -1,4 +1,5 @@
-//! What a snapshot has of the rows of one group: which chunks are kept, and the making of the others.
+//! Produces one feature group's row chunks for a snapshot: decides which chunks of the base to reuse, and encodes the
+//! others.
 
 use std::collections::VecDeque;
 
@@ -16,34 +17,34 @@ use crate::eras::Changed;
 use crate::group_writer::{GroupWriter, row_logical_bytes};
 use crate::space::Space;
 
-/// Rows, and bytes of them, between two pauses: about a millisecond.
+/// The rows and bytes between two pauses: about a millisecond of work.
 const PIECE_ROWS: usize = 4_096;
 const PIECE_BYTES: usize = 1 << 20;
 
-/// What is left of a group.
+/// The remaining work for one feature group.
 pub(super) struct GroupParts {
     steps: VecDeque<Step>,
     rows: SortedRows,
     chunk: ChunkWriter,
-    /// As far as it goes.
+    /// Lists the chunks produced so far.
     table: GroupTable,
-    /// The index that the new run reaches, if the layout has runs.
+    /// The log index that the new run covers, if the layout has runs.
     run_to: Option<LogIndex>,
     row_logical_bytes: u64,
 }
 
 #[derive(Clone, Copy)]
 enum Step {
-    /// The chunk at this place of the base stays.
+    /// Reuse the chunk at this position of the base.
     Keep(u32, ChunkEntry),
-    /// Rows below this hash are not written.
+    /// Skip the rows below this hash.
     SkipTo(u64),
-    /// Rows up to this hash are.
+    /// Write the rows up to and including this hash.
     WriteTo(u64),
 }
 
 impl GroupParts {
-    /// Ranges of hashes, of which those are kept that have not changed since the base.
+    /// Plans a snapshot by hash ranges, reusing the ranges that have not changed since `base`.
     pub fn in_ranges(writer: &GroupWriter, space: &Space, base: Option<&SnapshotBase>) -> Self {
         let depth = writer.table().depth;
         let rows = SortedRows::all(writer, space);
@@ -65,7 +66,7 @@ impl GroupParts {
         parts
     }
 
-    /// The older runs of the base, and one more with what has changed from their end up to `applied`.
+    /// Plans a snapshot that reuses older runs of `base`, and adds one run with the changes from there up to `applied`.
     pub fn in_runs(writer: &GroupWriter, space: &Space, base: Option<&SnapshotBase>, applied: LogIndex) -> Self {
         let before = base.and_then(|base| base.group(writer.group.definition.id));
         let runs = before
@@ -93,7 +94,7 @@ impl GroupParts {
         Self { steps: VecDeque::new(), rows, chunk, table, run_to: None, row_logical_bytes }
     }
 
-    /// Whether it reads segments of the index, which a delta does not.
+    /// Whether it reads index segments. A delta does not.
     pub fn reads_index(&self) -> bool {
         self.table.runs.is_empty()
     }
@@ -117,7 +118,7 @@ impl GroupParts {
         Ok(None)
     }
 
-    /// The group's table, after its last part.
+    /// Returns the summary for the trailer. Call it after the last part.
     pub fn finish(mut self) -> GroupTable {
         let new = &self.table.chunks[Run::chunks_of(&self.table.runs)..];
         if let Some(applied) = self.run_to.filter(|_| !new.is_empty()) {
@@ -128,7 +129,7 @@ impl GroupParts {
         self.table
     }
 
-    /// The next chunk, or a pause on the way to it, if rows are left up to a hash.
+    /// Returns the next chunk or a pause, or `None` if no rows remain up to `last_hash`.
     fn write_to(&mut self, last_hash: u64) -> Result<Option<SnapshotPart>, RestoreError> {
         let (mut work, bytes_max) = (0, self.chunk.row_bytes() + PIECE_BYTES);
         while !self.chunk.is_full() {
@@ -144,7 +145,8 @@ impl GroupParts {
     }
 }
 
-/// Leaves the runs that stay, and gives what has changed since the last of them; `None` if none stays.
+/// Truncates `runs` to those that are reused, and returns the changes since the last of them. Returns `None` if a new
+/// base is needed.
 fn choose_delta(writer: &GroupWriter, seed: u64, runs: &mut Vec<Run>) -> Option<Changed> {
     let (newest, known_after) = (runs.last()?.applied, writer.eras.known_after());
     if newest < known_after {

@@ -6,7 +6,7 @@ use crate::PurgeMark;
 use crate::sessions::Sessions;
 use crate::transfer::Transfers;
 
-/// What is said once.
+/// The partition's state other than definitions and rows.
 pub(super) struct Header {
     /// The seed of the index hash.
     pub seed: u64,
@@ -16,9 +16,9 @@ pub(super) struct Header {
     pub time_us: i64,
     /// The writer sessions.
     pub sessions: Sessions,
-    /// Its part in splits and merges; no bytes if it has none.
+    /// The split and merge state. It is omitted if both it and the purge mark are empty.
     pub transfers: Transfers,
-    /// The last purge; no bytes if there was none.
+    /// The last purge. It is omitted if there was none.
     pub purge: PurgeMark,
 }
 
@@ -26,7 +26,7 @@ impl Header {
     pub fn get(payload: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(payload);
         let seed = u64::get(&mut input)?;
-        // For people; restore takes the one it is given.
+        // The incarnation is only informational. A restore uses the one in its options.
         let _incarnation = u32::get(&mut input)?;
         let _reserved = u32::get(&mut input)?;
         let header = Self {
@@ -48,7 +48,7 @@ impl Header {
     }
 }
 
-/// The bytes of a header.
+/// Encodes a header.
 pub(super) fn put_header(
     seed: u64,
     incarnation: u32,

@@ -1,4 +1,5 @@
-//! Rows in memory by hash and key: all of a group, or those that have changed. They are sorted a few hundred at a time.
+//! Iterates over the rows in memory, either all or only the changed ones, ordered by hash and key. It sorts a few
+//! hundred at a time.
 
 use std::sync::Arc;
 
@@ -10,30 +11,30 @@ use crate::group_writer::GroupWriter;
 use crate::index::{Place, index_hash};
 use crate::space::Space;
 
-/// How many rows ahead their memory is asked for.
+/// The prefetch distance in rows.
 const AHEAD: usize = 12;
-/// Changed rows that are sorted together, on average and at the most.
+/// The upper bound on the average number of changed rows per bucket. Each bucket is sorted separately.
 const BUCKET_ROWS: u64 = 512;
-/// Words of the bits of changed rows that are looked at in one step.
+/// The number of words of the changed-row bitmap processed per step.
 const STEP_WORDS: usize = 32;
 
-/// The rows that are left. No row number among them is used again before the snapshot ends.
+/// The remaining rows. Their row numbers are not reused before the snapshot ends.
 pub(super) struct LiveRows {
     pub group: Arc<Group>,
     pub arena: Arc<Arena>,
     seed: u64,
-    /// Segments of the index, each with its last hash; last first. None is changed before the snapshot ends.
+    /// The index segments with their last hashes, in reverse order. None is modified before the snapshot ends.
     segments: Vec<(Place, u64)>,
-    /// A bit for each changed row that is in no bucket yet.
+    /// A bitmap of the changed rows that are not in a bucket yet.
     unhashed: Vec<u64>,
-    /// Changed rows behind their hashes, by the first bits of these; last first.
+    /// The changed rows with their hashes, bucketed by hash prefix, in reverse order.
     buckets: Vec<Vec<(u64, u32)>>,
-    /// The segment or bucket that has been begun; last first.
+    /// The remaining rows of the current segment or bucket, in reverse order.
     begun: Vec<(u64, u32)>,
 }
 
 impl LiveRows {
-    /// All that the index has.
+    /// All rows in the index.
     pub fn all(writer: &GroupWriter, space: &Space) -> Self {
         let (mut segments, mut from) = (Vec::new(), Some(0));
         while let Some((place, next)) = from.map(|hash| writer.index.place_from(hash)) {
@@ -56,7 +57,7 @@ impl LiveRows {
         Self { segments, ..Self::changed(writer, space, Changed::default()) }
     }
 
-    /// Those that have changed.
+    /// Only the changed rows.
     pub fn changed(writer: &GroupWriter, space: &Space, changed: Changed) -> Self {
         Self {
             group: writer.group.clone(),
@@ -69,7 +70,8 @@ impl LiveRows {
         }
     }
 
-    /// Does a step of what must be done before the first row is known, and says how many rows it was worth; `None` if all is done.
+    /// Hashes some changed rows into buckets, which must be complete before iteration. Returns the cost in rows, or
+    /// `None` when done.
     #[inline]
     pub fn prepare(&mut self) -> Option<usize> {
         let first = self.unhashed.len().checked_sub(1)? / STEP_WORDS * STEP_WORDS;
@@ -86,7 +88,7 @@ impl LiveRows {
         Some(1 + rows.len() / 2)
     }
 
-    /// The next row behind its hash.
+    /// The hash and number of the next row.
     #[inline]
     pub fn peek(&mut self) -> Option<(u64, u32)> {
         while self.begun.is_empty() {
@@ -95,7 +97,7 @@ impl LiveRows {
         self.begun.last().copied()
     }
 
-    /// Goes past that row.
+    /// Advances past the row that [`Self::peek`] returned.
     #[inline]
     pub fn pass(&mut self) {
         self.begun.pop();
@@ -104,7 +106,7 @@ impl LiveRows {
         }
     }
 
-    /// Goes past all rows below a hash.
+    /// Skips all rows below `first_hash`.
     pub fn skip_to(&mut self, first_hash: u64) {
         self.segments.truncate(self.segments.partition_point(|(_, last_hash)| *last_hash >= first_hash));
         while self.peek().is_some_and(|(hash, _)| hash < first_hash) {
@@ -130,7 +132,7 @@ impl LiveRows {
         Some(())
     }
 
-    /// Puts the hash of its key before each row.
+    /// Fills in the hash of each row's key.
     fn hash(&self, rows: &mut [(u64, u32)]) {
         rows.iter().for_each(|(_, row)| self.group.prefetch_key(*row));
         let mut key = Vec::new();

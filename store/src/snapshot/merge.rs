@@ -1,37 +1,40 @@
-//! Which runs of the last snapshot stay as they are. What the others had is written again, from memory, with what is new.
+//! The merge policy: decides which runs of the previous snapshot to reuse. The rows of the others are rewritten from
+//! memory, together with the new changes.
 
 use stoa_protocol::LogIndex;
 
 use super::table::Run;
 
-/// Runs of a group: a key that is not in memory yet may be looked for in each. With so many, some 500 deltas of one size are merged
-/// once each before any is merged twice.
+/// The maximum number of runs per feature group. A lookup of a key that is not hydrated may search each of them. With
+/// 32, about 500 equal deltas are merged once each before any is merged twice.
 pub(crate) const RUNS_MAX: usize = 32;
-/// A small group has fewer, since every snapshot names every file: one for so many logical bytes, and so many in any case.
+/// Small feature groups get fewer runs, because every snapshot lists every file: one per this many logical bytes, but
+/// at least [`RUNS_MIN`].
 const BYTES_PER_RUN: u64 = 256 << 10;
 const RUNS_MIN: usize = 4;
 
-/// What the choice depends on. Bytes are logical ones.
+/// The inputs of the decision. All sizes are logical bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Merge {
-    /// Of the group as it is.
+    /// The current size of the feature group.
     pub live_bytes: u64,
-    /// Of what has changed since the last run.
+    /// The size of the changes since the last run.
     pub changed_bytes: u64,
-    /// No delta can reach back further.
+    /// No delta can start before this index.
     pub known_after: LogIndex,
-    /// Whether rows are still taken in from these runs: that goes first.
+    /// Whether rows are still being hydrated from these runs. A size-triggered rewrite waits for that.
     pub is_cold: bool,
-    /// Differs between partitions, so that those which are written alike do not all merge at once.
+    /// Differs between partitions, so that those with similar write loads do not all merge at once.
     pub seed: u64,
 }
 
 impl Merge {
-    /// How many of the runs, oldest first, stay.
+    /// Returns how many of the oldest runs to reuse.
     pub fn runs_kept(self, runs: &[Run]) -> usize {
         let bytes_from =
             |first: usize| runs[first..].iter().fold(self.changed_bytes, |sum, run| sum.saturating_add(run.bytes));
-        // All is written once it was written over 1 to 1.5 times: at most a byte for each byte of a delta.
+        // Write a new base once the deltas reach 1 to 1.5 times the live size. That costs at most one byte per byte of
+        // delta.
         let stored_max = self.live_bytes * (32 + self.seed % 9) / 16;
         if self.changed_bytes >= self.live_bytes || (bytes_from(0) > stored_max && !self.is_cold) {
             return 0;
@@ -39,7 +42,8 @@ impl Merge {
         if runs.len() < ((self.live_bytes / BYTES_PER_RUN) as usize).clamp(RUNS_MIN, RUNS_MAX) {
             return runs.len();
         }
-        // The deltas that fit into free places, each merged once, grow with the square of these places.
+        // Minimize the bytes rewritten per future delta. The number of deltas that the freed runs can absorb, merging
+        // each once, grows with the square of their count.
         let price = |kept: &usize| (bytes_from(*kept).min(self.live_bytes) << 10) / ((runs.len() - kept) as u64).pow(2);
         let is_possible = |kept: &usize| *kept == 0 || runs[kept - 1].applied >= self.known_after;
         (0..runs.len()).filter(is_possible).min_by_key(price).unwrap_or(0)
@@ -50,7 +54,7 @@ impl Merge {
 mod tests {
     use super::*;
 
-    /// Bytes written for each byte changed, where no two deltas have a row in common.
+    /// Returns the bytes written per byte changed, if no two deltas have a row in common.
     fn amplification(mut live_bytes: u64, growth: u64, deltas: u64) -> f64 {
         let changed_bytes = 4 << 20;
         let run = |bytes| Run { applied: LogIndex(0), bytes, chunks: 1 };

@@ -1,4 +1,4 @@
-//! The keys that some sweeps have removed, as one sequence by hash and key.
+//! Merges the keys that several sweeps removed into one sequence, ordered by hash and key.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,28 +7,28 @@ use bytes::{Buf, Bytes};
 
 use crate::index::index_hash;
 
-/// The keys that are left.
+/// The remaining keys.
 pub(super) struct RemovedKeys {
     seed: u64,
-    /// Of each sweep the next hash and key, and the keys after it.
+    /// For each sweep, its next hash and key, and its remaining encoded keys.
     sweeps: BinaryHeap<Reverse<(u64, Bytes, Bytes)>>,
 }
 
 impl RemovedKeys {
-    /// Those of [`Changed::removed`](crate::eras::Changed::removed).
+    /// `sweeps` comes from [`ChangeSet::removed`](crate::table::dirty_rows::ChangeSet::removed).
     pub fn new(seed: u64, sweeps: Vec<Bytes>) -> Self {
         let mut all = Self { seed, sweeps: BinaryHeap::new() };
         sweeps.into_iter().for_each(|keys| all.push(keys));
         all
     }
 
-    /// The next key behind its hash.
+    /// The hash and bytes of the next key.
     #[inline]
     pub fn peek(&self) -> Option<(u64, &[u8])> {
         self.sweeps.peek().map(|Reverse((hash, key, _))| (*hash, &key[..]))
     }
 
-    /// Goes past that key, however often it was removed.
+    /// Advances past the next key, including duplicates from other sweeps.
     pub fn pass(&mut self) {
         while let Some(Reverse((hash, key, rest))) = self.sweeps.pop() {
             self.push(rest);

@@ -1,4 +1,4 @@
-//! Making a partition from a snapshot.
+//! Restores a partition from a snapshot.
 
 use stoa_protocol::key::check_key;
 use stoa_protocol::limits::VALUE_BYTES_MAX;
@@ -14,54 +14,54 @@ use crate::index::index_hash;
 use crate::space::Space;
 use crate::{Partition, PartitionReader, StoreOptions};
 
-/// Why bytes could not be restored. All of them mean: take another snapshot.
+/// The reason why a snapshot could not be restored. In every case, the caller needs another snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// The bytes are no chunk of a snapshot.
+    /// The bytes are not a snapshot chunk.
     #[error("chunk {chunk} is not a snapshot chunk: it does not begin with SSN1")]
     Foreign {
-        /// Place of the chunk, from 0.
+        /// The chunk's position, from 0.
         chunk: u32,
     },
-    /// The snapshot is of a format that this version does not read.
+    /// This release cannot read the snapshot's format.
     #[error("chunk {chunk} has format {found}, but this release supports up to {known}")]
     Version {
-        /// Place of the chunk, from 0.
+        /// The chunk's position, from 0.
         chunk: u32,
         /// The format found.
         found: u16,
-        /// The format known.
+        /// The latest supported format.
         known: u16,
     },
-    /// A length or a checksum does not agree.
+    /// A length or checksum does not match.
     #[error("chunk {chunk} is damaged: length or checksum mismatch")]
     Damaged {
-        /// Place of the chunk, from 0.
+        /// The chunk's position, from 0.
         chunk: u32,
     },
-    /// The device does not give a chunk.
+    /// Reading a chunk from disk failed.
     #[error("chunk {chunk} cannot be read: {reason}")]
     Unreadable {
-        /// Place of the chunk, from 0.
+        /// The chunk's position, from 0.
         chunk: u32,
-        /// What the device says.
+        /// The I/O error.
         reason: String,
     },
-    /// A chunk stands where another belongs.
+    /// A chunk is out of order.
     #[error("found chunk {found}, expected chunk {expected}")]
     Order {
-        /// The place.
+        /// The chunk's position.
         expected: u32,
-        /// The number that the chunk itself has.
+        /// The number stored in the chunk.
         found: u32,
     },
-    /// The chunks end before the trailer, or go on after it.
+    /// The chunks end before the trailer, or continue after it.
     #[error("the snapshot does not end with its trailer")]
     Incomplete,
-    /// The bytes of a chunk are not what its kind has.
+    /// A chunk's payload is not valid for its kind.
     #[error("cannot decode a chunk: {0}")]
     Bytes(#[from] DecodeError),
-    /// The state is not the one that the snapshot was taken of.
+    /// The restored state differs from the saved one.
     #[error("the restored state differs from the one that was saved: {what}")]
     Digest {
         /// What differs.
@@ -70,7 +70,7 @@ pub enum RestoreError {
 }
 
 impl RestoreError {
-    /// The place of the chunk that is wrong, if it is one.
+    /// The position of the faulty chunk, if the error identifies one.
     pub fn chunk(&self) -> Option<u32> {
         match self {
             Self::Foreign { chunk }
@@ -83,12 +83,12 @@ impl RestoreError {
 }
 
 impl Partition {
-    /// Makes a partition from the chunks of a [`SnapshotSource`](crate::SnapshotSource), in their order. The index seed
-    /// is the snapshot's; incarnation and limit are those of `options`.
+    /// Restores a partition from the chunks of a [`SnapshotSource`](crate::SnapshotSource), in order. The index seed
+    /// comes from the snapshot, and all other settings from `options`.
     ///
-    /// Head and table are read and checked now, the chunks of rows are not looked at: each is verified at its first touch, and its
-    /// rows are answered from where they lie until [`Partition::thaw`] has taken them into memory. The digest of all rows is compared
-    /// once it has. A snapshot of format 1 has no table, and is read whole here.
+    /// The header, definitions and trailer are checked now. Each row chunk is verified on first access, and its rows
+    /// are served in place until [`Partition::hydrate`] has loaded them. The digest of all rows is checked at the end
+    /// of hydration. A format 1 snapshot has no chunk list, so it is read completely here.
     pub fn restore<I>(options: StoreOptions, chunks: I) -> Result<(Partition, PartitionReader), RestoreError>
     where
         I: IntoIterator,
@@ -118,7 +118,8 @@ fn open_at(chunks: &[ChunkSource], at: usize) -> Result<Opened<'_>, RestoreError
 struct Restore {
     partition: Partition,
     reader: PartitionReader,
-    /// Group and hash of the last row, and its key: rows ascend, which keeps any two from being of one key.
+    /// The feature group, hash and key of the previous row. Rows must be strictly ascending, which rules out duplicate
+    /// keys.
     last: Option<(FeatureGroupId, u64)>,
     last_key: Vec<u8>,
     ended: bool,
@@ -136,7 +137,7 @@ impl Restore {
         Ok(Self { partition, reader, last: None, last_key: Vec::new(), ended: false })
     }
 
-    /// From format 2 on: header, definitions, chunks of rows, and the table that says which is whose.
+    /// Reads format 2 or later: the definitions, and the trailer that assigns the row chunks to feature groups.
     fn read_table(&mut self, chunks: &[ChunkSource]) -> Result<(), RestoreError> {
         let last = chunks.len() - 1;
         let trailer = open_at(chunks, last)?;
@@ -179,7 +180,7 @@ impl Restore {
         }
     }
 
-    /// Format 1: rows are taken in as they come, and the trailer has their digests.
+    /// Reads format 1: loads all rows in order, and checks them against the digests in the trailer.
     fn read_whole(&mut self, chunks: &[ChunkSource]) -> Result<(), RestoreError> {
         for at in 1..chunks.len() {
             let opened = open_at(chunks, at)?;
@@ -217,7 +218,7 @@ impl Restore {
     fn rows(&mut self, payload: &[u8]) -> Result<(), RestoreError> {
         let mut input = Reader::new(payload);
         let id = FeatureGroupId::get(&mut input)?;
-        // Key length, event time, sequence and flags at least.
+        // A row has at least a key length, an event time, a sequence and flags.
         let count = input.count(19, "rows")?;
         let Partition { groups, space, .. } = &mut self.partition;
         let writer = groups.get_mut(&id).ok_or_else(|| {
@@ -251,7 +252,7 @@ impl Restore {
         let mut input = Reader::new(payload);
         let state = u128::get(&mut input)?;
         let count = u32::get(&mut input)? as usize;
-        // Each row was digested as it was read.
+        // Each row was added to the digest as it was read.
         let digest = self.partition.digest();
         let differs = |what: String| Err(RestoreError::Digest { what });
         if state != digest.state {
@@ -276,8 +277,8 @@ impl Restore {
     }
 }
 
-/// Reads a row behind its key and adds it. The bytes are walked once to check them and once to take the values, so that
-/// a row that breaks off leaves nothing half done.
+/// Decodes the part of a row after its key, and inserts the row. It parses all values before it stores any, so that a
+/// truncated row changes nothing.
 fn restore_row<'a>(
     input: &mut Reader<'a>,
     writer: &mut GroupWriter,

@@ -1,4 +1,4 @@
-//! The rows of a run in their order: those in memory, and between them what memory has nothing of.
+//! Merges the rows in memory with mapped rows or removed keys, in the order of a run.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -13,47 +13,48 @@ use crate::group_writer::GroupWriter;
 use crate::row::RowBuffer;
 use crate::space::Space;
 
-/// What a cold row costs, counted in rows from memory.
+/// The cost of a mapped row, relative to a row in memory.
 const COLD_ROW_WORK: usize = 4;
 
-/// Rows by ascending hash, equal hashes by key. What they are was fixed when it was made.
+/// Rows ordered by hash and then by key. The set of rows is fixed at creation.
 pub(super) struct SortedRows {
     live: LiveRows,
-    /// If all rows are written: those that had not been taken in from the snapshot of the last start.
+    /// For a full run: the rows that had not been hydrated from the startup snapshot.
     cold: Option<(Arc<Cold>, Cursor)>,
-    /// If a delta is written: the keys that have lost their rows.
+    /// For a delta: the keys that sweeps have removed.
     removed: RemovedKeys,
     version: RowBuffer,
     key: Vec<u8>,
 }
 
 impl SortedRows {
-    /// All rows of a group.
+    /// All rows of a table.
     pub fn all(writer: &GroupWriter, space: &Space) -> Self {
         Self::with_cold(LiveRows::all(writer, space), writer, space)
     }
 
-    /// These rows in memory, and all that are still in the snapshot.
+    /// The given rows in memory, and all rows that are not hydrated yet.
     pub fn with_cold(live: LiveRows, writer: &GroupWriter, space: &Space) -> Self {
         let removed = RemovedKeys::new(space.seed, Vec::new());
         let cold = writer.thaw.as_ref().map(|thaw| thaw.rest());
         Self { live, cold, removed, version: RowBuffer::default(), key: Vec::new() }
     }
 
-    /// What has changed of it.
+    /// The changed rows and removed keys of a table.
     pub fn changed(writer: &GroupWriter, space: &Space, mut changed: Changed) -> Self {
         let removed = RemovedKeys::new(space.seed, std::mem::take(&mut changed.removed));
         let live = LiveRows::changed(writer, space, changed);
         Self { live, cold: None, removed, version: RowBuffer::default(), key: Vec::new() }
     }
 
-    /// Goes past the rows below a hash, of [all](Self::all).
+    /// Skips the rows below `first_hash`. It is not for use with [`Self::changed`].
     pub fn skip_to(&mut self, first_hash: u64) -> Result<(), RestoreError> {
         self.live.skip_to(first_hash);
         self.cold.as_mut().map_or(Ok(()), |(cold, cursor)| cursor.skip_to(cold, first_hash))
     }
 
-    /// Writes the next row up to a hash, or comes nearer to it; says what that cost, counted in rows, or `None` if there is none.
+    /// Writes the next row up to `last_hash`, or makes progress toward it. Returns the cost in rows, or `None` if no
+    /// such row remains.
     #[inline]
     pub fn step(&mut self, last_hash: u64, out: &mut ChunkWriter) -> Result<Option<usize>, RestoreError> {
         if let Some(work) = self.live.prepare() {
@@ -61,7 +62,7 @@ impl SortedRows {
         }
         let next = self.live.peek().filter(|(hash, _)| *hash <= last_hash);
         let LiveRows { group, arena, .. } = &self.live;
-        // Where both have a key, the row in memory is the newer one.
+        // If both sources have a key, the row in memory is the newer one.
         let beside_live = |hash: u64, key: &[u8]| match next {
             Some((live, row)) => hash.cmp(&live).then_with(|| group.with_key(row, arena, |live| key.cmp(live))),
             None => Ordering::Less,

@@ -1,4 +1,4 @@
-//! Taking a snapshot.
+//! Takes a snapshot.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,19 +14,19 @@ use super::table::{SnapshotBase, Table};
 use crate::Partition;
 use crate::lanes::LongGuard;
 
-/// A piece of a snapshot.
+/// One item of a [`SnapshotSource`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SnapshotPart {
-    /// A chunk.
+    /// A new chunk.
     Chunk(Bytes),
-    /// The chunk at this place of the base.
+    /// Reuse the chunk at this position of the base snapshot.
     Kept(u32),
-    /// No chunk yet: about a millisecond of work is done, and others may have the thread.
+    /// No chunk is ready yet. About a millisecond of work has been done, so the caller should yield to other tasks.
     Pause,
 }
 
 impl SnapshotPart {
-    /// The chunk, of a snapshot that has no base.
+    /// Returns the bytes of a new chunk. That is all a snapshot without a base needs.
     pub fn into_chunk(self) -> Option<Bytes> {
         match self {
             Self::Chunk(bytes) => Some(bytes),
@@ -35,20 +35,19 @@ impl SnapshotPart {
     }
 }
 
-/// The state of a partition at one index, as an iterator of its pieces in their order. They are made as they are asked for, on
-/// whatever thread. Without deltas, equal states give equal chunks, whether kept or made. Dropping it ends the snapshot.
+/// The state of a partition at one log index, as an iterator over its parts. They are produced lazily, on any thread.
+/// Without deltas, equal states give equal chunks, whether reused or new. Dropping the source ends the snapshot.
 ///
-/// An error says that rows which still lie in the snapshot that the partition was restored from are damaged; nothing comes after
-/// it.
+/// An error means that rows in the snapshot that the partition was restored from are corrupt. It ends the iteration.
 pub struct SnapshotSource {
     applied: LogIndex,
-    /// Chunks that were made at once: they are small.
+    /// The header and definitions, which are small and are encoded immediately.
     head: VecDeque<SnapshotPart>,
     groups: VecDeque<GroupParts>,
-    /// The table, as far as it goes; `None` after the end.
+    /// The trailer so far, or `None` once it has been emitted.
     table: Option<Table>,
     _guard: LongGuard,
-    /// While it lives, segments of the index are copied before they change.
+    /// While this lives, index segments are copied on write.
     _token: Option<Arc<()>>,
 }
 
@@ -66,7 +65,7 @@ impl SnapshotSource {
         );
         let (mut head, mut groups) = (VecDeque::from([chunk(ChunkKind::Header, header)]), VecDeque::new());
         for (id, writer) in &partition.groups {
-            // Changes are known no further back than the last definition.
+            // Dirty tracking restarts at each schema change, so a base that it covers has the current definition.
             let alike = base.filter(|base| layout == Layout::Runs && base.applied >= writer.eras.known_after());
             head.push_back(match alike.and_then(|base| base.definition(*id)) {
                 Some(place) => SnapshotPart::Kept(place),

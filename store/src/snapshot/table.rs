@@ -1,4 +1,4 @@
-//! The table at the end of a snapshot: what each group comes to, and where its rows lie.
+//! The trailer of a snapshot, which lists each feature group's totals and row chunks.
 
 use std::ops::Range;
 
@@ -10,79 +10,78 @@ use super::header::Header;
 use super::merge::RUNS_MAX;
 use crate::GroupDigest;
 
-/// Most bits that tell the ranges of a group apart: chunks of 512 KiB of half a terabyte.
+/// The longest hash prefix of a range. It allows 512 KiB chunks for half a terabyte of rows.
 const DEPTH_MAX: u32 = 20;
 
-/// Stands for all features of a group, however many those are.
+/// A `known` value that means all features of the feature group.
 pub(crate) const KNOWS_ALL: u16 = u16::MAX;
 
-/// One chunk of rows.
+/// The trailer's entry for one row chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChunkEntry {
     /// The hash of its first row.
     pub first_hash: u64,
-    /// Its rows.
+    /// The number of rows.
     pub rows: u32,
-    /// The checksum that its frame has.
+    /// The checksum in its frame.
     pub crc: u32,
 }
 stoa_protocol::wire_struct!(ChunkEntry { first_hash, rows, crc });
 
-/// Chunks that have each key once, by ascending hash: the base of a group, or a delta over the runs before it.
+/// A sorted run: chunks with unique keys in hash order. It is either a feature group's base or a delta over the earlier
+/// runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Run {
-    /// With those before it, it has the rows as of this index.
+    /// Together with the earlier runs, it holds the rows as of this log index.
     pub applied: LogIndex,
-    /// Logical bytes of its rows.
+    /// The logical size of its rows.
     pub bytes: u64,
-    /// How many chunks it has.
+    /// The number of chunks.
     pub chunks: u32,
 }
 stoa_protocol::wire_struct!(Run { applied, bytes, chunks });
 
 impl Run {
-    /// How many chunks these have together.
+    /// The total number of chunks in these runs.
     pub fn chunks_of(runs: &[Self]) -> usize {
         runs.iter().map(|run| run.chunks as usize).sum()
     }
 }
 
-/// One group.
+/// The trailer's entry for one feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupTable {
-    /// The group.
     pub id: FeatureGroupId,
     /// The digest of its rows.
     pub digest: GroupDigest,
-    /// Its rows, without tombstones.
+    /// The number of rows, without tombstones.
     pub rows: u64,
-    /// Its tombstones.
     pub tombstones: u64,
-    /// Bytes of keys and values of variable width, as they count for the limit on writes.
+    /// The total length of keys and variable-width values, which counts toward the logical size.
     pub variable_bytes: u64,
-    /// Its rows that say when their values were written, and how many features the others know.
+    /// The number of rows with per-value event times, and the number of features that the other rows were written with.
     pub timed: u64,
     pub known: u16,
-    /// Bits of the index hash that tell its ranges apart. In [`Layout::Ranges`] a chunk has rows of one range.
+    /// The length in bits of the hash prefix that identifies a range. In [`ChunkLayout::Ranges`], a chunk has rows of
+    /// only one range.
     pub depth: u32,
     /// Its chunks, run by run.
     pub chunks: Vec<ChunkEntry>,
-    /// Its runs, oldest first. If none is named, all chunks are one.
+    /// Its runs, oldest first. If the list is empty, all chunks form one run.
     pub runs: Vec<Run>,
 }
 
-/// All of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Table {
     pub layout: Layout,
     /// The digest of sessions, definitions and time.
     pub state: u128,
-    /// The groups, by ascending number.
+    /// Sorted by feature group ID.
     pub groups: Vec<GroupTable>,
 }
 
 impl Table {
-    /// The bytes of the trailer, and whether they say something of the times of values.
+    /// Encodes the trailer, and returns the chunk format that it needs.
     pub fn put(&self, out: &mut Vec<u8>) -> Says {
         self.state.put(out);
         put_list(&self.groups, out);
@@ -101,7 +100,7 @@ impl Table {
         Says::Runs
     }
 
-    /// Reads the bytes of a trailer of a format.
+    /// Decodes a trailer of this format version.
     pub fn get(payload: &[u8], version: u16) -> Result<Self, DecodeError> {
         let mut input = Reader::new(payload);
         let state = u128::get(&mut input)?;
@@ -154,14 +153,15 @@ impl Wire for GroupTable {
 }
 
 impl GroupTable {
-    /// Which of the chunks each run has, oldest first.
+    /// The range of chunks in each run, oldest first.
     pub fn run_chunks(&self) -> Vec<Range<usize>> {
         let start = |run: usize| Run::chunks_of(&self.runs[..run]);
         let end = |run: usize| if run + 1 < self.runs.len() { start(run + 1) } else { self.chunks.len() };
         (0..self.runs.len().max(1)).map(|run| start(run)..end(run)).collect()
     }
 
-    /// Its runs in a snapshot at `applied`, whatever the layout. The last reaches that far: nothing has changed after it.
+    /// The runs of this feature group in a snapshot at `applied`, for either layout. The last run extends to `applied`,
+    /// because nothing changed in between.
     pub fn runs_to(&self, applied: LogIndex, row_logical_bytes: u64) -> Vec<Run> {
         let mut runs = self.runs.clone();
         if let Some(last) = runs.last_mut() {
@@ -215,24 +215,24 @@ impl GroupTable {
     }
 }
 
-/// How many bits of the hash tell the ranges of a group apart whose rows come to so many logical bytes: a function of the state
-/// alone, so that equal states have equal chunks.
+/// The length of the hash prefix that divides a feature group of this logical size into ranges. It depends only on the
+/// state, so that equal states give equal chunks.
 pub(crate) fn depth_of(logical_bytes: u64) -> u32 {
     (logical_bytes / CHUNK_BYTES_TARGET as u64).max(1).next_power_of_two().ilog2().min(DEPTH_MAX)
 }
 
-/// An earlier snapshot of the same partition, whose chunks another one may keep.
+/// An earlier snapshot of the same partition, whose chunks a new one can reuse.
 #[derive(Debug, Clone)]
 pub struct SnapshotBase {
     pub(crate) seed: u64,
     pub(crate) applied: LogIndex,
     pub(crate) table: Table,
-    /// The place of the first chunk of rows.
+    /// The position of the first row chunk.
     pub(crate) rows_at: u32,
 }
 
 impl SnapshotBase {
-    /// Reads it from the first and the last chunk of the snapshot; `None` if it is of a format that has no table, or damaged.
+    /// Reads the first and last chunk of a snapshot. Returns `None` if they are corrupt or in format 1.
     pub fn read(first: &[u8], last: &[u8]) -> Option<Self> {
         let (head, tail) = (open(first, 0).ok()?, open(last, 0).ok()?);
         if (head.kind, tail.kind) != (ChunkKind::Header, ChunkKind::Trailer) || head.version < 2 || tail.version < 2 {
@@ -243,18 +243,18 @@ impl SnapshotBase {
         Some(Self { seed: header.seed, applied: header.applied, table, rows_at })
     }
 
-    /// How many deltas each group has over its base, by ascending number; `None` if its format knows no deltas.
+    /// The number of deltas of each feature group, in ID order, or `None` if the format has no deltas.
     pub fn deltas(&self) -> Option<Vec<usize>> {
         let deltas = self.table.groups.iter().map(|group| group.runs.len().saturating_sub(1));
         (self.table.layout == Layout::Runs).then(|| deltas.collect())
     }
 
-    /// The place of a group's definition.
+    /// The position of a feature group's definition chunk.
     pub(crate) fn definition(&self, id: FeatureGroupId) -> Option<u32> {
         self.table.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| 1 + at as u32)
     }
 
-    /// The group's table, and the place of its first chunk.
+    /// Returns a feature group's summary and the position of its first row chunk.
     pub(crate) fn group(&self, id: FeatureGroupId) -> Option<(&GroupTable, u32)> {
         let mut at = self.rows_at;
         for group in &self.table.groups {

@@ -1,68 +1,66 @@
-//! How an index becomes small again, as a part of [`crate::tidy`].
+//! Shrinks an index, as part of the partition's memory compaction (`partition/compaction.rs`).
 //!
-//! 1. A walk goes through the segments in the order of their hashes. Those that have one prefix in common, and entries that
-//!    fit one unit with as much room again, become one segment of that prefix. A segment that was just made so takes as many
-//!    entries as it has before it splits, and the halves of one that was just split do not merge before half of what they
-//!    have is gone.
-//! 2. After a walk the directory halves until it has one bit more than the deepest segment: it doubles again when that one
-//!    has split twice.
-//! 3. The units that were left come back once no reader can be looking at them. When many are free a border is drawn
-//!    ([`crate::numbers`]), a walk copies the segments beyond it to units below, and what lies beyond goes back to the system.
+//! 1. A walk visits the segments in hash order. Segments with a common prefix merge if their entries fill at most half
+//!    a unit. This gives hysteresis: a merged segment can double its entries before it splits, and the halves of a
+//!    split do not merge until half of their entries are gone.
+//! 2. After the walk, the directory shrinks to one bit more than the deepest segment. It doubles again only when that
+//!    segment has split twice.
+//! 3. Vacated units are freed once no reader can access them. When many are free, the
+//!    [allocator](crate::memory::slot_allocator) sets a boundary. Another walk copies the segments above it to units
+//!    below, and the memory above is released.
 //!
-//! A segment or a directory is never changed for this, but replaced: a reader that holds the old one finds all in it that
-//! there was when it came, as after a split. Until all entries of the directory lead to a merged segment some still lead to
-//! the old ones, which say the same.
+//! Segments and directories are replaced, never modified. As after a split, a reader that holds an old one finds
+//! everything that existed when it started. While the directory is being updated, some entries still point at the old
+//! segments, which have the same content.
 //!
-//! Large segments need none of this. They are made anew without the entries that are taken out, and have at least half as
-//! many entries as they take.
+//! Large segments need no compaction. They are rebuilt whenever entries are removed, and are always at least half full.
 
 use super::*;
 
-/// Segments that become one in a step, at the most: those without entries would be any number.
+/// The maximum number of segments merged in one step. Without it, any number of empty segments could merge at once.
 const MERGED_MAX: usize = 64;
 
-/// What it costs to put an entry into another segment, counted in looks at rows: its key is read and hashed.
+/// The cost of moving an entry, which reads and hashes its key, in units of examined rows.
 const REHASH_COST: usize = 4;
 
-/// What it costs to fill a unit, counted the same.
+/// The cost of filling a unit, in units of examined rows.
 const FILL_COST: usize = 32;
 
 impl IndexWriter {
-    /// Whether so much is free, or could be, of so many bytes at the least, that a walk is worth it.
+    /// Whether a walk is worthwhile, because at least `bytes_min` are free or could be freed.
     pub fn is_worth_walking(&self, bytes_min: usize) -> bool {
         self.units.is_worth(UNIT_BYTES, bytes_min) || self.is_sparse(bytes_min)
     }
 
-    /// Whether segments have so few entries that more than a quarter of all units could be spared, and so many bytes at the
-    /// least. Where hashes are what they should be, two neighbours that do not merge have more entries than half of what one
-    /// takes, so all have a quarter and more on average. Where they are not, a walk may find nothing to merge; the next one
-    /// waits until something has changed.
+    /// Whether merging could free more than a quarter of all units, and at least `bytes_min`. With uniform hashes, two
+    /// neighbors that cannot merge hold more than half a segment together, so average occupancy stays above a quarter.
+    /// With skewed hashes a walk may find nothing to merge, so the next one waits until something has changed.
     pub fn is_sparse(&self, bytes_min: usize) -> bool {
         let needed = (self.entries * 4).div_ceil(self.unit_entries_max).max(1);
         let spare = self.used_units.saturating_sub(needed);
         self.thinned && spare * 4 > self.units.end() as usize && spare * UNIT_BYTES >= bytes_min
     }
 
-    /// Draws the border if segments are to move so that memory can go back, of so many bytes at the least.
+    /// Sets a compaction boundary if at least `bytes_min` can be reclaimed by moving segments.
     pub fn begin_moving(&mut self, bytes_min: usize) {
         if self.units.is_worth(UNIT_BYTES, bytes_min) {
             self.units.begin();
         }
     }
 
-    /// Whether segments that were to move have not all been given back.
+    /// Whether some segments above the boundary have not been freed yet.
     pub fn is_moving(&self) -> bool {
         self.units.is_moving()
     }
 
-    /// Notes that a walk begins, in which [`IndexWriter::tidy`] is called for each segment.
+    /// Starts a walk, in which the caller calls [`IndexWriter::compact`] for each segment.
     pub fn begin_walk(&mut self) {
         self.thinned = false;
     }
 
-    /// Merges the segment of a hash with those behind it, as many as fit well into one, or moves it if it lies beyond the
-    /// border. No snapshot is being read. `rehash` and `generation` as in [`IndexWriter::insert`]. Gives what that cost,
-    /// counted in looks at rows.
+    /// Merges the segment of a hash with as many following ones as fit in half a unit, or else moves it if it is above
+    /// the boundary. No snapshot may be in progress. See [`IndexWriter::insert`] for `rehash` and `generation`. Returns
+    /// the cost in units of examined rows.
     pub fn tidy(&mut self, hash: u64, rehash: impl Rehash, generation: u64, trash: &mut Trash) -> usize {
         let place = self.place(hash);
         let (depth, looked_at) = self.merged_depth(hash);
@@ -76,7 +74,7 @@ impl IndexWriter {
         looked_at + FILL_COST
     }
 
-    /// Notes that a walk has come to its end. If the directory can be smaller, takes as long as a doubling of it.
+    /// Ends a walk and shrinks the directory if possible, which takes as long as doubling it.
     pub fn end_walk(&mut self, trash: &mut Trash) {
         let deepest = self.depths.iter().rposition(|segments| *segments > 0).expect("there is a segment") as u32;
         let old_depth = self.directory.depth;
@@ -87,7 +85,7 @@ impl IndexWriter {
         }
     }
 
-    /// Gives memory of units back beyond the border, up to so many bytes; says how many.
+    /// Releases up to `bytes_max` of drained units above the boundary. Returns the number of bytes released.
     pub fn release(&mut self, bytes_max: usize) -> usize {
         if !self.units.drained() {
             return 0;
@@ -102,8 +100,8 @@ impl IndexWriter {
         count * UNIT_BYTES
     }
 
-    /// Bits of the shortest prefix that begins where the segment of `hash` does and whose segments all fit well into one; if
-    /// there is none, those of the segment itself. And at how many segments it has looked.
+    /// Finds the shortest prefix that starts at the segment of `hash` and whose segments fit in half a unit. Returns
+    /// its length, or the segment's own depth if there is none, and the number of segments examined.
     fn merged_depth(&self, hash: u64) -> (u32, usize) {
         let mut depth = self.depth(self.place(hash));
         let first = first_hash(hash, depth);
@@ -115,7 +113,8 @@ impl IndexWriter {
             if 2 * entries > self.unit_entries_max {
                 break;
             }
-            // So far all hashes up to `first + span`: a prefix, if they differ in their last bits alone and in all of those.
+            // The segments so far cover `first..=first + span`. That is a prefix if its size is a power of two and
+            // `first` is aligned to it.
             let span = next.unwrap_or(0).wrapping_sub(1) - first;
             if span & span.wrapping_add(1) == 0 && first & span == 0 {
                 depth = span.leading_zeros();
@@ -126,7 +125,7 @@ impl IndexWriter {
         (depth, looked_at)
     }
 
-    /// Puts one segment in the place of all those that begin as `hash` does, in so many bits.
+    /// Replaces all segments that share their first `depth` bits with `hash` by a single one.
     fn merge(&mut self, hash: u64, depth: u32, rehash: impl Rehash, generation: u64, trash: &mut Trash) -> usize {
         let old: Vec<Place> = self.places_between(first_hash(hash, depth), last_hash(hash, depth)).collect();
         let rows = old.iter().flat_map(|place| self.shared.rows(*place));
@@ -164,7 +163,7 @@ mod tests {
         index.remove(&gone, hash_of, 0, trash);
     }
 
-    /// Goes through all segments, with `between` after each.
+    /// Compacts every segment, and calls `between` after each.
     fn walk(
         index: &mut IndexWriter,
         hash_of: impl Fn(u32) -> u64 + Copy,
@@ -182,7 +181,7 @@ mod tests {
         index.check(hash_of, trash);
     }
 
-    /// Walks, moves and releases until there is nothing to do.
+    /// Walks and releases until nothing is left to compact. Returns the number of walks.
     fn tidy_up(index: &mut IndexWriter, hash_of: impl Fn(u32) -> u64 + Copy, trash: &mut Trash) -> usize {
         let mut walks = 0;
         while index.is_worth_walking(1) {
@@ -210,7 +209,7 @@ mod tests {
         (0..ROWS).filter(|row| row % 20 == 3)
     }
 
-    /// An index of which a twentieth is left.
+    /// Builds an index and removes 95% of its entries.
     fn thinned(trash: &mut Trash) -> IndexWriter {
         let mut index = fill(ROWS, hash_of);
         remove(&mut index, (0..ROWS).filter(|row| row % 20 != 3), hash_of, trash);
@@ -262,7 +261,7 @@ mod tests {
         remove(&mut index, some(), hash_of, &mut trash);
         collect(&mut index, &mut trash);
         assert!(!index.is_sparse(1));
-        // And all that there was, right after a walk.
+        // Reinsert all the original rows, right after a walk.
         for row in (0..ROWS).filter(|row| row % 20 != 3) {
             index.insert(hash_of(row), row, hash_of, 0, 0, &mut trash);
             collect(&mut index, &mut trash);
@@ -299,7 +298,7 @@ mod tests {
         }
         assert_eq!(steps, released.div_ceil(10));
         assert!(index.units.end() as usize <= 2 * index.segment_count, "{} units", index.units.end());
-        // What is smaller than 128 KiB stays: five units and ten and so on, 31 in all.
+        // Slab segments under 128 KiB are never released. They hold 31 units in total.
         assert!(index.bytes() <= bytes / 4 + 31 * UNIT_BYTES, "{} of {bytes} bytes", index.bytes());
         for row in (0..ROWS).filter(|row| row % 20 != 3) {
             index.insert(hash_of(row), row, hash_of, 0, 0, &mut trash);
@@ -323,12 +322,12 @@ mod tests {
     #[test]
     fn a_large_segment_stays_and_units_above_it_go_back() {
         let (_epochs, mut trash) = Epochs::new();
-        // The first of them have one hash, and so units in a row; the others grow around those.
+        // The first rows have equal hashes and so form a large segment. The others grow around it.
         let hash_of = |row: u32| if row < 3_000 { 0xdead_beef_dead_beef } else { hash_of(row) };
         let mut index = fill(ROWS, hash_of);
         let large = *index.large.last().expect("one has as many entries");
         let places: Vec<Place> = (0..ROWS).map(|row| index.place(hash_of(row))).collect();
-        // What is taken out of a large segment makes another one of it.
+        // Removing entries from a large segment would replace it, so leave those.
         let small = (0..ROWS).filter(|row| places[*row as usize] != large);
         remove(&mut index, small.skip(100), hash_of, &mut trash);
         collect(&mut index, &mut trash);
@@ -366,7 +365,7 @@ mod tests {
     #[test]
     fn segments_that_cannot_merge_are_walked_over_once() {
         let (_epochs, mut trash) = Epochs::new();
-        // As somebody would have it who could choose hashes: each segment but the last two is beside a deeper one.
+        // Skewed hashes: every segment but the last two has a deeper neighbor.
         const LAST: u32 = 6;
         let class = |row: u32| row % (LAST + 1);
         let hash_of = |row: u32| !(u64::MAX >> class(row)) | u64::from(row) << 7;

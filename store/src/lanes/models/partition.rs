@@ -1,4 +1,4 @@
-//! Whole partitions: commands beside reads, and beside a snapshot.
+//! Models of whole partitions, in which commands run concurrently with reads and snapshots.
 
 use std::sync::Mutex;
 
@@ -12,14 +12,14 @@ use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureType, KeyType, LogIndex
 use super::explore;
 use crate::{Command, Partition, PartitionReader, SectionSource, StoreOptions, read_sections};
 
-/// Words of the stack of a thread that applies or reads: loom's own have 4,096.
+/// The stack size, in words, of a thread that applies or reads. Loom's default is 4,096.
 const STACK_WORDS: usize = 1 << 16;
 
 fn spawn_deep(run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
     thread::Builder::new().stack_size(STACK_WORDS).spawn(run).expect("loom has room for the thread")
 }
 
-/// Explores a model whose first thread applies.
+/// Explores a model whose main thread needs a large stack to apply commands.
 fn explore_deep(preemptions: usize, run: impl Fn() + Send + Sync + Clone + 'static) {
     explore(Some(preemptions), move || spawn_deep(run.clone()).join().unwrap());
 }
@@ -51,7 +51,7 @@ fn write(id: i64, round: i64) -> Command {
     Command::Write { stamp_us: round, step: None, batch: batch.finish().unwrap() }
 }
 
-/// A partition whose first two commands have made the group and row 7 in round 0.
+/// A partition whose first two commands have defined the feature group and written row 7 in round 0.
 fn begun() -> (Partition, PartitionReader) {
     let (mut partition, reader) = Partition::new(StoreOptions::default());
     partition.apply(LogIndex(1), &Command::Define(group()));
@@ -63,7 +63,7 @@ fn projection() -> Projection {
     Projection { group: FeatureGroupId(1), schema_version: 1, features: vec![0, 1] }
 }
 
-/// The round of a row after all of it has been looked at; `None` if it is not there.
+/// Checks that all values of a row are from one round, and returns that round, or `None` if the row is missing.
 fn round_of(rows: &SectionRows, at: usize, id: i64) -> Option<i64> {
     let round = (rows.status(at) == RowStatus::Found).then(|| rows.event_time(at))?;
     let value = |feature, ty| Value::decode(ty, rows.value(feature, at).unwrap()).unwrap();
@@ -103,7 +103,7 @@ fn a_partition_answers_with_whole_rows_that_never_go_back_and_are_as_new_as_it_s
 fn a_read_of_two_partitions_keeps_the_rows_of_both() {
     explore_deep(3, || {
         let mut both = [begun(), begun()];
-        // The read enters partitions in the order of their places; the one that changes is the last.
+        // A read that falls back to waiting pins partitions in address order. The changing one comes last.
         both.sort_by_key(|(partition, _)| std::sync::Arc::as_ptr(&partition.shared).addr());
         let [(_still, still), (mut changing, changed)] = both;
         let reader = spawn_deep(move || {
@@ -123,7 +123,7 @@ fn a_read_of_two_partitions_keeps_the_rows_of_both() {
     });
 }
 
-/// The chunks of a snapshot of a partition that was just begun.
+/// The chunks of a full snapshot.
 fn chunks(partition: &Partition) -> Vec<Bytes> {
     partition.snapshot().map(|part| part.unwrap().into_chunk().unwrap()).collect()
 }
