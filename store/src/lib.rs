@@ -1,67 +1,56 @@
-//! The columns of one partition in memory: schema, lanes, index, apply, reads, digests, snapshot bytes.
+//! One partition in memory: applies log commands, serves reads, and produces digests and snapshot bytes.
 //!
-//! It must never know: tokio, sockets, files, Raft, clocks, chance. Commands come in, in the order of a log, and equal
-//! commands give equal logical state; times, seeds and bytes are arguments. Nothing here waits.
+//! The crate must not know about Tokio, sockets, files, Raft, clocks or randomness, and never waits. Commands arrive in
+//! log order, and the same commands always produce the same logical state. Times, seeds and bytes are arguments.
 //!
-//! Start reading at [`Partition::apply`] (the writer), [`read_sections`] (everybody else) and [`SnapshotSource`].
-//! What makes reads possible beside the writer without a lock is explained where it is done: immutable row versions in
-//! `group_writer`, memory that never moves in `lanes::slab`, its reuse in `lanes::epochs`. Unsafe code is allowed in
-//! `lanes` alone.
+//! Start reading at [`Partition::apply`] for writes, [`read_sections`] for reads, and [`SnapshotSource`]. Reads need no
+//! lock because row versions are immutable, memory never moves, and epochs defer its reuse.
+//!
+//! Each module depends only on those below it:
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `snapshot` | Snapshots, restores, exports and scans of a whole partition |
+//! | `partition` | The state machine that applies commands |
+//! | `read` | Multi-gets, projections, expiry and statistics |
+//! | `table` | The rows of one feature group, in memory or still in a snapshot |
+//! | `format` | The snapshot encoding |
+//! | `command` | Log commands, writer sessions, and split and merge state |
+//! | `layout`, `index` | The layout and digest of a row; the hash index from keys to rows |
+//! | `memory` | Slabs, the arena and epoch-based reclamation; the only unsafe code |
 
-mod arena;
-mod batch_columns;
-mod changes;
-mod cold;
 mod command;
-mod dictionary;
-mod digest;
-mod eras;
-mod expiry;
-mod facts;
-mod fate;
-mod freshness;
-mod full_row;
-mod gather;
-mod group;
-mod group_writer;
-mod groups;
+mod format;
 mod index;
-mod lane_order;
-mod lane_plan;
-mod lanes;
+mod layout;
 mod memory;
-mod numbers;
+#[cfg(all(test, loom))]
+mod models;
 mod options;
-mod outcome;
-mod pack;
 mod partition;
-mod projector;
-mod reader;
-mod row;
-mod sessions;
-mod shared;
-mod shelf;
+mod read;
 mod snapshot;
-mod space;
-mod sweep;
-mod tidy;
-mod times;
-mod transfer;
+mod table;
 
 pub use command::Command;
-pub use digest::{DIGEST_RANGES, Digest, GroupDigest};
-pub use fate::Fate;
-pub use lane_order::LaneOrders;
-pub use lanes::reserve_readers;
-pub use memory::MemoryReport;
+pub use command::pack::Pack;
+pub use command::purge::PurgeMark;
+pub use command::repartition::{Finish, Import, Round, Transfer};
+pub use command::sweep::Sweep;
+pub use format::chunk_source::ChunkSource;
+pub use format::error::RestoreError;
+pub use format::trailer::SnapshotBase;
+pub use layout::column_order::LaneOrders;
+pub use layout::digest::{DIGEST_RANGES, Digest, GroupDigest};
+pub use memory::epochs::reserve_readers;
+pub use memory::report::MemoryReport;
 pub use options::StoreOptions;
-pub use outcome::Outcome;
-pub use pack::Pack;
-pub use partition::{Partition, PurgeMark};
-pub use reader::{PartitionReader, SectionSource, read_sections};
-pub use shelf::{Newcomer, Shelf, Stay};
-pub use snapshot::{
-    ChunkSource, Export, ExportPart, RestoreError, Scanned, SnapshotBase, SnapshotPart, SnapshotSource, scan_order,
-};
-pub use sweep::{Sweep, SweepLook};
-pub use transfer::{Finish, Import, Round, Transfer};
+pub use partition::Partition;
+pub use partition::outcome::Outcome;
+pub use read::cache::{Newcomer, Shelf, Stay};
+pub use read::key_status::Fate;
+pub use read::reader::{PartitionReader, SectionSource, read_sections};
+pub use read::sweep::SweepLook;
+pub use snapshot::export::{Export, ExportPart};
+pub use snapshot::scan::{Scanned, scan_order};
+pub use snapshot::source::{SnapshotPart, SnapshotSource};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::index::UNIT_ENTRIES_MAX;
-use crate::lane_order::LaneOrders;
-use crate::lane_plan::LANE_BYTES_MAX;
+use crate::index::segment::UNIT_ENTRIES_MAX;
+use crate::layout::column_order::LaneOrders;
+use crate::layout::plan::LANE_BYTES_MAX;
 
 /// The settings that a partition is created or restored with.
 #[derive(Debug, Clone, PartialEq, Eq)]

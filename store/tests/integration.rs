@@ -2,15 +2,15 @@
 
 mod aggregates;
 mod arrival;
-mod cold;
+mod column_orders;
+mod compaction;
 mod deltas;
 mod fixtures;
-mod lane_orders;
+mod hydration;
 mod layers;
 mod model;
+mod reduced_precision;
+mod repartition;
 mod scan;
-mod sections;
-mod storage;
+mod sub_requests;
 mod threads;
-mod tidy;
-mod transfer;

@@ -16,18 +16,20 @@
 //!
 //! Start at [`IndexView`] for reads and at [`writer`] for updates.
 
-mod segment;
-mod writer;
+pub(crate) mod segment;
+pub(crate) mod writer;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use segment::{First, Place, ProbeLine, Segment, UNIT_ENTRIES_MAX};
-pub(crate) use writer::{Found, IndexWriter, Rehash};
+use self::segment::Segment;
+use crate::memory::segment_addr::Place;
 
-use crate::lanes::sync::{AtomicU32, Ordering};
-use crate::lanes::{EpochCell, Guard, prefetch};
-use crate::memory::ARC_BYTES;
-use segment::Segments;
+use self::segment::Segments;
+use crate::memory::epoch_cell::EpochCell;
+use crate::memory::epochs::Guard;
+use crate::memory::prefetch::prefetch;
+use crate::memory::report::ARC_BYTES;
+use crate::memory::sync::{AtomicU32, Ordering};
 
 /// Hashes a key for a partition's index. Unlike the partition hash, which uses seed 0, this hash is secret.
 #[inline]

@@ -10,10 +10,11 @@
 //!        16  twelve u32 row numbers
 //! ```
 
-use crate::lanes::prefetch::prefetch;
-use crate::lanes::sync::{AtomicU64, Ordering};
-use crate::lanes::tags::{ALL_SLOTS, LINE_SLOTS, TAG_WORDS, has_mark, matching, tag, used, with_entry};
-use crate::lanes::{Growth, Slab};
+use crate::memory::prefetch::prefetch;
+use crate::memory::segment_addr::Place;
+use crate::memory::slab::{Growth, Slab};
+use crate::memory::sync::{AtomicU64, Ordering};
+use crate::memory::tags::{ALL_SLOTS, LINE_SLOTS, TAG_WORDS, has_mark, matching, tag, used, with_entry};
 
 const LINE_WORDS: usize = 8;
 /// Cache lines per allocation unit. Rebuilding a unit in a split pauses the writer for tens of microseconds. Loom
@@ -33,47 +34,6 @@ pub(crate) const UNIT_ENTRIES_MAX: usize = if cfg!(loom) { 7 } else { UNIT_LINES
 const GROWTH: Growth = Growth { first_slots_log2: 0, huge_bytes_min: 2 << 20 };
 
 type Line = [AtomicU64; LINE_WORDS];
-
-/// The address of an index segment: its first unit and its unit count, which is a power of two.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place(u32);
-
-/// The bits of a [`SegmentAddr`] that encode the unit count. The other 27 bits address enough units for a table's 2^32
-/// rows.
-const SIZE_BITS: u32 = 5;
-
-impl Place {
-    /// Addresses `1 << units_log2` units, starting at `first`.
-    pub fn new(first: u32, units_log2: u32) -> Self {
-        assert!(first < 1 << (32 - SIZE_BITS) && units_log2 < 1 << SIZE_BITS, "unit {first} of an index has no place");
-        Self(first << SIZE_BITS | units_log2)
-    }
-
-    /// The encoded address, as a directory stores it.
-    pub fn number(self) -> u32 {
-        self.0
-    }
-    /// The inverse of [`Self::number`].
-    #[inline]
-    pub fn of_number(number: u32) -> Self {
-        Self(number)
-    }
-
-    /// The first unit.
-    #[inline]
-    pub fn first(self) -> u32 {
-        self.0 >> SIZE_BITS
-    }
-    /// The base 2 logarithm of the unit count.
-    #[inline]
-    pub fn units_log2(self) -> u32 {
-        self.0 & ((1 << SIZE_BITS) - 1)
-    }
-    /// The numbers of all its units.
-    pub fn units(self) -> std::ops::Range<u32> {
-        self.first()..self.first() + (1 << self.units_log2())
-    }
-}
 
 /// The memory of all segments of an index.
 pub(crate) struct Segments {

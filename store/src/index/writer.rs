@@ -6,14 +6,16 @@ use std::sync::Arc;
 use stoa_planted::planted;
 use stoa_protocol::FeatureGroupId;
 
-use super::segment::{Place, Segment, Segments, UNIT_BYTES, UNIT_ENTRIES_MAX};
+use super::segment::{Segment, Segments, UNIT_BYTES, UNIT_ENTRIES_MAX};
 use super::{Directory, Index, first_hash, last_hash, prefix};
-use crate::lanes::sync::Ordering;
-use crate::lanes::{Dead, EpochCell, Trash};
-use crate::memory::{ARC_BYTES, map_bytes, vec_bytes};
-use crate::numbers::Numbers;
+use crate::memory::epoch_cell::EpochCell;
+use crate::memory::garbage::{Dead, Trash};
+use crate::memory::report::{ARC_BYTES, map_bytes, vec_bytes};
+use crate::memory::segment_addr::Place;
+use crate::memory::slot_allocator::Numbers;
+use crate::memory::sync::Ordering;
 
-mod tidy;
+mod compaction;
 
 /// The approximate limit on directory entries per segment. Without it, hashes with a long common prefix could double
 /// the directory once per key.
@@ -500,7 +502,7 @@ impl IndexWriter {
 mod tests {
     use super::*;
     use crate::index::index_hash;
-    use crate::lanes::Epochs;
+    use crate::memory::epochs::Epochs;
 
     pub(super) const GROUP: FeatureGroupId = FeatureGroupId(1);
 

@@ -8,7 +8,7 @@ use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 
 use super::{Partition, fits};
-use crate::Command;
+use crate::command::Command;
 
 impl Partition {
     /// The time of a batch's newest event that its key may have counted and forgotten. Only hydrated rows are examined.

@@ -4,16 +4,6 @@ use stoa_protocol::{FeatureGroupId, LogIndex, MapVersion};
 
 use super::Partition;
 
-/// The last purge in a partition's log. Snapshots include it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct PurgeMark {
-    /// The purge.
-    pub round: MapVersion,
-    /// Earlier entries and snapshots may hold erased values. It is 0 if no purge has affected the partition.
-    pub index: LogIndex,
-}
-stoa_protocol::wire_struct!(PurgeMark { round, index });
-
 impl Partition {
     pub(super) fn mark_purge(&mut self, index: LogIndex, round: MapVersion, groups: &[FeatureGroupId]) {
         if std::mem::replace(&mut self.purge.round, round) == round || groups.is_empty() {
@@ -33,7 +23,7 @@ mod tests {
     use stoa_protocol::{FeatureGroup, FeatureType, KeyType, RowBatchBuilder, Value};
 
     use super::*;
-    use crate::{Command, SnapshotBase, SnapshotPart, StoreOptions};
+    use crate::{Command, PurgeMark, SnapshotBase, SnapshotPart, StoreOptions};
 
     const SECRETS: [i64; 2] = [0x1122_3344_5566_7788, 0x2233_4455_6677_8899];
 

@@ -8,12 +8,13 @@ use stoa_protocol::stored_rows::{Cell, RowHeader, RowLayout, StoredRow, StoredRo
 use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
 
 use super::Partition;
-use crate::RestoreError;
-use crate::group_writer::GroupWriter;
+use crate::command::repartition::{Import, Round};
+use crate::format::chunk::Layout;
+use crate::format::chunk_writer::ChunkWriter;
+use crate::format::error::RestoreError;
 use crate::index::index_hash;
-use crate::row::RowBuffer;
-use crate::snapshot::{ChunkWriter, Layout};
-use crate::transfer::{Import, Round};
+use crate::layout::row::RowBuffer;
+use crate::table::writer::GroupWriter;
 
 /// What happens to an existing row.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,11 +3,13 @@
 use stoa_protocol::stored_rows::{RowLayout, StoredRow, StoredRows};
 use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, LogIndex};
 
-use super::{Existing, Partition};
-use crate::group_writer::GroupWriter;
+use super::Partition;
+use super::restore::Existing;
+use crate::format::chunk::Layout;
+use crate::format::chunk_writer::ChunkWriter;
 use crate::index::index_hash;
-use crate::row::RowBuffer;
-use crate::snapshot::{ChunkWriter, Layout};
+use crate::layout::row::RowBuffer;
+use crate::table::writer::GroupWriter;
 
 /// Rows that are rewritten at once, which bounds the extra memory.
 const ROWS_AT_ONCE: usize = 1_024;

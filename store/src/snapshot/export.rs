@@ -9,14 +9,14 @@ use stoa_protocol::codec::put_bytes;
 use stoa_protocol::key::{key_prefix, partition_hash};
 use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
 
-use super::chunk::Layout;
-use super::chunk_writer::ChunkWriter;
-use super::restore::RestoreError;
 use super::rows::SortedRows;
-use crate::Partition;
-use crate::group::Group;
-use crate::lanes::LongGuard;
-use crate::transfer::{Finish, Import, Round};
+use crate::command::repartition::{Finish, Import, Round};
+use crate::format::chunk::Layout;
+use crate::format::chunk_writer::ChunkWriter;
+use crate::format::error::RestoreError;
+use crate::memory::epochs::LongGuard;
+use crate::partition::Partition;
+use crate::table::Group;
 
 /// The maximum size of the rows in one command, unless a single row is larger. They take about 1 ms to encode and 2 ms
 /// to apply.

@@ -5,17 +5,17 @@ use std::collections::VecDeque;
 
 use stoa_protocol::LogIndex;
 
-use super::chunk::Layout;
-use super::chunk_writer::ChunkWriter;
 use super::merge::Merge;
-use super::restore::RestoreError;
 use super::rows::SortedRows;
 use super::source::SnapshotPart;
-use super::table::{ChunkEntry, GroupTable, Run, SnapshotBase};
-use crate::changes::range;
-use crate::eras::Changed;
-use crate::group_writer::{GroupWriter, row_logical_bytes};
-use crate::space::Space;
+use crate::format::chunk::Layout;
+use crate::format::chunk_writer::ChunkWriter;
+use crate::format::error::RestoreError;
+use crate::format::trailer::{ChunkEntry, GroupTable, Run, SnapshotBase};
+use crate::table::context::Space;
+use crate::table::dirty_ranges::range;
+use crate::table::dirty_rows::Changed;
+use crate::table::writer::{GroupWriter, row_logical_bytes};
 
 /// The rows and bytes between two pauses: about a millisecond of work.
 const PIECE_ROWS: usize = 4_096;

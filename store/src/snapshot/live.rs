@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
-use crate::arena::Arena;
-use crate::changes::range;
-use crate::eras::Changed;
-use crate::group::Group;
-use crate::group_writer::GroupWriter;
-use crate::index::{Place, index_hash};
-use crate::space::Space;
+use crate::index::index_hash;
+use crate::memory::arena::Arena;
+use crate::memory::segment_addr::Place;
+use crate::table::Group;
+use crate::table::context::Space;
+use crate::table::dirty_ranges::range;
+use crate::table::dirty_rows::Changed;
+use crate::table::writer::GroupWriter;
 
 /// The prefetch distance in rows.
 const AHEAD: usize = 12;

@@ -3,11 +3,8 @@
 
 use stoa_protocol::LogIndex;
 
-use super::table::Run;
+use crate::format::trailer::{RUNS_MAX, Run};
 
-/// The maximum number of runs per feature group. A lookup of a key that is not hydrated may search each of them. With
-/// 32, about 500 equal deltas are merged once each before any is merged twice.
-pub(crate) const RUNS_MAX: usize = 32;
 /// Small feature groups get fewer runs, because every snapshot lists every file: one per this many logical bytes, but
 /// at least [`RUNS_MIN`].
 const BYTES_PER_RUN: u64 = 256 << 10;

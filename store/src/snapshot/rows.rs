@@ -3,15 +3,16 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::chunk_writer::ChunkWriter;
 use super::live::LiveRows;
 use super::removed::RemovedKeys;
-use super::restore::RestoreError;
-use crate::cold::{Cold, Cursor};
-use crate::eras::Changed;
-use crate::group_writer::GroupWriter;
-use crate::row::RowBuffer;
-use crate::space::Space;
+use crate::format::chunk_writer::ChunkWriter;
+use crate::format::error::RestoreError;
+use crate::layout::row::RowBuffer;
+use crate::table::context::Space;
+use crate::table::dirty_rows::Changed;
+use crate::table::mapped::Cold;
+use crate::table::mapped::cursor::Cursor;
+use crate::table::writer::GroupWriter;
 
 /// The cost of a mapped row, relative to a row in memory.
 const COLD_ROW_WORK: usize = 4;

@@ -6,15 +6,15 @@ use stoa_protocol::FeatureGroupId;
 use stoa_protocol::codec::put_bytes;
 use stoa_protocol::stored_rows::{RowHeader, RowLayout, StoredRows};
 
-use super::chunk::Layout;
-use super::chunk_writer::ChunkWriter;
 use super::live::LiveRows;
-use super::restore::RestoreError;
 use super::rows::SortedRows;
-use crate::Partition;
-use crate::eras::Changed;
+use crate::format::chunk::Layout;
+use crate::format::chunk_writer::ChunkWriter;
+use crate::format::error::RestoreError;
 use crate::index::index_hash;
-use crate::row::RowBuffer;
+use crate::layout::row::RowBuffer;
+use crate::partition::Partition;
+use crate::table::dirty_rows::Changed;
 
 /// A page ends after this many bytes or examined rows, which is under a millisecond of work.
 const PAGE_BYTES: usize = 256 << 10;

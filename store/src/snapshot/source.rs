@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stoa_protocol::{LogIndex, Wire};
 
-use super::chunk::{ChunkKind, Layout, Says, seal};
 use super::group_parts::GroupParts;
-use super::header::put_header;
-use super::restore::RestoreError;
-use super::table::{SnapshotBase, Table};
-use crate::Partition;
-use crate::lanes::LongGuard;
+use crate::format::chunk::{ChunkKind, Layout, Says, seal};
+use crate::format::error::RestoreError;
+use crate::format::header::put_header;
+use crate::format::trailer::{SnapshotBase, Table};
+use crate::memory::epochs::LongGuard;
+use crate::partition::Partition;
 
 /// One item of a [`SnapshotSource`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,8 +51,32 @@ pub struct SnapshotSource {
     _token: Option<Arc<()>>,
 }
 
+impl Partition {
+    /// Starts a snapshot of the current state, which another thread can read while commands continue.
+    ///
+    /// This call copies the list of index segments, about 8 bytes per 400 rows. While the source lives, the first
+    /// change to each segment copies it (4 KiB), and retired row numbers and arena slots are not reused. Memory
+    /// therefore grows by everything that is overwritten ([`MemoryReport::dead`](crate::MemoryReport::dead)) until the
+    /// source is dropped.
+    pub fn snapshot(&self) -> SnapshotSource {
+        SnapshotSource::new(self, None, Layout::Ranges)
+    }
+
+    /// Like [`Self::snapshot`], but reuses the unchanged chunks of `base`, an earlier snapshot of this partition.
+    pub fn snapshot_over(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
+        SnapshotSource::new(self, base, Layout::Ranges)
+    }
+
+    /// Like [`Self::snapshot_over`], but in format 4, whose cost is proportional to the changes. Rows written or
+    /// removed since `base` form a delta over its chunks. Deltas are occasionally merged with each other or with the
+    /// base. This call scans one byte per row of each changed feature group.
+    pub fn snapshot_with_deltas(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
+        SnapshotSource::new(self, base, Layout::Runs)
+    }
+}
+
 impl SnapshotSource {
-    pub(crate) fn new(partition: &Partition, base: Option<&SnapshotBase>, layout: Layout) -> Self {
+    fn new(partition: &Partition, base: Option<&SnapshotBase>, layout: Layout) -> Self {
         let (space, applied) = (&partition.space, partition.applied);
         let base = base.filter(|base| base.seed == space.seed && base.applied <= applied);
         let chunk = |kind, payload: Vec<u8>| SnapshotPart::Chunk(seal(kind, Says::NoTimes, &payload));

@@ -1,0 +1,13 @@
+//! The state that a purge command leaves in a partition.
+
+use stoa_protocol::{LogIndex, MapVersion};
+
+/// The last purge in a partition's log. Snapshots include it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PurgeMark {
+    /// The purge.
+    pub round: MapVersion,
+    /// Earlier entries and snapshots may hold erased values. It is 0 if no purge has affected the partition.
+    pub index: LogIndex,
+}
+stoa_protocol::wire_struct!(PurgeMark { round, index });

@@ -1,0 +1,239 @@
+//! Writer sessions: records each writer's last applied batch, so that a retry is not applied twice.
+
+use std::collections::BTreeSet;
+
+use stoa_protocol::limits::WRITER_SESSIONS_MAX;
+use stoa_protocol::message::{SessionAnswer, SessionStep};
+use stoa_protocol::{DecodeError, LogIndex, Reader, RowBatch, Wire};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use crate::memory::report::vec_bytes;
+
+/// How a batch's sequence number relates to its session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StepVerdict {
+    /// The batch is the next one.
+    Next,
+    /// The batch is the session's last one, and was applied at this index.
+    Repeated(LogIndex),
+    /// The number was already used, possibly for different rows. Acknowledging the batch could lose them.
+    Other,
+    /// Earlier batches are missing. The value is the last sequence number applied.
+    Gap(u64),
+}
+
+/// The last batch of a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct LastStep {
+    sequence: u64,
+    index: LogIndex,
+    /// The hash of the batch, to detect a sequence number that was used for two batches.
+    content: u64,
+}
+
+/// Distinguishes batches that have the same sequence number.
+pub(crate) fn content_hash(batch: &RowBatch) -> u64 {
+    xxh3_64(batch.bytes())
+}
+
+/// Up to [`WRITER_SESSIONS_MAX`] sessions. The one whose last batch has the lowest log index is evicted first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Sessions {
+    /// Sorted by session ID. A vector is enough, because an insertion or eviction scans at most 48 KiB.
+    last: Vec<(u128, LastStep)>,
+    digest: u128,
+}
+
+impl Sessions {
+    /// The last batch applied for a session.
+    pub fn answer(&self, session: u128) -> SessionAnswer {
+        let none = SessionAnswer { last: 0, index: LogIndex(0) };
+        self.step(session).map_or(none, |step| SessionAnswer { last: step.sequence, index: step.index })
+    }
+
+    /// Classifies a batch by its sequence number and content hash. Only the last batch's hash is stored, so an earlier
+    /// number is a conflict: it could come from a second writer, whose rows must not be acknowledged. Only a sender
+    /// whose numbers always identify the same rows, such as a load, can treat that as success.
+    pub fn verdict(&self, step: SessionStep, content: u64) -> StepVerdict {
+        let SessionAnswer { last, index } = self.answer(step.session);
+        if step.sequence != 0 && step.sequence <= last {
+            let known = self.step(step.session).map(|last| last.content);
+            match step.sequence == last && known == Some(content) {
+                true => StepVerdict::Repeated(index),
+                false => StepVerdict::Other,
+            }
+        } else if Some(step.sequence) == last.checked_add(1) {
+            StepVerdict::Next
+        } else {
+            StepVerdict::Gap(last)
+        }
+    }
+
+    /// Records that a batch was applied at `index`, which is higher than that of all other batches.
+    pub fn record(&mut self, step: SessionStep, index: LogIndex, content: u64) {
+        let entry = LastStep { sequence: step.sequence, index, content };
+        self.digest = self.digest.wrapping_add(entry_digest(step.session, entry));
+        if let Ok(at) = self.place(step.session) {
+            let old = std::mem::replace(&mut self.last[at].1, entry);
+            self.digest = self.digest.wrapping_sub(entry_digest(step.session, old));
+            return;
+        }
+        if self.last.len() == WRITER_SESSIONS_MAX {
+            let indices = self.last.iter().enumerate().map(|(at, (_, entry))| (entry.index, at));
+            let (_, oldest) = indices.min().expect("there are sessions");
+            let (session, entry) = self.last.remove(oldest);
+            self.digest = self.digest.wrapping_sub(entry_digest(session, entry));
+        }
+        let at = self.place(step.session).expect_err("it is not there");
+        self.last.insert(at, (step.session, entry));
+    }
+
+    /// Adds a session from another partition, with no batches and at index 0. Such sessions are evicted first.
+    pub fn inherit(&mut self, session: u128) {
+        if self.step(session).is_none() {
+            self.record(SessionStep { session, sequence: 0 }, LogIndex(0), 0);
+        }
+    }
+
+    /// All session IDs, ascending.
+    pub fn numbers(&self) -> Vec<u128> {
+        self.last.iter().map(|(session, _)| *session).collect()
+    }
+
+    /// The most recently used session whose ID has this upper half.
+    pub fn newest_with(&self, prefix: u64) -> Option<u128> {
+        let first = self.last.partition_point(|(session, _)| upper(*session) < prefix);
+        let with = self.last[first..].iter().take_while(|(session, _)| upper(*session) == prefix);
+        with.max_by_key(|(_, entry)| entry.index).map(|(session, _)| *session)
+    }
+
+    /// The highest log index of any session.
+    pub fn newest(&self) -> Option<LogIndex> {
+        self.last.iter().map(|(_, entry)| entry.index).max()
+    }
+
+    pub fn len(&self) -> usize {
+        self.last.len()
+    }
+
+    /// The sum of a hash per session.
+    pub fn digest(&self) -> u128 {
+        self.digest
+    }
+
+    fn place(&self, session: u128) -> Result<usize, usize> {
+        self.last.binary_search_by_key(&session, |(session, _)| *session)
+    }
+
+    fn step(&self, session: u128) -> Option<&LastStep> {
+        self.place(session).ok().map(|at| &self.last[at].1)
+    }
+
+    pub fn bytes(&self) -> usize {
+        vec_bytes(&self.last)
+    }
+
+    /// Asserts that the sessions are sorted, and that those with batches have distinct log indexes.
+    pub fn check(&self) {
+        assert!(self.last.len() <= WRITER_SESSIONS_MAX);
+        assert!(self.last.is_sorted_by(|a, b| a.0 < b.0));
+        let mut indices: Vec<_> = self.last.iter().map(|(_, entry)| entry.index).collect();
+        indices.sort_unstable();
+        assert!(indices.is_sorted_by(|a, b| a < b || a.0 == 0), "an entry of the log is applied once");
+        let sum = self.last.iter().fold(0, |sum: u128, (s, e)| sum.wrapping_add(entry_digest(*s, *e)));
+        assert_eq!(sum, self.digest);
+    }
+}
+
+fn upper(session: u128) -> u64 {
+    (session >> 64) as u64
+}
+
+/// The encoding is a count, followed by each session's ID, last sequence number, log index and content hash, in ID
+/// order.
+impl Wire for Sessions {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.last.len() as u32).put(out);
+        self.last.iter().for_each(|(session, entry)| put_entry(*session, *entry, out));
+    }
+
+    fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let count = input.count(40, "the writer session count")?;
+        if count > WRITER_SESSIONS_MAX {
+            return Err(DecodeError::invalid(
+                "the writer session count",
+                count,
+                format!("up to {WRITER_SESSIONS_MAX}"),
+            ));
+        }
+        let mut sessions = Self::default();
+        let mut indices = BTreeSet::new();
+        for _ in 0..count {
+            let step = SessionStep::get(input)?;
+            let (index, content) = (LogIndex::get(input)?, u64::get(input)?);
+            let after_last = sessions.last.last().is_none_or(|(last, _)| *last < step.session);
+            if !after_last || !(indices.insert(index) || index.0 == 0) {
+                return Err(DecodeError::invalid(
+                    "a writer session",
+                    step.session,
+                    "ascending session IDs with unique indexes",
+                ));
+            }
+            sessions.record(step, index, content);
+        }
+        Ok(sessions)
+    }
+}
+
+fn put_entry(session: u128, entry: LastStep, out: &mut Vec<u8>) {
+    session.put(out);
+    entry.sequence.put(out);
+    entry.index.put(out);
+    entry.content.put(out);
+}
+
+fn entry_digest(session: u128, entry: LastStep) -> u128 {
+    let mut bytes = Vec::with_capacity(40);
+    put_entry(session, entry, &mut bytes);
+    xxh3_128(&bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_session_unused_longest_is_forgotten_and_the_others_come_back_from_their_bytes() {
+        let mut sessions = Sessions::default();
+        let step = |session, sequence| SessionStep { session, sequence };
+        for at in 0..WRITER_SESSIONS_MAX as u64 {
+            sessions.record(step(u128::from(at), 1), LogIndex(at + 1), 7);
+        }
+        sessions.record(step(0, 2), LogIndex(5_000), 8);
+        sessions.record(step(u128::MAX, 1), LogIndex(5_001), 9);
+        sessions.check();
+        assert_eq!(sessions.answer(0), SessionAnswer { last: 2, index: LogIndex(5_000) });
+        assert_eq!(sessions.answer(1).last, 0, "session 1 was the oldest");
+        assert_eq!(sessions.verdict(step(0, 2), 8), StepVerdict::Repeated(LogIndex(5_000)));
+        assert_eq!(sessions.verdict(step(0, 2), 7), StepVerdict::Other, "the number was given to another batch");
+        assert_eq!(sessions.verdict(step(0, 1), 7), StepVerdict::Other, "whether it is the same nobody knows any more");
+        assert_eq!(sessions.verdict(step(0, 3), 8), StepVerdict::Next);
+        assert_eq!(sessions.verdict(step(0, 4), 8), StepVerdict::Gap(2));
+        assert_eq!(sessions.verdict(step(1, 0), 8), StepVerdict::Gap(0));
+        assert_eq!(Sessions::from_bytes(&sessions.to_bytes()).unwrap(), sessions);
+    }
+
+    #[test]
+    fn of_the_sessions_with_one_upper_half_the_one_that_was_used_last_is_found() {
+        let session = |upper: u64, lower: u64| u128::from(upper) << 64 | u128::from(lower);
+        let mut sessions = Sessions::default();
+        for (index, of) in [(1, (7, 2)), (2, (7, 9)), (3, (7, 0)), (4, (8, 5)), (5, (u64::MAX, 1))] {
+            sessions.record(SessionStep { session: session(of.0, of.1), sequence: 1 }, LogIndex(index), 0);
+        }
+        assert_eq!(sessions.newest_with(7), Some(session(7, 0)));
+        sessions.record(SessionStep { session: session(7, 9), sequence: 2 }, LogIndex(6), 0);
+        assert_eq!(sessions.newest_with(7), Some(session(7, 9)));
+        assert_eq!([6, 9].map(|upper| sessions.newest_with(upper)), [None, None]);
+        assert_eq!(sessions.newest_with(u64::MAX), Some(session(u64::MAX, 1)));
+    }
+}

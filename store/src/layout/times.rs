@@ -1,0 +1,340 @@
+//! Per-value event times, for rows whose values come from different events.
+//!
+//! A row's header holds the time of its newest event. Most rows were written completely by that event and store nothing
+//! more. The others store a byte string that lists the exceptions: features that were never written, and features last
+//! set by an older event. An event sets a feature to a value or to null, or clears it if it is a delete.
+//!
+//! ```text
+//!  0  u16  features from this one on were never written; bit 15: neither were some earlier ones, whose runs follow
+//!          then, for each older event by ascending time:
+//!          i64 event time   u64 sequence   runs of features
+//! runs     u16 first feature, bit 15: another run follows, bit 14: a u16 with the last feature of the run follows
+//! ```
+//!
+//! The encoding is canonical, so digests and snapshots use it unchanged, and the rows of one load share a string.
+//! Dropped features are left out, but a row keeps its old entries for them until it is next written.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use stoa_protocol::aggregate::writable_count;
+use stoa_protocol::limits::{GROUP_FEATURES_MAX, VALUE_BYTES_MAX};
+pub(crate) use stoa_protocol::stored_rows::times::visit_times;
+use stoa_protocol::stored_rows::times::{MORE, TO_LAST, put_runs};
+use stoa_protocol::{FeatureGroup, Wire};
+
+use crate::memory::report::vec_bytes;
+
+/// Orders the events of a key: the event time, then the source's sequence.
+pub(crate) type Stamp = (i64, u64);
+
+/// The size of the longest encoding, in which every feature has a different event.
+const TIMES_BYTES_MAX: usize = 2 + GROUP_FEATURES_MAX * (size_of::<i64>() + size_of::<u64>() + 2);
+
+const _: () = {
+    assert!(GROUP_FEATURES_MAX <= TO_LAST as usize, "two bits of a feature's number are free");
+    assert!(TIMES_BYTES_MAX <= VALUE_BYTES_MAX, "the arena has a slot for every string");
+};
+
+/// A bitmap of feature numbers.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Features(Vec<u64>);
+
+impl Features {
+    /// The features in `0..all` that `has` accepts.
+    pub fn of(all: usize, has: impl Fn(usize) -> bool) -> Self {
+        let mut features = Self(vec![0; all.div_ceil(64)]);
+        (0..all).filter(|feature| has(*feature)).for_each(|feature| features.insert(feature));
+        features
+    }
+
+    /// The features in `named` that are also in `all`.
+    pub fn of_each(all: &Self, named: impl Iterator<Item = usize>) -> Self {
+        let mut features = Self::none(all.0.len());
+        named.for_each(|feature| features.insert(feature));
+        features.and(all)
+    }
+
+    pub fn bytes(&self) -> usize {
+        vec_bytes(&self.0)
+    }
+
+    /// All features from `first` on, in a bitmap of `words` words.
+    fn from_on(first: usize, words: usize) -> Self {
+        let word = |at: usize| match first.saturating_sub(at * 64) {
+            below @ 0..64 => u64::MAX << below,
+            _ => 0,
+        };
+        Self((0..words).map(word).collect())
+    }
+
+    fn none(words: usize) -> Self {
+        Self(vec![0; words])
+    }
+
+    fn insert(&mut self, feature: usize) {
+        self.0[feature / 64] |= 1 << (feature % 64);
+    }
+
+    pub fn has(&self, feature: usize) -> bool {
+        self.0.get(feature / 64).is_some_and(|word| word >> (feature % 64) & 1 == 1)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| *word == 0)
+    }
+
+    /// Whether this set contains all of `others`.
+    pub fn contain(&self, others: &Self) -> bool {
+        self.0.iter().zip(&others.0).all(|(mine, theirs)| theirs & !mine == 0)
+    }
+
+    /// The feature numbers in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = usize> {
+        let bits = |(at, word): (usize, &u64)| {
+            let mut left = *word;
+            std::iter::from_fn(move || {
+                let bit = (left != 0).then(|| left.trailing_zeros() as usize)?;
+                left &= left - 1;
+                Some(at * 64 + bit)
+            })
+        };
+        self.0.iter().enumerate().flat_map(bits)
+    }
+
+    fn each(mut self, others: &Self, change: impl Fn(&mut u64, u64)) -> Self {
+        self.0.iter_mut().zip(&others.0).for_each(|(mine, theirs)| change(mine, *theirs));
+        self
+    }
+    fn and(self, others: &Self) -> Self {
+        self.each(others, |mine, theirs| *mine &= theirs)
+    }
+    fn or(self, others: &Self) -> Self {
+        self.each(others, |mine, theirs| *mine |= theirs)
+    }
+    fn without(self, others: &Self) -> Self {
+        self.each(others, |mine, theirs| *mine &= !theirs)
+    }
+
+    /// Appends the set, encoded as runs.
+    fn put(&self, out: &mut Vec<u8>) {
+        put_runs(self.iter(), out);
+    }
+}
+
+/// The meaning of a row that stores no per-value times: its newest event set the first `known` features, and the rest
+/// were never written.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Whole {
+    /// The writable features that have not been dropped.
+    pub live: Features,
+    /// In such rows, the features from this number on were never written.
+    pub known: u16,
+    /// The live features from `known` on.
+    unknown: Features,
+}
+
+impl Whole {
+    pub fn new(group: &FeatureGroup, known: u16) -> Self {
+        let writable = writable_count(&group.features);
+        let live = Features::of(group.features.len(), |at| at < writable && !group.features[at].dropped);
+        let unknown = Features::from_on(known.into(), live.0.len()).and(&live);
+        Self { live, known, unknown }
+    }
+
+    /// Whether such rows were written with all live features.
+    pub fn know_all(&self) -> bool {
+        self.unknown.is_empty()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.live.bytes() + self.unknown.bytes()
+    }
+
+    fn words(&self) -> usize {
+        self.live.0.len()
+    }
+}
+
+/// The decoded per-value event times of a row. Features that are not listed were set by the row's newest event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Times {
+    /// The features that each older event set. The key `None` holds those that were never written.
+    older: BTreeMap<Option<Stamp>, Features>,
+}
+
+impl Times {
+    /// The times of a row whose newest event set all features.
+    pub fn of_one_event() -> Self {
+        Self { older: BTreeMap::new() }
+    }
+
+    /// The times of a row in which no feature was ever written.
+    pub fn unwritten(whole: &Whole) -> Self {
+        Self { older: BTreeMap::from([(None, whole.live.clone())]) }
+    }
+
+    /// Decodes a row's times, which must be valid. Empty bytes mean the implicit times.
+    pub fn read(bytes: &[u8], whole: &Whole) -> Self {
+        let words = whole.words();
+        let mut older = BTreeMap::new();
+        let mut never = whole.unknown.clone();
+        if !bytes.is_empty() {
+            let visit = |stamp, run: RangeInclusive<u16>| {
+                let features: &mut Features = older.entry(stamp).or_insert_with(|| Features::none(words));
+                run.for_each(|feature| features.insert(feature.into()));
+            };
+            let known = visit_times(bytes, words * 64, visit).expect("it was checked, or made here");
+            let before = older.remove(&None).unwrap_or_else(|| Features::none(words));
+            never = Features::from_on(known.into(), words).or(&before).and(&whole.live);
+        }
+        if !never.is_empty() {
+            older.insert(None, never);
+        }
+        Self { older }
+    }
+
+    /// The subset of `features` that a late event may set, because no newer event has set them.
+    pub fn open_to(&self, features: &Features, event: Stamp) -> Features {
+        let of_older = self.older.range(..=Some(event)).map(|(_, of)| of);
+        of_older.fold(Features::none(features.0.len()), |sum, of| sum.or(of)).and(features)
+    }
+
+    /// Records that `event` has set these features. `head` is the row's newest event before this one.
+    pub fn give(&mut self, features: &Features, event: Stamp, head: Option<Stamp>, whole: &Whole) {
+        if let Some(head) = head.filter(|head| event > *head) {
+            let of_head = self.older.values().fold(whole.live.clone(), |left, of| left.without(of));
+            self.older.insert(Some(head), of_head);
+        }
+        let given = |of: &mut Features| *of = std::mem::take(of).without(features);
+        self.older.values_mut().for_each(given);
+        if head.is_some_and(|head| event < head) {
+            let of_event = self.older.remove(&Some(event)).unwrap_or_else(|| Features::none(whole.words()));
+            self.older.insert(Some(event), of_event.or(features));
+        }
+    }
+
+    /// Encodes the times into `out`. The result is empty if they equal the implicit times.
+    pub fn write(&self, whole: &Whole, out: &mut Vec<u8>) {
+        out.clear();
+        let live = |of: &Features| of.clone().and(&whole.live);
+        let never = self.older.get(&None).map_or_else(|| Features::none(whole.words()), live);
+        let older: Vec<_> = self.older.iter().filter_map(|(stamp, of)| Some(((*stamp)?, live(of)))).collect();
+        let older: Vec<_> = older.into_iter().filter(|(_, of)| !of.is_empty()).collect();
+        if older.is_empty() && never == whole.unknown {
+            return;
+        }
+        let written = whole.live.clone().without(&never);
+        let known = written.iter().last().map_or(0, |last| last + 1);
+        let before = never.without(&Features::from_on(known, whole.words()));
+        (known as u16 | if before.is_empty() { 0 } else { MORE }).put(out);
+        before.put(out);
+        for ((event_time, sequence), of) in older {
+            event_time.put(out);
+            sequence.put(out);
+            of.put(out);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use stoa_protocol::{FeatureType, KeyType};
+
+    use super::*;
+
+    fn group(features: usize) -> FeatureGroup {
+        let names: Vec<String> = (0..features).map(|at| format!("f{at}")).collect();
+        let features: Vec<_> = names.iter().map(|name| (name.as_str(), FeatureType::Int8)).collect();
+        FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features)
+    }
+
+    fn written(times: &Times, whole: &Whole) -> Vec<u8> {
+        let mut out = Vec::new();
+        times.write(whole, &mut out);
+        out
+    }
+
+    #[test]
+    fn a_row_that_was_written_whole_has_no_string_and_one_of_two_writers_a_short_one() {
+        let whole = Whole::new(&group(48), 48);
+        let mut times = Times::unwritten(&whole);
+        times.give(&whole.live, (7, 0), None, &whole);
+        assert_eq!(written(&times, &whole), []);
+        let half = Features::of(48, |at| at < 24);
+        let mut times = Times::unwritten(&whole);
+        times.give(&half, (7, 0), None, &whole);
+        assert_eq!(written(&times, &whole), [24, 0], "it knows the first 24");
+        times.give(&whole.live.clone().without(&half), (8, 0), Some((7, 0)), &whole);
+        assert_eq!(written(&times, &whole).len(), 2 + 16 + 4);
+        times.give(&half, (8, 0), Some((8, 0)), &whole);
+        assert_eq!(written(&times, &whole), []);
+    }
+
+    #[test]
+    fn a_feature_that_came_later_was_never_written_in_rows_from_before() {
+        let before = Whole::new(&group(3), 3);
+        let after = Whole::new(&group(5), 3);
+        let times = Times::read(&[], &after);
+        assert_eq!(times.open_to(&after.live, (1, 1)).iter().collect::<Vec<_>>(), [3, 4]);
+        assert_eq!(written(&times, &after), written(&Times::read(&[], &before), &before));
+        assert_eq!(written(&Times::of_one_event(), &after), [5, 0]);
+    }
+
+    #[test]
+    fn the_longest_string_there_is_has_a_slot() {
+        let whole = Whole::new(&group(GROUP_FEATURES_MAX), GROUP_FEATURES_MAX as u16);
+        let mut times = Times::unwritten(&whole);
+        let mut head = None;
+        // Write every second feature first, so that adjacent features are not written consecutively.
+        for at in (0..GROUP_FEATURES_MAX).step_by(2).chain((1..GROUP_FEATURES_MAX).step_by(2)) {
+            let event = (at as i64 + 1, 0);
+            times.give(&Features::of(GROUP_FEATURES_MAX, |feature| feature == at), event, head, &whole);
+            head = head.max(Some(event));
+        }
+        let bytes = written(&times, &whole);
+        assert!(bytes.len() <= TIMES_BYTES_MAX && bytes.len() > TIMES_BYTES_MAX - 32, "{}", bytes.len());
+        assert!(written(&Times::read(&bytes, &whole), &whole) == bytes);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
+        #[test]
+        fn what_is_known_of_a_row_does_not_depend_on_the_order_of_its_events(
+            mut events in prop::collection::vec((prop::collection::vec(any::<bool>(), 70), any::<u64>()), 1..8),
+            dropped in 0..70_usize,
+        ) {
+            let mut all = group(70);
+            all.features[dropped].dropped = true;
+            let whole = Whole::new(&all, 70);
+            let mut seen = None;
+            for round in 0..4 {
+                let mut times = Times::unwritten(&whole);
+                let mut head = None;
+                for (gives, stamp) in &events {
+                    let (features, event) = (Features::of(70, |at| gives[at] && at != dropped), (*stamp as i64, *stamp));
+                    let features = match head.is_some_and(|head| event < head) {
+                        true => times.open_to(&features, event),
+                        false => features,
+                    };
+                    times.give(&features, event, head, &whole);
+                    head = head.max(Some(event));
+                }
+                let bytes = written(&times, &whole);
+                if !bytes.is_empty() {
+                    prop_assert_eq!(written(&Times::read(&bytes, &whole), &whole), bytes.clone());
+                }
+                prop_assert_eq!(seen.get_or_insert(bytes.clone()), &bytes);
+                let by = (round + 1) % events.len();
+                events.rotate_left(by);
+                events.reverse();
+            }
+        }
+
+        #[test]
+        fn damaged_strings_are_refused_or_read_and_panic_nowhere(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+            let _ = visit_times(&bytes, 48, |_, run| assert!(*run.end() < 48));
+        }
+    }
+}

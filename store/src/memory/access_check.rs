@@ -1,0 +1,21 @@
+//! A stand-in for shared memory in the loom models.
+
+use loom::cell::UnsafeCell;
+
+/// Represents memory that is read and later reused. Loom reports a data race if a read and a write are not ordered.
+pub(crate) struct Witness(UnsafeCell<()>);
+
+// SAFETY: the cell contains no data. Loom only records the order of the accesses.
+unsafe impl Sync for Witness {}
+
+impl Witness {
+    pub fn new() -> Self {
+        Self(UnsafeCell::new(()))
+    }
+    pub fn look(&self) {
+        self.0.with(|_| ());
+    }
+    pub fn fill(&self) {
+        self.0.with_mut(|_| ());
+    }
+}

@@ -1,0 +1,227 @@
+//! A process-wide pool for allocations that are too small for their own huge pages. Extents of one size are adjacent,
+//! whichever partition owns them. Partitions grow at similar rates, so they fill huge pages together, and many small
+//! partitions are read as fast as one large one.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::ptr::NonNull;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use memmap2::{MmapOptions, MmapRaw};
+
+pub(super) const PAGE_BYTES: usize = 4 << 10;
+/// The size of a huge page, and the alignment of memory that should use them. An unaligned mapping gets none at its
+/// ends.
+pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
+const PAGES: usize = HUGE_PAGE_BYTES / PAGE_BYTES;
+
+/// The number of written pages at which a range shared by several extents becomes a huge page. It is below 100% because
+/// a partition's last extent is rarely full, so up to an eighth of the huge page is unaccounted memory. The range of a
+/// single extent must be full. With transparent huge pages set to `always`, the kernel does not wait for this.
+const SHARED_PAGES_MIN: usize = PAGES / 8 * 7;
+
+/// The maximum number of extents in a region, and its maximum size unless a single extent is larger. A region takes
+/// only address space until it is written.
+const FIELD_PLOTS: usize = 64;
+const FIELD_BYTES_MAX: usize = 64 << 20;
+
+/// For each extent size, the region to allocate from and the number of extents it has handed out. Addresses affect no
+/// results.
+static OPEN: Mutex<BTreeMap<usize, (Weak<Field>, usize)>> = Mutex::new(BTreeMap::new());
+
+/// A mapping that is divided into extents of one size. Each is handed out once, and the mapping is dropped with the
+/// last of them.
+struct Field {
+    map: MmapRaw,
+    /// The offset of the first huge page boundary.
+    start: usize,
+    plots: usize,
+    huge_pages: Mutex<Vec<Use>>,
+}
+
+/// The written pages within one huge page range, and the number of extents that they belong to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Use {
+    pages: usize,
+    plots: usize,
+    is_huge: bool,
+}
+
+/// A range of zeroed pages, each of which takes physical memory when it is first written.
+pub(super) struct Plot {
+    field: Arc<Field>,
+    /// The page numbers within the region.
+    pages: Range<usize>,
+    /// The number of leading pages that have been written. Only the writer accesses it.
+    written: AtomicUsize,
+}
+
+fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The system's page size, which is a multiple of 4 KiB.
+fn system_page_bytes() -> usize {
+    #[cfg(target_os = "linux")]
+    // SAFETY: `sysconf` has no preconditions.
+    return usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux knows it");
+    #[cfg(not(target_os = "linux"))]
+    PAGE_BYTES
+}
+
+impl Field {
+    /// Adds written pages, and the extents that newly have some, to a huge page range. Returns whether it should become
+    /// a huge page now.
+    fn count(&self, huge_page: usize, pages: usize, plots: usize) -> bool {
+        let used = &mut lock(&self.huge_pages)[huge_page];
+        (used.pages, used.plots) = (used.pages + pages, used.plots + plots);
+        let is_full = used.pages >= if used.plots > 1 { SHARED_PAGES_MIN } else { PAGES };
+        is_full && !std::mem::replace(&mut used.is_huge, true)
+    }
+
+    fn new(plot_bytes: usize) -> Option<Self> {
+        let plots = (FIELD_BYTES_MAX / plot_bytes).clamp(1, FIELD_PLOTS);
+        let huge_pages = (plots * plot_bytes).div_ceil(HUGE_PAGE_BYTES);
+        let map = MmapRaw::from(MmapOptions::new().len((huge_pages + 1) * HUGE_PAGE_BYTES).map_anon().ok()?);
+        let start = map.as_mut_ptr().align_offset(HUGE_PAGE_BYTES);
+        Some(Self { map, start, plots, huge_pages: Mutex::new(vec![Use::default(); huge_pages]) })
+    }
+
+    /// Calls `madvise` and ignores errors, which only cost speed or memory.
+    ///
+    /// # Safety
+    /// The caller is responsible for the effect of the advice on the content of the pages.
+    #[cfg(target_os = "linux")]
+    unsafe fn advise(&self, pages: Range<usize>, advice: libc::c_int) {
+        assert!(self.start + pages.end * PAGE_BYTES <= self.map.len(), "pages {pages:?} are of this mapping");
+        let first = self.map.as_mut_ptr().wrapping_add(self.start + pages.start * PAGE_BYTES);
+        // SAFETY: the range consists of whole pages of our own mapping, as asserted. The caller must justify the
+        // advice's effect.
+        let _ = unsafe { libc::madvise(first.cast(), pages.len() * PAGE_BYTES, advice) };
+    }
+}
+
+impl Plot {
+    /// Returns `None` if the system refuses a new mapping.
+    pub fn new(bytes: usize) -> Option<Self> {
+        // Advice applies to whole system pages, and must never reach a neighboring extent.
+        let pages = bytes.next_multiple_of(system_page_bytes()) / PAGE_BYTES;
+        let mut open = lock(&OPEN);
+        let (last, given) = open.entry(pages * PAGE_BYTES).or_default();
+        let field = match last.upgrade().filter(|field| *given < field.plots) {
+            Some(field) => field,
+            None => {
+                let field = Arc::new(Field::new(pages * PAGE_BYTES)?);
+                (*last, *given) = (Arc::downgrade(&field), 0);
+                field
+            }
+        };
+        *given += 1;
+        Some(Self { field, pages: (*given - 1) * pages..*given * pages, written: AtomicUsize::new(0) })
+    }
+
+    /// The address of the first byte.
+    pub fn first(&self) -> NonNull<u8> {
+        let first = self.field.map.as_mut_ptr().wrapping_add(self.field.start + self.pages.start * PAGE_BYTES);
+        NonNull::new(first).expect("a mapping has an address")
+    }
+
+    /// Records that the first `bytes` bytes are written or about to be. A range that becomes full is collapsed into a
+    /// huge page, which copies it.
+    #[inline]
+    pub fn fill(&self, bytes: usize) {
+        let (before, pages) = (self.written.load(Ordering::Relaxed), bytes.div_ceil(PAGE_BYTES).min(self.pages.len()));
+        if pages > before {
+            self.fill_pages(before..pages);
+        }
+    }
+
+    fn fill_pages(&self, new: Range<usize>) {
+        self.written.store(new.end, Ordering::Relaxed);
+        for (huge_page, pages, is_first) in self.by_huge_page(new) {
+            if self.field.count(huge_page, pages, is_first.into()) {
+                /// Available since Linux 6.1, but not defined by every C library.
+                #[cfg(target_os = "linux")]
+                const MADV_COLLAPSE: libc::c_int = 25;
+                #[cfg(target_os = "linux")]
+                // SAFETY: this advice changes neither addresses nor content.
+                unsafe {
+                    self.field.advise(huge_page * PAGES..(huge_page + 1) * PAGES, MADV_COLLAPSE);
+                }
+            }
+        }
+    }
+
+    /// Releases the pages that are entirely after the first `bytes` bytes. They then read as zero, and take memory
+    /// again when written.
+    ///
+    /// # Safety
+    /// The pages must be accessed only as atomics, because the effect is that of another thread storing zeros.
+    pub unsafe fn release(&self, bytes: usize) {
+        let kept = (bytes.next_multiple_of(system_page_bytes()) / PAGE_BYTES).min(self.pages.len());
+        for (huge_page, pages, is_first) in self.by_huge_page(kept..self.written.fetch_min(kept, Ordering::Relaxed)) {
+            let used = &mut lock(&self.field.huge_pages)[huge_page];
+            *used = Use { pages: used.pages - pages, plots: used.plots - usize::from(is_first), is_huge: false };
+        }
+        #[cfg(target_os = "linux")]
+        // SAFETY: the mapping is private and anonymous, and these pages belong only to this extent. The caller
+        // guarantees that zeroing them is sound.
+        unsafe {
+            self.field.advise(self.pages.start + kept..self.pages.end, libc::MADV_DONTNEED);
+        }
+    }
+
+    /// Splits some of the extent's pages by huge page. Yields the huge page number, the page count, and whether they
+    /// include the extent's first page in that huge page.
+    fn by_huge_page(&self, own: Range<usize>) -> impl Iterator<Item = (usize, usize, bool)> {
+        let (mut at, end) = (self.pages.start + own.start, self.pages.start + own.end);
+        std::iter::from_fn(move || {
+            let from = at;
+            at = ((from / PAGES + 1) * PAGES).min(end).max(from);
+            (from < end).then_some((from / PAGES, at - from, from == self.pages.start || from.is_multiple_of(PAGES)))
+        })
+    }
+}
+
+impl Drop for Plot {
+    fn drop(&mut self) {
+        // SAFETY: the extent is being dropped, so nothing accesses its pages any more.
+        unsafe { self.release(0) };
+        // With transparent huge pages set to `always`, the kernel would populate these pages again when a neighbor is
+        // used.
+        #[cfg(target_os = "linux")]
+        // SAFETY: this advice changes neither addresses nor content.
+        unsafe {
+            self.field.advise(self.pages.clone(), libc::MADV_NOHUGEPAGE);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn used(plot: &Plot, huge_page: usize) -> (usize, usize, bool) {
+        let Use { pages, plots, is_huge } = lock(&plot.field.huge_pages)[huge_page];
+        (pages, plots, is_huge)
+    }
+
+    #[test]
+    fn plots_become_a_huge_page_together_when_it_is_nearly_full_and_a_single_one_when_it_is_full() {
+        let [first, second] = [0; 2].map(|_| Plot::new(301 * PAGE_BYTES).unwrap());
+        first.fill(250 * PAGE_BYTES);
+        second.fill(197 * PAGE_BYTES);
+        assert_eq!(used(&first, 0), (447, 2, false));
+        second.fill(usize::MAX);
+        assert_eq!([0, 1].map(|page| used(&first, page)), [(461, 2, true), (90, 1, false)]);
+        drop(second);
+        assert_eq!([0, 1].map(|page| used(&first, page)), [(250, 1, false), (0, 0, false)]);
+
+        let alone = Plot::new(601 * PAGE_BYTES).unwrap();
+        alone.fill(511 * PAGE_BYTES);
+        assert_eq!(used(&alone, 0), (511, 1, false));
+        alone.fill(511 * PAGE_BYTES + 1);
+        assert_eq!(used(&alone, 0), (512, 1, true));
+    }
+}

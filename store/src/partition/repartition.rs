@@ -1,0 +1,51 @@
+//! Applies the steps of a split or merge.
+
+use stoa_protocol::limits::WRITER_SESSIONS_MAX;
+use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
+
+use super::Partition;
+use super::outcome::Outcome;
+use crate::command::repartition::{Import, Transfer};
+use crate::format::error::RestoreError;
+
+impl Partition {
+    pub(super) fn transfer(&mut self, index: LogIndex, transfer: &Transfer) -> Outcome {
+        let was_open = self.transfers.opened.is_some();
+        let done = self.transfers.apply(index, transfer).and_then(|answer| match transfer {
+            Transfer::Rows(import) => self.import(index, import).map(|()| answer),
+            Transfer::Finish(finish) if !was_open => {
+                finish.sessions.iter().take(WRITER_SESSIONS_MAX).for_each(|session| self.sessions.inherit(*session));
+                Ok(answer)
+            }
+            _ => Ok(answer),
+        });
+        done.map_or_else(Outcome::Refused, Outcome::Transferred)
+    }
+
+    /// Hydrates the rows that an import replaces.
+    pub(super) fn thaw_imported(&mut self, import: &Import) -> Result<(), RestoreError> {
+        let Some(writer) = self.groups.get_mut(&import.group) else { return Ok(()) };
+        let keys: Vec<&[u8]> = writer.rows_of(import).unwrap_or_default().iter().map(|row| row.key).collect();
+        writer.thaw_each(&mut self.space, &keys)
+    }
+
+    pub(super) fn import(&mut self, index: LogIndex, import: &Import) -> Result<(), ErrorBody> {
+        let Import { group, schema_version, .. } = *import;
+        let Some(writer) =
+            self.groups.get_mut(&group).filter(|of| of.group.definition.schema_version == schema_version)
+        else {
+            let message =
+                format!("the rows use schema {schema_version} of feature group {group}, but the partition does not");
+            return Err(ErrorBody::new(ErrorCode::SchemaMismatch, message));
+        };
+        let rows = writer.rows_of(import)?;
+        let before = writer.definition_digest();
+        writer.adopt_known(import);
+        self.definitions = self.definitions.wrapping_sub(before).wrapping_add(writer.definition_digest());
+        if writer.lacks_times_of(import, &rows) {
+            self.add_times(group);
+        }
+        let writer = self.groups.get_mut(&group).expect("it was there above");
+        Ok(writer.import(&mut self.space, (import, &rows), index)?)
+    }
+}

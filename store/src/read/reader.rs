@@ -1,0 +1,566 @@
+//! The entry points for reads, which run on any thread concurrently with the writer.
+
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use stoa_planted::planted;
+use stoa_protocol::aggregate::Layout;
+use stoa_protocol::key::{KeyBlock, KeyRange};
+use stoa_protocol::message::DigestAnswer;
+use stoa_protocol::read::{Projection, SectionHead, SectionResult};
+use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::row_count::CountPage;
+use stoa_protocol::types::Width;
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, RowOp};
+
+use super::gather::Target;
+use super::projector::Projector;
+use super::sweep::SweepLook;
+use super::{gather, projector, sweep};
+use crate::command::purge::PurgeMark;
+use crate::index::index_hash;
+use crate::layout::digest::STATE_DIGEST_ID;
+use crate::memory::epochs::{Epochs, Guard};
+use crate::memory::prefetch::prefetch;
+use crate::memory::report::MemoryReport;
+use crate::table::Group;
+use crate::table::list::{Groups, Listed};
+use crate::table::mapped::Lookup;
+use crate::table::shared::Shared;
+use crate::table::writer::row_logical_bytes;
+
+/// Reads one partition. Row reads take no lock and never wait for the writer. Clone it for each thread.
+pub struct PartitionReader {
+    pub(crate) shared: Arc<Shared>,
+    /// The reader slot to try first, so that threads do not share a cache line.
+    pub(crate) home: usize,
+}
+
+impl Clone for PartitionReader {
+    fn clone(&self) -> Self {
+        Self::new(self.shared.clone())
+    }
+}
+
+impl PartitionReader {
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        Self { home: shared.epochs.home(), shared }
+    }
+
+    /// Reads keys from this partition alone, at the partition time in its log. Each row is read atomically and is at
+    /// least as new as the index in the response. A deleted row is not found. Use [`read_sub_requests`] for several
+    /// partitions or a more current time.
+    ///
+    /// # Errors
+    /// See [`read_sub_requests`].
+    pub fn read(&self, projection: &Projection, keys: &KeyBlock, at_least: LogIndex) -> Result<SectionRows, ErrorBody> {
+        let source = SectionSource { reader: self, at_least, time_us: self.time_us(), keys: keys.range(0, keys.len()) };
+        let mut answer = AnswerWriter::new(1);
+        let result = read_sections(projection, &[source], &mut answer).remove(0);
+        let result = result.map_or_else(SectionResult::Failed, SectionResult::Rows);
+        parse_answer(answer.finish(&[result]).into_body().into()).expect("what was just written").remove(0)
+    }
+
+    /// Tells everything that caches a reader of this partition that another instance has replaced it.
+    pub fn supersede(&self) {
+        self.shared.superseded.store(true, Ordering::Release);
+    }
+
+    /// Whether the partition has not been [superseded](Self::supersede).
+    #[inline]
+    pub fn is_current(&self) -> bool {
+        !self.shared.superseded.load(Ordering::Acquire)
+    }
+
+    /// The index of the last command that reads are guaranteed to see.
+    #[inline]
+    pub fn applied(&self) -> LogIndex {
+        LogIndex(self.shared.applied.load(Ordering::Acquire))
+    }
+
+    /// The log index from which the partition rejects writes because of a split or merge.
+    #[inline]
+    pub fn sealed(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.shared.sealed.load(Ordering::Acquire))).filter(|index| index.0 > 0)
+    }
+
+    /// The log index from which its successors may accept writes. If called after [`applied`](Self::applied), the
+    /// result is at least as new.
+    #[inline]
+    pub fn retired(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.shared.retired.load(Ordering::Acquire))).filter(|index| index.0 > 0)
+    }
+
+    /// For the target of a split or merge, the log index at which it had received all rows from its sources.
+    #[inline]
+    pub fn opened(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.shared.opened.load(Ordering::Acquire))).filter(|index| index.0 > 0)
+    }
+
+    /// The ID of the split or merge that this partition is a source of, according to its log.
+    pub fn leaving(&self) -> Option<u64> {
+        self.shared.published().leaving
+    }
+
+    /// The last purge that has been applied.
+    pub fn purge_mark(&self) -> PurgeMark {
+        self.shared.published().purge
+    }
+
+    /// The partition time: the largest timestamp in the log so far, in microseconds since 1970, or `i64::MIN` before
+    /// the first. It is only as recent as the last command, so the node may have to advance it.
+    pub fn time_us(&self) -> i64 {
+        self.shared.time_us.load(Ordering::Relaxed)
+    }
+
+    /// Counts what a sweep at `time_us` would remove, starting at `first_hash`, until at least `rows_max` rows have
+    /// been examined. It reads only the headers of hydrated rows. Returns `None` if the feature group is unknown.
+    pub fn look_for_sweep(
+        &self,
+        group: FeatureGroupId,
+        first_hash: u64,
+        rows_max: usize,
+        time_us: i64,
+    ) -> Option<SweepLook> {
+        let guard = self.shared.epochs.pin(self.home);
+        let group = self.shared.groups.load(&guard).get(&group)?;
+        Some(sweep::look(group, &guard, first_hash, rows_max, |rows| group.removable(rows, time_us).count()))
+    }
+
+    /// Counts the rows in memory with these event times, among about `rows_max` from a hash on.
+    pub fn count_rows(
+        &self,
+        group: FeatureGroupId,
+        events_us: RangeInclusive<i64>,
+        first_hash: u64,
+        rows_max: usize,
+    ) -> CountPage {
+        let guard = self.shared.epochs.pin(self.home);
+        let Some(group) = self.shared.groups.load(&guard).get(&group) else { return (0, None) };
+        let wanted = |event_us, deleted_us: Option<i64>| deleted_us.is_none() && events_us.contains(&event_us);
+        let look = sweep::look(group, &guard, first_hash, rows_max, |rows| group.filter_by_time(rows, wanted).count());
+        (look.removable as u64, look.last_hash.checked_add(1))
+    }
+
+    /// Whether the partition has received the definition of a feature group.
+    pub fn has_group(&self, group: FeatureGroupId) -> bool {
+        let guard = self.shared.epochs.pin(self.home);
+        self.shared.groups.load(&guard).get(&group).is_some()
+    }
+
+    /// Whether some rows of a feature group are still only in the snapshot that the partition was restored from.
+    pub fn is_cold(&self, group: FeatureGroupId) -> bool {
+        let guard = self.shared.epochs.pin(self.home);
+        self.shared.groups.load(&guard).get(&group).is_some_and(|group| group.cold.is_some())
+    }
+
+    /// Rows and tombstones of the restored snapshot that hydration has not reached.
+    pub fn rows_to_hydrate(&self) -> u64 {
+        self.shared.published().rows_to_hydrate
+    }
+
+    /// The digests at one point between two commands. That of sessions, definitions and time has feature group ID 0.
+    pub fn digest(&self) -> DigestAnswer {
+        let published = self.shared.published();
+        let groups = published.groups.iter().map(|(id, group)| (*id, group.digest));
+        DigestAnswer {
+            applied: published.applied,
+            groups: std::iter::once((STATE_DIGEST_ID, published.state_digest)).chain(groups).collect(),
+            rows: published.memory.rows,
+        }
+    }
+
+    /// The number of rows in all feature groups after the last command, without tombstones.
+    pub fn rows(&self) -> u64 {
+        self.shared.published().memory.rows
+    }
+
+    /// The number of tracked writer sessions after the last command.
+    pub fn sessions(&self) -> usize {
+        self.shared.published().sessions
+    }
+
+    /// The memory usage after the last command.
+    pub fn memory(&self) -> MemoryReport {
+        self.shared.published().memory
+    }
+
+    /// The memory usage after the last command, in total (as in [`PartitionReader::memory`]) and by feature group.
+    /// Shared memory appears only in the total.
+    pub fn memory_by_group(&self) -> (MemoryReport, Vec<(FeatureGroupId, MemoryReport)>) {
+        let published = self.shared.published();
+        (published.memory, published.groups.iter().map(|(id, group)| (*id, group.memory)).collect())
+    }
+
+    /// Whether memory can be reclaimed. If no commands arrive, call
+    /// [`Partition::compact_memory`](crate::Partition::compact_memory).
+    pub fn is_untidy(&self) -> bool {
+        self.shared.untidy.load(Ordering::Relaxed)
+    }
+
+    /// The limit on the partition's logical size, if any.
+    pub fn logical_bytes_max(&self) -> Option<u64> {
+        self.shared.logical_bytes_max
+    }
+
+    /// Checks that a batch fits within the logical size limit. The leader calls this before it proposes. New rows and
+    /// all variable-length values count as growth. A batch of only deletes is always admitted, because deletes free
+    /// space.
+    pub fn admits(&self, batch: &RowBatch) -> Result<(), ErrorBody> {
+        admits(&self.shared, batch)
+    }
+
+    /// Whether a batch fits within the logical size limit if all its rows are new. The partition need not know the
+    /// feature group yet.
+    pub fn has_room_for_new(&self, group: &FeatureGroup, batch: &RowBatch) -> bool {
+        let used = self.shared.logical_bytes.load(Ordering::Relaxed);
+        self.shared.logical_bytes_max.is_none_or(|limit| {
+            let layout = Layout::new(&group.features).ok().flatten();
+            used.saturating_add(growth_max(group, batch) + state_growth_max(layout.as_ref(), batch)) <= limit
+        })
+    }
+}
+
+/// One sub-request of a multi-get: the keys to read from one partition.
+#[derive(Clone, Copy)]
+pub struct SectionSource<'a> {
+    /// The partition.
+    pub reader: &'a PartitionReader,
+    /// The response must reflect at least this log index.
+    pub at_least: LogIndex,
+    /// The partition time by which rows expire, in microseconds since 1970.
+    pub time_us: i64,
+    /// Canonical keys.
+    pub keys: KeyRange<'a>,
+}
+
+/// Serves sub-requests with the same projection, for any partitions. The rows go into one response block per layout
+/// plan, usually just one. Each row is read atomically and is at least as new as the index in its sub-request's result.
+/// A deleted row is not found. A row past its TTL is marked as expired, and keeps its last values if the feature group
+/// says so.
+///
+/// A sub-request with an older schema version is served, because feature numbers never change. The response uses the
+/// types of the partition's current schema, and reports that schema's version.
+///
+/// # Errors
+/// Each sub-request fails on its own:
+/// - [`ErrorCode::NotCaughtUp`]: the requested index has not been applied.
+/// - [`ErrorCode::SchemaNotReady`]: the partition has not received the feature group or schema version.
+/// - [`ErrorCode::NotFound`]: a feature does not exist or was dropped.
+/// - [`ErrorCode::BadKey`]: a key is malformed.
+/// - [`ErrorCode::TooLarge`]: the response would not fit in a frame.
+/// - [`ErrorCode::NotReady`]: schemas changed repeatedly during the read.
+/// - [`ErrorCode::ReplicaOut`]: a row is still in the startup snapshot, which is corrupt.
+pub fn read_sections(
+    projection: &Projection,
+    sources: &[SectionSource<'_>],
+    answer: &mut AnswerWriter,
+) -> Vec<Result<SectionHead, ErrorBody>> {
+    for _ in 0..SCHEMA_CHANGES_MAX {
+        if let Some(results) = read_under_one_schema(projection, sources, answer) {
+            return results;
+        }
+    }
+    let changed = ErrorBody::new(ErrorCode::NotReady, "the schema changed during the read");
+    vec![Err(changed); sources.len()]
+}
+
+/// The number of attempts that schema changes may invalidate before a read fails. People make these changes, so they
+/// are rare.
+const SCHEMA_CHANGES_MAX: usize = 4;
+
+/// Reads all sub-requests, each with its partition's schema. Returns `None` if a schema changed meanwhile, because a
+/// row written with the new schema may have values where the old plan does not look. The schema is published before any
+/// such row, so one check at the end is enough. The blocks of a failed attempt stay in the response, but no result
+/// refers to them.
+fn read_under_one_schema(
+    projection: &Projection,
+    sources: &[SectionSource<'_>],
+    answer: &mut AnswerWriter,
+) -> Option<Vec<Result<SectionHead, ErrorBody>>> {
+    let stays = Stays::enter(sources);
+    let before: Vec<_> = stays.schemas(sources).collect();
+    if sources.len() > 1 {
+        bring_near(
+            sources.iter().enumerate().map(|(at, source)| (&*source.reader.shared, stays.of(at))),
+            projection.group,
+        );
+    }
+    let mut fitting = None;
+    let mut results = Vec::with_capacity(sources.len());
+    let mut classes: Vec<Class<'_>> = Vec::with_capacity(1);
+    for (at, source) in sources.iter().enumerate() {
+        // Load the applied index before any lookup, so that every row found is at least as new.
+        let applied = source.check_applied();
+        let shared = &source.reader.shared;
+        let guard = stays.of(at);
+        let placed = applied.and_then(|applied| {
+            let listed = source.group(projection, &mut fitting, guard)?;
+            let class = Class::of(&mut classes, listed, projection, sources.len());
+            let (first_row, rows) = (class.rows, class.rows + source.keys.len());
+            gather::check_answer_bytes(class.projector.layout.block_bytes(rows))?;
+            class.rows = rows;
+            class.sections.push(at);
+            class.targets.push(Target::new(shared, listed, guard, source.time_us, first_row));
+            Ok(SectionHead {
+                schema_version: listed.schema_version,
+                applied,
+                incarnation: shared.incarnation,
+                // The store knows neither the time nor the leader's progress. The node fills in the staleness.
+                age: None,
+                stale: false,
+                block: 0,
+                first_row: first_row as u32,
+                rows: source.keys.len() as u32,
+            })
+        });
+        results.push(placed);
+    }
+    for class in &classes {
+        let (number, mut block) = answer.block(&class.projector.layout, class.rows);
+        let keys =
+            class.targets.iter().zip(&class.sections).flat_map(|(of, at)| {
+                (of.first_row..).zip(sources[*at].keys.iter()).map(move |(to, key)| (of, key, to))
+            });
+        let failed = gather::gather(&class.targets, keys, usize::MAX, &class.projector, &mut block);
+        block.finish();
+        for &at in &class.sections {
+            if let Ok(head) = &mut results[at] {
+                head.block = number;
+            }
+        }
+        failed.into_iter().for_each(|(target, error)| results[class.sections[target]] = Err(error));
+    }
+    stays.schemas(sources).eq(before).then_some(results)
+}
+
+/// The epoch guards that a read holds on its partitions.
+struct Stays<'a> {
+    guards: Vec<Guard<'a>>,
+    /// The guard number of each sub-request. Empty if each has its own guard.
+    shared: Vec<usize>,
+}
+
+/// The number of threads that have read so far.
+static THREADS: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    /// The thread's number. Its reads try reader slot `2 * THREAD` first, because threads may share a
+    /// `PartitionReader`.
+    pub(crate) static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed);
+}
+
+impl<'a> Stays<'a> {
+    fn enter(sources: &[SectionSource<'a>]) -> Self {
+        let thread = THREAD.with(|thread| *thread);
+        let all = sources.iter().map(|source| (&*source.reader.shared.epochs, thread * 2));
+        all.clone().for_each(|(epochs, home)| epochs.prefetch(home));
+        Epochs::pin_all(all).map_or_else(|| Self::enter_crowded(sources), |guards| Self { guards, shared: Vec::new() })
+    }
+
+    /// A request can have more sub-requests than a partition has reader slots, so this pins each partition only once.
+    /// All threads pin in address order, so those that hold the last slots of some partitions cannot deadlock.
+    #[cold]
+    fn enter_crowded(sources: &[SectionSource<'a>]) -> Self {
+        let mut readers: Vec<&'a PartitionReader> = sources.iter().map(|source| source.reader).collect();
+        readers.sort_unstable_by_key(|reader| place(reader));
+        readers.dedup_by_key(|reader| place(reader));
+        Self {
+            guards: readers.iter().map(|reader| reader.shared.epochs.pin(reader.home)).collect(),
+            shared: sources
+                .iter()
+                .map(|of| readers.partition_point(|reader| place(reader) < place(of.reader)))
+                .collect(),
+        }
+    }
+
+    fn of(&self, section: usize) -> &Guard<'a> {
+        &self.guards[self.shared.get(section).copied().unwrap_or(section)]
+    }
+
+    /// The address of each partition's table list, which changes whenever a definition does.
+    fn schemas(&self, sources: &[SectionSource<'_>]) -> impl Iterator<Item = *const Groups> {
+        sources.iter().enumerate().map(|(at, source)| std::ptr::from_ref(source.reader.shared.groups.load(self.of(at))))
+    }
+}
+
+/// Prefetches the pointer chain to a feature group's rows. Each step runs over all partitions, so that their cache
+/// misses overlap.
+pub(crate) fn bring_near<'g>(
+    partitions: impl Iterator<Item = (&'g Shared, &'g Guard<'g>)> + Clone,
+    group: FeatureGroupId,
+) {
+    let tables = partitions.map(|(shared, guard)| (shared.groups.load(guard), guard));
+    tables.clone().for_each(|(groups, _)| prefetch(groups));
+    tables.clone().for_each(|(groups, _)| groups.prefetch());
+    let listed = tables.filter_map(|(groups, guard)| Some((groups.listed(&group)?, guard)));
+    for (listed, _) in listed.clone() {
+        listed.index.prefetch();
+        listed.heads.prefetch_firsts();
+    }
+    listed.for_each(|(listed, guard)| listed.index.prefetch_directory(guard));
+}
+
+fn place(reader: &PartitionReader) -> *const Shared {
+    Arc::as_ptr(&reader.shared)
+}
+
+impl SectionSource<'_> {
+    fn check_applied(&self) -> Result<LogIndex, ErrorBody> {
+        let applied = self.reader.applied();
+        let applied = if planted!(IgnorePosition) { applied.max(self.at_least) } else { applied };
+        if self.at_least > applied {
+            let message = format!("index {} was requested, but the applied index is {applied}", self.at_least);
+            return Err(ErrorBody::new(ErrorCode::NotCaughtUp, message));
+        }
+        Ok(applied)
+    }
+
+    /// Validates the sub-request and returns its table. `fitting` caches a table that the projection has already been
+    /// checked against.
+    fn group<'g>(
+        &'g self,
+        projection: &Projection,
+        fitting: &mut Option<&'g Listed>,
+        guard: &'g Guard<'_>,
+    ) -> Result<&'g Listed, ErrorBody> {
+        let groups = self.reader.shared.groups.load(guard);
+        let Some(group) = groups.listed(&projection.group) else {
+            let message =
+                format!("the partition has not received the schema of feature group {} yet", projection.group);
+            return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
+        };
+        // A schema version of a feature group is the same in all partitions.
+        let alike = match *fitting {
+            Some(alike) if (alike.schema_version, alike.fingerprint) == (group.schema_version, group.fingerprint) => {
+                alike
+            }
+            _ => {
+                check_projection(projection, &group.group)?;
+                fitting.insert(group)
+            }
+        };
+        let bad = |(at, error)| ErrorBody::new(ErrorCode::BadKey, format!("key {at} of the sub-request: {error}"));
+        self.keys.check(&alike.group.key_types).map_err(bad)?;
+        Ok(group)
+    }
+}
+
+pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result<(), ErrorBody> {
+    let definition = &group.definition;
+    if definition.has_ended() {
+        let message = format!("feature group {} was dropped", definition.full_name());
+        return Err(ErrorBody::new(ErrorCode::NotFound, message));
+    }
+    if projection.schema_version > definition.schema_version {
+        let message = format!(
+            "schema {} of {} was requested, but the partition is at schema {}",
+            projection.schema_version,
+            definition.full_name(),
+            definition.schema_version
+        );
+        return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
+    }
+    let count = definition.features.len();
+    if let Some(feature) = projection.features.iter().copied().max().filter(|feature| usize::from(*feature) >= count) {
+        let message = format!("{} has no feature {feature}, only 0 to {}", definition.full_name(), count - 1);
+        return Err(ErrorBody::new(ErrorCode::NotFound, message));
+    }
+    let dropped = |at: &&u16| definition.features[usize::from(**at)].dropped;
+    let any_dropped = !group.plan.dropped.is_empty();
+    if let Some(feature) = any_dropped.then(|| projection.features.iter().find(dropped)).flatten() {
+        let (name, schema) = (&definition.features[usize::from(*feature)].name, definition.schema_version);
+        let message = format!("{name} was dropped from {} in schema {schema} or earlier", definition.full_name());
+        return Err(ErrorBody::new(ErrorCode::NotFound, message));
+    }
+    Ok(())
+}
+
+/// The sub-requests whose tables have the same layout plan.
+struct Class<'g> {
+    fingerprint: u128,
+    projector: Rc<Projector>,
+    /// The position of each sub-request in the request, and its target.
+    sections: Vec<usize>,
+    targets: Vec<Target<'g>>,
+    rows: usize,
+}
+
+impl<'g> Class<'g> {
+    /// Returns the batch for a table's plan, and creates it if necessary.
+    fn of<'a>(classes: &'a mut Vec<Self>, listed: &Listed, projection: &Projection, sections: usize) -> &'a mut Self {
+        let fingerprint = listed.fingerprint;
+        let known = classes.iter().position(|class| class.fingerprint == fingerprint);
+        let at = known.unwrap_or_else(|| {
+            let projector = projector::compiled(&listed.group.plan, &projection.features);
+            // The first plan usually covers all sub-requests.
+            let room = if classes.is_empty() { sections } else { 0 };
+            classes.push(Self {
+                fingerprint,
+                projector,
+                sections: Vec::with_capacity(room),
+                targets: Vec::with_capacity(room),
+                rows: 0,
+            });
+            classes.len() - 1
+        });
+        &mut classes[at]
+    }
+}
+
+pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody> {
+    let Some(limit) = shared.logical_bytes_max else {
+        return Ok(());
+    };
+    if (0..batch.rows()).all(|row| batch.op(row) == RowOp::Delete) {
+        return Ok(());
+    }
+    let guard = shared.epochs.pin(0);
+    let Some(group) = shared.groups.load(&guard).get(&batch.group()) else {
+        let message = format!("the partition has not received the schema of feature group {} yet", batch.group());
+        return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
+    };
+    let row_bytes = row_logical_bytes(&group.definition);
+    let used = shared.logical_bytes.load(Ordering::Relaxed);
+    let mut growth = state_growth_max(group.aggregates.as_deref(), batch);
+    // Far from the limit, an upper bound is enough and no key has to be looked up.
+    if used.saturating_add(growth + growth_max(&group.definition, batch)) <= limit {
+        return Ok(());
+    }
+    let index = group.index.view(&guard);
+    for row in 0..batch.rows() {
+        let key = batch.key(row);
+        let hash = index_hash(shared.seed, key);
+        let is = |row| group.is_key(row, key, &shared.arena);
+        let is_cold = || group.cold.as_ref().is_some_and(|cold| matches!(cold.lookup(hash, key), Ok(Lookup::Row(_))));
+        if index.segment(hash).find(hash, is).is_none() && !is_cold() {
+            growth += row_bytes + key.len() as u64;
+        }
+        for (at, column) in batch.columns().iter().enumerate() {
+            let dropped = group.plan.features.get(usize::from(column.feature)).is_some_and(|place| place.dropped);
+            if column.ty.width() == Width::Variable && !dropped {
+                growth += batch.value(at, row).map_or(0, |value| value.len() as u64);
+            }
+        }
+    }
+    if used.saturating_add(growth) <= limit {
+        return Ok(());
+    }
+    let message = format!(
+        "the partition holds {used} of {limit} logical bytes and the batch may add {growth}: delete rows, raise the \
+         limit or add partitions; reads are not affected"
+    );
+    Err(ErrorBody::new(ErrorCode::TooLarge, message))
+}
+
+/// The most logical bytes that a batch can add to the states of aggregates.
+fn state_growth_max(layout: Option<&Layout>, batch: &RowBatch) -> u64 {
+    layout.map_or(0, |layout| (layout.event_bytes_max() * batch.rows()) as u64)
+}
+
+/// The most logical bytes that a batch can add, apart from those states.
+fn growth_max(group: &FeatureGroup, batch: &RowBatch) -> u64 {
+    row_logical_bytes(group) * batch.rows() as u64 + batch.bytes().len() as u64
+}

@@ -1,0 +1,79 @@
+//! The write-side state that all tables of a partition share: the arena, the garbage queue and the snapshots in
+//! progress.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use stoa_planted::planted;
+
+use crate::memory::arena::{ArenaRef, ArenaWriter};
+use crate::memory::garbage::{Dead, Trash};
+
+pub(crate) struct Space {
+    pub arena: ArenaWriter,
+    pub trash: Trash,
+    /// The size of the retired arena slots that await reclamation.
+    pub waiting_bytes: u64,
+    /// The seed of the index hash.
+    pub seed: u64,
+    /// The number of snapshots started before the current command. New index segments are tagged with it.
+    pub generation: u64,
+    /// Index segments of an earlier generation are shared with a snapshot in progress.
+    pub shared_before: u64,
+    snapshots: Mutex<Snapshots>,
+}
+
+/// Behind a lock, because a snapshot starts through a shared reference. Apply reads it once per command.
+#[derive(Default)]
+struct Snapshots {
+    begun: u64,
+    /// The snapshots that may still be in progress, with their numbers.
+    live: Vec<(u64, Weak<()>)>,
+}
+
+impl Space {
+    pub fn new(seed: u64, trash: Trash) -> Self {
+        Self {
+            arena: ArenaWriter::new(),
+            trash,
+            waiting_bytes: 0,
+            seed,
+            generation: 0,
+            shared_before: 0,
+            snapshots: Mutex::new(Snapshots::default()),
+        }
+    }
+
+    /// Retires an arena slot that new readers can no longer reach.
+    pub fn retire_value(&mut self, reference: ArenaRef) {
+        if planted!(ReuseValueTooEarly) {
+            return self.arena.free(reference);
+        }
+        if reference.len() > 0 {
+            self.waiting_bytes += reference.slot_bytes() as u64;
+            self.trash.push(Dead::Value(reference));
+        }
+    }
+
+    /// Whether a snapshot was in progress at the last call of [`Self::refresh_snapshots`].
+    pub fn has_snapshots(&self) -> bool {
+        self.shared_before > 0
+    }
+
+    /// Registers a new snapshot, which ends when the returned token is dropped.
+    pub fn begin_snapshot(&self) -> Arc<()> {
+        let token = Arc::new(());
+        let mut snapshots = self.snapshots.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        snapshots.begun += 1;
+        let number = snapshots.begun;
+        snapshots.live.push((number, Arc::downgrade(&token)));
+        token
+    }
+
+    /// Detects snapshots that have started or ended. It runs before each command.
+    pub fn notice_snapshots(&mut self) {
+        let snapshots = self.snapshots.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
+        snapshots.live.retain(|(_, token)| token.strong_count() > 0);
+        self.generation = snapshots.begun;
+        self.shared_before = snapshots.live.last().map_or(0, |(number, _)| *number);
+    }
+}

@@ -1,0 +1,135 @@
+//! Finds rows within one chunk through its entry table.
+
+use crate::format::chunk::{Layout, ROWS_HEAD_BYTES, row_checksum};
+use crate::format::error::RestoreError;
+use crate::format::row::ColdRow;
+use crate::memory::prefetch::prefetch;
+
+/// The number of interpolation search steps. Hashes are uniform, so these end next to the wanted row, whereas a binary
+/// search would miss the cache a dozen times.
+const GUESSES: usize = 3;
+
+/// A chunk of rows whose frame has been verified.
+#[derive(Clone, Copy)]
+pub(super) struct Rows<'a> {
+    /// The payload up to the end of the last row.
+    payload: &'a [u8],
+    entries: &'a [u8],
+    layout: Layout,
+    count: usize,
+    place: u32,
+    features: usize,
+}
+
+impl<'a> Rows<'a> {
+    /// Returns `None` if the payload is too short for the entries of `count` rows.
+    pub fn new(payload: &'a [u8], layout: Layout, count: usize, place: u32, features: usize) -> Option<Self> {
+        let bytes = count * layout.entry_bytes();
+        let (payload, entries) = match layout {
+            Layout::Ranges => (payload, payload.get(ROWS_HEAD_BYTES..ROWS_HEAD_BYTES + bytes)?),
+            Layout::Runs => payload.split_at(payload.len().checked_sub(bytes)?),
+        };
+        Some(Self { payload, entries, layout, count, place, features })
+    }
+
+    pub fn none() -> Self {
+        Self { payload: &[], entries: &[], layout: Layout::Ranges, count: 0, place: 0, features: 0 }
+    }
+
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// The upper half of a row's hash.
+    #[inline]
+    pub fn upper(&self, row: usize) -> u32 {
+        self.field(row, 0)
+    }
+
+    /// Returns a row after verifying its checksum, if it has its own.
+    pub fn get(&self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
+        match self.layout == Layout::Ranges || row_checksum(self.bytes(row)) == self.field(row, 2) {
+            true => self.get_again(row),
+            false => Err(self.damaged()),
+        }
+    }
+
+    /// Returns a row that has already been verified.
+    pub fn get_again(&self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
+        ColdRow::new(&self.payload[..self.end(row)], self.start(row), self.features).map_err(|_| self.damaged())
+    }
+
+    /// The numbers of the rows that may have a hash.
+    pub fn candidates(&self, hash: u64) -> impl Iterator<Item = usize> {
+        self.candidates_near((0..GUESSES).fold(0, |at, _| self.nearer(at, hash)), hash)
+    }
+
+    /// Like [`Self::candidates`], but searches linearly from row `at` in both directions.
+    #[inline]
+    pub fn candidates_near(&self, mut at: usize, hash: u64) -> impl Iterator<Item = usize> {
+        let wanted = (hash >> 32) as u32;
+        while at > 0 && self.upper(at - 1) >= wanted {
+            at -= 1;
+        }
+        while at < self.count && self.upper(at) < wanted {
+            at += 1;
+        }
+        (at..self.count).take_while(move |row| self.upper(*row) == wanted)
+    }
+
+    /// One step of interpolation search: improves the guess `at` for the row with this hash.
+    #[inline]
+    fn nearer(&self, at: usize, hash: u64) -> usize {
+        let Some(last) = self.count.checked_sub(1) else { return 0 };
+        let density = last as f32 / (self.upper(last) - self.upper(0)).max(1) as f32;
+        let distance = ((hash >> 32) as i64 - i64::from(self.upper(at))) as f32 * density;
+        at.saturating_add_signed(distance as isize).min(last)
+    }
+
+    /// Prefetches the entry of a row and those on both sides of it.
+    #[inline]
+    pub fn prefetch_entry(&self, row: usize) {
+        let at = |row: usize| self.entries.get(row * self.layout.entry_bytes());
+        [row.saturating_sub(1), row + 2].into_iter().filter_map(at).for_each(prefetch);
+    }
+
+    /// Prefetches the first cache lines of a row, and its last one.
+    pub fn prefetch(&self, row: usize) {
+        let bytes = self.bytes(row);
+        bytes.iter().step_by(64).take(4).chain(bytes.last()).for_each(prefetch);
+    }
+
+    /// Checks that the entries are ascending and point into the payload. This must pass before any other method is
+    /// used.
+    pub fn check(&self, first_hash: u64) -> Result<(), RestoreError> {
+        let rows_at = ROWS_HEAD_BYTES + if self.layout == Layout::Ranges { self.entries.len() } else { 0 };
+        let follows = |row| self.upper(row - 1) <= self.upper(row) && self.start(row - 1) < self.start(row);
+        let is_sound = self.count > 0
+            && (self.upper(0), self.start(0)) == ((first_hash >> 32) as u32, rows_at)
+            && (1..self.count).all(follows)
+            && self.start(self.count - 1) < self.payload.len();
+        if is_sound { Ok(()) } else { Err(self.damaged()) }
+    }
+
+    fn bytes(&self, row: usize) -> &'a [u8] {
+        &self.payload[self.start(row)..self.end(row)]
+    }
+
+    #[inline]
+    fn start(&self, row: usize) -> usize {
+        self.field(row, 1) as usize
+    }
+
+    fn end(&self, row: usize) -> usize {
+        if row + 1 < self.count { self.start(row + 1) } else { self.payload.len() }
+    }
+
+    #[inline]
+    fn field(&self, row: usize, field: usize) -> u32 {
+        u32::from_le_bytes(self.entries.as_chunks().0[row * (self.layout.entry_bytes() / 4) + field])
+    }
+
+    fn damaged(&self) -> RestoreError {
+        RestoreError::Damaged { chunk: self.place }
+    }
+}

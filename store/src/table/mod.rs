@@ -1,0 +1,209 @@
+//! A table stores the rows of one feature group in one partition. It has a single writer and lock-free readers.
+//!
+//! Row versions are immutable. The writer builds a new version, stores it under a free row number and publishes that
+//! number in the index. The old number is reused once no reader can hold it.
+//!
+//! This module does not know about the log, writer sessions or responses. Start at [`Table`] for the readers' view, and
+//! at [`writer`] for updates.
+
+pub(crate) mod context;
+pub(crate) mod dirty_ranges;
+pub(crate) mod dirty_rows;
+mod hydration;
+pub(crate) mod list;
+pub(crate) mod mapped;
+pub(crate) mod shared;
+pub(crate) mod writer;
+
+use std::sync::Arc;
+
+use stoa_planted::planted;
+use stoa_protocol::aggregate::Layout;
+use stoa_protocol::{FeatureGroup, KeyType};
+
+use self::mapped::Cold;
+use crate::index::Index;
+use crate::layout::plan::{EVENT_TIME_AT, FLAG_TOMBSTONE, FLAGS_AT, LanePlan};
+use crate::layout::row::RowBuffer;
+use crate::memory::arena::{Arena, ArenaRef};
+use crate::memory::report::{ARC_BYTES, definition_bytes, vec_bytes};
+use crate::memory::slab::{Slab, Slot};
+
+/// The prefetch distance, in rows, of a scan over row headers.
+const SWEEP_AHEAD: usize = 16;
+
+/// One schema version of a table, as readers see it. A schema change creates a new `Table` that shares the existing
+/// column groups.
+pub(crate) struct Group {
+    pub definition: FeatureGroup,
+    pub key_types: Vec<KeyType>,
+    pub plan: LanePlan,
+    pub aggregates: Option<Arc<Layout>>,
+    pub lanes: Vec<Arc<Slab>>,
+    pub index: Arc<Index>,
+    /// The rows that have not been hydrated from the startup snapshot; see [`mapped`].
+    pub cold: Option<Arc<Cold>>,
+}
+
+impl Group {
+    /// Creates an empty table. Features are packed in `order` into column groups of up to `column_group_bytes_max`.
+    pub fn new(definition: FeatureGroup, index: Arc<Index>, lane_bytes_max: usize, order: &[usize]) -> Self {
+        let plan = LanePlan::new(&definition, lane_bytes_max, order);
+        let lanes = plan.strides.iter().map(|stride| Arc::new(Slab::new(*stride))).collect();
+        let aggregates = Layout::new(&definition.features).ok().flatten().map(Arc::new);
+        Self { key_types: definition.entity.key_types(), definition, plan, aggregates, lanes, index, cold: None }
+    }
+
+    /// Returns the table with a newer schema. The first `rows` row numbers are null in the new column groups. All rows
+    /// must be hydrated.
+    pub fn extended(&self, definition: FeatureGroup, rows: u32) -> Self {
+        let plan = self.plan.extended(&definition);
+        Self { cold: None, ..self.laid_out(definition, plan, rows) }
+    }
+
+    /// Returns the table with a column group for per-value event times. The first `rows` row numbers and the mapped
+    /// rows do not use it.
+    pub fn with_times(&self, rows: u32) -> Self {
+        self.laid_out(self.definition.clone(), self.plan.with_times(&self.definition), rows)
+    }
+
+    fn laid_out(&self, definition: FeatureGroup, plan: LanePlan, rows: u32) -> Self {
+        let mut lanes = self.lanes.clone();
+        for &stride in &plan.strides[lanes.len()..] {
+            let lane = Slab::new(stride);
+            if let Some(last) = rows.checked_sub(1) {
+                lane.reserve(last);
+            }
+            lanes.push(Arc::new(lane));
+        }
+        let (key_types, index, cold) = (self.key_types.clone(), self.index.clone(), self.cold.clone());
+        Self { key_types, definition, plan, aggregates: self.aggregates.clone(), lanes, index, cold }
+    }
+
+    /// The memory of this structure behind an `Arc`, in bytes, without rows and index.
+    pub fn bytes(&self) -> usize {
+        let lanes = vec_bytes(&self.lanes) + self.lanes.len() * (ARC_BYTES + size_of::<Slab>());
+        ARC_BYTES + size_of::<Self>() + self.parts_bytes() + lanes
+    }
+
+    /// The part of [`Self::bytes`] that is freed when a new `Table` replaces this one.
+    pub fn replaced_bytes(&self) -> usize {
+        ARC_BYTES + size_of::<Self>() + self.parts_bytes() + vec_bytes(&self.lanes)
+    }
+
+    fn parts_bytes(&self) -> usize {
+        definition_bytes(&self.definition) + vec_bytes(&self.key_types) + self.plan.bytes()
+    }
+
+    /// Reads a row from all column groups.
+    pub fn load(&self, row: u32, out: &mut RowBuffer) {
+        out.bytes.resize(self.plan.row_bytes(), 0);
+        for (lane, &start) in self.lanes.iter().zip(&self.plan.starts) {
+            lane.read(row, &mut out.bytes[start..start + lane.stride()]);
+        }
+    }
+
+    /// Writes a row to all column groups. Only the writer may call this, for a row number that no reader can reach.
+    pub fn store(&self, row: u32, version: &RowBuffer) {
+        for (lane, &start) in self.lanes.iter().zip(&self.plan.starts) {
+            lane.write(row, &version.bytes[start..start + lane.stride()]);
+        }
+    }
+
+    pub fn is_key(&self, row: u32, key: &[u8], arena: &Arena) -> bool {
+        self.is_key_of(self.lanes[0].slot(row), key, arena)
+    }
+
+    /// Like [`Self::is_key`], given the row's slot in column group 0.
+    #[inline(always)]
+    pub fn is_key_of(&self, head: Slot<'_>, key: &[u8], arena: &Arena) -> bool {
+        let place = self.plan.key;
+        match place.inline {
+            true => place.width == key.len() && head.equals(place.offset, key),
+            false => arena.equals(self.key_reference(head), key),
+        }
+    }
+
+    /// Selects the rows that a sweep at `time_us` may remove: tombstones past their retention, and rows that have been
+    /// expired for that long.
+    pub fn removable<'a>(&'a self, rows: &'a [u32], time_us: i64) -> impl Iterator<Item = u32> + 'a {
+        let before = self.definition.removable_before(time_us);
+        self.filter_by_time(rows, move |event_us, deleted_us| match deleted_us {
+            None => event_us < before,
+            Some(deleted_us) => self.definition.forgets_delete(deleted_us, time_us) || planted!(SweepEarly),
+        })
+    }
+
+    /// Filters rows by their event time and, for a tombstone, the partition time of the delete.
+    pub fn filter_by_time<'a>(
+        &'a self,
+        rows: &'a [u32],
+        wanted: impl Fn(i64, Option<i64>) -> bool + 'a,
+    ) -> impl Iterator<Item = u32> + 'a {
+        let heads = &self.lanes[0];
+        let is_wanted = move |row: u32| {
+            let head = heads.slot(row);
+            let deleted_us = (head.word(FLAGS_AT / 8) as u8 & FLAG_TOMBSTONE != 0).then(|| {
+                let mut stamp = [0; 8];
+                head.copy(self.plan.stamp_at, &mut stamp);
+                i64::from_le_bytes(stamp)
+            });
+            wanted(head.word(EVENT_TIME_AT / 8) as i64, deleted_us)
+        };
+        rows.iter().enumerate().filter_map(move |(at, &row)| {
+            if let Some(&far) = rows.get(at + SWEEP_AHEAD) {
+                heads.slot(far).prefetch(FLAGS_AT / 8, FLAGS_AT / 8);
+            }
+            is_wanted(row).then_some(row)
+        })
+    }
+
+    /// Appends the key of a row.
+    pub fn key_of(&self, row: u32, arena: &Arena, out: &mut Vec<u8>) {
+        let (place, head) = (self.plan.key, self.lanes[0].slot(row));
+        if place.inline {
+            let start = out.len();
+            out.resize(start + place.width, 0);
+            head.copy(place.offset, &mut out[start..]);
+        } else {
+            arena.read(self.key_reference(head), out);
+        }
+    }
+
+    /// Calls `visit` with the key of a row.
+    pub fn with_key<T>(&self, row: u32, arena: &Arena, look: impl FnOnce(&[u8]) -> T) -> T {
+        let (place, mut buffer) = (self.plan.key, [0; KEY_BUFFER_BYTES]);
+        if let Some(key) = buffer.get_mut(..place.width).filter(|_| place.inline) {
+            self.lanes[0].slot(row).copy(place.offset, key);
+            return look(key);
+        }
+        let mut key = Vec::new();
+        self.key_of(row, arena, &mut key);
+        look(&key)
+    }
+
+    /// Prefetches a row's key, or its reference if the key is in the arena.
+    pub fn prefetch_key(&self, row: u32) {
+        let place = self.plan.key;
+        self.lanes[0].prefetch(row, place.offset, place.width);
+    }
+
+    #[inline]
+    pub fn prefetch_row(&self, row: u32) {
+        self.lanes.iter().for_each(|lane| lane.prefetch(row, 0, lane.stride()));
+    }
+
+    fn key_reference(&self, head: Slot<'_>) -> ArenaRef {
+        let mut bytes = [0; 8];
+        head.copy(self.plan.key.offset, &mut bytes);
+        ArenaRef(u64::from_le_bytes(bytes))
+    }
+}
+
+/// The size of the longest inline key: eight integer columns, each with a tag byte.
+const KEY_BUFFER_BYTES: usize = 8 * 9;
+
+/// Decodes an arena reference from its eight bytes.
+pub(crate) fn reference(bytes: &[u8]) -> ArenaRef {
+    ArenaRef(u64::from_le_bytes(bytes.try_into().expect("a reference has eight bytes")))
+}
