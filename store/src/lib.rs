@@ -3,8 +3,8 @@
 //! The crate must not know about Tokio, sockets, files, Raft, clocks or randomness, and never waits. Commands arrive in
 //! log order, and the same commands always produce the same logical state. Times, seeds and bytes are arguments.
 //!
-//! Start reading at [`Partition::apply`] for writes, [`read_sections`] for reads, and [`SnapshotSource`]. Reads need no
-//! lock because row versions are immutable, memory never moves, and epochs defer its reuse.
+//! Start reading at [`Partition::apply`] for writes, [`read_sub_requests`] for reads, and [`SnapshotSource`]. Reads need
+//! no lock because row versions are immutable, memory never moves, and epochs defer its reuse.
 //!
 //! Each module depends only on those below it:
 //!
@@ -31,26 +31,28 @@ mod partition;
 mod read;
 mod snapshot;
 mod table;
+mod transitional;
 
 pub use command::Command;
 pub use command::pack::Pack;
 pub use command::purge::PurgeMark;
-pub use command::repartition::{Finish, Import, Round, Transfer};
+pub use command::repartition::{Finish, Import, RepartitionStep, Round};
 pub use command::sweep::Sweep;
 pub use format::chunk_source::ChunkSource;
 pub use format::error::RestoreError;
 pub use format::trailer::SnapshotBase;
-pub use layout::column_order::LaneOrders;
+pub use layout::column_order::ColumnOrders;
 pub use layout::digest::{DIGEST_RANGES, Digest, GroupDigest};
 pub use memory::epochs::reserve_readers;
 pub use memory::report::MemoryReport;
 pub use options::StoreOptions;
 pub use partition::Partition;
 pub use partition::outcome::Outcome;
-pub use read::cache::{Newcomer, Shelf, Stay};
-pub use read::key_status::Fate;
-pub use read::reader::{PartitionReader, SectionSource, read_sections};
-pub use read::sweep::SweepLook;
+pub use read::cache::{CacheGuards, CacheSource, ReaderCache};
+pub use read::key_status::KeyStatus;
+pub use read::reader::{PartitionReader, SubRequestSource, read_sub_requests};
+pub use read::sweep::SweepEstimate;
 pub use snapshot::export::{Export, ExportPart};
 pub use snapshot::scan::{Scanned, scan_order};
 pub use snapshot::source::{SnapshotPart, SnapshotSource};
+pub use transitional::*;

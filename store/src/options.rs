@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::index::segment::UNIT_ENTRIES_MAX;
-use crate::layout::column_order::LaneOrders;
-use crate::layout::plan::LANE_BYTES_MAX;
+use crate::layout::column_order::ColumnOrders;
+use crate::layout::plan::COLUMN_GROUP_BYTES_MAX;
 
 /// The settings that a partition is created or restored with.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct StoreOptions {
     /// The order in which columns are packed into column groups. Default: schema order. A feature group's order is
     /// fixed when the partition first sees it, in the log or in a snapshot. It affects no query result, digest or
     /// snapshot. Partitions share this value, so their memory reports omit its 2 bytes per feature.
-    pub lane_orders: Arc<LaneOrders>,
+    pub lane_orders: Arc<ColumnOrders>,
     /// The number of entries at which an index segment splits, clamped to between 2 and the default of 576. Tests lower
     /// it to get many segments from few rows. It affects no query result, digest or snapshot.
     pub segment_entries_max: usize,
@@ -32,7 +32,7 @@ pub struct StoreOptions {
     pub tidy_bytes_min: usize,
 }
 
-const TIDY_BYTES_MIN: usize = 256 << 10;
+const COMPACTION_BYTES_MIN: usize = 256 << 10;
 
 impl Default for StoreOptions {
     fn default() -> Self {
@@ -40,10 +40,10 @@ impl Default for StoreOptions {
             index_seed: 0,
             incarnation: 0,
             logical_bytes_max: None,
-            lane_bytes_max: LANE_BYTES_MAX,
+            lane_bytes_max: COLUMN_GROUP_BYTES_MAX,
             lane_orders: Arc::default(),
             segment_entries_max: UNIT_ENTRIES_MAX,
-            tidy_bytes_min: TIDY_BYTES_MIN,
+            tidy_bytes_min: COMPACTION_BYTES_MIN,
         }
     }
 }

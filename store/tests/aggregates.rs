@@ -259,7 +259,7 @@ proptest! {
     }
 
     #[test]
-    fn so_do_variants_and_events_with_ids(
+    fn reads_agree_with_the_model_for_variants_and_events_with_ids(
         has_options in prop::bool::ANY,
         id_limit in prop::sample::select(&[1, 4, 500][..]),
         steps in prop::collection::vec(step(), 1..40),

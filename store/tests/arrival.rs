@@ -11,7 +11,9 @@ use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
 use stoa_protocol::{
     FeatureGroup, FeatureType, KeyType, KeyValue, LogIndex, OnExpired, RowBatchBuilder, Storage, Ttl, Value,
 };
-use stoa_store::{Command, Digest, Outcome, Partition, PartitionReader, SectionSource, StoreOptions, read_sections};
+use stoa_store::{
+    Command, Digest, Outcome, Partition, PartitionReader, StoreOptions, SubRequestSource, read_sub_requests,
+};
 
 const KEYS: i64 = 3;
 const FEATURES: usize = 6;
@@ -99,9 +101,10 @@ impl Tested {
         (0..KEYS).for_each(|id| keys.push(&key(id)));
         let features = (0..FEATURES as u16).collect();
         let projection = Projection { group: stoa_protocol::FeatureGroupId(1), schema_version: 1, features };
-        let source = SectionSource { reader: &self.1, at_least: LogIndex(0), time_us, keys: keys.range(0, keys.len()) };
+        let source =
+            SubRequestSource { reader: &self.1, at_least: LogIndex(0), time_us, keys: keys.range(0, keys.len()) };
         let mut answer = AnswerWriter::new(1);
-        let head = read_sections(&projection, &[source], &mut answer).remove(0).unwrap();
+        let head = read_sub_requests(&projection, &[source], &mut answer).remove(0).unwrap();
         parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
     }
 }
@@ -144,7 +147,7 @@ fn any_events() -> impl Strategy<Value = Vec<Event>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
     #[test]
-    fn any_order_of_the_same_events_and_of_repeats_gives_equal_values_and_equal_digests(
+    fn any_order_of_events_and_duplicates_gives_equal_values_and_digests(
         (events, orders) in any_events().prop_flat_map(|events| {
             let twice: Vec<usize> = (0..events.len()).chain(0..events.len()).collect();
             (Just(events), prop::collection::vec(Just(twice).prop_shuffle(), 3))
@@ -184,7 +187,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_never_written_is_filled_in_by_an_older_event_also_where_the_feature_came_after_the_row() {
+fn a_late_event_fills_in_unwritten_features_including_appended_ones() {
     let mut group = group(None);
     let mut tested = Tested::new(&group);
     let event = |time, sequence, gives: &[u16]| Event { key: 0, time, sequence, gives: Some(gives.to_vec()) };
@@ -220,7 +223,7 @@ fn what_was_never_written_is_filled_in_by_an_older_event_also_where_the_feature_
 }
 
 #[test]
-fn an_old_delete_takes_away_what_is_older_and_keeps_it_out() {
+fn a_late_delete_removes_older_values_and_blocks_older_events() {
     let group = group(None);
     let mut tested = Tested::new(&group);
     let event = |time, gives: Option<&[u16]>| Event { key: 1, time, sequence: 1, gives: gives.map(<[u16]>::to_vec) };

@@ -15,8 +15,8 @@ use stoa_protocol::{
     Feature, FeatureGroup, FeatureGroupId, FeatureType, KeyType, KeyValue, LogIndex, RowBatchBuilder, Storage, Value,
 };
 use stoa_store::{
-    Command, LaneOrders, Newcomer, Outcome, Partition, PartitionReader, SectionSource, Shelf, Stay, StoreOptions,
-    read_sections,
+    CacheGuards, CacheSource, ColumnOrders, Command, Outcome, Partition, PartitionReader, ReaderCache, StoreOptions,
+    SubRequestSource, read_sub_requests,
 };
 
 const GROUP: FeatureGroupId = FeatureGroupId(1);
@@ -155,8 +155,8 @@ fn answers(reader: &PartitionReader, group: &FeatureGroup) -> Vec<Read> {
 
 /// Column orders for different sets of views, such as none, one view of every third feature, and many overlapping
 /// views.
-fn orders() -> [Arc<LaneOrders>; 4] {
-    let of = |views: Vec<Vec<u16>>| Arc::new(LaneOrders::by_views(views.into_iter().map(|view| (GROUP, view))));
+fn orders() -> [Arc<ColumnOrders>; 4] {
+    let of = |views: Vec<Vec<u16>>| Arc::new(ColumnOrders::by_views(views.into_iter().map(|view| (GROUP, view))));
     let backwards = (1..=20).map(|count| (0..20).rev().take(count).collect());
     [
         of(vec![]),
@@ -166,7 +166,7 @@ fn orders() -> [Arc<LaneOrders>; 4] {
     ]
 }
 
-fn options(lane_orders: &Arc<LaneOrders>) -> StoreOptions {
+fn options(lane_orders: &Arc<ColumnOrders>) -> StoreOptions {
     StoreOptions { index_seed: 4, lane_orders: lane_orders.clone(), ..StoreOptions::default() }
 }
 
@@ -191,7 +191,7 @@ fn log() -> [Vec<Command>; 2] {
 }
 
 #[test]
-fn replicas_of_other_orders_answer_alike_and_their_snapshots_are_equal_byte_for_byte() {
+fn replicas_with_different_column_orders_give_equal_reads_and_snapshots() {
     let [before, after] = log();
     let mut replicas = orders().map(|order| Partition::new(options(&order)));
     for (command, group) in before.iter().map(|command| (command, group())).chain(after.iter().map(|c| (c, changed())))
@@ -214,7 +214,7 @@ fn replicas_of_other_orders_answer_alike_and_their_snapshots_are_equal_byte_for_
 }
 
 #[test]
-fn a_snapshot_of_one_order_opens_in_another_and_comes_out_of_it_as_it_was() {
+fn a_snapshot_round_trips_through_another_column_order() {
     let [before, after] = log();
     let (schemas, orders) = ([group(), changed()], orders());
     for (written, opened) in orders.iter().flat_map(|one| orders.iter().map(move |other| (one, other))) {
@@ -223,14 +223,14 @@ fn a_snapshot_of_one_order_opens_in_another_and_comes_out_of_it_as_it_was() {
             commands.iter().for_each(|command| apply(&mut source, command));
             let (digest, saved, wanted) = (source.digest(), chunks(&source), answers(&source_reader, group));
             let (mut restored, reader) = Partition::restore(options(opened), saved.clone()).unwrap();
-            assert!(restored.is_cold());
+            assert!(restored.is_hydrating());
             assert_eq!(answers(&reader, group), wanted, "from the chunks of the snapshot");
-            assert_eq!(chunks(&restored), saved, "what is cold is saved as it lies there");
-            restored.thaw(ROWS as usize / 2).unwrap();
+            assert_eq!(chunks(&restored), saved, "unhydrated rows are saved unchanged");
+            restored.hydrate(ROWS as usize / 2).unwrap();
             restored.check();
-            while restored.thaw(100).unwrap() {}
+            while restored.hydrate(100).unwrap() {}
             restored.check();
-            assert_eq!(answers(&reader, group), wanted, "from lanes of another order");
+            assert_eq!(answers(&reader, group), wanted, "from another column order");
             assert_eq!((restored.digest(), restored.recompute_digest()), (digest.clone(), digest));
             assert_eq!(chunks(&restored), saved);
             // Both partitions must behave the same from here on.
@@ -256,10 +256,11 @@ fn partitions_of_two_orders_are_read_together() {
     let projection = Projection { group: GROUP, schema_version: 1, features };
     let mut keys = KeyBlock::new();
     (0..ROWS + 10).for_each(|id| keys.push(&key(id)));
-    let source = |reader| SectionSource { reader, at_least: LogIndex(0), time_us: 0, keys: keys.range(0, keys.len()) };
+    let source =
+        |reader| SubRequestSource { reader, at_least: LogIndex(0), time_us: 0, keys: keys.range(0, keys.len()) };
     let sources: Vec<_> = partitions.iter().map(|(_, reader)| source(reader)).collect();
     let mut answer = AnswerWriter::new(sources.len());
-    let heads = read_sections(&projection, &sources, &mut answer);
+    let heads = read_sub_requests(&projection, &sources, &mut answer);
     let results: Vec<_> = heads.into_iter().map(|head| SectionResult::Rows(head.unwrap())).collect();
     let body = answer.finish(&results).into_body().into();
     let sections = parse_answer(body).unwrap();
@@ -274,21 +275,21 @@ fn partitions_of_two_orders_are_read_together() {
 }
 
 #[test]
-fn partitions_of_all_orders_are_read_from_one_shelf() {
+fn partitions_of_all_orders_are_read_from_one_cache() {
     let mut partitions = orders().map(|order| Partition::new(options(&order)));
     for (partition, _) in &mut partitions {
         log().iter().flatten().for_each(|command| apply(partition, command));
     }
-    let (stay, group) = (Stay::new(partitions.len()), changed());
+    let (guards, group) = (CacheGuards::new(partitions.len()), changed());
     let all: Vec<_> =
-        (0..).zip(&partitions).map(|(number, (_, reader))| Newcomer { reader, number, time_us: 0 }).collect();
-    let mut shelf = Shelf::new(GROUP);
-    shelf.add(&stay, &all).unwrap();
+        (0..).zip(&partitions).map(|(number, (_, reader))| CacheSource { reader, number, time_us: 0 }).collect();
+    let mut cache = ReaderCache::new(GROUP);
+    cache.add(&guards, &all).unwrap();
     let features = group.live_features().map(|(at, _)| at).collect();
     let (projection, mut keys) = (Projection { group: GROUP, schema_version: 2, features }, KeyBlock::new());
     (0..ROWS + 10).for_each(|id| keys.push(&key(id)));
     let (of_keys, mut answer) = ((0..keys.len() as u16).map(|at| at % 4).collect::<Vec<_>>(), AnswerWriter::new(1));
-    let head = shelf.read(&projection, (keys.range(0, keys.len()), &of_keys), &of_keys[..4], &mut answer).unwrap();
+    let head = cache.read(&projection, (keys.range(0, keys.len()), &of_keys), &of_keys[..4], &mut answer).unwrap();
     let rows = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap();
     for (row, (status, time, values)) in answers(&partitions[0].1, &group).into_iter().enumerate() {
         assert_eq!((rows.status(row), rows.event_time(row)), (status, time));
@@ -297,7 +298,7 @@ fn partitions_of_all_orders_are_read_from_one_shelf() {
 }
 
 #[test]
-fn the_rows_of_a_view_take_fewer_bytes_of_an_answer_once_its_features_lie_together() {
+fn responses_are_smaller_when_a_views_features_are_adjacent() {
     let names: Vec<String> = (0..400).map(|at| format!("f{at}")).collect();
     let features: Vec<_> = names.iter().map(|name| (name.as_str(), FeatureType::Float32)).collect();
     let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features);
@@ -305,22 +306,22 @@ fn the_rows_of_a_view_take_fewer_bytes_of_an_answer_once_its_features_lie_togeth
     let projection = Projection { group: GROUP, schema_version: 1, features: view.clone() };
     let mut keys = KeyBlock::new();
     (0..10).for_each(|id| keys.push(&key(id)));
-    let bytes = |orders: LaneOrders| {
+    let bytes = |orders: ColumnOrders| {
         let (mut partition, reader) = Partition::new(options(&Arc::new(orders)));
         apply(&mut partition, &Command::Define(group.clone()));
         apply(&mut partition, &write(&group, 1, 0..10, 1));
         let keys = keys.range(0, keys.len());
-        let source = SectionSource { reader: &reader, at_least: LogIndex(0), time_us: 0, keys };
+        let source = SubRequestSource { reader: &reader, at_least: LogIndex(0), time_us: 0, keys };
         let mut answer = AnswerWriter::new(1);
-        let head = read_sections(&projection, &[source], &mut answer).remove(0).unwrap();
+        let head = read_sub_requests(&projection, &[source], &mut answer).remove(0).unwrap();
         answer.finish(&[SectionResult::Rows(head)]).into_body().len()
     };
-    let (apart, together) = (bytes(LaneOrders::default()), bytes(LaneOrders::by_views([(GROUP, view.clone())])));
+    let (apart, together) = (bytes(ColumnOrders::default()), bytes(ColumnOrders::by_views([(GROUP, view.clone())])));
     assert_eq!(apart - together, 10 * (16 - 2), "sixteen validity bits in as many bytes of each row, or in two");
 }
 
 #[test]
-fn a_partition_that_has_not_learnt_what_a_view_reads_lays_out_what_it_knows() {
+fn a_column_order_may_name_features_that_the_partition_lacks() {
     let order = &orders()[2];
     let (mut partition, reader) = Partition::new(options(order));
     let mut young = group();
@@ -330,7 +331,7 @@ fn a_partition_that_has_not_learnt_what_a_view_reads_lays_out_what_it_knows() {
     partition.check();
     let wanted = answers(&reader, &young);
     let (mut restored, reader) = Partition::restore(options(order), chunks(&partition)).unwrap();
-    while restored.thaw(100).unwrap() {}
+    while restored.hydrate(100).unwrap() {}
     restored.check();
     assert_eq!(answers(&reader, &young), wanted);
 }

@@ -76,12 +76,12 @@ impl Bench {
 
     /// Compacts until no work remains, calling `between` after each step. Asserts that this ends, with little free
     /// memory left.
-    fn tidy_up(&mut self, mut between: impl FnMut(&mut Self)) {
+    fn compact_fully(&mut self, mut between: impl FnMut(&mut Self)) {
         let before = self.partition.memory();
         let mut steps = 0;
-        while self.partition.tidy(1) {
+        while self.partition.compact_memory(1) {
             steps += 1;
-            assert!(steps < STEPS_MAX, "something stays beyond a border: {:?}", self.partition.memory());
+            assert!(steps < STEPS_MAX, "something stays above a boundary: {:?}", self.partition.memory());
             between(self);
         }
         let after = self.partition.memory();
@@ -116,20 +116,20 @@ fn check(group: &FeatureGroup, reader: &PartitionReader, ids: Range<i64>, value:
 }
 
 /// Sets a flag when it is dropped, even in a panic.
-struct Raised<'a>(&'a AtomicBool);
+struct SetOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Raised<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 #[test]
-fn keys_in_the_arena_move_below_the_border_and_what_they_leave_goes_back() {
+fn arena_keys_move_below_the_boundary_and_their_slots_are_released() {
     let mut bench = Bench::new(KeyType::String, FeatureType::Int64);
     bench.write(0..ROWS, Value::Int);
     bench.delete(0..LEFT.start);
-    bench.tidy_up(|_| {});
+    bench.compact_fully(|_| {});
     bench.check(LEFT, Value::Int);
 }
 
@@ -139,7 +139,7 @@ fn shared(of: i64) -> Value {
 }
 
 #[test]
-fn a_row_that_comes_meanwhile_takes_no_shared_slot_that_is_being_left() {
+fn a_new_row_never_shares_a_slot_that_is_being_vacated() {
     let mut bench = Bench::new(KeyType::Int64, FeatureType::String);
     bench.write(0..ROWS, shared);
     bench.delete(0..LEFT.start);
@@ -147,7 +147,7 @@ fn a_row_that_comes_meanwhile_takes_no_shared_slot_that_is_being_left() {
     let left = LEFT.end - LEFT.start;
     let value = |id: i64| shared(LEFT.start + (id - ROWS) % left);
     let mut next = ROWS;
-    bench.tidy_up(|bench| {
+    bench.compact_fully(|bench| {
         if next < ROWS + 4 * left {
             bench.write(next..next + 100, value);
             next += 100;
@@ -162,7 +162,7 @@ fn a_row_that_comes_meanwhile_takes_no_shared_slot_that_is_being_left() {
 }
 
 #[test]
-fn an_index_with_few_entries_left_is_as_large_as_one_that_never_had_more_and_readers_find_all_the_time_what_is_left() {
+fn a_sparse_index_shrinks_to_its_natural_size_while_readers_find_every_row() {
     // The surviving rows fill about 16 segments.
     const MANY: i64 = 178_600;
     const FEW: Range<i64> = MANY - 8_600..MANY;
@@ -186,12 +186,12 @@ fn an_index_with_few_entries_left_is_as_large_as_one_that_never_had_more_and_rea
                 }
             }
         });
-        let _raised = Raised(&done);
+        let _set_on_drop = SetOnDrop(&done);
         for first in (0..FEW.start).step_by(10_000) {
             bench.delete(first..first + 10_000);
         }
         // A reader that is descheduled during a read holds memory, and would let all steps pass without progress.
-        bench.tidy_up(|_| {
+        bench.compact_fully(|_| {
             let before = reads.load(Ordering::Relaxed);
             while reads.load(Ordering::Relaxed) == before && !reading.is_finished() {
                 std::thread::yield_now();
@@ -211,28 +211,28 @@ fn an_index_with_few_entries_left_is_as_large_as_one_that_never_had_more_and_rea
 }
 
 #[test]
-fn nothing_merges_while_a_snapshot_is_read_and_it_has_what_there_was() {
+fn nothing_merges_during_a_snapshot_and_the_snapshot_is_intact() {
     let mut bench = Bench::new(KeyType::Int64, FeatureType::Int64);
     bench.write(0..ROWS, Value::Int);
     let wanted: Vec<_> = bench.partition.snapshot().map(Result::unwrap).collect();
     let snapshot = bench.partition.snapshot();
     bench.delete(0..LEFT.start);
     let before = bench.partition.memory();
-    (0..100).for_each(|_| assert!(bench.partition.tidy(1_000), "the rest waits for the snapshot"));
+    (0..100).for_each(|_| assert!(bench.partition.compact_memory(1_000), "the rest waits for the snapshot"));
     let held = bench.partition.memory();
     assert_eq!((held.index, held.dead), (before.index, before.dead));
     assert!(snapshot.map(Result::unwrap).eq(wanted), "a snapshot holds its instant");
     // The next snapshot starts when only some segments have merged.
     let mut steps = 0..STEPS_MAX;
     while bench.partition.memory().index == held.index {
-        assert!(steps.next().is_some() && bench.partition.tidy(1), "segments merge now");
+        assert!(steps.next().is_some() && bench.partition.compact_memory(1), "segments merge now");
     }
     let begun = bench.partition.memory();
     let snapshot = bench.partition.snapshot();
-    (0..100).for_each(|_| assert!(bench.partition.tidy(1_000), "the rest waits for the snapshot"));
+    (0..100).for_each(|_| assert!(bench.partition.compact_memory(1_000), "the rest waits for the snapshot"));
     assert_eq!(bench.partition.memory().index, begun.index);
     drop(snapshot);
-    bench.tidy_up(|_| {});
+    bench.compact_fully(|_| {});
     let after = bench.partition.memory();
     assert!(after.index < begun.index);
     assert!(after.index * 3 < before.index * 2, "before {before:?}, after {after:?}");
@@ -240,7 +240,7 @@ fn nothing_merges_while_a_snapshot_is_read_and_it_has_what_there_was() {
 }
 
 #[test]
-fn an_index_that_was_restored_becomes_small_as_any_other() {
+fn a_restored_index_shrinks_like_any_other() {
     // This many rows fill the segments to just below the point at which most of them split.
     const ROWS: i64 = 17_000;
     const LEFT: Range<i64> = 12_500..ROWS;
@@ -250,12 +250,12 @@ fn an_index_that_was_restored_becomes_small_as_any_other() {
     let chunks: Vec<_> = bench.partition.snapshot().map(|part| part.unwrap().into_chunk().unwrap()).collect();
     let options = StoreOptions { tidy_bytes_min: 4 << 10, ..StoreOptions::default() };
     (bench.partition, bench.reader) = Partition::restore(options, chunks).unwrap();
-    while bench.partition.thaw(1_000).unwrap() {}
+    while bench.partition.hydrate(1_000).unwrap() {}
     let restored = bench.partition.memory();
     assert!(restored.index <= written.index, "written {written:?}, restored {restored:?}");
     assert!(restored.dead * 4 < restored.index, "no segment was filled again and again: {restored:?}");
     bench.delete(0..LEFT.start);
-    bench.tidy_up(|_| {});
+    bench.compact_fully(|_| {});
     let after = bench.partition.memory();
     assert!(after.index * 3 < restored.index * 2, "restored {restored:?}, after {after:?}");
     bench.check(LEFT, Value::Int);

@@ -93,7 +93,7 @@ impl Replica {
     fn assert_restarts(&self) {
         let mut other = self.restarted();
         for rows in [0, self.reader.rows() as usize / 2, usize::MAX] {
-            other.partition.thaw(rows).unwrap();
+            other.partition.hydrate(rows).unwrap();
             (0..1_100).for_each(|id| assert_eq!(other.read(id), self.read(id), "key {id}"));
         }
         assert_eq!(other.partition.recompute_digest(), self.partition.digest());
@@ -142,7 +142,7 @@ fn small_deltas_are_merged_with_each_other_and_large_ones_with_the_base() {
 }
 
 #[test]
-fn what_a_sweep_removed_stays_away_until_it_is_written_again() {
+fn swept_keys_stay_removed_until_they_are_written_again() {
     let mut replica = Replica::filled(1_000);
     for round in 0..5 {
         replica.remove(round * 5..round * 5 + 10);
@@ -158,7 +158,7 @@ fn what_a_sweep_removed_stays_away_until_it_is_written_again() {
 }
 
 #[test]
-fn a_delta_holds_its_instant_and_one_that_is_given_up_loses_nothing() {
+fn a_delta_is_isolated_from_later_writes_and_an_abandoned_one_loses_nothing() {
     let mut replica = Replica::filled(1_000);
     replica.write(0..100);
     drop(layers::over(&replica.partition, &replica.chunks));
@@ -169,13 +169,13 @@ fn a_delta_holds_its_instant_and_one_that_is_given_up_loses_nothing() {
     replica.chunks = layers::finish(source, &replica.chunks).0;
     assert_eq!(replica.restarted().partition.recompute_digest(), digest);
     // Compaction moves the rows written meanwhile to lower row numbers.
-    while replica.partition.tidy(10_000) {}
+    while replica.partition.compact_memory(10_000) {}
     assert!(replica.snapshot() < 150 * ROW_BYTES + REST_BYTES);
     replica.assert_restarts();
 }
 
 #[test]
-fn deltas_go_on_over_an_earlier_format_and_over_starts_whose_rows_stay_cold() {
+fn deltas_extend_an_earlier_format_and_unhydrated_restores() {
     let mut replica = Replica::filled(1_000);
     replica.chunks = replica.partition.snapshot().map(|part| part.unwrap().into_chunk().unwrap()).collect();
     for deltas in [1, 2, 3, 0, 1] {
@@ -190,7 +190,7 @@ fn deltas_go_on_over_an_earlier_format_and_over_starts_whose_rows_stay_cold() {
 }
 
 #[test]
-fn damage_is_found_wherever_it_lies_and_never_lets_an_older_row_through() {
+fn corruption_anywhere_is_detected_and_never_exposes_an_older_row() {
     let mut replica = Replica::filled(6);
     replica.write(0..2);
     replica.remove(2..3);
@@ -205,7 +205,7 @@ fn damage_is_found_wherever_it_lies_and_never_lets_an_older_row_through() {
         let mut other = replica.restarted();
         let served: Vec<i64> = (0..6).filter(|id| other.read(*id) != Err(ErrorCode::ReplicaOut)).collect();
         served.iter().for_each(|id| assert_eq!(other.read(*id), replica.read(*id)));
-        assert_eq!(other.partition.thaw(usize::MAX).unwrap_err().chunk(), Some(chunk as u32));
+        assert_eq!(other.partition.hydrate(usize::MAX).unwrap_err().chunk(), Some(chunk as u32));
         most_served = most_served.max(if chunk == 3 { served.len() } else { 0 });
     }
     assert_eq!(most_served, 5, "a row of a delta is read without the others");

@@ -290,7 +290,7 @@ fn restored(name: &str) -> (Partition, Vec<Bytes>) {
     let options = StoreOptions { incarnation: 3, ..StoreOptions::default() };
     let (mut restored, _) = Partition::restore(options, chunks.clone()).unwrap();
     restored.check();
-    assert!(!restored.thaw(usize::MAX).unwrap());
+    assert!(!restored.hydrate(usize::MAX).unwrap());
     restored.check();
     (restored, chunks)
 }

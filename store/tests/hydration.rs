@@ -96,18 +96,18 @@ fn hydration_counts_down_rows_and_tombstones() {
     let (mut restored, reader) = restore(&whole(&partition));
     assert_eq!(reader.rows_to_hydrate(), ROWS as u64);
     apply(&mut restored, &write(100..200, 3));
-    assert!(restored.thaw(1_000).unwrap());
+    assert!(restored.hydrate(1_000).unwrap());
     assert_eq!(reader.rows_to_hydrate(), ROWS as u64 - 1_000);
-    assert!(!restored.thaw(usize::MAX).unwrap());
+    assert!(!restored.hydrate(usize::MAX).unwrap());
     assert_eq!(reader.rows_to_hydrate(), 0);
 }
 
 #[test]
-fn rows_are_answered_before_they_are_in_memory_and_commands_touch_them_there() {
+fn rows_can_be_read_and_written_before_they_are_hydrated() {
     let mut partition = filled();
     apply(&mut partition, &delete(0..100, 2));
     let (mut restored, reader) = restore(&whole(&partition));
-    assert!(restored.is_cold());
+    assert!(restored.is_hydrating());
     assert_eq!((restored.digest(), reader.rows()), (partition.digest(), ROWS as u64 - 100));
     assert_eq!(rounds(&reader, &[99, 100, 23_999, 24_000]), [None, Some(1), Some(1), None]);
     for each in [&mut partition, &mut restored] {
@@ -119,7 +119,7 @@ fn rows_are_answered_before_they_are_in_memory_and_commands_touch_them_there() {
     assert_eq!(restored.digest(), partition.digest());
     assert_eq!(rounds(&reader, &[5, 100, 250, 300]), [None, Some(3), None, Some(1)]);
     restored.check();
-    while restored.thaw(1_000).unwrap() {
+    while restored.hydrate(1_000).unwrap() {
         assert_eq!(rounds(&reader, &[5, 100, 250, 300, 23_999]), [None, Some(3), None, Some(1), Some(1)]);
     }
     restored.check();
@@ -128,7 +128,7 @@ fn rows_are_answered_before_they_are_in_memory_and_commands_touch_them_there() {
 }
 
 #[test]
-fn a_snapshot_of_a_partition_that_is_cold_in_part_is_that_of_one_that_is_not() {
+fn a_partly_hydrated_partition_gives_the_same_snapshot() {
     let mut partition = filled();
     let chunks = whole(&partition);
     let (mut restored, _) = restore(&chunks);
@@ -136,11 +136,11 @@ fn a_snapshot_of_a_partition_that_is_cold_in_part_is_that_of_one_that_is_not() {
         apply(each, &write((0..ROWS).step_by(97), 2));
         apply(each, &delete((0..ROWS).step_by(101), 3));
     }
-    assert!(restored.thaw(ROWS as usize / 2 + 7).unwrap(), "a chunk has been begun, others not");
+    assert!(restored.hydrate(ROWS as usize / 2 + 7).unwrap(), "a chunk has been begun, others not");
     let wanted = whole(&partition);
     let source = restored.snapshot();
     // The snapshot must not include changes made after it started.
-    restored.thaw(usize::MAX).unwrap();
+    restored.hydrate(usize::MAX).unwrap();
     apply(&mut restored, &write((0..ROWS).step_by(7), 4));
     let taken: Vec<_> = source.map(|part| part.unwrap().into_chunk().unwrap()).collect();
     assert_eq!(taken, wanted);
@@ -175,7 +175,7 @@ fn chunks_whose_rows_have_not_changed_are_kept() {
     // A restored partition knows which chunks are unchanged, whether or not its rows are hydrated.
     let (mut restored, _) = restore(&later);
     assert_eq!(over(&restored, &later), of_rows);
-    restored.thaw(usize::MAX).unwrap();
+    restored.hydrate(usize::MAX).unwrap();
     apply(&mut restored, &write(9..10, 3));
     assert_eq!(over(&restored, &later), of_rows - 1);
     // A schema change alters the encoding of every row.
@@ -219,7 +219,7 @@ fn a_flipped_bit_is_found_before_a_value_of_its_chunk_is_served() {
     assert_eq!(outcome, Outcome::Damaged(RestoreError::Damaged { chunk: at as u32 }));
     assert_eq!(restored.digest(), before, "nothing was applied");
     let error = loop {
-        match restored.thaw(1_000) {
+        match restored.hydrate(1_000) {
             Ok(more) => assert!(more),
             Err(error) => break error,
         }
@@ -229,7 +229,7 @@ fn a_flipped_bit_is_found_before_a_value_of_its_chunk_is_served() {
 }
 
 #[test]
-fn a_chunk_that_the_device_does_not_give_is_never_touched() {
+fn an_unreadable_chunk_is_never_accessed() {
     let partition = filled();
     let chunks = whole(&partition);
     let at = chunks.len() / 2;
@@ -255,12 +255,12 @@ fn a_chunk_that_the_device_does_not_give_is_never_touched() {
     let (good, bad): (Vec<_>, Vec<_>) = (0..ROWS).map(of).partition(Result::is_ok);
     assert!(bad.len() > ROWS as usize / 20 && good.len() > ROWS as usize / 2, "{} and {}", good.len(), bad.len());
     assert_eq!(asked.load(Ordering::Relaxed), 1, "a device that fails is slow to say so: readers do not ask it again");
-    let error = std::iter::repeat_with(|| restored.thaw(1_000)).find_map(Result::err).unwrap();
+    let error = std::iter::repeat_with(|| restored.hydrate(1_000)).find_map(Result::err).unwrap();
     assert_eq!(error, RestoreError::Unreadable { chunk: at as u32, reason: "bad block".into() });
 }
 
 #[test]
-fn readers_beside_the_thawing_see_every_row_all_the_time() {
+fn concurrent_readers_see_every_row_during_hydration() {
     let (mut restored, reader) = restore(&whole(&filled()));
     let done = &std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -280,7 +280,7 @@ fn readers_beside_the_thawing_see_every_row_all_the_time() {
             });
         }
         let mut round = 2;
-        while restored.thaw(200).unwrap() {
+        while restored.hydrate(200).unwrap() {
             apply(&mut restored, &write((round..ROWS).step_by(997), round));
             round += 1;
         }
@@ -290,7 +290,7 @@ fn readers_beside_the_thawing_see_every_row_all_the_time() {
 }
 
 #[test]
-fn a_chunk_that_is_thawed_between_two_looks_hides_no_row() {
+fn hydration_between_two_lookups_hides_no_row() {
     let (mut partition, _) = Partition::new(StoreOptions::default());
     apply(&mut partition, &Command::Define(group()));
     apply(&mut partition, &write(0..64, 1));
@@ -307,14 +307,14 @@ fn a_chunk_that_is_thawed_between_two_looks_hides_no_row() {
                 }
             });
             begun.wait();
-            while restored.thaw(16).unwrap() {}
+            while restored.hydrate(16).unwrap() {}
             done.store(true, std::sync::atomic::Ordering::Relaxed);
         });
     }
 }
 
 #[test]
-fn keys_whose_hashes_begin_alike_are_told_apart() {
+fn keys_with_the_same_hash_prefix_are_distinguished() {
     let seed = 5;
     let mut seen = std::collections::BTreeMap::new();
     let upper = |id: i64| (xxhash_rust::xxh3::xxh3_64_with_seed(&key(id), seed) >> 32) as u32;
@@ -326,7 +326,7 @@ fn keys_whose_hashes_begin_alike_are_told_apart() {
         let (mut restored, reader) = restore(&whole(&partition));
         let wanted = alike.map(|id| there.contains(&id).then_some(1));
         assert_eq!(rounds(&reader, &alike), wanted);
-        assert!(!restored.thaw(usize::MAX).unwrap());
+        assert!(!restored.hydrate(usize::MAX).unwrap());
         assert_eq!(rounds(&reader, &alike), wanted);
         for id in alike {
             let (mut restored, reader) = restore(&whole(&partition));
@@ -339,7 +339,7 @@ fn keys_whose_hashes_begin_alike_are_told_apart() {
 }
 
 #[test]
-fn rows_that_are_not_those_of_the_table_are_found_once_all_are_in_memory() {
+fn rows_that_do_not_match_the_trailer_are_detected_at_the_end_of_hydration() {
     let chunks = whole(&filled());
     let mut table = chunks.last().unwrap().to_vec();
     // Flip the first byte of the first range's digest. It follows the frame, the state digest, the group count and the
@@ -351,12 +351,12 @@ fn rows_that_are_not_those_of_the_table_are_found_once_all_are_in_memory() {
     table[20..24].copy_from_slice(&hasher.finalize().to_le_bytes());
     let forged = [&chunks[..chunks.len() - 1], &[Bytes::from(table)]].concat();
     let (mut restored, _) = restore(&forged);
-    let error = restored.thaw(usize::MAX).unwrap_err();
+    let error = restored.hydrate(usize::MAX).unwrap_err();
     assert!(matches!(&error, RestoreError::Digest { what } if what == "the rows of feature group 1"), "{error}");
 }
 
 #[test]
-fn the_first_row_of_a_chunk_is_found_when_the_chunk_before_has_been_taken_in() {
+fn the_first_row_of_a_chunk_is_found_after_the_previous_chunk_is_hydrated() {
     let chunks = whole(&filled());
     let rows = |chunk: &Bytes| u32::from_le_bytes(*chunk[24 + 8..].first_chunk().unwrap()) as usize;
     // The first key of each row chunk. It follows the frame, the payload header, the entries and a 2-byte length.
@@ -366,9 +366,9 @@ fn the_first_row_of_a_chunk_is_found_when_the_chunk_before_has_been_taken_in() {
     let (mut restored, reader) = restore(&chunks);
     let mut partition = filled();
     for (at, chunk) in of_rows.iter().enumerate() {
-        assert!(rounds(&reader, &firsts).iter().all(Option::is_some), "before chunk {at} is taken in");
-        let left = restored.thaw(rows(chunk)).unwrap();
-        assert_eq!(left, at + 1 < of_rows.len(), "exactly a chunk was taken in");
+        assert!(rounds(&reader, &firsts).iter().all(Option::is_some), "before chunk {at} is hydrated");
+        let left = restored.hydrate(rows(chunk)).unwrap();
+        assert_eq!(left, at + 1 < of_rows.len(), "exactly a chunk was hydrated");
         if let Some(next) = firsts.get(at + 1) {
             // This write is older than the existing row, whether that is hydrated or not.
             let older = write(std::iter::once(*next), 0);
@@ -396,6 +396,6 @@ fn chunks_verified_in_advance_are_not_fetched_by_readers() {
         assert_eq!(fetches.swap(0, Ordering::Relaxed), 1);
     }
     assert_eq!(rounds(&reader, &(0..200).collect::<Vec<_>>()), [Some(1); 200]);
-    assert!(restored.is_cold());
+    assert!(restored.is_hydrating());
     assert_eq!(fetches.load(Ordering::Relaxed), 0);
 }

@@ -45,11 +45,11 @@ fn main() {
         ("strings", strings),
         ("repeated strings", repeated_strings),
         ("deleted rows", deletes),
-        ("deleted rows, tidied up", deletes_tidied_up),
-        ("swept rows, tidied up", swept_tidied_up),
+        ("deleted rows, compacted", deletes_compacted),
+        ("swept rows, compacted", swept_compacted),
         ("overwritten under a snapshot", under_a_snapshot),
         ("after the snapshot", after_a_snapshot),
-        ("the same, tidied up", snapshot_tidied_up),
+        ("the same, compacted", snapshot_compacted),
         ("features appended", features_appended),
         ("schemas changed", schemas_changed),
         ("small partitions", small_partitions),
@@ -133,8 +133,8 @@ impl Tested {
         }
     }
 
-    fn tidy_up(&mut self) {
-        while self.partition.tidy(10_000) {}
+    fn compact_fully(&mut self) {
+        while self.partition.compact_memory(10_000) {}
     }
 
     fn alone(self) -> Shape {
@@ -221,10 +221,10 @@ fn after_a_snapshot() -> Shape {
 }
 
 /// After compaction, only the rows and tombstones remain.
-fn deletes_tidied_up() -> Shape {
+fn deletes_compacted() -> Shape {
     let mut shape = deletes();
     let before = shape.partitions[0].partition.memory();
-    shape.partitions[0].tidy_up();
+    shape.partitions[0].compact_fully();
     let after = shape.partitions[0].partition.memory();
     assert!(after.dead < after.total / 4, "before {before:?}, after {after:?}");
     assert!(after.total < before.total * 3 / 4, "before {before:?}, after {after:?}");
@@ -232,7 +232,7 @@ fn deletes_tidied_up() -> Shape {
 }
 
 /// Narrow rows, whose memory was mostly index in huge pages. After compaction, only the surviving rows' share remains.
-fn swept_tidied_up() -> Shape {
+fn swept_compacted() -> Shape {
     let mut group = group(1, KeyType::Int64, FeatureType::Int8, 1);
     group.late_horizon_us = 1;
     let mut tested = Tested::new(std::slice::from_ref(&group));
@@ -245,17 +245,17 @@ fn swept_tidied_up() -> Shape {
     let before = tested.partition.memory();
     let sweep = Sweep { stamp_us: 3, group: group.id, first_hash: 0, last_hash: u64::MAX, rows_max: 10_000 };
     while tested.apply(&Command::Sweep(sweep)) != Outcome::Swept(0) {}
-    tested.tidy_up();
+    tested.compact_fully();
     let after = tested.partition.memory();
     assert!(after.index < before.index / 20 && after.total < before.total / 10, "before {before:?}, after {after:?}");
     tested.alone()
 }
 
 /// After compaction, a little more than a third of the row slots used during the snapshot remain.
-fn snapshot_tidied_up() -> Shape {
+fn snapshot_compacted() -> Shape {
     let mut shape = after_a_snapshot();
     let before = shape.partitions[0].partition.memory();
-    shape.partitions[0].tidy_up();
+    shape.partitions[0].compact_fully();
     let after = shape.partitions[0].partition.memory();
     assert!(after.total < before.total / 2, "before {before:?}, after {after:?}");
     shape

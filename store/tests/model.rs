@@ -20,8 +20,8 @@ use stoa_protocol::{
     RowBatchBuilder, Storage, Ttl, Value,
 };
 use stoa_store::{
-    Command, LaneOrders, Outcome, Partition, PartitionReader, RestoreError, SectionSource, SnapshotBase, SnapshotPart,
-    SnapshotSource, StoreOptions, Sweep, read_sections,
+    ColumnOrders, Command, Outcome, Partition, PartitionReader, RestoreError, SnapshotBase, SnapshotPart,
+    SnapshotSource, StoreOptions, SubRequestSource, Sweep, read_sub_requests,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -188,15 +188,15 @@ enum Op {
     Snapshot,
     /// Starts a snapshot of the second replica if there is none, or advances it by one chunk, or finishes it.
     Hold(bool),
-    Tidy(usize),
-    Thaw(usize),
+    Compact(usize),
+    Hydrate(usize),
 }
 
 /// Produces this column order for both feature groups, from views that each read one more feature than the previous
 /// one.
-fn lanes_in(order: &[u16]) -> Arc<LaneOrders> {
+fn orders_for(order: &[u16]) -> Arc<ColumnOrders> {
     let views = (1..=order.len()).flat_map(|end| [1, 2].map(|group| (FeatureGroupId(group), order[..end].to_vec())));
-    Arc::new(LaneOrders::by_views(views))
+    Arc::new(ColumnOrders::by_views(views))
 }
 
 /// The chunks of a snapshot without a base.
@@ -378,9 +378,9 @@ fn any_op() -> impl Strategy<Value = Op> {
             Op::Sweep { group, stamp_by, range, rows_max: if part.is_some() { most } else { SWEEP_ROWS_MAX } }
         }),
         2 => Just(Op::Snapshot),
-        2 => (1..4usize).prop_map(Op::Thaw),
+        2 => (1..4usize).prop_map(Op::Hydrate),
         1 => any::<bool>().prop_map(Op::Hold),
-        3 => (1..200usize).prop_map(Op::Tidy),
+        3 => (1..200usize).prop_map(Op::Compact),
     ]
 }
 
@@ -393,7 +393,7 @@ struct Bench {
     /// Whether all have the same index seed, as real replicas do, so that a hash range selects the same rows in each.
     one_seed: bool,
     /// The column order of the third partition.
-    turned: Arc<LaneOrders>,
+    reversed: Arc<ColumnOrders>,
     replicas: Vec<(Partition, PartitionReader)>,
     definitions: BTreeMap<u64, FeatureGroup>,
     /// Every past schema of each feature group, for writers and readers that still use it.
@@ -419,15 +419,15 @@ impl Bench {
             let options = StoreOptions { index_seed, lane_bytes_max, lane_orders, ..StoreOptions::default() };
             Partition::new(StoreOptions { segment_entries_max, tidy_bytes_min, ..options })
         };
-        let turned = lanes_in(&order.iter().rev().copied().collect::<Vec<_>>());
+        let reversed = orders_for(&order.iter().rev().copied().collect::<Vec<_>>());
         let mut bench = Self {
             one_seed,
             replicas: vec![
                 make(1, 256, Arc::default(), (1 << 10, 1 << 18)),
-                make(if one_seed { 1 } else { 2 }, 64, lanes_in(order), (2, 1)),
-                make(1, 8, turned.clone(), (3, 100)),
+                make(if one_seed { 1 } else { 2 }, 64, orders_for(order), (2, 1)),
+                make(1, 8, reversed.clone(), (3, 100)),
             ],
-            turned,
+            reversed,
             definitions: BTreeMap::new(),
             schemas: BTreeMap::new(),
             model: Model { time_us: i64::MIN, ..Model::default() },
@@ -523,11 +523,11 @@ impl Bench {
                 assert_eq!(over.collect::<Vec<_>>(), chunks, "what is kept is what would be written");
                 self.add_deltas();
                 let chunks = if self.index.is_multiple_of(3) { chunks } else { self.layered[2].clone() };
-                let lane_orders = self.turned.clone();
+                let lane_orders = self.reversed.clone();
                 let options = StoreOptions { lane_orders, segment_entries_max: 3, ..StoreOptions::default() };
                 self.replicas[2] = Partition::restore(StoreOptions { tidy_bytes_min: 100, ..options }, chunks).unwrap();
             }
-            Op::Thaw(rows) => drop(self.replicas[2].0.thaw(rows).unwrap()),
+            Op::Hydrate(rows) => drop(self.replicas[2].0.hydrate(rows).unwrap()),
             Op::Hold(on) => match &mut self.held {
                 None if on => {
                     let partition = &self.replicas[1].0;
@@ -541,8 +541,8 @@ impl Bench {
                     }
                 }
             },
-            Op::Tidy(rows_max) => self.replicas.iter_mut().for_each(|(partition, _)| {
-                counting_merges(partition, |partition| partition.tidy(rows_max));
+            Op::Compact(rows_max) => self.replicas.iter_mut().for_each(|(partition, _)| {
+                counting_merges(partition, |partition| partition.compact_memory(rows_max));
             }),
         }
         if self.index % 5 < 2 {
@@ -556,7 +556,7 @@ impl Bench {
         for ((partition, _), chunks) in self.replicas.iter().zip(&mut self.layered) {
             *chunks = layers::over(partition, chunks).0;
             let (mut restored, _) = Partition::restore(StoreOptions::default(), chunks.clone()).unwrap();
-            assert_eq!((restored.thaw(usize::MAX), restored.digest()), (Ok(false), partition.digest()));
+            assert_eq!((restored.hydrate(usize::MAX), restored.digest()), (Ok(false), partition.digest()));
         }
     }
 
@@ -577,16 +577,16 @@ impl Bench {
     }
 
     /// Compacts memory until no work remains.
-    fn rest(&mut self) {
+    fn compact_fully(&mut self) {
         for _ in 0..100 {
-            let mut untidy = false;
+            let mut needs_compaction = false;
             for (partition, reader) in &mut self.replicas {
-                untidy |= partition.tidy(50);
-                let more = partition.tidy(0);
-                assert_eq!(reader.is_untidy(), more);
+                needs_compaction |= partition.compact_memory(50);
+                let more = partition.compact_memory(0);
+                assert_eq!(reader.needs_compaction(), more);
             }
             self.check();
-            if !untidy {
+            if !needs_compaction {
                 return;
             }
         }
@@ -676,7 +676,7 @@ impl Bench {
                 for time_us in [-5, 3, 40].map(|by| self.model.time_us.saturating_add(by * UNIT)) {
                     let answer = read_at(reader, &projection(*id, definition.schema_version, &live), &keys, time_us);
                     self.compare(definition, &live, &answer, time_us);
-                    self.look(replica, definition, time_us);
+                    self.check_sweep_estimates(replica, definition, time_us);
                 }
             }
             for (session, (last, _)) in &self.model.sessions {
@@ -714,17 +714,23 @@ impl Bench {
     }
 
     /// Checks that sweep estimates over a whole feature group find exactly the removable rows.
-    fn look(&self, (partition, reader): &(Partition, PartitionReader), group: &FeatureGroup, time_us: i64) {
-        let is_cold = partition.is_cold();
+    fn check_sweep_estimates(
+        &self,
+        (partition, reader): &(Partition, PartitionReader),
+        group: &FeatureGroup,
+        time_us: i64,
+    ) {
+        let is_hydrating = partition.is_hydrating();
         let (mut from, mut examined, mut removable) = (Some(0), 0, 0);
         while let Some(first_hash) = from {
-            let look = reader.look_for_sweep(group.id, first_hash, 1, time_us).unwrap();
-            (examined, removable) = (examined + look.examined, removable + look.removable);
-            from = look.last_hash.checked_add(1);
+            let check_sweep_estimates = reader.estimate_sweep(group.id, first_hash, 1, time_us).unwrap();
+            (examined, removable) =
+                (examined + check_sweep_estimates.examined, removable + check_sweep_estimates.removable);
+            from = check_sweep_estimates.last_hash.checked_add(1);
         }
         let rows = self.model.rows.keys().filter(|(id, _)| *id == group.id.0).count();
         let wanted = (rows, self.model.removable(group, time_us).len());
-        match is_cold {
+        match is_hydrating {
             true => assert!(examined <= wanted.0 && removable <= wanted.1, "what is not in memory is not looked at"),
             false => assert_eq!((examined, removable), wanted),
         }
@@ -766,9 +772,9 @@ fn read(reader: &PartitionReader, group: u64, schema_version: u32, features: &[u
 
 fn read_at(reader: &PartitionReader, projection: &Projection, keys: &[Vec<u8>], time_us: i64) -> SectionRows {
     let keys = block(keys);
-    let source = SectionSource { reader, at_least: LogIndex(0), time_us, keys: keys.range(0, keys.len()) };
+    let source = SubRequestSource { reader, at_least: LogIndex(0), time_us, keys: keys.range(0, keys.len()) };
     let mut answer = AnswerWriter::new(1);
-    let head = read_sections(projection, &[source], &mut answer).remove(0).unwrap();
+    let head = read_sub_requests(projection, &[source], &mut answer).remove(0).unwrap();
     parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
 }
 
@@ -801,7 +807,7 @@ proptest! {
         ops.into_iter().for_each(|op| bench.run(op));
         bench.run(Op::Hold(false));
         bench.run(Op::Snapshot);
-        bench.rest();
+        bench.compact_fully();
     }
 }
 
@@ -830,7 +836,7 @@ fn a_read_that_cannot_be_answered_says_why() {
 }
 
 #[test]
-fn a_batch_whose_keys_or_types_do_not_fit_is_refused_and_leaves_its_session_where_it_was() {
+fn a_batch_with_invalid_keys_or_types_is_rejected_without_advancing_its_session() {
     let mut bench = Bench::new();
     let mut foreign = group(1);
     foreign.features[0].ty = FeatureType::Date;
@@ -856,14 +862,14 @@ impl Bench {
 }
 
 #[test]
-fn damaged_cut_and_foreign_snapshots_are_refused() {
+fn corrupt_truncated_and_foreign_snapshots_are_rejected() {
     let mut bench = Bench::new();
     bench.write(1, 5, Some((7, 1)), vec![0, 1], (0..4).map(|k| (upsert(k, 1, 0, 1), k as u64)).collect());
     bench.write(2, 5, None, vec![0, 2], (0..4).map(|k| (upsert(k, 1, 0, 1), k as u64)).collect());
     let chunks: Vec<Vec<u8>> = whole(bench.replicas[0].0.snapshot()).iter().map(|chunk| chunk.to_vec()).collect();
     // Corruption that the restore does not detect must be detected before hydration ends.
     let restore = |chunks: &[Vec<u8>]| {
-        Partition::restore(StoreOptions::default(), chunks.to_vec()).and_then(|(mut partition, _)| partition.thaw(9))
+        Partition::restore(StoreOptions::default(), chunks.to_vec()).and_then(|(mut partition, _)| partition.hydrate(9))
     };
     assert_eq!(restore(&chunks), Ok(false));
     for cut in 0..chunks.len() {
@@ -885,7 +891,7 @@ fn damaged_cut_and_foreign_snapshots_are_refused() {
 }
 
 #[test]
-fn a_snapshot_holds_its_instant_while_commands_go_on() {
+fn a_snapshot_is_isolated_from_later_commands() {
     let mut bench = Bench::new();
     let rows = |from: i64| (0..KEYS).map(|k| (upsert(k, from, 0, 0), from as u64 * 4 + 1)).collect::<Vec<_>>();
     bench.write(1, 1, None, vec![0, 1, 2], rows(1));

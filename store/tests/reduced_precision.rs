@@ -188,21 +188,21 @@ fn chunks(partition: &Partition) -> Vec<Bytes> {
 }
 
 #[test]
-fn every_value_is_read_as_its_storage_has_it_from_lanes_from_snapshots_and_after_a_start() {
+fn values_have_the_same_precision_in_memory_in_snapshots_and_after_a_restore() {
     let (partition, reader) = filled(256);
-    check_all(&reader, "from lanes");
+    check_all(&reader, "from memory");
     partition.check();
     let saved = chunks(&partition);
     for lane_bytes_max in [8, 64, 512] {
         let (narrower, reader) = filled(lane_bytes_max);
-        check_all(&reader, "from other lanes");
+        check_all(&reader, "from another layout");
         assert_eq!((narrower.digest(), chunks(&narrower)), (partition.digest(), saved.clone()));
         let options = StoreOptions { lane_bytes_max, ..StoreOptions::default() };
         let (mut restored, reader) = Partition::restore(options, saved.clone()).unwrap();
-        assert!(restored.is_cold());
+        assert!(restored.is_hydrating());
         check_all(&reader, "from the chunks of a snapshot");
         restored.check();
-        assert!(!restored.thaw(usize::MAX).unwrap());
+        assert!(!restored.hydrate(usize::MAX).unwrap());
         check_all(&reader, "after a start");
         restored.check();
         assert_eq!((restored.digest(), chunks(&restored)), (partition.digest(), saved.clone()));
@@ -210,7 +210,7 @@ fn every_value_is_read_as_its_storage_has_it_from_lanes_from_snapshots_and_after
 }
 
 #[test]
-fn what_was_read_and_is_written_again_changes_nothing() {
+fn rewriting_a_value_that_was_read_changes_nothing() {
     let (mut partition, reader) = filled(256);
     let (digest, saved) = (partition.digest(), chunks(&partition));
     let value = |feature: u16, bytes: Option<Vec<u8>>| {
@@ -229,7 +229,7 @@ fn what_was_read_and_is_written_again_changes_nothing() {
 }
 
 #[test]
-fn a_value_that_cannot_be_kept_is_refused_by_whoever_lays_it_out_and_by_apply() {
+fn an_unrepresentable_value_is_rejected_by_the_batch_builder_and_by_apply() {
     let (mut partition, reader) = filled(256);
     let before = (partition.digest(), chunks(&partition)[1..].to_vec());
     let vector = |last: f32| Value::FixedArray(vec![1.0, 2.0, last]);
@@ -273,7 +273,7 @@ fn a_value_that_cannot_be_kept_is_refused_by_whoever_lays_it_out_and_by_apply() 
 }
 
 #[test]
-fn what_is_written_of_a_dropped_feature_is_passed_over_whatever_it_is() {
+fn any_value_for_a_dropped_feature_is_ignored() {
     let (mut partition, _) = filled(256);
     let mut dropped = group();
     dropped.schema_version = 2;
@@ -287,7 +287,7 @@ fn what_is_written_of_a_dropped_feature_is_passed_over_whatever_it_is() {
 }
 
 #[test]
-fn a_row_takes_as_many_bytes_less_as_its_storage_says_in_memory_in_snapshots_and_of_the_limit() {
+fn reduced_precision_shrinks_memory_snapshots_and_logical_size() {
     const ROWS: i64 = 2_000;
     let used = |storage: Option<Storage>| {
         let vector = Feature { storage, ..Feature::new("taste", FeatureType::FixedArray { items: 128 }) };

@@ -14,7 +14,8 @@ use stoa_protocol::{
     Storage, Value,
 };
 use stoa_store::{
-    Command, ExportPart, Finish, Import, Outcome, Partition, PartitionReader, Round, StoreOptions, Sweep, Transfer,
+    Command, ExportPart, Finish, Import, Outcome, Partition, PartitionReader, RepartitionStep, Round, StoreOptions,
+    Sweep,
 };
 
 use crate::layers;
@@ -78,7 +79,7 @@ impl Replica {
         self.partition.apply(LogIndex(self.partition.applied().0 + 1), &Command::decode(&command.encode()).unwrap())
     }
 
-    fn transfer(&mut self, transfer: Transfer) -> LogIndex {
+    fn transfer(&mut self, transfer: RepartitionStep) -> LogIndex {
         match self.apply(&Command::Transfer { stamp_us: 0, transfer }) {
             Outcome::Transferred(answer) => answer,
             other => panic!("{other:?}"),
@@ -109,8 +110,9 @@ impl Replica {
     /// Copies one round, or only its first `parts_max` parts. Also returns the size of the copied rows.
     fn copy(&self, targets: &mut [Self], parts_max: usize) -> (Finish, usize) {
         let source = PartitionId(*self.hashes.start());
-        let whole =
-            targets.iter_mut().map(|target| target.transfer(Transfer::Mark(Round { source, as_of: LogIndex(0) })));
+        let whole = targets
+            .iter_mut()
+            .map(|target| target.transfer(RepartitionStep::Mark(Round { source, as_of: LogIndex(0) })));
         let after = whole.min().unwrap();
         let mut export =
             self.partition.export(source, after, targets.iter().map(|of| of.hashes.clone()).collect(), |_| true);
@@ -122,13 +124,13 @@ impl Replica {
                 }
                 ExportPart::Rows(at, import) => {
                     bytes += import.rows.len();
-                    targets[at].transfer(Transfer::Rows(import));
+                    targets[at].transfer(RepartitionStep::Rows(import));
                 }
                 ExportPart::Pause => {}
             }
         }
         if export.next().is_none() {
-            targets.iter_mut().for_each(|target| _ = target.transfer(Transfer::Mark(round)));
+            targets.iter_mut().for_each(|target| _ = target.transfer(RepartitionStep::Mark(round)));
         }
         (export.finish(0), bytes)
     }
@@ -142,11 +144,11 @@ fn finish(sources: &mut [Replica], targets: &mut [Replica]) {
     let count = sources.len() as u8;
     for source in sources {
         assert!(targets.iter().all(|target| target.reader.opened().is_none()));
-        source.transfer(Transfer::Seal(1));
+        source.transfer(RepartitionStep::Seal(1));
         let (last, _) = source.copy(targets, usize::MAX);
         targets
             .iter_mut()
-            .for_each(|target| _ = target.transfer(Transfer::Finish(Finish { sources: count, ..last.clone() })));
+            .for_each(|target| _ = target.transfer(RepartitionStep::Finish(Finish { sources: count, ..last.clone() })));
     }
     targets.iter_mut().for_each(Replica::restart);
     assert!(targets.iter().all(|target| target.reader.opened().is_some()));
@@ -180,7 +182,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(25), ..ProptestConfig::with_cases(128) })]
 
     #[test]
-    fn targets_answer_as_one_partition_that_had_all_events_and_take_late_ones_alike(
+    fn targets_behave_like_one_partition_with_all_events_including_late_ones(
         is_split: bool,
         before in prop::collection::vec(any_step(), 0..60),
         after in prop::collection::vec(any_write(), 0..12),
@@ -188,7 +190,7 @@ proptest! {
         let (from, to) = if is_split { (&WHOLE[..], &HALVES[..]) } else { (&HALVES[..], &WHOLE[..]) };
         let [mut sources, mut targets] = [from, to].map(|all| all.iter().cloned().map(Replica::new).collect::<Vec<_>>());
         let (mut model, mut now) = (Replica::new(0..=u64::MAX), group(FEATURES.0));
-        sources.iter_mut().for_each(|source| _ = source.transfer(Transfer::Leave(1)));
+        sources.iter_mut().for_each(|source| _ = source.transfer(RepartitionStep::Leave(1)));
         for (sequence, step) in (0..).zip(before) {
             let mut all: Vec<_> = sources.iter_mut().chain(&mut targets).collect();
             match step {
@@ -227,11 +229,11 @@ proptest! {
 }
 
 #[test]
-fn a_round_costs_what_has_changed_and_the_digests_of_the_halves_add_up() {
+fn a_round_copies_only_changes_and_the_digests_of_the_halves_add_up() {
     let (mut sources, mut targets, now) = (WHOLE.map(Replica::new), HALVES.map(Replica::new), group(FEATURES.1));
     sources[0].apply(&Command::Define(now.clone()));
     (0..10_000).for_each(|id| _ = sources[0].apply(&write(&now, id, (1, 1), Some(u8::MAX))));
-    sources[0].transfer(Transfer::Leave(1));
+    sources[0].transfer(RepartitionStep::Leave(1));
     let (_, all) = sources[0].copy(&mut targets, usize::MAX);
     (0..100).for_each(|id| _ = sources[0].apply(&write(&now, id, (2, 1), Some(u8::MAX))));
     let (_, changed) = sources[0].copy(&mut targets, usize::MAX);
@@ -243,7 +245,7 @@ fn a_round_costs_what_has_changed_and_the_digests_of_the_halves_add_up() {
 }
 
 #[test]
-fn a_source_sweeps_nothing_and_once_sealed_tells_only_what_it_had_applied_until_it_is_given_up() {
+fn a_source_skips_sweeps_and_once_sealed_accepts_only_retries_until_aborted() {
     let (mut source, now) = (Replica::new(0..=u64::MAX), group(FEATURES.0));
     let step = |sequence| match write(&now, 1, (1, sequence), None) {
         Command::Write { batch, .. } => {
@@ -254,9 +256,9 @@ fn a_source_sweeps_nothing_and_once_sealed_tells_only_what_it_had_applied_until_
     let sweep =
         Command::Sweep(Sweep { stamp_us: 1 << 60, group: now.id, first_hash: 0, last_hash: u64::MAX, rows_max: 9 });
     source.take(&now, &step(1));
-    source.transfer(Transfer::Leave(1));
+    source.transfer(RepartitionStep::Leave(1));
     assert_eq!(source.apply(&sweep), Outcome::Swept(0));
-    let sealed = source.transfer(Transfer::Seal(1));
+    let sealed = source.transfer(RepartitionStep::Seal(1));
     source.restart();
     assert_eq!(source.reader.sealed(), Some(sealed));
     assert!(matches!(source.apply(&step(1)), Outcome::Wrote(answer) if answer.repeated));
@@ -267,13 +269,13 @@ fn a_source_sweeps_nothing_and_once_sealed_tells_only_what_it_had_applied_until_
     finish(&mut sources, &mut targets);
     assert_eq!((targets[0].partition.newest_session(0), targets[0].partition.session(1).last), (Some(1), 0));
     let [mut source] = sources;
-    source.transfer(Transfer::Stay(1));
+    source.transfer(RepartitionStep::Stay(1));
     assert_eq!(source.apply(&sweep), Outcome::Swept(1));
     assert!(matches!(source.apply(&step(2)), Outcome::Wrote(answer) if !answer.repeated));
 }
 
 #[test]
-fn no_damaged_rows_panic_or_leave_a_target_unsound() {
+fn corrupt_imports_never_panic_or_break_a_targets_invariants() {
     let (mut source, now) = (Replica::new(0..=u64::MAX), group(FEATURES.1));
     for (id, bits) in [(0, Some(u8::MAX)), (1, Some(0b1_0010)), (2, None)] {
         source.take(&now, &write(&now, id, (1, 1), bits));
@@ -287,7 +289,7 @@ fn no_damaged_rows_panic_or_leave_a_target_unsound() {
         rows[bit / 8] ^= 1 << (bit % 8);
         target.apply(&Command::Transfer {
             stamp_us: 0,
-            transfer: Transfer::Rows(Import { rows: rows.into(), ..whole.clone() }),
+            transfer: RepartitionStep::Rows(Import { rows: rows.into(), ..whole.clone() }),
         });
         target.partition.check();
     }

@@ -123,7 +123,7 @@ impl Replica {
     fn run(&mut self, step: &Step, command: &Command) -> Vec<u32> {
         match step {
             Step::Restart => self.restart(),
-            Step::Hydrate(rows) => _ = self.partition.thaw(*rows).unwrap(),
+            Step::Hydrate(rows) => _ = self.partition.hydrate(*rows).unwrap(),
             _ => {}
         }
         self.apply(command)
@@ -238,7 +238,7 @@ proptest! {
     fn a_restore_merges_with_earlier_writes_in_a_newer_schema(
         before in any_source(),
         is_widened: bool,
-        is_cold: bool,
+        is_hydrating: bool,
         writes in prop::collection::vec(any_write(), 0..16),
         late in prop::collection::vec(any_write(), 0..8),
     ) {
@@ -251,7 +251,7 @@ proptest! {
             let command = source.command(step, sequence);
             [&mut source, &mut target].into_iter().for_each(|each| _ = each.apply(&command));
         }
-        if is_cold {
+        if is_hydrating {
             target.restart();
         }
         target.restore(&rows);
@@ -308,7 +308,7 @@ fn pages_have_each_row_once_while_rows_are_hydrated_written_and_swept() {
             }
             let Some(bookmark) = scanned.bookmark else { break };
             after = Some(bookmark);
-            source.partition.thaw(hydrated_per_page).unwrap();
+            source.partition.hydrate(hydrated_per_page).unwrap();
             source.apply(&source.write((500 + page..ROWS).step_by(37), (3, page.into()), (page % 2 == 0).then_some(1)));
             source.apply(&source.write(ROWS * page..ROWS * page + 300, (3, 1), Some(1)));
         }
@@ -327,7 +327,7 @@ fn a_lookup_returns_the_same_rows_as_a_scan_while_they_are_hydrated() {
     source.apply(&source.write(50..100, (2, 1), Some(1)));
     let (group, keys) = (source.group().id, Vec::from_iter((0..1_200).step_by(7).map(key)));
     for hydrated in [0, 300, usize::MAX] {
-        source.partition.thaw(hydrated).unwrap();
+        source.partition.hydrate(hydrated).unwrap();
         for after in [None, Some(&keys[3][..])] {
             let scanned = source.partition.scan(group, after, |found| keys.iter().any(|key| key == found));
             let found = source.partition.look_up(group, after, keys.iter().map(Vec::as_slice)).unwrap().unwrap();

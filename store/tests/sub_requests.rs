@@ -11,7 +11,8 @@ use stoa_protocol::{
     ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, FeatureType, KeyType, LogIndex, RowBatchBuilder, Value,
 };
 use stoa_store::{
-    Command, Newcomer, Outcome, Partition, PartitionReader, SectionSource, Shelf, Stay, StoreOptions, read_sections,
+    CacheGuards, CacheSource, Command, Outcome, Partition, PartitionReader, ReaderCache, StoreOptions,
+    SubRequestSource, read_sub_requests,
 };
 
 const KEYS: i64 = 90;
@@ -77,9 +78,9 @@ fn partition(number: i64, schemas: &[u32]) -> (Partition, PartitionReader) {
     (partition, reader)
 }
 
-fn read(projection: &Projection, sources: &[SectionSource<'_>]) -> Vec<Result<SectionRows, ErrorBody>> {
+fn read(projection: &Projection, sources: &[SubRequestSource<'_>]) -> Vec<Result<SectionRows, ErrorBody>> {
     let mut answer = AnswerWriter::default();
-    let results: Vec<_> = read_sections(projection, sources, &mut answer)
+    let results: Vec<_> = read_sub_requests(projection, sources, &mut answer)
         .into_iter()
         .map(|result| result.map_or_else(SectionResult::Failed, SectionResult::Rows))
         .collect();
@@ -107,7 +108,7 @@ fn assert_rows(rows: &SectionRows, partition: i64, ids: impl Iterator<Item = i64
 }
 
 #[test]
-fn partitions_of_every_history_and_failures_between_them_answer_as_if_each_were_alone() {
+fn sub_requests_are_independent_of_each_others_layouts_and_failures() {
     // Partitions that reached their schema through different versions have different layouts.
     let histories: [&[u32]; 5] = [&[3], &[1, 2, 3], &[3], &[1, 3], &[2]];
     let partitions: Vec<_> = histories.iter().zip(0..).map(|(history, number)| partition(number, history)).collect();
@@ -118,7 +119,7 @@ fn partitions_of_every_history_and_failures_between_them_answer_as_if_each_were_
     for round in 0..3 {
         for (at, (_, reader)) in partitions.iter().enumerate() {
             let block = &blocks[(at + round) % 5];
-            sources.push(SectionSource {
+            sources.push(SubRequestSource {
                 reader,
                 at_least: LogIndex(0),
                 time_us: i64::MAX,
@@ -126,7 +127,12 @@ fn partitions_of_every_history_and_failures_between_them_answer_as_if_each_were_
             });
         }
         let reader = &partitions[0].1;
-        sources.push(SectionSource { reader, at_least: LogIndex(1_000), time_us: i64::MAX, keys: wrong.range(0, 1) });
+        sources.push(SubRequestSource {
+            reader,
+            at_least: LogIndex(1_000),
+            time_us: i64::MAX,
+            keys: wrong.range(0, 1),
+        });
     }
     let answers = read(&projection(2, &features), &sources);
     for (at, answer) in answers.iter().enumerate() {
@@ -144,34 +150,34 @@ fn partitions_of_every_history_and_failures_between_them_answer_as_if_each_were_
     let newest = read(&projection(3, &features), &sources);
     let codes: Vec<_> = newest.iter().map(|answer| answer.as_ref().err().map(|error| error.code)).collect();
     let round = [None, None, None, None, Some(ErrorCode::SchemaNotReady), Some(ErrorCode::NotCaughtUp)];
-    assert_eq!(codes, round.repeat(3), "the partition that has not learnt the schema fails by itself");
+    assert_eq!(codes, round.repeat(3), "the partition that lacks the schema fails by itself");
 }
 
-fn newcomers(readers: &[PartitionReader]) -> Vec<Newcomer<'_>> {
-    readers.iter().enumerate().map(|(number, reader)| Newcomer { reader, number, time_us: i64::MAX }).collect()
+fn cache_sources(readers: &[PartitionReader]) -> Vec<CacheSource<'_>> {
+    readers.iter().enumerate().map(|(number, reader)| CacheSource { reader, number, time_us: i64::MAX }).collect()
 }
 
 /// Reads the keys from 0 to `count`, each from the partition with its number modulo `partitions`.
-fn read_shelf(shelf: &Shelf<'_>, projection: &Projection, count: i64, partitions: u16) -> Option<SectionRows> {
+fn read_cache(cache: &ReaderCache<'_>, projection: &Projection, count: i64, partitions: u16) -> Option<SectionRows> {
     let (block, mut answer) = (keys(0..count), AnswerWriter::default());
     let of_keys: Vec<u16> = (0..count as u16).map(|id| id % partitions).collect();
     let touched = &of_keys[..usize::from(partitions)];
-    let head = shelf.read(projection, (block.range(0, block.len()), &of_keys), touched, &mut answer)?;
+    let head = cache.read(projection, (block.range(0, block.len()), &of_keys), touched, &mut answer)?;
     parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).ok()
 }
 
 #[test]
-fn a_shelf_gives_each_key_the_row_of_its_partition_in_the_order_of_the_keys() {
+fn a_cache_returns_each_keys_row_from_its_partition_in_key_order() {
     // Partitions that reached their schema through different versions have different layouts.
     let histories: [&[u32]; 4] = [&[1, 2, 3], &[3], &[3], &[1, 3]];
     let (_writers, mut readers): (Vec<_>, Vec<_>) = (0..).zip(histories).map(|(at, of)| partition(at, of)).unzip();
     readers.push(Partition::new(StoreOptions::default()).1);
-    let (stay, all, features) = (Stay::new(5), newcomers(&readers), [2, 0, 4, 3, 1, 4]);
-    let mut shelf = Shelf::new(FeatureGroupId(1));
+    let (guards, all, features) = (CacheGuards::new(5), cache_sources(&readers), [2, 0, 4, 3, 1, 4]);
+    let mut cache = ReaderCache::new(FeatureGroupId(1));
     for partitions in [2, 5] {
-        shelf.add(&stay, if partitions == 2 { &all[..2] } else { &all[2..] }).unwrap();
+        cache.add(&guards, if partitions == 2 { &all[..2] } else { &all[2..] }).unwrap();
         // Read more keys than fit in one chunk.
-        let rows = read_shelf(&shelf, &projection(3, &features), 200, partitions).unwrap();
+        let rows = read_cache(&cache, &projection(3, &features), 200, partitions).unwrap();
         for id in 0..200 {
             let (mut alone, of) = (rows.clone(), id % i64::from(partitions));
             (alone.head.first_row, alone.head.rows) = (id as u32, 1);
@@ -179,27 +185,27 @@ fn a_shelf_gives_each_key_the_row_of_its_partition_in_the_order_of_the_keys() {
             assert_rows(&alone, of, std::iter::once(if of == 4 { KEYS } else { id }), &features);
         }
     }
-    assert!(read_shelf(&shelf, &projection(4, &features), 9, 5).is_none(), "a schema that nobody has");
-    assert!(read_shelf(&shelf, &projection(3, &[6]), 9, 5).is_none(), "a feature that nobody has");
+    assert!(read_cache(&cache, &projection(4, &features), 9, 5).is_none(), "a schema that nobody has");
+    assert!(read_cache(&cache, &projection(3, &[6]), 9, 5).is_none(), "a feature that nobody has");
 }
 
 #[test]
-fn a_shelf_takes_no_partition_of_another_schema_and_reads_none_whose_schema_has_changed() {
+fn a_cache_rejects_partitions_with_a_different_or_changed_schema() {
     let readers = [partition(0, &[3]).1, partition(1, &[2]).1];
-    assert!(Shelf::new(FeatureGroupId(1)).add(&Stay::new(2), &newcomers(&readers)).is_none());
+    assert!(ReaderCache::new(FeatureGroupId(1)).add(&CacheGuards::new(2), &cache_sources(&readers)).is_none());
     let (mut writers, readers): (Vec<_>, Vec<_>) = (0..2).map(|number| partition(number, &[2])).unzip();
-    let stay = Stay::new(2);
-    let mut shelf = Shelf::new(FeatureGroupId(1));
-    shelf.add(&stay, &newcomers(&readers)).unwrap();
-    assert!(read_shelf(&shelf, &projection(2, &[0]), 9, 2).is_some());
+    let guards = CacheGuards::new(2);
+    let mut cache = ReaderCache::new(FeatureGroupId(1));
+    cache.add(&guards, &cache_sources(&readers)).unwrap();
+    assert!(read_cache(&cache, &projection(2, &[0]), 9, 2).is_some());
     writers[1].apply(LogIndex(9), &Command::Define(schema(3)));
-    assert!(read_shelf(&shelf, &projection(2, &[0]), 9, 2).is_none());
-    assert!(read_shelf(&shelf, &projection(2, &[0]), 9, 1).is_some(), "the other partition is as it was");
-    assert_eq!([shelf.renew(0), shelf.renew(1)], [true, false]);
+    assert!(read_cache(&cache, &projection(2, &[0]), 9, 2).is_none());
+    assert!(read_cache(&cache, &projection(2, &[0]), 9, 1).is_some(), "the other partition is as it was");
+    assert_eq!([cache.renew(0), cache.renew(1)], [true, false]);
 }
 
 #[test]
-fn a_shelf_finds_every_row_while_the_index_is_replaced_and_no_memory_is_used_again_before_its_stay_ends() {
+fn a_cache_finds_every_row_while_the_index_is_replaced_and_its_guards_prevent_reuse() {
     let (mut writer, reader) = partition(0, &[1]);
     let mut write = |ids: std::ops::Range<i64>| {
         let mut builder = RowBatchBuilder::new(&schema(1), &[0]);
@@ -211,23 +217,23 @@ fn a_shelf_finds_every_row_while_the_index_is_replaced_and_no_memory_is_used_aga
     // The first partial write adds a column group for per-value times, which would invalidate the cache.
     write(1_000..1_001);
     let readers = [reader];
-    let stay = Stay::new(1);
-    let mut shelf = Shelf::new(FeatureGroupId(1));
-    shelf.add(&stay, &newcomers(&readers)).unwrap();
+    let guards = CacheGuards::new(1);
+    let mut cache = ReaderCache::new(FeatureGroupId(1));
+    cache.add(&guards, &cache_sources(&readers)).unwrap();
     let waiting = (0..10).map(|_| write(1_000..4_000)).max().unwrap();
     assert!(waiting > 9 * 3_000 * 100, "{waiting} bytes");
-    assert_rows(&read_shelf(&shelf, &projection(1, &[0, 1]), KEYS, 1).unwrap(), 0, 0..KEYS, &[0, 1]);
-    assert!(shelf.renew(0));
-    let rows = read_shelf(&shelf, &projection(1, &[0]), 4_000, 1).unwrap();
+    assert_rows(&read_cache(&cache, &projection(1, &[0, 1]), KEYS, 1).unwrap(), 0, 0..KEYS, &[0, 1]);
+    assert!(cache.renew(0));
+    let rows = read_cache(&cache, &projection(1, &[0]), 4_000, 1).unwrap();
     assert!((1_000..4_000).all(|row| rows.status(row) == RowStatus::Found), "those that have come since, too");
 }
 
 #[test]
-fn a_request_may_have_more_sections_of_a_partition_than_it_has_places_for_readers() {
+fn a_request_may_have_more_sub_requests_than_a_partition_has_reader_slots() {
     let (_partition, reader) = partition(7, &[3]);
     let block = keys(0..KEYS);
     let sources: Vec<_> = (0..1_000)
-        .map(|at| SectionSource {
+        .map(|at| SubRequestSource {
             reader: &reader,
             at_least: LogIndex(0),
             time_us: i64::MAX,
@@ -241,7 +247,7 @@ fn a_request_may_have_more_sections_of_a_partition_than_it_has_places_for_reader
 }
 
 #[test]
-fn a_section_that_makes_the_answer_too_large_fails_and_leaves_the_others_as_they_are() {
+fn an_oversized_sub_request_fails_without_affecting_the_others() {
     let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &[("s", FeatureType::String)]);
     let (mut partition, reader) = Partition::new(StoreOptions::default());
     partition.apply(LogIndex(1), &Command::Define(group.clone()));
@@ -252,7 +258,7 @@ fn a_section_that_makes_the_answer_too_large_fails_and_leaves_the_others_as_they
         partition.apply(LogIndex(index), &Command::Write { stamp_us: 0, step: None, batch });
     }
     let block = keys(0..200);
-    let section = |first, count| SectionSource {
+    let section = |first, count| SubRequestSource {
         reader: &reader,
         at_least: LogIndex(0),
         time_us: i64::MAX,
@@ -260,7 +266,7 @@ fn a_section_that_makes_the_answer_too_large_fails_and_leaves_the_others_as_they
     };
     // The sub-requests: 4 MB, one that is too large and spans several chunks, 2 MB, and one with only missing rows.
     let none = keys(1_000..1_090);
-    let empty = SectionSource { reader: &reader, at_least: LogIndex(0), time_us: i64::MAX, keys: none.range(0, 90) };
+    let empty = SubRequestSource { reader: &reader, at_least: LogIndex(0), time_us: i64::MAX, keys: none.range(0, 90) };
     let sources = [section(100, 70), section(0, 200), section(110, 30), empty];
     let answers = read(&projection(1, &[0]), &sources);
     let [Ok(first), Err(error), Ok(last), Ok(none)] = &answers[..] else { panic!("{answers:?}") };
@@ -310,7 +316,7 @@ fn write_changing(index: u64, version: u32, ids: std::ops::Range<i64>, partition
 }
 
 #[test]
-fn each_section_is_of_the_schema_that_its_head_names_wherever_its_partition_has_come_to() {
+fn each_sub_response_uses_the_schema_that_its_header_names() {
     let make = || Partition::new(StoreOptions::default());
     let define = |partition: &mut Partition, index, version| {
         assert_eq!(partition.apply(LogIndex(index), &Command::Define(changing(version))), Outcome::Defined);
@@ -326,16 +332,16 @@ fn each_section_is_of_the_schema_that_its_head_names_wherever_its_partition_has_
     write_changing(5, 2, KEYS / 2..KEYS, &mut grown);
     let chunks = || grown.snapshot().map(|part| part.unwrap().into_chunk().unwrap());
     let restore = || Partition::restore(StoreOptions::default(), chunks()).unwrap();
-    let ((cold, cold_reader), (mut restored, restored_reader)) = (restore(), restore());
-    assert!(cold.is_cold() && !restored.thaw(usize::MAX).unwrap());
-    for partition in [&cold, &restored] {
+    let ((unhydrated, unhydrated_reader), (mut restored, restored_reader)) = (restore(), restore());
+    assert!(unhydrated.is_hydrating() && !restored.hydrate(usize::MAX).unwrap());
+    for partition in [&unhydrated, &restored] {
         assert_eq!((partition.digest(), partition.recompute_digest()), (grown.digest(), grown.digest()));
     }
     let block = keys(0..KEYS);
     let readers =
-        [(&behind_reader, 1), (&ahead_reader, 2), (&grown_reader, 2), (&cold_reader, 2), (&restored_reader, 2)];
+        [(&behind_reader, 1), (&ahead_reader, 2), (&grown_reader, 2), (&unhydrated_reader, 2), (&restored_reader, 2)];
     let source =
-        |reader| SectionSource { reader, at_least: LogIndex(0), time_us: 0, keys: block.range(0, KEYS as usize) };
+        |reader| SubRequestSource { reader, at_least: LogIndex(0), time_us: 0, keys: block.range(0, KEYS as usize) };
     let sources = readers.map(|(reader, _)| source(reader));
     for asked in [1, 2] {
         let features: &[u16] = if asked == 1 { &[1, 0, 1] } else { &[3, 0, 1] };

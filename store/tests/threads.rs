@@ -102,7 +102,7 @@ fn read_until(done: &AtomicBool, reader: &PartitionReader, group: &FeatureGroup,
 }
 
 #[test]
-fn readers_see_whole_rows_of_their_key_that_never_go_back() {
+fn concurrent_reads_are_untorn_monotonic_and_for_the_right_key() {
     let group = group();
     let options = StoreOptions { tidy_bytes_min: 1, ..StoreOptions::default() };
     let (mut partition, reader) = Partition::new(options);
@@ -130,7 +130,7 @@ fn readers_see_whole_rows_of_their_key_that_never_go_back() {
             // Much was overwritten during the snapshot, so compaction moves rows and values and releases memory.
             drop(snapshot);
             let (before, mut steps) = (partition.memory().total, 0);
-            while partition.tidy(1_000) && steps < 200 {
+            while partition.compact_memory(1_000) && steps < 200 {
                 steps += 1;
                 std::thread::yield_now();
             }
@@ -177,7 +177,7 @@ fn text_key(id: i64) -> Vec<u8> {
 }
 
 #[test]
-fn readers_see_whole_rows_or_none_while_rows_are_swept_and_their_places_used_again() {
+fn concurrent_reads_are_untorn_or_missing_while_rows_are_swept_and_reused() {
     let features = [("round", FeatureType::Int64), ("text", FeatureType::String)];
     let group = FeatureGroup {
         ttl: Some(Ttl { after_us: TTL_US_MIN, on_expired: OnExpired::ServeLast }),
@@ -276,7 +276,7 @@ fn read_widened(done: &AtomicBool, rounds: &AtomicU64, reader: &PartitionReader)
 }
 
 #[test]
-fn an_answer_is_of_one_schema_whatever_becomes_of_the_schema_while_it_is_read() {
+fn a_response_uses_one_schema_during_concurrent_schema_changes() {
     let (mut partition, reader) = Partition::new(StoreOptions::default());
     let (done, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {

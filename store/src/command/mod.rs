@@ -18,7 +18,7 @@ use stoa_protocol::stored_rows::StoredRows;
 use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, MapVersion, Reader, RowBatch, Wire};
 
 use self::pack::Pack;
-use self::repartition::Transfer;
+use self::repartition::RepartitionStep;
 use self::sessions::content_hash;
 use self::sweep::Sweep;
 
@@ -159,7 +159,7 @@ pub enum Command {
         /// The source leader's time when it sent the step, in microseconds since 1970.
         stamp_us: i64,
         /// The step.
-        transfer: Transfer,
+        transfer: RepartitionStep,
     },
     /// Rows from a backup, to be merged with the existing ones by event time.
     Restore {
@@ -477,13 +477,13 @@ mod tests {
                 sweep: Sweep { stamp_us: 11, group: id, first_hash: 0, last_hash: 9, rows_max: 7 },
                 schema_version: 2,
             },
-            Command::Transfer { stamp_us: 10, transfer: Transfer::Seal(4) },
+            Command::Transfer { stamp_us: 10, transfer: RepartitionStep::Seal(4) },
             Command::Sweep(Sweep { stamp_us: 11, group: id, first_hash: 1 << 63, last_hash: u64::MAX, rows_max: 7 }),
         ]
     }
 
     #[test]
-    fn commands_come_back_and_the_batch_shares_their_bytes() {
+    fn commands_round_trip_and_the_batch_shares_their_bytes() {
         for command in samples() {
             let bytes = command.encode();
             let back = Command::decode(&bytes).unwrap();
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sweep_of_no_rows_or_of_too_many_is_no_command() {
+    fn a_sweep_of_zero_or_too_many_rows_does_not_decode() {
         for rows_max in [0, SWEEP_ROWS_MAX + 1, u32::MAX] {
             let group = stoa_protocol::FeatureGroupId(3);
             let sweep = Command::Sweep(Sweep { stamp_us: 0, group, first_hash: 0, last_hash: u64::MAX, rows_max });

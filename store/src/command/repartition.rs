@@ -12,7 +12,7 @@ const SOURCES_MAX: usize = 2;
 /// A step of a split or merge. The first four go to a source and carry the repartition's ID, so that a delayed step
 /// cannot affect a later repartition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Transfer {
+pub enum RepartitionStep {
     /// Makes the partition a source. Sweeps remove nothing from here on, because the targets would not learn of it.
     Leave(u64),
     /// Makes the source reject writes. Returns the log index from which it does.
@@ -31,7 +31,7 @@ pub enum Transfer {
     /// the target's writes.
     Finish(Finish),
 }
-stoa_protocol::wire_enum!(Transfer { 1 => Leave(x), 2 => Seal(x), 3 => Stay(x), 4 => Rows(x), 5 => Mark(x), 6 => Finish(x), 7 => Retire(x) });
+stoa_protocol::wire_enum!(RepartitionStep { 1 => Leave(x), 2 => Seal(x), 3 => Stay(x), 4 => Rows(x), 5 => Mark(x), 6 => Finish(x), 7 => Retire(x) });
 
 /// One round of copying: the rows of a source as of one log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,9 +85,9 @@ impl Wire for Import {
 
 /// A partition's replicated split and merge state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Transfers {
+pub(crate) struct RepartitionState {
     /// The ID of the repartition that this partition is a source of.
-    pub leaving: Option<u64>,
+    pub source_of: Option<u64>,
     /// The log index from which it rejects writes.
     pub sealed: Option<LogIndex>,
     /// The log index from which its successors may accept writes.
@@ -95,94 +95,99 @@ pub(crate) struct Transfers {
     /// If it started as a target, the log index at which it had all rows.
     pub opened: Option<LogIndex>,
     /// The progress of each source, until the target opens.
-    intakes: Vec<Intake>,
+    sources_progress: Vec<SourceProgress>,
 }
-stoa_protocol::wire_struct!(Transfers { leaving, sealed, retired, opened, intakes: list });
+stoa_protocol::wire_struct!(RepartitionState { source_of, sealed, retired, opened, sources_progress: list });
 
 /// What a target has received from one source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Intake {
+struct SourceProgress {
     source: PartitionId,
     /// The newest round seen. Older rounds are rejected, because a deposed leader may still send them.
     newest: LogIndex,
     /// The target has all of the source's rows as of this index.
-    whole: LogIndex,
+    complete: LogIndex,
     is_finished: bool,
 }
-stoa_protocol::wire_struct!(Intake { source, newest, whole, is_finished });
+stoa_protocol::wire_struct!(SourceProgress { source, newest, complete, is_finished });
 
-impl Transfers {
+impl RepartitionState {
     /// Whether the partition is in no repartition and was not created by one.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 
     /// Applies the step at `index`, except for importing its rows, and returns its result.
-    pub fn apply(&mut self, index: LogIndex, transfer: &Transfer) -> Result<LogIndex, ErrorBody> {
-        match *transfer {
-            Transfer::Leave(id) => {
-                if self.leaving < Some(id) {
-                    (self.leaving, self.sealed, self.retired) = (Some(id), None, None);
+    pub fn apply(&mut self, index: LogIndex, step: &RepartitionStep) -> Result<LogIndex, ErrorBody> {
+        match *step {
+            RepartitionStep::Leave(id) => {
+                if self.source_of < Some(id) {
+                    (self.source_of, self.sealed, self.retired) = (Some(id), None, None);
                 }
-                self.check_leaving(id).map(|()| index)
+                self.check_source_of(id).map(|()| index)
             }
-            Transfer::Seal(id) => self.check_leaving(id).map(|()| *self.sealed.get_or_insert(index)),
-            Transfer::Retire(id) => self.check_leaving(id).map(|()| *self.retired.get_or_insert(index)),
-            Transfer::Stay(id) => {
-                if self.leaving == Some(id) {
-                    (self.leaving, self.sealed, self.retired) = (None, None, None);
+            RepartitionStep::Seal(id) => self.check_source_of(id).map(|()| *self.sealed.get_or_insert(index)),
+            RepartitionStep::Retire(id) => self.check_source_of(id).map(|()| *self.retired.get_or_insert(index)),
+            RepartitionStep::Stay(id) => {
+                if self.source_of == Some(id) {
+                    (self.source_of, self.sealed, self.retired) = (None, None, None);
                 }
                 Ok(index)
             }
-            Transfer::Rows(Import { round, .. }) => self.take(round).map(|_| index),
-            Transfer::Mark(Round { source, as_of: LogIndex(0) }) => {
-                let whole = self.intakes.iter().find(|of| of.source == source).map(|of| of.whole);
-                Ok(if self.opened.is_some() { LogIndex(u64::MAX) } else { whole.unwrap_or_default() })
+            RepartitionStep::Rows(Import { round, .. }) => self.take(round).map(|_| index),
+            RepartitionStep::Mark(Round { source, as_of: LogIndex(0) }) => {
+                let complete = self.sources_progress.iter().find(|of| of.source == source).map(|of| of.complete);
+                Ok(if self.opened.is_some() { LogIndex(u64::MAX) } else { complete.unwrap_or_default() })
             }
-            Transfer::Mark(round) => {
-                self.take(round)?.whole = round.as_of;
+            RepartitionStep::Mark(round) => {
+                self.take(round)?.complete = round.as_of;
                 Ok(round.as_of)
             }
-            Transfer::Finish(Finish { round, sources, .. }) => self.finish(index, round, sources),
+            RepartitionStep::Finish(Finish { round, sources, .. }) => self.finish(index, round, sources),
         }
     }
 
-    fn check_leaving(&self, id: u64) -> Result<(), ErrorBody> {
+    fn check_source_of(&self, id: u64) -> Result<(), ErrorBody> {
         let over = || ErrorBody::new(ErrorCode::Conflict, format!("the partition is not a source of repartition {id}"));
-        (self.leaving == Some(id)).then_some(()).ok_or_else(over)
+        (self.source_of == Some(id)).then_some(()).ok_or_else(over)
     }
 
     fn finish(&mut self, index: LogIndex, round: Round, sources: u8) -> Result<LogIndex, ErrorBody> {
         if let Some(opened) = self.opened {
             return Ok(opened);
         }
-        if !self.intakes.iter().any(|of| of.source == round.source && of.is_finished) {
-            let intake = self.take(round)?;
-            (intake.whole, intake.is_finished) = (LogIndex(u64::MAX), true);
+        if !self.sources_progress.iter().any(|of| of.source == round.source && of.is_finished) {
+            let progress = self.take(round)?;
+            (progress.complete, progress.is_finished) = (LogIndex(u64::MAX), true);
         }
-        if self.intakes.iter().filter(|of| of.is_finished).count() >= usize::from(sources) {
-            (self.opened, self.intakes) = (Some(index), Vec::new());
+        if self.sources_progress.iter().filter(|of| of.is_finished).count() >= usize::from(sources) {
+            (self.opened, self.sources_progress) = (Some(index), Vec::new());
         }
         Ok(index)
     }
 
     /// Accepts a round, unless a later one has started.
-    fn take(&mut self, Round { source, as_of }: Round) -> Result<&mut Intake, ErrorBody> {
-        let is_new = self.opened.is_none() && self.intakes.iter().all(|of| of.source != source);
-        if is_new && self.intakes.len() < SOURCES_MAX {
-            self.intakes.push(Intake { source, newest: as_of, whole: LogIndex(0), is_finished: false });
+    fn take(&mut self, Round { source, as_of }: Round) -> Result<&mut SourceProgress, ErrorBody> {
+        let is_new = self.opened.is_none() && self.sources_progress.iter().all(|of| of.source != source);
+        if is_new && self.sources_progress.len() < SOURCES_MAX {
+            self.sources_progress.push(SourceProgress {
+                source,
+                newest: as_of,
+                complete: LogIndex(0),
+                is_finished: false,
+            });
         }
-        let fits = |of: &&mut Intake| of.source == source && !of.is_finished && of.newest <= as_of;
-        let Some(intake) = self.intakes.iter_mut().find(fits) else {
+        let fits = |of: &&mut SourceProgress| of.source == source && !of.is_finished && of.newest <= as_of;
+        let Some(progress) = self.sources_progress.iter_mut().find(fits) else {
             let message = format!("the partition no longer accepts rows from partition {source} as of entry {as_of}");
             return Err(ErrorBody::new(ErrorCode::Conflict, message));
         };
-        intake.newest = as_of;
-        Ok(intake)
+        progress.newest = as_of;
+        Ok(progress)
     }
 
     /// The error for a write, if the partition is sealed.
-    pub fn refusal(&self) -> Option<ErrorBody> {
+    pub fn write_rejection(&self) -> Option<ErrorBody> {
         let message = "the partition is being split or merged and no longer accepts writes";
         self.sealed.filter(|_| !planted!(WriteBehindSeal)).map(|_| ErrorBody::new(ErrorCode::Sealed, message))
     }
@@ -196,33 +201,39 @@ mod tests {
         Round { source: PartitionId(source), as_of: LogIndex(as_of) }
     }
 
-    fn play(transfers: &mut Transfers, script: Vec<(Transfer, Option<u64>)>) {
-        for (index, (transfer, answer)) in (1..).zip(script) {
-            assert_eq!(transfers.apply(LogIndex(index), &transfer).ok(), answer.map(LogIndex), "{index}: {transfer:?}");
-            assert_eq!(Transfers::from_bytes(&transfers.to_bytes()).as_ref(), Ok(&*transfers));
+    fn play(repartition: &mut RepartitionState, script: Vec<(RepartitionStep, Option<u64>)>) {
+        for (index, (step, answer)) in (1..).zip(script) {
+            assert_eq!(repartition.apply(LogIndex(index), &step).ok(), answer.map(LogIndex), "{index}: {step:?}");
+            assert_eq!(RepartitionState::from_bytes(&repartition.to_bytes()).as_ref(), Ok(&*repartition));
         }
     }
 
     #[test]
-    fn late_commands_of_a_repartition_that_was_given_up_leave_the_seal_of_the_next() {
-        use Transfer::{Leave, Seal, Stay};
-        let mut transfers = Transfers::default();
+    fn delayed_steps_of_an_aborted_repartition_do_not_unseal_the_next() {
+        use RepartitionStep::{Leave, Seal, Stay};
+        let mut repartition = RepartitionState::default();
         let given_up =
             vec![(Seal(7), None), (Leave(7), Some(2)), (Seal(7), Some(3)), (Stay(7), Some(4)), (Seal(7), None)];
-        play(&mut transfers, given_up);
-        assert!(transfers.is_empty());
+        play(&mut repartition, given_up);
+        assert!(repartition.is_empty());
         let next =
             vec![(Leave(9), Some(1)), (Seal(9), Some(2)), (Leave(9), Some(3)), (Leave(7), None), (Stay(7), Some(5))];
-        play(&mut transfers, [next, vec![(Seal(9), Some(2))]].concat());
+        play(&mut repartition, [next, vec![(Seal(9), Some(2))]].concat());
     }
 
     #[test]
     fn a_target_takes_no_older_round_after_a_newer_and_opens_with_its_last_source() {
-        use Transfer::Mark;
-        let finish = |round| Transfer::Finish(Finish { round, sources: 2, sessions: Vec::new() });
-        let mut transfers = Transfers::default();
+        use RepartitionStep::Mark;
+        let finish = |round| RepartitionStep::Finish(Finish { round, sources: 2, sessions: Vec::new() });
+        let mut repartition = RepartitionState::default();
         let rows = |round| {
-            Transfer::Rows(Import { round, group: FeatureGroupId(1), schema_version: 1, known: 0, rows: Bytes::new() })
+            RepartitionStep::Rows(Import {
+                round,
+                group: FeatureGroupId(1),
+                schema_version: 1,
+                known: 0,
+                rows: Bytes::new(),
+            })
         };
         let first = vec![
             (rows(round(2, 50)), Some(1)),
@@ -235,9 +246,9 @@ mod tests {
             (rows(round(2, 80)), None),
             (Mark(round(2, 0)), Some(u64::MAX)),
         ];
-        play(&mut transfers, first);
-        assert_eq!(transfers.opened, None);
+        play(&mut repartition, first);
+        assert_eq!(repartition.opened, None);
         let second = vec![(finish(round(3, 5)), Some(1)), (rows(round(3, 9)), None), (finish(round(2, 70)), Some(1))];
-        play(&mut transfers, second);
+        play(&mut repartition, second);
     }
 }

@@ -11,13 +11,13 @@ use crate::memory::report::vec_bytes;
 
 /// How a batch's sequence number relates to its session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StepVerdict {
+pub(crate) enum SequenceCheck {
     /// The batch is the next one.
     Next,
     /// The batch is the session's last one, and was applied at this index.
     Repeated(LogIndex),
     /// The number was already used, possibly for different rows. Acknowledging the batch could lose them.
-    Other,
+    Conflict,
     /// Earlier batches are missing. The value is the last sequence number applied.
     Gap(u64),
 }
@@ -54,18 +54,18 @@ impl Sessions {
     /// Classifies a batch by its sequence number and content hash. Only the last batch's hash is stored, so an earlier
     /// number is a conflict: it could come from a second writer, whose rows must not be acknowledged. Only a sender
     /// whose numbers always identify the same rows, such as a load, can treat that as success.
-    pub fn verdict(&self, step: SessionStep, content: u64) -> StepVerdict {
+    pub fn check_sequence(&self, step: SessionStep, content: u64) -> SequenceCheck {
         let SessionAnswer { last, index } = self.answer(step.session);
         if step.sequence != 0 && step.sequence <= last {
             let known = self.step(step.session).map(|last| last.content);
             match step.sequence == last && known == Some(content) {
-                true => StepVerdict::Repeated(index),
-                false => StepVerdict::Other,
+                true => SequenceCheck::Repeated(index),
+                false => SequenceCheck::Conflict,
             }
         } else if Some(step.sequence) == last.checked_add(1) {
-            StepVerdict::Next
+            SequenceCheck::Next
         } else {
-            StepVerdict::Gap(last)
+            SequenceCheck::Gap(last)
         }
     }
 
@@ -73,7 +73,7 @@ impl Sessions {
     pub fn record(&mut self, step: SessionStep, index: LogIndex, content: u64) {
         let entry = LastStep { sequence: step.sequence, index, content };
         self.digest = self.digest.wrapping_add(entry_digest(step.session, entry));
-        if let Ok(at) = self.place(step.session) {
+        if let Ok(at) = self.position(step.session) {
             let old = std::mem::replace(&mut self.last[at].1, entry);
             self.digest = self.digest.wrapping_sub(entry_digest(step.session, old));
             return;
@@ -84,7 +84,7 @@ impl Sessions {
             let (session, entry) = self.last.remove(oldest);
             self.digest = self.digest.wrapping_sub(entry_digest(session, entry));
         }
-        let at = self.place(step.session).expect_err("it is not there");
+        let at = self.position(step.session).expect_err("it is not there");
         self.last.insert(at, (step.session, entry));
     }
 
@@ -121,12 +121,12 @@ impl Sessions {
         self.digest
     }
 
-    fn place(&self, session: u128) -> Result<usize, usize> {
+    fn position(&self, session: u128) -> Result<usize, usize> {
         self.last.binary_search_by_key(&session, |(session, _)| *session)
     }
 
     fn step(&self, session: u128) -> Option<&LastStep> {
-        self.place(session).ok().map(|at| &self.last[at].1)
+        self.position(session).ok().map(|at| &self.last[at].1)
     }
 
     pub fn bytes(&self) -> usize {
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_session_unused_longest_is_forgotten_and_the_others_come_back_from_their_bytes() {
+    fn the_least_recently_used_session_is_evicted_and_sessions_round_trip() {
         let mut sessions = Sessions::default();
         let step = |session, sequence| SessionStep { session, sequence };
         for at in 0..WRITER_SESSIONS_MAX as u64 {
@@ -214,17 +214,25 @@ mod tests {
         sessions.check();
         assert_eq!(sessions.answer(0), SessionAnswer { last: 2, index: LogIndex(5_000) });
         assert_eq!(sessions.answer(1).last, 0, "session 1 was the oldest");
-        assert_eq!(sessions.verdict(step(0, 2), 8), StepVerdict::Repeated(LogIndex(5_000)));
-        assert_eq!(sessions.verdict(step(0, 2), 7), StepVerdict::Other, "the number was given to another batch");
-        assert_eq!(sessions.verdict(step(0, 1), 7), StepVerdict::Other, "whether it is the same nobody knows any more");
-        assert_eq!(sessions.verdict(step(0, 3), 8), StepVerdict::Next);
-        assert_eq!(sessions.verdict(step(0, 4), 8), StepVerdict::Gap(2));
-        assert_eq!(sessions.verdict(step(1, 0), 8), StepVerdict::Gap(0));
+        assert_eq!(sessions.check_sequence(step(0, 2), 8), SequenceCheck::Repeated(LogIndex(5_000)));
+        assert_eq!(
+            sessions.check_sequence(step(0, 2), 7),
+            SequenceCheck::Conflict,
+            "the number was given to another batch"
+        );
+        assert_eq!(
+            sessions.check_sequence(step(0, 1), 7),
+            SequenceCheck::Conflict,
+            "whether it is the same nobody knows any more"
+        );
+        assert_eq!(sessions.check_sequence(step(0, 3), 8), SequenceCheck::Next);
+        assert_eq!(sessions.check_sequence(step(0, 4), 8), SequenceCheck::Gap(2));
+        assert_eq!(sessions.check_sequence(step(1, 0), 8), SequenceCheck::Gap(0));
         assert_eq!(Sessions::from_bytes(&sessions.to_bytes()).unwrap(), sessions);
     }
 
     #[test]
-    fn of_the_sessions_with_one_upper_half_the_one_that_was_used_last_is_found() {
+    fn the_most_recent_session_with_an_id_prefix_is_found() {
         let session = |upper: u64, lower: u64| u128::from(upper) << 64 | u128::from(lower);
         let mut sessions = Sessions::default();
         for (index, of) in [(1, (7, 2)), (2, (7, 9)), (3, (7, 0)), (4, (8, 5)), (5, (u64::MAX, 1))] {

@@ -33,18 +33,18 @@ pub(super) const CHUNK_BYTES_MAX: usize = CHUNK_BYTES_CLOSED
     + ENTRIES_BYTES_MAX;
 
 /// The largest entry table of a payload. The smallest row has 20 bytes.
-const ENTRIES_BYTES_MAX: usize = 64 + (CHUNK_BYTES_CLOSED / 20 + 1) * Layout::Ranges.entry_bytes();
+const ENTRIES_BYTES_MAX: usize = 64 + (CHUNK_BYTES_CLOSED / 20 + 1) * ChunkLayout::Ranges.entry_bytes();
 
 /// How a feature group's rows are organized in chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Layout {
+pub(crate) enum ChunkLayout {
     /// Up to format 3: each key appears once, in a chunk of its hash range. A chunk has one checksum.
     Ranges,
     /// Format 4: a base and deltas. Each row has its own checksum, so it can be verified without reading the others.
     Runs,
 }
 
-impl Layout {
+impl ChunkLayout {
     pub fn of(version: u16) -> Self {
         if version > VERSION_WITH_TIMES { Self::Runs } else { Self::Ranges }
     }
@@ -70,7 +70,7 @@ pub(crate) enum ChunkKind {
 }
 
 /// A verified frame.
-pub(crate) struct Opened<'a> {
+pub(crate) struct Frame<'a> {
     pub version: u16,
     pub kind: ChunkKind,
     pub payload: &'a [u8],
@@ -79,7 +79,7 @@ pub(crate) struct Opened<'a> {
 
 /// The format to write a chunk in. It is the oldest one that can represent the content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Says {
+pub(crate) enum ChunkFormat {
     /// Format 2: the chunk has no per-value event times.
     NoTimes,
     /// Format 3: the chunk has per-value event times.
@@ -94,18 +94,18 @@ pub(super) fn has_times(version: u16) -> bool {
 }
 
 /// Frames a payload.
-pub(crate) fn seal(kind: ChunkKind, says: Says, payload: &[u8]) -> Bytes {
-    seal_in_place(kind, says, [&[0; HEAD_BYTES], payload].concat())
+pub(crate) fn seal(kind: ChunkKind, format: ChunkFormat, payload: &[u8]) -> Bytes {
+    seal_in_place(kind, format, [&[0; HEAD_BYTES], payload].concat())
 }
 
 /// Frames a payload in place. `chunk` must start with [`HEAD_BYTES`] spare bytes.
-pub(super) fn seal_in_place(kind: ChunkKind, says: Says, mut chunk: Vec<u8>) -> Bytes {
+pub(super) fn seal_in_place(kind: ChunkKind, format: ChunkFormat, mut chunk: Vec<u8>) -> Bytes {
     let (room, payload) = chunk.split_at_mut(HEAD_BYTES);
     assert!(payload.len() <= CHUNK_BYTES_MAX, "a chunk of {} bytes", payload.len());
-    let version = match says {
-        Says::NoTimes => VERSION_WITHOUT_TIMES,
-        Says::Times => VERSION_WITH_TIMES,
-        Says::Runs => VERSION,
+    let version = match format {
+        ChunkFormat::NoTimes => VERSION_WITHOUT_TIMES,
+        ChunkFormat::Times => VERSION_WITH_TIMES,
+        ChunkFormat::Runs => VERSION,
     };
     let mut head = Vec::with_capacity(HEAD_BYTES);
     MAGIC.put(&mut head);
@@ -129,35 +129,35 @@ pub(super) fn crc_of(sealed: &[u8]) -> u32 {
 }
 
 /// The layout and payload of a chunk that has already been verified.
-pub(crate) fn payload_of(bytes: &[u8]) -> Option<(Layout, &[u8])> {
+pub(crate) fn payload_of(bytes: &[u8]) -> Option<(ChunkLayout, &[u8])> {
     let (head, payload) = bytes.split_first_chunk::<HEAD_BYTES>()?;
-    Some((Layout::of(u16::from_le_bytes([head[4], head[5]])), payload))
+    Some((ChunkLayout::of(u16::from_le_bytes([head[4], head[5]])), payload))
 }
 
 /// Verifies the frame of the chunk at this position of the snapshot.
-pub(crate) fn open(bytes: &[u8], place: u32) -> Result<Opened<'_>, RestoreError> {
-    open_frame(bytes, place).map_err(|error| match error {
+pub(crate) fn open(bytes: &[u8], position: u32) -> Result<Frame<'_>, RestoreError> {
+    open_frame(bytes, position).map_err(|error| match error {
         // The frame is truncated.
-        RestoreError::Bytes(_) => RestoreError::Damaged { chunk: place },
+        RestoreError::Bytes(_) => RestoreError::Damaged { chunk: position },
         other => other,
     })
 }
 
-fn open_frame(bytes: &[u8], place: u32) -> Result<Opened<'_>, RestoreError> {
+fn open_frame(bytes: &[u8], position: u32) -> Result<Frame<'_>, RestoreError> {
     let mut input = Reader::new(bytes);
     if u32::get(&mut input)? != MAGIC {
-        return Err(RestoreError::Foreign { chunk: place });
+        return Err(RestoreError::Foreign { chunk: position });
     }
     let version = u16::get(&mut input)?;
     if !(1..=VERSION).contains(&version) {
-        return Err(RestoreError::Version { chunk: place, found: version, known: VERSION });
+        return Err(RestoreError::Version { chunk: position, found: version, known: VERSION });
     }
     let kind = u16::get(&mut input)?;
     let number = u32::get(&mut input)?;
     let length = u32::get(&mut input)? as usize;
     let reserved = u32::get(&mut input)?;
     let crc = u32::get(&mut input)?;
-    let damaged = RestoreError::Damaged { chunk: place };
+    let damaged = RestoreError::Damaged { chunk: position };
     if length > CHUNK_BYTES_MAX || length != input.left() || reserved != 0 {
         return Err(damaged);
     }
@@ -166,21 +166,21 @@ fn open_frame(bytes: &[u8], place: u32) -> Result<Opened<'_>, RestoreError> {
         return Err(damaged);
     }
     // From format 2 on, chunks are not numbered, because the trailer lists them.
-    let numbered = if version == 1 { place } else { 0 };
+    let numbered = if version == 1 { position } else { 0 };
     if number != numbered {
         return Err(RestoreError::Order { expected: numbered, found: number });
     }
     let kinds = [ChunkKind::Header, ChunkKind::Definition, ChunkKind::Rows, ChunkKind::Trailer];
     let kind = kinds.into_iter().find(|known| *known as u16 == kind).ok_or(damaged)?;
-    Ok(Opened { version, kind, payload, crc })
+    Ok(Frame { version, kind, payload, crc })
 }
 
 /// Verifies a row chunk of format 2 or later, and returns its kind, payload and checksum.
-pub(crate) fn chunk_of_rows(bytes: &[u8], place: u32) -> Result<(ChunkKind, &[u8], u32), RestoreError> {
-    let opened = open(bytes, place)?;
-    match opened.version {
-        1 => Err(RestoreError::Order { expected: 0, found: place }),
-        _ => Ok((opened.kind, opened.payload, opened.crc)),
+pub(crate) fn chunk_of_rows(bytes: &[u8], position: u32) -> Result<(ChunkKind, &[u8], u32), RestoreError> {
+    let frame = open(bytes, position)?;
+    match frame.version {
+        1 => Err(RestoreError::Order { expected: 0, found: position }),
+        _ => Ok((frame.kind, frame.payload, frame.crc)),
     }
 }
 
@@ -189,11 +189,11 @@ pub(crate) fn chunk_of_rows(bytes: &[u8], place: u32) -> Result<(ChunkKind, &[u8
 fn checksum(head: &[u8], (version, kind): (u16, u16), payload: &[u8]) -> Option<u32> {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(head);
-    if Layout::of(version) == Layout::Runs && kind == ChunkKind::Rows as u16 {
+    if ChunkLayout::of(version) == ChunkLayout::Runs && kind == ChunkKind::Rows as u16 {
         let (first, rest) = payload.split_at_checked(ROWS_HEAD_BYTES)?;
         let rows = u32::from_le_bytes(*first.last_chunk()?) as usize;
         hasher.update(first);
-        hasher.update(&rest[rest.len().checked_sub(rows * Layout::Runs.entry_bytes())?..]);
+        hasher.update(&rest[rest.len().checked_sub(rows * ChunkLayout::Runs.entry_bytes())?..]);
     } else {
         hasher.update(payload);
     }

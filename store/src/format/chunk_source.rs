@@ -25,9 +25,9 @@ impl ChunkSource {
     }
 
     /// Fetches and returns the bytes. `position` is the chunk's position in the snapshot, for error messages.
-    pub(crate) fn fetched(&self, place: u32) -> Result<&[u8], RestoreError> {
+    pub(crate) fn fetched(&self, position: u32) -> Result<&[u8], RestoreError> {
         if let Some(fetch) = &self.fetch {
-            fetch().map_err(|error| RestoreError::Unreadable { chunk: place, reason: error.to_string() })?;
+            fetch().map_err(|error| RestoreError::Unreadable { chunk: position, reason: error.to_string() })?;
         }
         Ok(&self.bytes)
     }

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use stoa_protocol::{FeatureGroupId, Wire};
 
 use super::chunk::{
-    CHUNK_BYTES_CLOSED, ChunkKind, HEAD_BYTES, Layout, ROWS_HEAD_BYTES, Says, crc_of, row_checksum, seal_in_place,
+    CHUNK_BYTES_CLOSED, ChunkFormat, ChunkKind, ChunkLayout, HEAD_BYTES, ROWS_HEAD_BYTES, crc_of, row_checksum,
+    seal_in_place,
 };
 use super::row::{REMOVED, TOMBSTONE, WITH_TIMES, WITHOUT_TIMES};
 use super::trailer::ChunkEntry;
-use crate::layout::plan::LanePlan;
+use crate::layout::plan::LayoutPlan;
 use crate::layout::row::RowBuffer;
 use crate::memory::arena::ArenaRef;
 
@@ -22,13 +23,13 @@ const ROWS_AT: usize = HEAD_BYTES + ROWS_HEAD_BYTES;
 /// Builds chunks from rows, which must be added in order of hash and key.
 pub(crate) struct ChunkWriter {
     group: FeatureGroupId,
-    layout: Layout,
+    layout: ChunkLayout,
     /// Room for the frame and payload headers, followed by the rows, so that the chunk can be sealed in place.
     out: Vec<u8>,
     /// For each row, the upper half of its hash, its payload offset and its checksum.
     entries: Vec<[u32; 3]>,
     first_hash: u64,
-    says: Says,
+    format: ChunkFormat,
     /// An estimate of the bytes still to be written.
     expected_bytes: usize,
     /// The total length of keys and variable-width values in all chunks so far.
@@ -37,9 +38,18 @@ pub(crate) struct ChunkWriter {
 
 impl ChunkWriter {
     /// `logical_bytes` estimates the size of all rows, to size the buffer.
-    pub fn new(group: FeatureGroupId, layout: Layout, logical_bytes: u64) -> Self {
+    pub fn new(group: FeatureGroupId, layout: ChunkLayout, logical_bytes: u64) -> Self {
         let (out, entries, expected_bytes) = (Vec::new(), Vec::new(), logical_bytes as usize / 4 * 5);
-        Self { group, layout, out, entries, first_hash: 0, says: Says::NoTimes, expected_bytes, variable_bytes: 0 }
+        Self {
+            group,
+            layout,
+            out,
+            entries,
+            first_hash: 0,
+            format: ChunkFormat::NoTimes,
+            expected_bytes,
+            variable_bytes: 0,
+        }
     }
 
     /// The size of the rows in the current chunk.
@@ -49,8 +59,8 @@ impl ChunkWriter {
 
     pub fn is_full(&self) -> bool {
         match self.layout {
-            Layout::Ranges => self.row_bytes() >= CHUNK_BYTES_CLOSED,
-            Layout::Runs => self.row_bytes() + size_of_val(&self.entries[..]) >= RUN_CHUNK_BYTES_CLOSED,
+            ChunkLayout::Ranges => self.row_bytes() >= CHUNK_BYTES_CLOSED,
+            ChunkLayout::Runs => self.row_bytes() + size_of_val(&self.entries[..]) >= RUN_CHUNK_BYTES_CLOSED,
         }
     }
 
@@ -59,7 +69,7 @@ impl ChunkWriter {
     pub fn put(
         &mut self,
         (hash, key): (u64, &[u8]),
-        plan: &LanePlan,
+        plan: &LayoutPlan,
         version: &RowBuffer,
         read: impl Fn(ArenaRef, &mut Vec<u8>),
     ) {
@@ -77,7 +87,7 @@ impl ChunkWriter {
         match version.times(plan) {
             None => out.push(WITHOUT_TIMES),
             Some(times) => {
-                self.says = Says::Times;
+                self.format = ChunkFormat::Times;
                 out.push(WITH_TIMES);
                 put_variable(times, out);
             }
@@ -95,10 +105,10 @@ impl ChunkWriter {
     }
 
     /// Removes the only row, if there is one, and calls `visit` with its key and its complete encoding.
-    pub fn take_row<V>(&mut self, look: impl FnOnce(&[u8], &[u8]) -> V) -> Option<V> {
+    pub fn take_row<V>(&mut self, visit: impl FnOnce(&[u8], &[u8]) -> V) -> Option<V> {
         self.entries.pop()?;
         let row = &self.out[ROWS_AT..];
-        Some(look(&row[2..][..usize::from(u16::from_le_bytes([row[0], row[1]]))], row))
+        Some(visit(&row[2..][..usize::from(u16::from_le_bytes([row[0], row[1]]))], row))
     }
 
     /// Finishes the current chunk, unless it is empty. The next row starts a new one.
@@ -106,22 +116,22 @@ impl ChunkWriter {
         self.end_row()?;
         let (mut out, rows) = (std::mem::take(&mut self.out), self.entries.len() as u32);
         out[HEAD_BYTES..ROWS_AT].copy_from_slice(&[self.group.to_bytes(), rows.to_bytes()].concat());
-        let mut says = std::mem::replace(&mut self.says, Says::NoTimes);
+        let mut format = std::mem::replace(&mut self.format, ChunkFormat::NoTimes);
         match self.layout {
-            Layout::Ranges => {
+            ChunkLayout::Ranges => {
                 let shift = rows * self.layout.entry_bytes() as u32;
                 let fields = self.entries.drain(..).flat_map(|[upper, at, _]| [upper, at + shift]);
                 out.splice(ROWS_AT..ROWS_AT, fields.flat_map(u32::to_le_bytes));
             }
-            Layout::Runs => {
+            ChunkLayout::Runs => {
                 self.entries
                     .drain(..)
                     .for_each(|entry| out.extend_from_slice(entry.map(u32::to_le_bytes).as_flattened()));
                 self.expected_bytes = self.expected_bytes.saturating_sub(out.len());
-                says = Says::Runs;
+                format = ChunkFormat::Runs;
             }
         }
-        let chunk = seal_in_place(ChunkKind::Rows, says, out);
+        let chunk = seal_in_place(ChunkKind::Rows, format, out);
         let entry = ChunkEntry { first_hash: self.first_hash, rows, crc: crc_of(&chunk) };
         Some((chunk, entry))
     }
@@ -144,7 +154,7 @@ impl ChunkWriter {
     #[inline]
     fn end_row(&mut self) -> Option<()> {
         let [_, at, checksum] = self.entries.last_mut()?;
-        if self.layout == Layout::Runs {
+        if self.layout == ChunkLayout::Runs {
             *checksum = row_checksum(&self.out[HEAD_BYTES + *at as usize..]);
         }
         Some(())
@@ -153,7 +163,7 @@ impl ChunkWriter {
 
 /// Appends the validity bitmap, the explicit-null bitmap and the values.
 fn put_values(
-    plan: &LanePlan,
+    plan: &LayoutPlan,
     version: &RowBuffer,
     out: &mut Vec<u8>,
     mut put_variable: impl FnMut(ArenaRef, &mut Vec<u8>),
@@ -165,12 +175,12 @@ fn put_values(
         let written = version.is_null(plan, &plan.features[usize::from(*feature)]);
         out[nulls + bit / 8] |= u8::from(written) << (bit % 8);
     }
-    for (feature, place) in plan.features.iter().enumerate() {
-        if !version.holds(plan, feature) {
+    for (feature, loc) in plan.features.iter().enumerate() {
+        if !version.has_value(plan, feature) {
             continue;
         }
         out[validity + feature / 8] |= 1 << (feature % 8);
-        match version.reference(plan, place) {
+        match version.reference(plan, loc) {
             None => out.extend_from_slice(&version.fixed(plan, feature).expect("it holds one")),
             Some(reference) => put_variable(reference, out),
         }

@@ -3,7 +3,7 @@
 use stoa_protocol::{DecodeError, LogIndex, Reader, Wire};
 
 use crate::command::purge::PurgeMark;
-use crate::command::repartition::Transfers;
+use crate::command::repartition::RepartitionState;
 use crate::command::sessions::Sessions;
 
 /// The partition's state other than definitions and rows.
@@ -17,7 +17,7 @@ pub(crate) struct Header {
     /// The writer sessions.
     pub sessions: Sessions,
     /// The split and merge state. It is omitted if both it and the purge mark are empty.
-    pub transfers: Transfers,
+    pub repartition: RepartitionState,
     /// The last purge. It is omitted if there was none.
     pub purge: PurgeMark,
 }
@@ -34,7 +34,11 @@ impl Header {
             applied: LogIndex::get(&mut input)?,
             time_us: i64::get(&mut input)?,
             sessions: Sessions::get(&mut input)?,
-            transfers: if input.left() > 0 { Transfers::get(&mut input)? } else { Transfers::default() },
+            repartition: if input.left() > 0 {
+                RepartitionState::get(&mut input)?
+            } else {
+                RepartitionState::default()
+            },
             purge: if input.left() > 0 { PurgeMark::get(&mut input)? } else { PurgeMark::default() },
         };
         input.finish()?;
@@ -53,7 +57,7 @@ pub(crate) fn put_header(
     seed: u64,
     incarnation: u32,
     (applied, time_us): (LogIndex, i64),
-    (sessions, transfers): (&Sessions, &Transfers),
+    (sessions, repartition): (&Sessions, &RepartitionState),
     purge: PurgeMark,
 ) -> Vec<u8> {
     let mut out = Vec::new();
@@ -64,8 +68,8 @@ pub(crate) fn put_header(
     time_us.put(&mut out);
     sessions.put(&mut out);
     let has_mark = purge != PurgeMark::default();
-    if !transfers.is_empty() || has_mark {
-        transfers.put(&mut out);
+    if !repartition.is_empty() || has_mark {
+        repartition.put(&mut out);
     }
     if has_mark {
         purge.put(&mut out);
@@ -89,7 +93,7 @@ mod tests {
                 1,
                 2,
                 (LogIndex(applied), 3),
-                (&sessions, &Transfers::default()),
+                (&sessions, &RepartitionState::default()),
                 PurgeMark::default(),
             ))
         };
@@ -101,7 +105,7 @@ mod tests {
                 1,
                 2,
                 (LogIndex(0), 3),
-                (&Sessions::default(), &Transfers::default()),
+                (&Sessions::default(), &RepartitionState::default()),
                 PurgeMark::default()
             ))
             .map(drop),

@@ -5,7 +5,7 @@ use stoa_protocol::widen::narrowest;
 use stoa_protocol::{DecodeError, FeatureGroupId, Reader, Wire};
 
 use crate::layout::digest;
-use crate::layout::plan::LanePlan;
+use crate::layout::plan::LayoutPlan;
 use crate::layout::row::RowBuffer;
 use crate::layout::times::visit_times;
 use crate::memory::arena::ArenaRef;
@@ -21,7 +21,7 @@ pub(crate) const REMOVED: u8 = 3;
 
 /// A row in the encoding described in docs/internals/snapshots.md.
 #[derive(Clone, Copy)]
-pub(crate) struct ColdRow<'a> {
+pub(crate) struct EncodedRow<'a> {
     payload: &'a [u8],
     /// The offset of the first byte after the key.
     at: usize,
@@ -40,7 +40,7 @@ struct Head<'a> {
     times: (usize, &'a [u8]),
 }
 
-impl<'a> ColdRow<'a> {
+impl<'a> EncodedRow<'a> {
     /// Parses the key of the row that starts at offset `at` of `payload`.
     pub fn new(payload: &'a [u8], at: usize, features: usize) -> Result<Self, DecodeError> {
         let mut input = Reader::new(payload.get(at..).unwrap_or_default());
@@ -98,7 +98,7 @@ impl<'a> ColdRow<'a> {
     /// offset and bytes. `plan` must be for the schema that the row was written with.
     fn walk(
         &self,
-        plan: &LanePlan,
+        plan: &LayoutPlan,
         begin: impl FnOnce(&Head<'a>),
         mut visit: impl FnMut(usize, usize, Option<&'a [u8]>),
     ) -> Result<(), DecodeError> {
@@ -112,8 +112,8 @@ impl<'a> ColdRow<'a> {
         let validity = input.take(self.features.div_ceil(8), "validity")?;
         let nulls = input.take(plan.defaults.len().div_ceil(8), "the null bitmap")?;
         let mut null_bits = (0..).map(|bit: usize| nulls[bit / 8] >> (bit % 8) & 1 == 1);
-        for (feature, place) in plan.features[..self.features].iter().enumerate() {
-            let null = place.null.is_some() && null_bits.next() == Some(true);
+        for (feature, loc) in plan.features[..self.features].iter().enumerate() {
+            let null = loc.null.is_some() && null_bits.next() == Some(true);
             if validity[feature / 8] >> (feature % 8) & 1 == 0 {
                 if null {
                     visit(feature, self.at + rest.len() - input.left(), None);
@@ -123,11 +123,11 @@ impl<'a> ColdRow<'a> {
             if null {
                 return Err(DecodeError::invalid("a field marked as null", "non-null", "null"));
             }
-            let bytes = match place.variable {
-                false => place.width,
+            let bytes = match loc.variable {
+                false => loc.width,
                 true => input.count(1, "a value")?,
             };
-            if place.variable && bytes > VALUE_BYTES_MAX {
+            if loc.variable && bytes > VALUE_BYTES_MAX {
                 return Err(DecodeError::invalid("a value's length", bytes, VALUE_BYTES_MAX));
             }
             let at = self.at + rest.len() - input.left();
@@ -138,7 +138,7 @@ impl<'a> ColdRow<'a> {
 
     /// Decodes the row into `out`, except for its key. A variable-width value becomes a reference with the correct
     /// length and the payload offset in its lower half. Resolve it with [`EncodedRow::value`], never with the arena.
-    pub fn lay_out(&self, plan: &LanePlan, out: &mut RowBuffer) -> Result<(), DecodeError> {
+    pub fn lay_out(&self, plan: &LayoutPlan, out: &mut RowBuffer) -> Result<(), DecodeError> {
         if self.lay_out_full(plan, out) {
             return Ok(());
         }
@@ -157,22 +157,22 @@ impl<'a> ColdRow<'a> {
             out.set_tombstone(plan, stamp_us);
         }
         if !times.1.is_empty() {
-            let place = plan.times.as_ref();
-            let place = place.ok_or_else(|| {
+            let loc = plan.times.as_ref();
+            let loc = loc.ok_or_else(|| {
                 DecodeError::invalid(
                     "the per-value timestamp section",
                     "present",
                     "none, according to the snapshot table",
                 )
             })?;
-            out.put(plan, place, Some(&reference_to(times.0, times.1)));
+            out.put(plan, loc, Some(&reference_to(times.0, times.1)));
         }
         Ok(())
     }
 
     /// The fast path of [`Self::lay_out`], for a row with no nulls and no per-value times. For any other row, it
     /// returns false and leaves `out` all null.
-    pub fn lay_out_full(&self, plan: &LanePlan, out: &mut RowBuffer) -> bool {
+    pub fn lay_out_full(&self, plan: &LayoutPlan, out: &mut RowBuffer) -> bool {
         out.clear(plan);
         let rest = self.payload.get(self.at..).and_then(<[u8]>::split_first_chunk::<16>);
         let (Some(full), Some((event, [WITHOUT_TIMES, values @ ..]))) = (&plan.full, rest) else { return false };
@@ -189,7 +189,7 @@ impl<'a> ColdRow<'a> {
     pub fn digest(
         &self,
         group: FeatureGroupId,
-        plan: &LanePlan,
+        plan: &LayoutPlan,
         scratch: &mut Vec<u8>,
     ) -> Result<(u128, usize), DecodeError> {
         let (mut variable, out) = (0, std::cell::RefCell::new(scratch));
@@ -200,10 +200,10 @@ impl<'a> ColdRow<'a> {
             digest::put_head(group, self.key, event, head.tombstone, &mut out.borrow_mut());
         };
         self.walk(plan, begin, |feature, _, bytes| {
-            let (place, mut out) = (&plan.features[feature], out.borrow_mut());
+            let (loc, mut out) = (&plan.features[feature], out.borrow_mut());
             let Some(bytes) = bytes else { return digest::put_null(feature, &mut out) };
-            variable += if place.variable { bytes.len() } else { 0 };
-            match plan.earlier(feature).and_then(|earlier| narrowest(place.ty, earlier.types.iter().copied(), bytes)) {
+            variable += if loc.variable { bytes.len() } else { 0 };
+            match plan.earlier(feature).and_then(|earlier| narrowest(loc.ty, earlier.types.iter().copied(), bytes)) {
                 Some(narrow) => digest::put_value(feature, &narrow, &mut out),
                 None => digest::put_value(feature, bytes, &mut out),
             }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use stoa_protocol::codec::{get_list, put_list};
 use stoa_protocol::{DecodeError, FeatureGroupId, LogIndex, Reader, Wire};
 
-use super::chunk::{CHUNK_BYTES_TARGET, ChunkKind, Layout, Says, has_times, open};
+use super::chunk::{CHUNK_BYTES_TARGET, ChunkFormat, ChunkKind, ChunkLayout, has_times, open};
 use super::header::Header;
 use crate::layout::digest::GroupDigest;
 
@@ -53,7 +53,7 @@ impl Run {
 
 /// The trailer's entry for one feature group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GroupTable {
+pub(crate) struct GroupSummary {
     pub id: FeatureGroupId,
     /// The digest of its rows.
     pub digest: GroupDigest,
@@ -75,52 +75,53 @@ pub(crate) struct GroupTable {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Table {
-    pub layout: Layout,
+pub(crate) struct Trailer {
+    pub layout: ChunkLayout,
     /// The digest of sessions, definitions and time.
     pub state: u128,
     /// Sorted by feature group ID.
-    pub groups: Vec<GroupTable>,
+    pub groups: Vec<GroupSummary>,
 }
 
-impl Table {
+impl Trailer {
     /// Encodes the trailer, and returns the chunk format that it needs.
-    pub fn put(&self, out: &mut Vec<u8>) -> Says {
+    pub fn put(&self, out: &mut Vec<u8>) -> ChunkFormat {
         self.state.put(out);
         put_list(&self.groups, out);
-        if self.layout == Layout::Ranges && self.groups.iter().all(|group| group.timed == 0 && group.known == KNOWS_ALL)
+        if self.layout == ChunkLayout::Ranges
+            && self.groups.iter().all(|group| group.timed == 0 && group.known == KNOWS_ALL)
         {
-            return Says::NoTimes;
+            return ChunkFormat::NoTimes;
         }
         for group in &self.groups {
             group.timed.put(out);
             group.known.put(out);
         }
-        if self.layout == Layout::Ranges {
-            return Says::Times;
+        if self.layout == ChunkLayout::Ranges {
+            return ChunkFormat::Times;
         }
         self.groups.iter().for_each(|group| put_list(&group.runs, out));
-        Says::Runs
+        ChunkFormat::Runs
     }
 
     /// Decodes a trailer of this format version.
     pub fn get(payload: &[u8], version: u16) -> Result<Self, DecodeError> {
         let mut input = Reader::new(payload);
         let state = u128::get(&mut input)?;
-        let mut groups: Vec<GroupTable> = get_list(&mut input, "groups")?;
+        let mut groups: Vec<GroupSummary> = get_list(&mut input, "groups")?;
         if has_times(version) {
             for group in &mut groups {
                 (group.timed, group.known) = (u64::get(&mut input)?, u16::get(&mut input)?);
             }
         }
-        let layout = Layout::of(version);
-        if layout == Layout::Runs {
+        let layout = ChunkLayout::of(version);
+        if layout == ChunkLayout::Runs {
             for group in &mut groups {
                 group.runs = get_list(&mut input, "runs")?;
             }
         }
         input.finish()?;
-        groups.iter().try_for_each(GroupTable::check)?;
+        groups.iter().try_for_each(GroupSummary::check)?;
         if !groups.is_sorted_by(|one, next| one.id < next.id) {
             return Err(DecodeError::invalid(
                 "the feature group order in a snapshot table",
@@ -132,7 +133,7 @@ impl Table {
     }
 }
 
-impl Wire for GroupTable {
+impl Wire for GroupSummary {
     fn put(&self, out: &mut Vec<u8>) {
         self.id.put(out);
         self.digest.ranges.iter().for_each(|range| range.put(out));
@@ -155,7 +156,7 @@ impl Wire for GroupTable {
     }
 }
 
-impl GroupTable {
+impl GroupSummary {
     /// The range of chunks in each run, oldest first.
     pub fn run_chunks(&self) -> Vec<Range<usize>> {
         let start = |run: usize| Run::chunks_of(&self.runs[..run]);
@@ -229,7 +230,7 @@ pub(crate) fn depth_of(logical_bytes: u64) -> u32 {
 pub struct SnapshotBase {
     pub(crate) seed: u64,
     pub(crate) applied: LogIndex,
-    pub(crate) table: Table,
+    pub(crate) trailer: Trailer,
     /// The position of the first row chunk.
     pub(crate) rows_at: u32,
 }
@@ -241,26 +242,26 @@ impl SnapshotBase {
         if (head.kind, tail.kind) != (ChunkKind::Header, ChunkKind::Trailer) || head.version < 2 || tail.version < 2 {
             return None;
         }
-        let (header, table) = (Header::get(head.payload).ok()?, Table::get(tail.payload, tail.version).ok()?);
-        let rows_at = 1 + table.groups.len() as u32;
-        Some(Self { seed: header.seed, applied: header.applied, table, rows_at })
+        let (header, trailer) = (Header::get(head.payload).ok()?, Trailer::get(tail.payload, tail.version).ok()?);
+        let rows_at = 1 + trailer.groups.len() as u32;
+        Some(Self { seed: header.seed, applied: header.applied, trailer, rows_at })
     }
 
     /// The number of deltas of each feature group, in ID order, or `None` if the format has no deltas.
     pub fn deltas(&self) -> Option<Vec<usize>> {
-        let deltas = self.table.groups.iter().map(|group| group.runs.len().saturating_sub(1));
-        (self.table.layout == Layout::Runs).then(|| deltas.collect())
+        let deltas = self.trailer.groups.iter().map(|group| group.runs.len().saturating_sub(1));
+        (self.trailer.layout == ChunkLayout::Runs).then(|| deltas.collect())
     }
 
     /// The position of a feature group's definition chunk.
     pub(crate) fn definition(&self, id: FeatureGroupId) -> Option<u32> {
-        self.table.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| 1 + at as u32)
+        self.trailer.groups.binary_search_by_key(&id, |group| group.id).ok().map(|at| 1 + at as u32)
     }
 
     /// Returns a feature group's summary and the position of its first row chunk.
-    pub(crate) fn group(&self, id: FeatureGroupId) -> Option<(&GroupTable, u32)> {
+    pub(crate) fn group(&self, id: FeatureGroupId) -> Option<(&GroupSummary, u32)> {
         let mut at = self.rows_at;
-        for group in &self.table.groups {
+        for group in &self.trailer.groups {
             if group.id == id {
                 return Some((group, at));
             }

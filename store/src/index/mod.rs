@@ -21,14 +21,12 @@ pub(crate) mod writer;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::segment::Segment;
-use crate::memory::segment_addr::Place;
-
-use self::segment::Segments;
+use self::segment::{Segment, Segments};
 use crate::memory::epoch_cell::EpochCell;
 use crate::memory::epochs::Guard;
 use crate::memory::prefetch::prefetch;
 use crate::memory::report::ARC_BYTES;
+use crate::memory::segment_addr::SegmentAddr;
 use crate::memory::sync::{AtomicU32, Ordering};
 
 /// Hashes a key for a partition's index. Unlike the partition hash, which uses seed 0, this hash is secret.
@@ -40,33 +38,33 @@ pub(crate) fn index_hash(seed: u64, key: &[u8]) -> u64 {
 /// Maps hash prefixes to segments.
 struct Directory {
     depth: u32,
-    places: Box<[AtomicU32]>,
+    addrs: Box<[AtomicU32]>,
 }
 
 impl Directory {
-    fn new(depth: u32, places: impl Iterator<Item = Place>) -> Self {
-        Self { depth, places: places.map(|place| AtomicU32::new(place.number())).collect() }
+    fn new(depth: u32, addrs: impl Iterator<Item = SegmentAddr>) -> Self {
+        Self { depth, addrs: addrs.map(|addr| AtomicU32::new(addr.number())).collect() }
     }
 
     fn bytes(&self) -> usize {
-        ARC_BYTES + size_of::<Self>() + self.places.len() * size_of::<AtomicU32>()
+        ARC_BYTES + size_of::<Self>() + self.addrs.len() * size_of::<AtomicU32>()
     }
 
     #[inline]
-    fn place(&self, hash: u64) -> Place {
+    fn addr(&self, hash: u64) -> SegmentAddr {
         self.at(prefix(hash, self.depth))
     }
 
     #[inline]
-    fn at(&self, entry: usize) -> Place {
-        place_at(&self.places, entry)
+    fn at(&self, entry: usize) -> SegmentAddr {
+        addr_at(&self.addrs, entry)
     }
 }
 
 #[inline]
-fn place_at(places: &[AtomicU32], entry: usize) -> Place {
+fn addr_at(addrs: &[AtomicU32], entry: usize) -> SegmentAddr {
     // Acquire: a segment is filled before its address is stored.
-    Place::of_number(places[entry].load(Ordering::Acquire))
+    SegmentAddr::of_number(addrs[entry].load(Ordering::Acquire))
 }
 
 /// The part of an index that readers and the writer share.
@@ -79,8 +77,8 @@ impl Index {
     /// Returns a view that is at least as new as the index is now.
     #[inline]
     pub fn view<'g>(&'g self, guard: &'g Guard<'_>) -> IndexView<'g> {
-        let Directory { depth, places } = self.directory.load(guard);
-        IndexView { segments: &self.segments, depth: *depth, places }
+        let Directory { depth, addrs } = self.directory.load(guard);
+        IndexView { segments: &self.segments, depth: *depth, addrs }
     }
 
     #[inline]
@@ -96,13 +94,13 @@ impl Index {
     }
 
     /// The rows of a segment, in no particular order. The caller must keep the segment from being reused.
-    pub fn rows(&self, place: Place) -> impl Iterator<Item = u32> {
-        self.segments.at(place).rows()
+    pub fn rows(&self, addr: SegmentAddr) -> impl Iterator<Item = u32> {
+        self.segments.at(addr).rows()
     }
 
     /// Like [`Self::rows`], with each row's slot.
-    pub fn entries(&self, place: Place) -> impl Iterator<Item = (usize, u32)> {
-        self.segments.at(place).entries()
+    pub fn entries(&self, addr: SegmentAddr) -> impl Iterator<Item = (usize, u32)> {
+        self.segments.at(addr).entries()
     }
 }
 
@@ -112,40 +110,40 @@ pub(crate) struct IndexView<'g> {
     segments: &'g Segments,
     /// Copied from the directory.
     depth: u32,
-    places: &'g [AtomicU32],
+    addrs: &'g [AtomicU32],
 }
 
 impl<'g> IndexView<'g> {
     #[inline]
     pub fn segment(self, hash: u64) -> Segment<'g> {
-        self.at(self.place(hash))
+        self.at(self.addr(hash))
     }
 
     #[inline]
-    pub fn prefetch_place(self, hash: u64) {
-        prefetch(&self.places[prefix(hash, self.depth)]);
+    pub fn prefetch_directory_entry(self, hash: u64) {
+        prefetch(&self.addrs[prefix(hash, self.depth)]);
     }
 
     #[inline]
-    pub fn place(self, hash: u64) -> Place {
-        place_at(self.places, prefix(hash, self.depth))
+    pub fn addr(self, hash: u64) -> SegmentAddr {
+        addr_at(self.addrs, prefix(hash, self.depth))
     }
 
     #[inline]
-    pub fn at(self, place: Place) -> Segment<'g> {
-        self.segments.at(place)
+    pub fn at(self, addr: SegmentAddr) -> Segment<'g> {
+        self.segments.at(addr)
     }
 
     /// Returns the segment of a hash and the highest hash that maps to it. While the writer is replacing the segment,
     /// that bound may be too low; the hashes above it then map to the replacement.
     pub fn segment_with_end(self, hash: u64) -> (Segment<'g>, u64) {
-        let Self { depth, places, .. } = self;
+        let Self { depth, addrs, .. } = self;
         let mut at = prefix(hash, depth);
-        let place = place_at(places, at);
-        while at + 1 < places.len() && place_at(places, at + 1) == place {
+        let addr = addr_at(addrs, at);
+        while at + 1 < addrs.len() && addr_at(addrs, at + 1) == addr {
             at += 1;
         }
-        (self.segments.at(place), last_hash((at as u64).checked_shl(64 - depth).unwrap_or(0), depth))
+        (self.segments.at(addr), last_hash((at as u64).checked_shl(64 - depth).unwrap_or(0), depth))
     }
 }
 

@@ -11,7 +11,7 @@
 //! ```
 
 use crate::memory::prefetch::prefetch;
-use crate::memory::segment_addr::Place;
+use crate::memory::segment_addr::SegmentAddr;
 use crate::memory::slab::{Growth, Slab};
 use crate::memory::sync::{AtomicU64, Ordering};
 use crate::memory::tags::{ALL_SLOTS, LINE_SLOTS, TAG_WORDS, has_mark, matching, tag, used, with_entry};
@@ -47,8 +47,8 @@ impl Segments {
     }
 
     /// Allocates the memory of a segment. New memory is zero, which means empty. Only the writer may call this.
-    pub fn reserve(&self, place: Place) {
-        self.units.reserve(place.units().end - 1);
+    pub fn reserve(&self, addr: SegmentAddr) {
+        self.units.reserve(addr.units().end - 1);
     }
 
     /// The memory used once the first `units` units have been written, in bytes.
@@ -70,12 +70,12 @@ impl Segments {
     /// Prefetches the slab's base pointers.
     #[inline]
     pub fn prefetch(&self) {
-        self.units.prefetch_firsts();
+        self.units.prefetch_bases();
     }
 
     #[inline]
-    pub fn at(&self, place: Place) -> Segment<'_> {
-        Segment { units: &self.units, place }
+    pub fn at(&self, addr: SegmentAddr) -> Segment<'_> {
+        Segment { units: &self.units, addr }
     }
 }
 
@@ -84,17 +84,17 @@ impl Segments {
 #[derive(Clone, Copy)]
 pub(crate) struct Segment<'a> {
     units: &'a Slab,
-    place: Place,
+    addr: SegmentAddr,
 }
 
 impl<'a> Segment<'a> {
     fn lines(self) -> usize {
-        UNIT_LINES << self.place.units_log2()
+        UNIT_LINES << self.addr.units_log2()
     }
 
     #[inline(always)]
     fn line(self, at: usize) -> &'a Line {
-        let unit = self.units.words_of(self.place.first() + (at / UNIT_LINES) as u32);
+        let unit = self.units.words_of(self.addr.first() + (at / UNIT_LINES) as u32);
         let (lines, _) = unit.as_chunks();
         &lines[at % UNIT_LINES]
     }
@@ -124,7 +124,7 @@ impl<'a> Segment<'a> {
 
     /// Returns the slot and row of the first entry for this hash whose row `matches` accepts.
     #[inline]
-    pub fn find(self, hash: u64, mut is: impl FnMut(u32) -> bool) -> Option<(usize, u32)> {
+    pub fn find(self, hash: u64, mut matches: impl FnMut(u32) -> bool) -> Option<(usize, u32)> {
         let mut at = self.home(hash);
         loop {
             let line = self.line(at);
@@ -133,7 +133,7 @@ impl<'a> Segment<'a> {
             for slot in slots_of(tags, hash) {
                 // Acquire: the row number is stored after the row itself.
                 let row = row_of(line, slot, Ordering::Acquire);
-                if is(row) {
+                if matches(row) {
                     return Some((at * LINE_SLOTS + slot, row));
                 }
             }
@@ -205,13 +205,13 @@ pub(crate) struct ProbeLine<'a> {
 
 /// The result of searching one line for a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum First {
+pub(crate) enum LineMatch {
     /// The row of the first entry with a matching tag and mark, and whether the line has further matches.
     Row(u32, bool),
     /// The segment has no entry for the hash.
     Nothing,
     /// The line has no match but is full, so a later line may have one.
-    Behind,
+    Overflow,
 }
 
 impl<'a> ProbeLine<'a> {
@@ -228,14 +228,14 @@ impl<'a> ProbeLine<'a> {
 
     /// Searches this line only.
     #[inline]
-    pub fn first(self, hash: u64) -> First {
+    pub fn first(self, hash: u64) -> LineMatch {
         let tags = self.tags();
         let mut slots = slots_of(tags, hash);
         match slots.next() {
             // Acquire: the row number is stored after the row itself.
-            Some(slot) => First::Row(row_of(self.line, slot, Ordering::Acquire), slots.next().is_some()),
-            None if used(tags) != ALL_SLOTS => First::Nothing,
-            None => First::Behind,
+            Some(slot) => LineMatch::Row(row_of(self.line, slot, Ordering::Acquire), slots.next().is_some()),
+            None if used(tags) != ALL_SLOTS => LineMatch::Nothing,
+            None => LineMatch::Overflow,
         }
     }
 
@@ -287,9 +287,9 @@ mod tests {
     fn equal_hashes_and_equal_tags_are_told_apart_by_the_caller() {
         for units_log2 in [0, 2] {
             let segments = Segments::new();
-            let places = [3, 9].map(|first| Place::new(first, units_log2));
-            places.iter().for_each(|place| segments.reserve(*place));
-            let segment = segments.at(places[0]);
+            let addrs = [3, 9].map(|first| SegmentAddr::new(first, units_log2));
+            addrs.iter().for_each(|addr| segments.reserve(*addr));
+            let segment = segments.at(addrs[0]);
             for row in 0..100 {
                 segment.insert(42, row);
                 segment.insert(u64::from(row) << 7 | 42, 1_000 + row);
@@ -301,23 +301,23 @@ mod tests {
             }
             assert_eq!(segment.find(42, |_| false), None);
             assert_eq!(segment.find(43, |_| true), None);
-            let copy = segments.at(places[1]);
+            let copy = segments.at(addrs[1]);
             assert_eq!(copy.rows().count(), 0);
             copy.copy_from(segment);
             let mut rows: Vec<_> = copy.rows().collect();
             rows.sort_unstable();
             assert_eq!(rows, (0..100).chain(2_000..2_100).collect::<Vec<_>>());
-            places[0].units().for_each(|unit| segments.clear(unit));
+            addrs[0].units().for_each(|unit| segments.clear(unit));
             assert_eq!((segment.rows().count(), copy.rows().count()), (0, 200));
         }
     }
 
     #[test]
-    fn entries_with_the_tag_and_another_mark_are_not_looked_at() {
+    fn entries_with_the_same_tag_and_another_mark_are_skipped() {
         let segments = Segments::new();
-        let place = Place::new(0, 0);
-        segments.reserve(place);
-        let segment = segments.at(place);
+        let addr = SegmentAddr::new(0, 0);
+        segments.reserve(addr);
+        let segment = segments.at(addr);
         // All entries have the same line and tag, and cycle through the marks.
         let hash = |entry: u32| u64::from(entry % 4) << 37 | 42;
         (0..8).for_each(|entry| segment.insert(hash(entry), entry));
@@ -333,52 +333,52 @@ mod tests {
             assert_eq!(seen, [entry, entry + 4]);
             let line = segment.first_line(hash(entry));
             line.prefetch();
-            assert_eq!(line.first(hash(entry)), First::Row(entry, true));
+            assert_eq!(line.first(hash(entry)), LineMatch::Row(entry, true));
             assert_eq!(line.candidates(hash(entry)).collect::<Vec<_>>(), seen);
         }
-        assert_eq!(segment.first_line(43).first(43), First::Nothing);
+        assert_eq!(segment.first_line(43).first(43), LineMatch::Nothing);
         // Entries with another tag fill the line after four more, so the last one overflows.
         (8..13).for_each(|entry| segment.insert(43, entry));
-        assert_eq!(segment.first_line(43).first(43), First::Row(8, true));
-        assert_eq!(segment.first_line(44).first(44), First::Behind);
+        assert_eq!(segment.first_line(43).first(43), LineMatch::Row(8, true));
+        assert_eq!(segment.first_line(44).first(44), LineMatch::Overflow);
         assert_eq!(segment.find(43, |row| row == 12).map(|(slot, _)| slot / LINE_SLOTS), Some(1));
-        assert_eq!(segment.second_line(43).first(43), First::Row(12, false));
+        assert_eq!(segment.second_line(43).first(43), LineMatch::Row(12, false));
     }
 
     /// Fills segments with `entries` random keys each. Returns the share of keys that overflowed their first line, in
     /// thousandths: among all keys, and among the last tenth inserted.
-    fn behind(entries: u32) -> (u32, u32) {
-        let (segments, place, mut counts) = (Segments::new(), Place::new(0, 0), [0; 2]);
-        segments.reserve(place);
-        let segment = segments.at(place);
+    fn overflow_rates(entries: u32) -> (u32, u32) {
+        let (segments, addr, mut counts) = (Segments::new(), SegmentAddr::new(0, 0), [0; 2]);
+        segments.reserve(addr);
+        let segment = segments.at(addr);
         const SEGMENTS: u32 = 200;
         for of in 0..SEGMENTS {
             segments.clear(0);
             for row in 0..entries {
                 let hash = crate::index::index_hash(of.into(), &row.to_le_bytes());
-                let is_behind = segment.first_line(hash).is_full();
+                let overflows = segment.first_line(hash).is_full();
                 segment.insert(hash, row);
-                counts[0] += u32::from(is_behind);
-                counts[1] += u32::from(is_behind && row >= entries - entries / 10);
+                counts[0] += u32::from(overflows);
+                counts[1] += u32::from(overflows && row >= entries - entries / 10);
             }
         }
         (counts[0] * 1_000 / (entries * SEGMENTS), counts[1] * 1_000 / (entries / 10 * SEGMENTS))
     }
 
     #[test]
-    fn so_many_keys_lie_behind_a_full_line_as_is_said_where_the_limit_is_set() {
-        let (all, last) = behind(UNIT_ENTRIES_MAX as u32);
+    fn overflow_rates_match_the_documented_figures() {
+        let (all, last) = overflow_rates(UNIT_ENTRIES_MAX as u32);
         assert!((30..39).contains(&all) && (160..200).contains(&last), "three quarters: {all}, {last}");
-        let (all, last) = behind((UNIT_LINES * LINE_SLOTS / 8 * 7) as u32);
+        let (all, last) = overflow_rates((UNIT_LINES * LINE_SLOTS / 8 * 7) as u32);
         assert!((75..92).contains(&all) && (390..450).contains(&last), "seven eighths: {all}, {last}");
     }
 
     #[test]
-    fn a_line_is_a_line_of_the_cache() {
+    fn index_lines_are_aligned_to_cache_lines() {
         let segments = Segments::new();
-        segments.reserve(Place::new(700, 0));
+        segments.reserve(SegmentAddr::new(700, 0));
         for unit in [0, 1, 2, 700] {
-            let at = std::ptr::from_ref(segments.at(Place::new(unit, 0)).line(0)).addr();
+            let at = std::ptr::from_ref(segments.at(SegmentAddr::new(unit, 0)).line(0)).addr();
             assert!(at.is_multiple_of(64), "unit {unit} begins at {at:x}");
         }
     }

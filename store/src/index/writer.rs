@@ -9,10 +9,10 @@ use stoa_protocol::FeatureGroupId;
 use super::segment::{Segment, Segments, UNIT_BYTES, UNIT_ENTRIES_MAX};
 use super::{Directory, Index, first_hash, last_hash, prefix};
 use crate::memory::epoch_cell::EpochCell;
-use crate::memory::garbage::{Dead, Trash};
+use crate::memory::garbage::{Garbage, GarbageQueue};
 use crate::memory::report::{ARC_BYTES, map_bytes, vec_bytes};
-use crate::memory::segment_addr::Place;
-use crate::memory::slot_allocator::Numbers;
+use crate::memory::segment_addr::SegmentAddr;
+use crate::memory::slot_allocator::SlotAllocator;
 use crate::memory::sync::Ordering;
 
 mod compaction;
@@ -50,7 +50,7 @@ const UNITS: &str = "units of an index";
 
 /// The entry of a key. It is valid until the next insertion.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Found {
+pub(crate) struct IndexEntry {
     /// The slot within the segment.
     pub slot: usize,
     /// The key's current row.
@@ -59,7 +59,7 @@ pub(crate) struct Found {
 
 /// The writer's metadata about a segment, indexed by the segment's first unit.
 #[derive(Debug, Clone, Copy, Default)]
-struct Head {
+struct SegmentMeta {
     /// The number of snapshots started before the segment was created. A segment that a snapshot shares is copied on
     /// write.
     generation: u64,
@@ -74,35 +74,35 @@ pub(crate) struct IndexWriter {
     group: FeatureGroupId,
     shared: Arc<Index>,
     directory: Arc<Directory>,
-    heads: Vec<Head>,
+    metas: Vec<SegmentMeta>,
     /// The number of entries at which a one-unit segment is full.
     unit_entries_max: usize,
     /// Allocates units. Those of a retired segment stay allocated until no reader can access them.
-    units: Numbers,
+    units: SlotAllocator,
     segment_count: usize,
     /// The number of units in live segments.
     used_units: usize,
     /// The live segments with more than one unit.
-    large: BTreeSet<Place>,
+    large: BTreeSet<SegmentAddr>,
     /// Freed multi-unit ranges, kept for the next segment of the same size. There are at most as many as large
     /// segments.
-    runs: VecDeque<Place>,
+    free_runs: VecDeque<SegmentAddr>,
     /// The number of segments at each depth.
     depths: Box<[u32; DEPTHS]>,
     /// The total number of entries.
     entries: usize,
     /// Whether entries were removed or segments merged since the last compaction walk began.
-    thinned: bool,
+    may_be_sparse: bool,
 }
 
 impl IndexWriter {
     /// Creates an empty index. `unit_entries_max` is clamped to between 2 and [`UNIT_ENTRIES_MAX`].
     pub fn new(group: FeatureGroupId, unit_entries_max: usize) -> Self {
         let segments = Segments::new();
-        let mut units = Numbers::default();
-        let place = Place::new(units.grow(UNITS), 0);
-        segments.reserve(place);
-        let directory = Arc::new(Directory::new(0, [place].into_iter()));
+        let mut units = SlotAllocator::default();
+        let addr = SegmentAddr::new(units.grow(UNITS), 0);
+        segments.reserve(addr);
+        let directory = Arc::new(Directory::new(0, [addr].into_iter()));
         let shared = Arc::new(Index { segments, directory: EpochCell::new(directory.clone()) });
         let mut depths = Box::new([0; DEPTHS]);
         depths[0] = 1;
@@ -110,16 +110,16 @@ impl IndexWriter {
             group,
             shared,
             directory,
-            heads: vec![Head::default()],
+            metas: vec![SegmentMeta::default()],
             unit_entries_max: unit_entries_max.clamp(2, UNIT_ENTRIES_MAX),
             units,
             segment_count: 1,
             used_units: 1,
             large: BTreeSet::new(),
-            runs: VecDeque::new(),
+            free_runs: VecDeque::new(),
             depths,
             entries: 0,
-            thinned: false,
+            may_be_sparse: false,
         }
     }
 
@@ -127,11 +127,11 @@ impl IndexWriter {
     /// snapshot. While all hashes share a prefix, a split cannot separate them. The segment would double instead of the
     /// directory, and end up with half of all keys. The directory gets room for twice as many keys, so that random
     /// variation does not overfill a segment.
-    pub fn expect(&mut self, keys: u64, trash: &mut Trash) {
+    pub fn presize(&mut self, keys: u64, garbage: &mut GarbageQueue) {
         assert_eq!((self.entries, self.segment_count), (0, 1), "keys are expected before the first has come");
         let depth = (keys * 2).div_ceil(self.unit_entries_max as u64).max(1).next_power_of_two().ilog2();
-        let place = self.place(0);
-        self.replace_directory(Directory::new(depth, std::iter::repeat_n(place, 1 << depth)), trash);
+        let addr = self.addr(0);
+        self.replace_directory(Directory::new(depth, std::iter::repeat_n(addr, 1 << depth)), garbage);
     }
 
     /// The part that readers access.
@@ -141,20 +141,21 @@ impl IndexWriter {
 
     /// Memory in bytes, including free and retired segments.
     pub fn bytes(&self) -> usize {
-        let units = self.shared.segments.bytes(self.heads.len() as u32);
-        let lists = vec_bytes(&self.heads) + self.units.list_bytes() + self.runs.capacity() * size_of::<Place>();
-        let large = map_bytes(self.large.len(), size_of::<Place>());
+        let units = self.shared.segments.bytes(self.metas.len() as u32);
+        let lists =
+            vec_bytes(&self.metas) + self.units.list_bytes() + self.free_runs.capacity() * size_of::<SegmentAddr>();
+        let large = map_bytes(self.large.len(), size_of::<SegmentAddr>());
         units + lists + large + size_of_val(&*self.depths) + self.directory.bytes() + ARC_BYTES + size_of::<Index>()
     }
 
     /// The part of [`Self::bytes`] in free and retired segments.
     pub fn dead_bytes(&self) -> usize {
-        (self.heads.len() - self.used_units) * UNIT_BYTES
+        (self.metas.len() - self.used_units) * UNIT_BYTES
     }
 
     /// Finds the entry of a key. `matches` tells whether a candidate row has that key.
-    pub fn find(&self, hash: u64, is: impl FnMut(u32) -> bool) -> Option<Found> {
-        self.segment(hash).find(hash, is).map(|(slot, row)| Found { slot, row })
+    pub fn find(&self, hash: u64, matches: impl FnMut(u32) -> bool) -> Option<IndexEntry> {
+        self.segment(hash).find(hash, matches).map(|(slot, row)| IndexEntry { slot, row })
     }
 
     /// Prefetches the first index line of a hash.
@@ -170,14 +171,14 @@ impl IndexWriter {
         rehash: impl Rehash,
         generation: u64,
         shared_before: u64,
-        trash: &mut Trash,
+        garbage: &mut GarbageQueue,
     ) {
-        while self.is_full(self.place(hash)) {
-            self.grow(hash, &rehash, generation, trash);
+        while self.is_full(self.addr(hash)) {
+            self.grow(hash, &rehash, generation, garbage);
         }
-        let place = self.own(hash, generation, shared_before, trash);
-        self.shared.segments.at(place).insert(hash, row);
-        self.head_mut(place).used += 1;
+        let addr = self.make_writable(hash, generation, shared_before, garbage);
+        self.shared.segments.at(addr).insert(hash, row);
+        self.meta_mut(addr).used += 1;
         self.entries += 1;
     }
 
@@ -186,126 +187,126 @@ impl IndexWriter {
     pub fn replace(
         &mut self,
         hash: u64,
-        found: Found,
+        found: IndexEntry,
         row: u32,
         generation: u64,
         shared_before: u64,
-        trash: &mut Trash,
+        garbage: &mut GarbageQueue,
     ) {
-        let place = self.own(hash, generation, shared_before, trash);
-        self.shared.segments.at(place).replace(found.slot, row);
+        let addr = self.make_writable(hash, generation, shared_before, garbage);
+        self.shared.segments.at(addr).replace(found.slot, row);
     }
 
     /// Removes entries, which must be sorted by hash, by replacing each affected segment. Entries cannot be removed in
     /// place, because a probe ends at the first empty slot. Snapshots and readers that hold an old segment keep using
     /// it.
-    pub fn remove(&mut self, entries: &[(u64, u32)], rehash: impl Rehash, generation: u64, trash: &mut Trash) {
+    pub fn remove(&mut self, entries: &[(u64, u32)], rehash: impl Rehash, generation: u64, garbage: &mut GarbageQueue) {
         debug_assert!(entries.is_sorted_by_key(|(hash, _)| *hash));
         let mut rest = entries;
         while let Some(&(hash, _)) = rest.first() {
-            let old = self.place(hash);
-            let Head { used, depth, .. } = self.head(old);
+            let old = self.addr(hash);
+            let SegmentMeta { used, depth, .. } = self.meta(old);
             let here = rest.partition_point(|(other, _)| *other <= last_hash(hash, depth));
-            let mut gone: Vec<u32> = rest[..here].iter().map(|(_, row)| *row).collect();
-            gone.sort_unstable();
-            let stays = |row: &u32| gone.binary_search(row).is_err();
-            let kept: Vec<(u64, u32)> = hashed(self.shared.rows(old).filter(stays), &rehash);
-            assert_eq!(kept.len() + gone.len(), used as usize, "every entry that is taken out was there");
+            let mut removed: Vec<u32> = rest[..here].iter().map(|(_, row)| *row).collect();
+            removed.sort_unstable();
+            let is_kept = |row: &u32| removed.binary_search(row).is_err();
+            let kept: Vec<(u64, u32)> = hashed(self.shared.rows(old).filter(is_kept), &rehash);
+            assert_eq!(kept.len() + removed.len(), used as usize, "every entry that is taken out was there");
             let units_log2 = self.units_log2_for(kept.len(), old);
-            let new = self.filled(units_log2, Head { generation, depth, used: 0 }, kept.into_iter());
+            let new = self.build_segment(units_log2, SegmentMeta { generation, depth, used: 0 }, kept.into_iter());
             self.put(hash, new);
-            self.retire(old, trash);
+            self.retire(old, garbage);
             rest = &rest[here..];
         }
         self.entries -= entries.len();
-        self.thinned |= !entries.is_empty();
+        self.may_be_sparse |= !entries.is_empty();
     }
 
     /// Frees a segment that no reader can still access.
-    pub fn free(&mut self, place: Place) {
-        match place.units_log2() {
-            0 => self.units.give_back(place.first()),
-            _ => self.runs.push_back(place),
+    pub fn free(&mut self, addr: SegmentAddr) {
+        match addr.units_log2() {
+            0 => self.units.deallocate(addr.first()),
+            _ => self.free_runs.push_back(addr),
         }
-        self.trim_runs();
+        self.trim_free_runs();
     }
 
     /// Breaks up free multi-unit ranges until there are no more of them than large segments.
-    fn trim_runs(&mut self) {
-        while self.runs.len() > self.large.len() {
+    fn trim_free_runs(&mut self) {
+        while self.free_runs.len() > self.large.len() {
             // The oldest go first, because they come from segments that have grown since.
-            let run = self.runs.pop_front().expect("there are more than none");
-            run.units().for_each(|unit| self.units.give_back(unit));
+            let run = self.free_runs.pop_front().expect("there are more than none");
+            run.units().for_each(|unit| self.units.deallocate(unit));
         }
-        if self.runs.is_empty() {
-            self.runs = VecDeque::new();
+        if self.free_runs.is_empty() {
+            self.free_runs = VecDeque::new();
         }
     }
 
     /// For loom models: overwrites all entries of a segment with a row number that no reader may see.
     #[cfg(all(test, loom))]
-    pub fn spoil(&self, place: Place, row: u32) {
-        (0..self.head(place).used as usize).for_each(|slot| self.shared.segments.at(place).replace(slot, row));
+    pub fn poison(&self, addr: SegmentAddr, row: u32) {
+        (0..self.meta(addr).used as usize).for_each(|slot| self.shared.segments.at(addr).replace(slot, row));
     }
 
     /// All segments in hash order, each once.
-    pub fn places(&self) -> impl Iterator<Item = Place> {
-        self.places_and_entries().map(|(place, _)| place)
+    pub fn addrs(&self) -> impl Iterator<Item = SegmentAddr> {
+        self.addrs_and_entries().map(|(addr, _)| addr)
     }
 
     /// Like [`Self::addrs`], with each segment's first directory entry.
-    fn places_and_entries(&self) -> impl Iterator<Item = (Place, usize)> {
+    fn addrs_and_entries(&self) -> impl Iterator<Item = (SegmentAddr, usize)> {
         let mut at = 0;
         std::iter::from_fn(move || {
-            let place = Place::of_number(self.directory.places.get(at)?.load(Ordering::Relaxed));
+            let addr = SegmentAddr::of_number(self.directory.addrs.get(at)?.load(Ordering::Relaxed));
             let first = at;
-            at += 1 << (self.directory.depth - self.head(place).depth);
-            Some((place, first))
+            at += 1 << (self.directory.depth - self.meta(addr).depth);
+            Some((addr, first))
         })
     }
 
     /// The segments that overlap an inclusive hash range, in hash order, each once.
-    pub fn places_between(&self, first: u64, last: u64) -> impl Iterator<Item = Place> {
+    pub fn addrs_between(&self, first: u64, last: u64) -> impl Iterator<Item = SegmentAddr> {
         let mut next = Some(first).filter(|first| *first <= last);
         std::iter::from_fn(move || {
             let from = next?;
-            let place = self.place(from);
-            let end = last_hash(from, self.depth(place));
+            let addr = self.addr(from);
+            let end = last_hash(from, self.depth(addr));
             next = end.checked_add(1).filter(|next| *next <= last);
-            Some(place)
+            Some(addr)
         })
     }
 
     /// Returns the segment of a hash, and the first hash of the next segment, if any.
-    pub fn place_from(&self, hash: u64) -> (Place, Option<u64>) {
-        let place = self.place(hash);
-        (place, last_hash(hash, self.depth(place)).checked_add(1))
+    pub fn addr_and_next(&self, hash: u64) -> (SegmentAddr, Option<u64>) {
+        let addr = self.addr(hash);
+        (addr, last_hash(hash, self.depth(addr)).checked_add(1))
     }
 
     /// The length in bits of the hash prefix that all keys of a segment share.
-    pub fn depth(&self, place: Place) -> u32 {
-        self.head(place).depth
+    pub fn depth(&self, addr: SegmentAddr) -> u32 {
+        self.meta(addr).depth
     }
 
     /// The rows of all segments.
     pub fn rows(&self) -> impl Iterator<Item = u32> {
-        self.places().flat_map(move |place| self.shared.rows(place))
+        self.addrs().flat_map(move |addr| self.shared.rows(addr))
     }
 
-    fn place(&self, hash: u64) -> Place {
-        self.directory.place(hash)
+    fn addr(&self, hash: u64) -> SegmentAddr {
+        self.directory.addr(hash)
     }
 
     fn segment(&self, hash: u64) -> Segment<'_> {
-        self.shared.segments.at(self.place(hash))
+        self.shared.segments.at(self.addr(hash))
     }
 
-    fn head(&self, place: Place) -> Head {
-        self.heads[place.first() as usize]
+    fn meta(&self, addr: SegmentAddr) -> SegmentMeta {
+        self.metas[addr.first() as usize]
     }
 
-    fn head_mut(&mut self, place: Place) -> &mut Head {
-        &mut self.heads[place.first() as usize]
+    fn meta_mut(&mut self, addr: SegmentAddr) -> &mut SegmentMeta {
+        &mut self.metas[addr.first() as usize]
     }
 
     /// The capacity of a segment with `1 << units_log2` units.
@@ -313,188 +314,199 @@ impl IndexWriter {
         self.unit_entries_max << units_log2
     }
 
-    fn is_full(&self, place: Place) -> bool {
-        self.head(place).used as usize >= self.entries_max(place.units_log2())
+    fn is_full(&self, addr: SegmentAddr) -> bool {
+        self.meta(addr).used as usize >= self.entries_max(addr.units_log2())
     }
 
     /// The smallest segment size that holds `entries` entries and one more, but at most the size of `old`. The
     /// remainder of a large segment may fit in a smaller one.
-    fn units_log2_for(&self, entries: usize, old: Place) -> u32 {
+    fn units_log2_for(&self, entries: usize, old: SegmentAddr) -> u32 {
         let fits = |size: &u32| entries < self.entries_max(*size);
         (0..old.units_log2()).find(fits).unwrap_or(old.units_log2())
     }
 
     /// Allocates an empty segment.
-    fn allocate(&mut self, units_log2: u32, head: Head) -> Place {
+    fn allocate(&mut self, units_log2: u32, meta: SegmentMeta) -> SegmentAddr {
         // Almost all segments have one unit.
         let free = match units_log2 {
             0 => self.units.take(),
-            _ => self.take_run(units_log2).map(Place::first),
+            _ => self.take_free_run(units_log2).map(SegmentAddr::first),
         };
         let first = free.unwrap_or_else(|| self.units.grow_by(1 << units_log2, UNITS).start);
-        let place = Place::new(first, units_log2);
+        let addr = SegmentAddr::new(first, units_log2);
         if free.is_none() {
-            self.shared.segments.reserve(place);
-            self.heads.resize(self.units.end() as usize, Head::default());
+            self.shared.segments.reserve(addr);
+            self.metas.resize(self.units.end() as usize, SegmentMeta::default());
         }
         // Always clear the units: even memory that was released may have kept its content.
-        place.units().for_each(|unit| self.shared.segments.clear(unit));
+        addr.units().for_each(|unit| self.shared.segments.clear(unit));
         if units_log2 > 0 {
-            self.large.insert(place);
-            self.keep_large();
+            self.large.insert(addr);
+            self.pin_large();
         }
-        self.depths[head.depth as usize] += 1;
-        *self.head_mut(place) = head;
-        self.used_units += place.units().len();
-        place
+        self.depths[meta.depth as usize] += 1;
+        *self.meta_mut(addr) = meta;
+        self.used_units += addr.units().len();
+        addr
     }
 
     /// Takes the lowest free multi-unit range of this size.
-    fn take_run(&mut self, units_log2: u32) -> Option<Place> {
-        let fits = self.runs.iter().enumerate().filter(|(_, run)| run.units_log2() == units_log2);
+    fn take_free_run(&mut self, units_log2: u32) -> Option<SegmentAddr> {
+        let fits = self.free_runs.iter().enumerate().filter(|(_, run)| run.units_log2() == units_log2);
         let (at, _) = fits.min_by_key(|(_, run)| **run)?;
-        self.runs.remove(at)
+        self.free_runs.remove(at)
     }
 
     /// Retires a segment that new readers can no longer reach.
-    fn retire(&mut self, place: Place, trash: &mut Trash) {
-        self.depths[self.head(place).depth as usize] -= 1;
-        self.used_units -= place.units().len();
-        if self.large.remove(&place) {
-            self.keep_large();
-            self.trim_runs();
+    fn retire(&mut self, addr: SegmentAddr, garbage: &mut GarbageQueue) {
+        self.depths[self.meta(addr).depth as usize] -= 1;
+        self.used_units -= addr.units().len();
+        if self.large.remove(&addr) {
+            self.pin_large();
+            self.trim_free_runs();
         }
-        trash.push(Dead::Segment(self.group, place));
+        garbage.push(Garbage::Segment(self.group, addr));
     }
 
     /// Compaction does not move large segments, because contiguous units are rarely free. Its boundary must stay above
     /// them.
-    fn keep_large(&mut self) {
-        self.units.keep_below(self.large.last().map_or(0, |place| place.units().end));
+    fn pin_large(&mut self) {
+        self.units.pin_below(self.large.last().map_or(0, |addr| addr.units().end));
     }
 
-    fn filled(&mut self, units_log2: u32, head: Head, entries: impl Iterator<Item = (u64, u32)>) -> Place {
-        let place = self.allocate(units_log2, head);
+    fn build_segment(
+        &mut self,
+        units_log2: u32,
+        meta: SegmentMeta,
+        entries: impl Iterator<Item = (u64, u32)>,
+    ) -> SegmentAddr {
+        let addr = self.allocate(units_log2, meta);
         for (hash, row) in entries {
-            self.shared.segments.at(place).insert(hash, row);
-            self.head_mut(place).used += 1;
+            self.shared.segments.at(addr).insert(hash, row);
+            self.meta_mut(addr).used += 1;
         }
-        place
+        addr
     }
 
     /// Returns the segment of a hash, after copying it if a snapshot shares it.
-    fn own(&mut self, hash: u64, generation: u64, shared_before: u64, trash: &mut Trash) -> Place {
-        let place = self.place(hash);
-        let head = self.head(place);
-        if head.generation >= shared_before || planted!(ChangeHeldSegment) {
-            return place;
+    fn make_writable(
+        &mut self,
+        hash: u64,
+        generation: u64,
+        shared_before: u64,
+        garbage: &mut GarbageQueue,
+    ) -> SegmentAddr {
+        let addr = self.addr(hash);
+        let meta = self.meta(addr);
+        if meta.generation >= shared_before || planted!(ChangeHeldSegment) {
+            return addr;
         }
-        self.copy(hash, generation, trash)
+        self.copy(hash, generation, garbage)
     }
 
     /// Replaces the segment of a hash by a copy.
-    fn copy(&mut self, hash: u64, generation: u64, trash: &mut Trash) -> Place {
-        let place = self.place(hash);
-        let copy = self.allocate(place.units_log2(), Head { generation, ..self.head(place) });
+    fn copy(&mut self, hash: u64, generation: u64, garbage: &mut GarbageQueue) -> SegmentAddr {
+        let addr = self.addr(hash);
+        let copy = self.allocate(addr.units_log2(), SegmentMeta { generation, ..self.meta(addr) });
         let segments = &self.shared.segments;
-        segments.at(copy).copy_from(segments.at(place));
+        segments.at(copy).copy_from(segments.at(addr));
         self.put(hash, copy);
-        self.retire(place, trash);
+        self.retire(addr, garbage);
         copy
     }
 
     /// Makes room for `hash` by splitting its segment. If that needs a larger directory, and either the split would not
     /// separate the keys or the directory is at its limit, the segment doubles instead.
-    fn grow(&mut self, hash: u64, rehash: &impl Rehash, generation: u64, trash: &mut Trash) {
-        let old = self.place(hash);
-        let depth = self.head(old).depth;
+    fn grow(&mut self, hash: u64, rehash: &impl Rehash, generation: u64, garbage: &mut GarbageQueue) {
+        let old = self.addr(hash);
+        let depth = self.meta(old).depth;
         let entries: Vec<(u64, u32)> = hashed(self.shared.rows(old), rehash);
         let half = |at: usize| entries.iter().copied().filter(move |(h, _)| prefix(*h, depth + 1) & 1 == at);
         let counts = [0, 1].map(|at| half(at).count());
         let needs_doubling = depth == self.directory.depth;
-        let may_double = self.directory.places.len() * 2 <= (self.segment_count + 8) * DIRECTORY_SLACK;
+        let may_double = self.directory.addrs.len() * 2 <= (self.segment_count + 8) * DIRECTORY_SLACK;
         if needs_doubling && (counts.contains(&0) || !may_double) {
-            let head = Head { generation, depth, used: 0 };
-            let larger = self.filled(old.units_log2() + 1, head, entries.iter().copied());
+            let meta = SegmentMeta { generation, depth, used: 0 };
+            let larger = self.build_segment(old.units_log2() + 1, meta, entries.iter().copied());
             self.put(hash, larger);
         } else {
             if needs_doubling {
-                self.double(trash);
+                self.double(garbage);
             }
-            let head = Head { generation, depth: depth + 1, used: 0 };
-            let halves = [0, 1].map(|at| self.filled(self.units_log2_for(counts[at], old), head, half(at)));
+            let meta = SegmentMeta { generation, depth: depth + 1, used: 0 };
+            let halves = [0, 1].map(|at| self.build_segment(self.units_log2_for(counts[at], old), meta, half(at)));
             let shift = 63 - depth;
-            for (at, place) in halves.into_iter().enumerate() {
-                self.put(hash & !(1 << shift) | (at as u64) << shift, place);
+            for (at, addr) in halves.into_iter().enumerate() {
+                self.put(hash & !(1 << shift) | (at as u64) << shift, addr);
             }
             self.segment_count += 1;
         }
-        self.retire(old, trash);
+        self.retire(old, garbage);
     }
 
     /// Points all directory entries for the segment's prefix of `hash` at the segment.
-    fn put(&self, hash: u64, place: Place) {
-        let depth = self.head(place).depth;
+    fn put(&self, hash: u64, addr: SegmentAddr) {
+        let depth = self.meta(addr).depth;
         let width = 1 << (self.directory.depth - depth);
         let first = prefix(hash, depth) * width;
-        let entries = &self.directory.places[first..first + width];
+        let entries = &self.directory.addrs[first..first + width];
         // Release: readers that see the address also see the segment's entries.
-        entries.iter().for_each(|entry| entry.store(place.number(), Ordering::Release));
+        entries.iter().for_each(|entry| entry.store(addr.number(), Ordering::Release));
     }
 
-    fn double(&mut self, trash: &mut Trash) {
-        let places = self.directory.places.iter().map(|entry| Place::of_number(entry.load(Ordering::Relaxed)));
-        self.replace_directory(Directory::new(self.directory.depth + 1, places.flat_map(|place| [place; 2])), trash);
+    fn double(&mut self, garbage: &mut GarbageQueue) {
+        let addrs = self.directory.addrs.iter().map(|entry| SegmentAddr::of_number(entry.load(Ordering::Relaxed)));
+        self.replace_directory(Directory::new(self.directory.depth + 1, addrs.flat_map(|addr| [addr; 2])), garbage);
     }
 
-    fn replace_directory(&mut self, new: Directory, trash: &mut Trash) {
+    fn replace_directory(&mut self, new: Directory, garbage: &mut GarbageQueue) {
         let old = std::mem::replace(&mut self.directory, Arc::new(new));
-        self.shared.directory.replace(self.directory.clone(), old.bytes(), trash);
+        self.shared.directory.replace(self.directory.clone(), old.bytes(), garbage);
     }
 
     /// Asserts that every row is found by its hash, and that every unit is live, free or retired exactly once.
     /// `hash_of` returns the hash of a row's key.
-    pub fn check(&self, hash_of: impl Fn(u32) -> u64, trash: &Trash) {
-        assert_eq!(self.directory.places.len(), 1 << self.directory.depth);
-        assert_eq!(self.places().count(), self.segment_count);
-        let used = |place: Place| self.head(place).used as usize;
-        assert_eq!(self.places().map(used).sum::<usize>(), self.entries);
-        for (place, first) in self.places_and_entries() {
-            let Head { depth, .. } = self.head(place);
+    pub fn check(&self, hash_of: impl Fn(u32) -> u64, garbage: &GarbageQueue) {
+        assert_eq!(self.directory.addrs.len(), 1 << self.directory.depth);
+        assert_eq!(self.addrs().count(), self.segment_count);
+        let used = |addr: SegmentAddr| self.meta(addr).used as usize;
+        assert_eq!(self.addrs().map(used).sum::<usize>(), self.entries);
+        for (addr, first) in self.addrs_and_entries() {
+            let SegmentMeta { depth, .. } = self.meta(addr);
             assert!(depth <= self.directory.depth, "the directory tells the segments apart");
             let alike = 1 << (self.directory.depth - depth);
             assert_eq!(first % alike, 0, "a segment begins where its prefix does");
             assert!(
-                (first..first + alike).all(|entry| self.directory.at(entry) == place),
+                (first..first + alike).all(|entry| self.directory.at(entry) == addr),
                 "all that begins with its prefix leads to a segment"
             );
-            assert_eq!(self.shared.rows(place).count(), used(place));
-            assert!(used(place) <= self.entries_max(place.units_log2()));
-            if let Some(smaller) = place.units_log2().checked_sub(1) {
-                assert!(used(place) >= self.entries_max(smaller), "a large segment would not fit half of its units");
+            assert_eq!(self.shared.rows(addr).count(), used(addr));
+            assert!(used(addr) <= self.entries_max(addr.units_log2()));
+            if let Some(smaller) = addr.units_log2().checked_sub(1) {
+                assert!(used(addr) >= self.entries_max(smaller), "a large segment would not fit half of its units");
             }
-            for row in self.shared.rows(place) {
+            for row in self.shared.rows(addr) {
                 let hash = hash_of(row);
-                assert_eq!(self.place(hash), place, "row {row} lies in the segment of its hash");
+                assert_eq!(self.addr(hash), addr, "row {row} lies in the segment of its hash");
                 assert!(
                     self.segment(hash).find(hash, |found| found == row).is_some(),
                     "row {row} is found by its hash"
                 );
             }
         }
-        let waiting = trash.iter().filter_map(|dead| match dead {
-            Dead::Segment(group, place) if *group == self.group => Some(*place),
+        let waiting = garbage.iter().filter_map(|item| match item {
+            Garbage::Segment(group, addr) if *group == self.group => Some(*addr),
             _ => None,
         });
-        assert_eq!(self.places().map(|place| place.units().len()).sum::<usize>(), self.used_units);
-        assert_eq!(self.places().filter(|place| place.units_log2() > 0).collect::<BTreeSet<_>>(), self.large);
-        assert_eq!(self.heads.len(), self.units.end() as usize);
-        assert!(self.runs.len() <= self.large.len() && self.runs.iter().all(|run| run.units_log2() > 0));
+        assert_eq!(self.addrs().map(|addr| addr.units().len()).sum::<usize>(), self.used_units);
+        assert_eq!(self.addrs().filter(|addr| addr.units_log2() > 0).collect::<BTreeSet<_>>(), self.large);
+        assert_eq!(self.metas.len(), self.units.end() as usize);
+        assert!(self.free_runs.len() <= self.large.len() && self.free_runs.iter().all(|run| run.units_log2() > 0));
         let mut depths = [0; DEPTHS];
-        self.places().for_each(|place| depths[self.depth(place) as usize] += 1);
+        self.addrs().for_each(|addr| depths[self.depth(addr) as usize] += 1);
         assert_eq!(*self.depths, depths);
-        let taken = self.places().chain(waiting).chain(self.runs.iter().copied());
-        self.units.check("unit of the index", taken.flat_map(Place::units).collect());
+        let taken = self.addrs().chain(waiting).chain(self.free_runs.iter().copied());
+        self.units.check("unit of the index", taken.flat_map(SegmentAddr::units).collect());
     }
 }
 
@@ -507,23 +519,23 @@ mod tests {
     pub(super) const GROUP: FeatureGroupId = FeatureGroupId(1);
 
     /// Frees the retired segments that no reader holds.
-    pub(super) fn collect(index: &mut IndexWriter, trash: &mut Trash) {
-        trash.collect(|dead| {
-            if let Dead::Segment(group, place) = dead {
+    pub(super) fn collect(index: &mut IndexWriter, garbage: &mut GarbageQueue) {
+        garbage.collect(|item| {
+            if let Garbage::Segment(group, addr) = item {
                 assert_eq!(group, GROUP);
-                index.free(place);
+                index.free(addr);
             }
         });
     }
 
     pub(super) fn fill(rows: u32, hash_of: impl Fn(u32) -> u64 + Copy) -> IndexWriter {
-        let (epochs, mut trash) = Epochs::new();
+        let (epochs, mut garbage) = Epochs::new();
         let mut index = IndexWriter::new(GROUP, UNIT_ENTRIES_MAX);
         for row in 0..rows {
-            index.insert(hash_of(row), row, hash_of, 0, 0, &mut trash);
-            collect(&mut index, &mut trash);
+            index.insert(hash_of(row), row, hash_of, 0, 0, &mut garbage);
+            collect(&mut index, &mut garbage);
         }
-        index.check(hash_of, &trash);
+        index.check(hash_of, &garbage);
         let guard = epochs.pin(0);
         for row in 0..rows {
             let hash = hash_of(row);
@@ -538,7 +550,7 @@ mod tests {
     #[test]
     fn many_keys_are_found_through_splits_and_segments_stay_small() {
         let index = fill(60_000, |row| index_hash(7, &row.to_le_bytes()));
-        assert!(index.places().all(|place| place.units_log2() == 0));
+        assert!(index.addrs().all(|addr| addr.units_log2() == 0));
         assert!(index.bytes() < 60_000 * 13, "{} bytes", index.bytes());
         assert!(index.units.free() <= 1, "what a split takes out of use the next one takes");
     }
@@ -546,26 +558,26 @@ mod tests {
     #[test]
     fn equal_hashes_and_common_prefixes_grow_one_segment_and_no_directory() {
         let index = fill(3_000, |_| 0xdead_beef_dead_beef);
-        assert_eq!((index.directory.places.len(), index.segment_count), (1, 1));
+        assert_eq!((index.directory.addrs.len(), index.segment_count), (1, 1));
         let index = fill(3_000, |row| (0xabcd << 48) | u64::from(row) << 7);
-        assert!(index.directory.places.len() <= 128, "{}", index.directory.places.len());
+        assert!(index.directory.addrs.len() <= 128, "{}", index.directory.addrs.len());
     }
 
     #[test]
-    fn keys_that_come_in_the_order_of_their_hashes_are_spread_as_others_if_they_are_expected() {
+    fn a_presized_index_spreads_keys_that_arrive_in_hash_order() {
         // The second count would almost fill a directory of half the size, and overfill some of its segments by chance.
         for rows in [60_000_u32, 73_700] {
             let mut hashes: Vec<u64> = (0..rows).map(|row| index_hash(7, &row.to_le_bytes())).collect();
             hashes.sort_unstable();
             let hash_of = |row: u32| hashes[row as usize];
-            let (_epochs, mut trash) = Epochs::new();
+            let (_epochs, mut garbage) = Epochs::new();
             let mut index = IndexWriter::new(GROUP, UNIT_ENTRIES_MAX);
-            index.expect(rows.into(), &mut trash);
+            index.presize(rows.into(), &mut garbage);
             for row in 0..rows {
-                index.insert(hash_of(row), row, hash_of, 0, 0, &mut trash);
-                collect(&mut index, &mut trash);
+                index.insert(hash_of(row), row, hash_of, 0, 0, &mut garbage);
+                collect(&mut index, &mut garbage);
             }
-            index.check(hash_of, &trash);
+            index.check(hash_of, &garbage);
             assert!(index.large.is_empty(), "{rows} rows: {:?}", index.large);
             let others = fill(rows, |row| index_hash(7, &row.to_le_bytes())).used_units;
             assert!(index.used_units <= others + others / 8, "{rows} rows: {} units, {others}", index.used_units);
@@ -573,93 +585,93 @@ mod tests {
     }
 
     #[test]
-    fn a_large_segment_that_snapshots_share_again_and_again_takes_no_more_than_two_places() {
+    fn a_large_segment_copied_for_many_snapshots_alternates_between_two_addresses() {
         let same = |_| 0xdead_beef_dead_beef_u64;
-        let (_epochs, mut trash) = Epochs::new();
+        let (_epochs, mut garbage) = Epochs::new();
         let mut index = fill(3_000, same);
         let large = *index.large.last().expect("all have one hash");
         let mut ends = Vec::new();
         for generation in 1..6 {
             let found = index.find(same(0), |row| row == 7).expect("it was put there");
-            index.replace(same(0), found, 7, generation, generation, &mut trash);
-            collect(&mut index, &mut trash);
-            index.check(same, &trash);
+            index.replace(same(0), found, 7, generation, generation, &mut garbage);
+            collect(&mut index, &mut garbage);
+            index.check(same, &garbage);
             ends.push(index.units.end());
         }
         assert!(ends.iter().all(|end| *end == ends[0]), "{ends:?}");
         assert_eq!(index.large.last().unwrap().units_log2(), large.units_log2());
         // Free multi-unit ranges are dropped when no large segment is left.
-        let gone: Vec<(u64, u32)> = (0..3_000).map(|row| (same(row), row)).collect();
-        index.remove(&gone, same, 9, &mut trash);
-        collect(&mut index, &mut trash);
-        index.check(same, &trash);
-        assert!(index.runs.is_empty() && index.large.is_empty());
+        let removed: Vec<(u64, u32)> = (0..3_000).map(|row| (same(row), row)).collect();
+        index.remove(&removed, same, 9, &mut garbage);
+        collect(&mut index, &mut garbage);
+        index.check(same, &garbage);
+        assert!(index.free_runs.is_empty() && index.large.is_empty());
     }
 
     #[test]
-    fn what_is_taken_out_is_gone_and_everything_else_is_found_by_those_who_come_and_those_who_hold_the_old() {
+    fn removal_affects_only_the_removed_entries_and_only_new_readers() {
         let hash_of = |row: u32| index_hash(7, &row.to_le_bytes());
         let same = |_| 0xdead_beef_dead_beef_u64;
         let hashes: [&dyn Fn(u32) -> u64; 2] = [&hash_of, &same];
         for (hash_of, rows) in hashes.into_iter().zip([20_000, 3_000]) {
-            let (epochs, mut trash) = Epochs::new();
+            let (epochs, mut garbage) = Epochs::new();
             let mut index = fill(rows, hash_of);
             let live_bytes = |index: &IndexWriter| index.bytes() - index.dead_bytes();
             let before = live_bytes(&index);
             let reader = epochs.pin(0);
-            let old: Vec<_> = index.places().collect();
-            let mut gone: Vec<(u64, u32)> =
+            let old: Vec<_> = index.addrs().collect();
+            let mut removed: Vec<(u64, u32)> =
                 (0..rows).filter(|row| row % 3 > 0).map(|row| (hash_of(row), row)).collect();
-            gone.sort_unstable();
-            index.remove(&gone, hash_of, 4, &mut trash);
-            collect(&mut index, &mut trash);
-            index.check(hash_of, &trash);
+            removed.sort_unstable();
+            index.remove(&removed, hash_of, 4, &mut garbage);
+            collect(&mut index, &mut garbage);
+            index.check(hash_of, &garbage);
             for row in 0..rows {
                 let found = index.find(hash_of(row), |found| found == row);
                 assert_eq!(found.map(|found| found.row), (row % 3 == 0).then_some(row));
             }
-            assert_eq!(old.iter().map(|place| index.shared.rows(*place).count()).sum::<usize>(), rows as usize);
-            assert!(index.places().all(|place| index.head(place).generation == 4));
-            let units = |places: &[Place]| places.iter().map(|place| place.units().len()).sum::<usize>();
-            let now: Vec<_> = index.places().collect();
+            assert_eq!(old.iter().map(|addr| index.shared.rows(*addr).count()).sum::<usize>(), rows as usize);
+            assert!(index.addrs().all(|addr| index.meta(addr).generation == 4));
+            let units = |addrs: &[SegmentAddr]| addrs.iter().map(|addr| addr.units().len()).sum::<usize>();
+            let now: Vec<_> = index.addrs().collect();
             assert!(units(&now) <= units(&old) && (units(&now) < units(&old) || units(&old) == old.len()));
             assert!(index.dead_bytes() >= units(&old) * UNIT_BYTES && live_bytes(&index) <= before + (64 << 10));
             drop(reader);
-            collect(&mut index, &mut trash);
-            let all = index.heads.len();
-            gone.iter().for_each(|&(hash, row)| index.insert(hash, row, hash_of, 4, 0, &mut trash));
+            collect(&mut index, &mut garbage);
+            let all = index.metas.len();
+            removed.iter().for_each(|&(hash, row)| index.insert(hash, row, hash_of, 4, 0, &mut garbage));
             // One-unit segments reuse the free units. Larger ones double twice.
-            let grown = index.heads.len() - all;
+            let grown = index.metas.len() - all;
             assert!(grown <= if units(&old) == old.len() { 0 } else { 2 * units(&old) }, "{grown} units");
-            index.check(hash_of, &trash);
+            index.check(hash_of, &garbage);
         }
     }
 
     #[test]
-    fn a_range_of_hashes_has_the_segments_that_it_touches_each_once() {
+    fn a_hash_range_yields_each_overlapping_segment_once() {
         let index = fill(20_000, |row| index_hash(7, &row.to_le_bytes()));
-        let all: Vec<_> = index.places().collect();
-        assert!(index.places_between(0, u64::MAX).eq(all.iter().copied()));
+        let all: Vec<_> = index.addrs().collect();
+        assert!(index.addrs_between(0, u64::MAX).eq(all.iter().copied()));
         let (low, high) = (u64::MAX / 3, u64::MAX / 3 * 2);
-        let some: Vec<_> = index.places_between(low, high).collect();
-        assert_eq!((some[0], some[some.len() - 1]), (index.place(low), index.place(high)));
+        let some: Vec<_> = index.addrs_between(low, high).collect();
+        assert_eq!((some[0], some[some.len() - 1]), (index.addr(low), index.addr(high)));
         assert!(some.len() > 3 && some.len() < all.len());
-        assert_eq!(index.places_between(high, low).count(), 0);
+        assert_eq!(index.addrs_between(high, low).count(), 0);
     }
 
     #[test]
-    fn a_walk_from_segment_to_segment_sees_each_row_once_for_the_writer_and_for_readers() {
+    fn a_segment_scan_sees_each_row_once_for_the_writer_and_for_readers() {
         for rows in [10, 20_000] {
             let index = fill(rows, |row| index_hash(7, &row.to_le_bytes()));
-            let (epochs, _trash) = Epochs::new();
+            let (epochs, _garbage) = Epochs::new();
             let guard = epochs.pin(0);
             let view = index.shared().view(&guard);
             let (mut of_writer, mut of_reader, mut from) = (Vec::new(), Vec::new(), Some(0));
             while let Some(hash) = from {
-                let (place, next) = index.place_from(hash);
+                let (addr, next) = index.addr_and_next(hash);
                 let (segment, end) = view.segment_with_end(hash);
                 assert_eq!(end.checked_add(1), next);
-                of_writer.extend(index.shared().entries(place).map(|(_, row)| row));
+                of_writer.extend(index.shared().entries(addr).map(|(_, row)| row));
                 of_reader.extend(segment.rows());
                 from = next;
             }
@@ -670,24 +682,24 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_of_a_snapshot_is_copied_before_it_changes_and_is_used_again_after_it() {
-        let (_epochs, mut trash) = Epochs::new();
+    fn a_snapshots_segment_is_copied_on_write_and_reused_afterwards() {
+        let (_epochs, mut garbage) = Epochs::new();
         let mut index = fill(10, u64::from);
-        let old: Vec<_> = index.places().collect();
+        let old: Vec<_> = index.addrs().collect();
         let found = index.find(3, |row| row == 3).unwrap();
-        index.replace(3, found, 77, 1, 1, &mut trash);
+        index.replace(3, found, 77, 1, 1, &mut garbage);
         assert!(index.find(3, |row| row == 77).is_some());
         let rows = |index: &IndexWriter| index.shared.rows(old[0]).collect::<Vec<_>>();
         assert!(rows(&index).contains(&3) && !rows(&index).contains(&77));
-        let (before, now) = (index.heads.len(), index.find(4, |row| row == 4).unwrap());
-        index.replace(4, now, 78, 1, 1, &mut trash);
-        assert_eq!(index.heads.len(), before, "the second change finds its own copy");
-        index.check(|row| if row > 70 { u64::from(row) - 74 } else { u64::from(row) }, &trash);
-        collect(&mut index, &mut trash);
+        let (before, now) = (index.metas.len(), index.find(4, |row| row == 4).unwrap());
+        index.replace(4, now, 78, 1, 1, &mut garbage);
+        assert_eq!(index.metas.len(), before, "the second change finds its own copy");
+        index.check(|row| if row > 70 { u64::from(row) - 74 } else { u64::from(row) }, &garbage);
+        collect(&mut index, &mut garbage);
         let found = index.find(5, |row| row == 5).unwrap();
-        index.replace(5, found, 79, 2, 2, &mut trash);
-        assert_eq!(index.heads.len(), before, "the copy for the next snapshot lies where the first segment lay");
+        index.replace(5, found, 79, 2, 2, &mut garbage);
+        assert_eq!(index.metas.len(), before, "the copy for the next snapshot lies where the first segment lay");
         assert!(!rows(&index).contains(&3) && rows(&index).contains(&79));
-        index.check(|row| if row > 70 { u64::from(row) - 74 } else { u64::from(row) }, &trash);
+        index.check(|row| if row > 70 { u64::from(row) - 74 } else { u64::from(row) }, &garbage);
     }
 }

@@ -2,7 +2,7 @@
 
 use stoa_protocol::{BatchColumn, ColumnValues, FeatureType, RowBatch};
 
-use super::plan::{FeaturePlace, LanePlan};
+use super::plan::{FeatureLocation, LayoutPlan};
 use super::row::RowBuffer;
 use crate::memory::prefetch::{prefetch, prefetch_all};
 
@@ -16,7 +16,7 @@ const AHEAD: usize = 2 * LINE_ROWS;
 /// order, which can differ.
 pub(crate) struct BatchColumns<'a> {
     /// Runs of adjacent 4-byte features that have no nulls in this batch.
-    fours: Vec<Run<'a>>,
+    fixed4: Vec<Run<'a>>,
     /// The validity bits of those features, as a byte offset in the row and a mask.
     present: Vec<(usize, u8)>,
     /// All other columns.
@@ -33,7 +33,7 @@ struct Run<'a> {
 
 pub(crate) struct Column<'a> {
     pub feature: usize,
-    pub place: FeaturePlace,
+    pub loc: FeatureLocation,
     /// Its type in the batch's schema.
     pub ty: FeatureType,
     pub values: ColumnValues<'a>,
@@ -41,35 +41,35 @@ pub(crate) struct Column<'a> {
 
 impl<'a> BatchColumns<'a> {
     /// The batch must match the feature group that `plan` was made for.
-    pub fn new(plan: &LanePlan, batch: &'a RowBatch) -> Self {
-        let mut all = Self { fours: Vec::new(), present: Vec::new(), rest: Vec::new() };
-        for column in one_by_one(plan, batch) {
-            match column.fours(batch.rows()) {
-                Some(values) => all.push_fours(plan, &column.place, values),
+    pub fn new(plan: &LayoutPlan, batch: &'a RowBatch) -> Self {
+        let mut all = Self { fixed4: Vec::new(), present: Vec::new(), rest: Vec::new() };
+        for column in individual_columns(plan, batch) {
+            match column.fixed4(batch.rows()) {
+                Some(values) => all.push_fixed4(plan, &column.loc, values),
                 _ => all.rest.push(column),
             }
         }
         all
     }
 
-    fn push_fours(&mut self, plan: &LanePlan, place: &FeaturePlace, values: &'a [[u8; 4]]) {
+    fn push_fixed4(&mut self, plan: &LayoutPlan, loc: &FeatureLocation, values: &'a [[u8; 4]]) {
         prefetch_all(&values[..values.len().min(AHEAD + LINE_ROWS)]);
-        let at = plan.starts[place.lane] + place.offset;
-        match self.fours.last_mut() {
+        let at = plan.starts[loc.column_group] + loc.offset;
+        match self.fixed4.last_mut() {
             Some(run) if run.at + run.columns.len() * 4 == at => run.columns.push(values),
-            _ => self.fours.push(Run { at, columns: vec![values] }),
+            _ => self.fixed4.push(Run { at, columns: vec![values] }),
         }
-        let validity_at = plan.starts[place.validity_lane] + place.validity_byte;
+        let validity_at = plan.starts[loc.validity_group] + loc.validity_byte;
         match self.present.last_mut() {
-            Some((byte, mask)) if *byte == validity_at => *mask |= place.validity_mask,
-            _ => self.present.push((validity_at, place.validity_mask)),
+            Some((byte, mask)) if *byte == validity_at => *mask |= loc.validity_mask,
+            _ => self.present.push((validity_at, loc.validity_mask)),
         }
     }
 
     /// Copies one row's values of the dense 4-byte columns into `version`.
     #[inline]
-    pub fn set_fours(&self, row: usize, version: &mut RowBuffer) {
-        for Run { at, columns } in &self.fours {
+    pub fn set_fixed4(&self, row: usize, version: &mut RowBuffer) {
+        for Run { at, columns } in &self.fixed4 {
             // The columns are prefetched in rotation, so that each is prefetched once per cache line.
             let in_turn = columns.iter().skip(row % LINE_ROWS).step_by(LINE_ROWS);
             in_turn.filter_map(|column| column.get(row + AHEAD)).for_each(prefetch);
@@ -83,25 +83,25 @@ impl<'a> BatchColumns<'a> {
 }
 
 /// Lists the same columns as [`BatchColumns`], in the same order, without combining them into runs.
-pub(crate) fn one_by_one<'a>(plan: &LanePlan, batch: &'a RowBatch) -> Vec<Column<'a>> {
+pub(crate) fn individual_columns<'a>(plan: &LayoutPlan, batch: &'a RowBatch) -> Vec<Column<'a>> {
     let column = |(at, column): (usize, &BatchColumn)| {
         let feature = usize::from(column.feature);
-        Column { feature, place: plan.features[feature], ty: column.ty, values: batch.column(at) }
+        Column { feature, loc: plan.features[feature], ty: column.ty, values: batch.column(at) }
     };
     let mut columns: Vec<Column<'a>> = batch.columns().iter().enumerate().map(column).collect();
-    columns.retain(|column| !column.place.dropped && column.feature < plan.writable);
-    columns.sort_by_key(|column| (column.place.lane, column.place.offset));
+    columns.retain(|column| !column.loc.dropped && column.feature < plan.writable);
+    columns.sort_by_key(|column| (column.loc.column_group, column.loc.offset));
     columns
 }
 
 impl<'a> Column<'a> {
     /// Returns the values if they are 4 bytes wide, have no nulls and need no conversion.
-    fn fours(&self, rows: usize) -> Option<&'a [[u8; 4]]> {
-        let place = &self.place;
-        let as_they_are = !place.variable && place.storage.is_none() && place.is_plain() && self.ty == place.ty;
-        let values = (as_they_are && place.width == 4).then(|| self.values.all_fixed(rows)).flatten()?;
-        let (fours, rest) = values.as_chunks::<4>();
-        (rest.is_empty() && fours.len() == rows).then_some(fours)
+    fn fixed4(&self, rows: usize) -> Option<&'a [[u8; 4]]> {
+        let loc = &self.loc;
+        let is_unconverted = !loc.variable && loc.storage.is_none() && loc.is_plain() && self.ty == loc.ty;
+        let values = (is_unconverted && loc.width == 4).then(|| self.values.all_fixed(rows)).flatten()?;
+        let (fixed4, rest) = values.as_chunks::<4>();
+        (rest.is_empty() && fixed4.len() == rows).then_some(fixed4)
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use stoa_protocol::{FeatureGroup, KeyType, RowBatchBuilder, Value};
 
     use super::*;
-    use crate::layout::plan::LANE_BYTES_MAX;
+    use crate::layout::plan::COLUMN_GROUP_BYTES_MAX;
 
     /// Lays out six features in `order`, all but the fourth 4 bytes wide. Checks the copied values and returns the
     /// number of runs.
@@ -118,7 +118,7 @@ mod tests {
         use FeatureType::*;
         let features = [("a", Float32), ("b", Int32), ("c", Float32), ("d", Int64), ("e", Float32), ("f", Date)];
         let group = FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features);
-        let plan = LanePlan::new(&group, LANE_BYTES_MAX, order);
+        let plan = LayoutPlan::new(&group, COLUMN_GROUP_BYTES_MAX, order);
         let mut batch = RowBatchBuilder::new(&group, &[0, 1, 2, 3, 4, 5]);
         let key = [0; 8];
         let values = [
@@ -134,20 +134,20 @@ mod tests {
         let columns = BatchColumns::new(&plan, &batch);
         let mut version = RowBuffer::default();
         version.clear(&plan);
-        columns.set_fours(0, &mut version);
-        for (place, value) in plan.features.iter().zip(&values) {
+        columns.set_fixed4(0, &mut version);
+        for (loc, value) in plan.features.iter().zip(&values) {
             let mut bytes = Vec::new();
-            value.encode(place.ty, &mut bytes).unwrap();
-            let is_set = place.width == 4;
-            assert_eq!(version.is_present(&plan, place), is_set);
-            assert_eq!(version.value(&plan, place) == bytes, is_set, "{order:?}: {place:?}");
+            value.encode(loc.ty, &mut bytes).unwrap();
+            let is_set = loc.width == 4;
+            assert_eq!(version.is_present(&plan, loc), is_set);
+            assert_eq!(version.value(&plan, loc) == bytes, is_set, "{order:?}: {loc:?}");
         }
         assert_eq!(columns.rest.iter().map(|column| column.feature).collect::<Vec<_>>(), [3]);
-        columns.fours.len()
+        columns.fixed4.len()
     }
 
     #[test]
-    fn a_run_is_of_features_that_are_neighbours_in_their_lane_whatever_the_order_of_the_batch() {
+    fn runs_follow_storage_order_rather_than_batch_order() {
         assert_eq!(runs(&[0, 1, 2, 3, 4, 5]), 2);
         assert_eq!(runs(&[5, 4, 2, 1, 0, 3]), 1);
         assert_eq!(runs(&[4, 0, 3, 2, 5, 1]), 2);

@@ -9,9 +9,9 @@ use stoa_protocol::FeatureGroupId;
 /// order is local to a replica and affects no query result, digest or snapshot, so two replicas of a partition may
 /// differ.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct LaneOrders(BTreeMap<FeatureGroupId, Vec<u16>>);
+pub struct ColumnOrders(BTreeMap<FeatureGroupId, Vec<u16>>);
 
-impl LaneOrders {
+impl ColumnOrders {
     /// Derives the orders from views. Each item lists the feature numbers that one view reads from one feature group.
     /// The order of the views, and of the features within a view, does not matter.
     ///
@@ -84,14 +84,14 @@ mod tests {
     const GROUP: FeatureGroupId = FeatureGroupId(1);
 
     fn ordered(views: &[&[u16]], features: usize) -> Vec<usize> {
-        LaneOrders::by_views(views.iter().map(|view| (GROUP, view.to_vec()))).of(GROUP, features)
+        ColumnOrders::by_views(views.iter().map(|view| (GROUP, view.to_vec()))).of(GROUP, features)
     }
 
     #[test]
     fn without_views_the_order_is_that_of_the_schema() {
         assert_eq!(ordered(&[], 5), [0, 1, 2, 3, 4]);
         assert_eq!(ordered(&[&[]], 3), [0, 1, 2], "a view that reads nothing of the group");
-        let other = LaneOrders::by_views([(FeatureGroupId(2), vec![4, 3])]);
+        let other = ColumnOrders::by_views([(FeatureGroupId(2), vec![4, 3])]);
         assert_eq!(other.of(GROUP, 5), [0, 1, 2, 3, 4], "a view of another group");
     }
 
@@ -101,17 +101,17 @@ mod tests {
     }
 
     #[test]
-    fn what_a_narrow_view_reads_of_a_wide_one_is_not_there_twice() {
+    fn features_shared_by_views_are_placed_once() {
         assert_eq!(ordered(&[&[0, 1, 2, 3, 4, 5], &[5, 3], &[9, 3]], 10), [3, 5, 9, 0, 1, 2, 4, 6, 7, 8]);
     }
 
     #[test]
-    fn of_equally_narrow_views_the_one_that_is_there_more_often_comes_first() {
+    fn ties_between_views_go_to_the_more_common_feature_set() {
         assert_eq!(ordered(&[&[0, 1], &[2, 3], &[3, 2]], 4), [2, 3, 0, 1]);
     }
 
     #[test]
-    fn of_one_view_what_others_read_too_comes_first_and_what_the_same_views_read_side_by_side() {
+    fn within_a_view_popular_features_come_first_and_are_grouped_by_readers() {
         let wide = [0, 1, 2, 3, 4, 5, 6, 7];
         let (one, other) = ([1, 3, 5, 7, 8, 9, 10, 11], [0, 3, 4, 7, 12, 13, 14, 15]);
         // All views read 3 and 7. Two read 1 and 5, another two read 0 and 4, and only the first reads 2 and 6.
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_partition_has_not_learnt_is_left_out() {
+    fn features_missing_from_the_schema_are_left_out() {
         assert_eq!(ordered(&[&[9, 2], &[7, 8]], 4), [2, 0, 1, 3]);
     }
 
@@ -130,12 +130,12 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
         #[test]
-        fn an_order_has_each_feature_once_and_tells_nothing_of_the_order_of_the_views(
+        fn an_order_is_a_permutation_and_is_independent_of_view_order(
             views in any_views(),
             features in 0..32_usize,
         ) {
             let of = |views: &[Vec<u16>]| {
-                LaneOrders::by_views(views.iter().map(|view| (GROUP, view.clone()))).of(GROUP, features)
+                ColumnOrders::by_views(views.iter().map(|view| (GROUP, view.clone()))).of(GROUP, features)
             };
             let order = of(&views);
             let mut sorted = order.clone();
@@ -147,7 +147,7 @@ mod tests {
 
         #[test]
         fn features_that_the_same_views_read_are_neighbours(views in any_views()) {
-            let order = LaneOrders::by_views(views.iter().map(|view| (GROUP, view.clone()))).of(GROUP, 24);
+            let order = ColumnOrders::by_views(views.iter().map(|view| (GROUP, view.clone()))).of(GROUP, 24);
             let readers = |feature: usize| -> Vec<bool> {
                 views.iter().map(|view| view.contains(&(feature as u16))).collect()
             };

@@ -7,7 +7,7 @@ use stoa_protocol::limits::SET_PARTITIONS_MAX;
 use stoa_protocol::{FeatureGroup, FeatureGroupId, KeyType, Wire};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::plan::{Form, LanePlan};
+use super::plan::{LayoutPlan, ValueForm};
 use super::row::RowBuffer;
 use crate::memory::arena::{Arena, ArenaRef};
 
@@ -68,36 +68,36 @@ pub(crate) fn range_of(types: &[KeyType], partition_by: u16, key: &[u8]) -> usiz
 pub(crate) struct Scratch {
     /// The buffer for the general case. It is overwritten for each row.
     pub any: Vec<u8>,
-    fours: Fours,
+    fixed4: Fixed4Buffer,
 }
 
 impl Scratch {
     pub fn bytes(&self) -> usize {
-        self.any.capacity() + self.fours.bytes.capacity()
+        self.any.capacity() + self.fixed4.bytes.capacity()
     }
 }
 
 /// The hash input of a row whose values are all present and 4 bytes wide. The feature numbers and lengths are reused
 /// from one row to the next.
 #[derive(Default)]
-struct Fours {
+struct Fixed4Buffer {
     bytes: Vec<u8>,
     /// The offset of the values, which leaves room for the longest head so far.
     values_at: usize,
     features: usize,
 }
 
-impl Fours {
+impl Fixed4Buffer {
     /// Writes `head`, followed by the feature number, length and bytes of each value, so that they end at the end of
     /// the buffer. Returns the offset of the head.
     fn put<'a>(&mut self, head: &[u8], spans: impl Iterator<Item = &'a [[u8; 4]]>, features: usize) -> usize {
-        let is_laid = head.len() <= self.values_at && features == self.features;
+        let is_laid_out = head.len() <= self.values_at && features == self.features;
         (self.values_at, self.features) = (self.values_at.max(head.len()), features);
         self.bytes.resize(self.values_at + 10 * features, 0);
         let start = self.values_at - head.len();
         self.bytes[start..self.values_at].copy_from_slice(head);
         let (pieces, mut first) = (self.bytes[self.values_at..].as_chunks_mut::<10>().0, 0);
-        if !is_laid {
+        if !is_laid_out {
             pieces.iter_mut().enumerate().for_each(|(at, piece)| piece[..6].copy_from_slice(&value_head(at, 4)));
         }
         for values in spans {
@@ -115,17 +115,17 @@ pub(crate) fn row_digest(
     group: FeatureGroupId,
     key: &[u8],
     row: &RowBuffer,
-    plan: &LanePlan,
+    plan: &LayoutPlan,
     arena: &Arena,
-    Scratch { any, fours }: &mut Scratch,
+    Scratch { any, fixed4 }: &mut Scratch,
 ) -> u128 {
     let tombstone = row.tombstone(plan);
     put_head(group, key, (row.event_time(), row.sequence()), tombstone, any);
     if tombstone.is_some() {
         return xxh3_128(any);
     }
-    let (start, hashed) = match plan.full.as_ref().and_then(|full| full.fours(row)) {
-        Some(spans) => (fours.put(any, spans, plan.features.len()), &mut fours.bytes),
+    let (start, hashed) = match plan.full.as_ref().and_then(|full| full.fixed4(row)) {
+        Some(spans) => (fixed4.put(any, spans, plan.features.len()), &mut fixed4.bytes),
         None => {
             put_values(row, plan, arena, any);
             (0, any)
@@ -139,24 +139,28 @@ pub(crate) fn row_digest(
 }
 
 /// Appends the present values of a row, and its explicit nulls.
-fn put_values(row: &RowBuffer, plan: &LanePlan, arena: &Arena, scratch: &mut Vec<u8>) {
+fn put_values(row: &RowBuffer, plan: &LayoutPlan, arena: &Arena, scratch: &mut Vec<u8>) {
     for step in &plan.digest_steps {
         let feature = usize::from(step.feature);
         let is_present = row.bytes[step.validity_at as usize] & step.validity_mask != 0;
         let value = &row.bytes[step.at as usize..];
         match step.form {
-            Form::Four if is_present => put_four(feature, value.first_chunk().expect("it has four bytes"), scratch),
-            Form::Eight if is_present => put_eight(feature, value.first_chunk().expect("it has eight bytes"), scratch),
-            Form::Fixed if is_present => put_value(feature, row.value(plan, &plan.features[feature]), scratch),
-            Form::Variable if is_present => {
+            ValueForm::Four if is_present => {
+                put_four(feature, value.first_chunk().expect("it has four bytes"), scratch)
+            }
+            ValueForm::Eight if is_present => {
+                put_eight(feature, value.first_chunk().expect("it has eight bytes"), scratch)
+            }
+            ValueForm::Fixed if is_present => put_value(feature, row.value(plan, &plan.features[feature]), scratch),
+            ValueForm::Variable if is_present => {
                 let reference =
                     ArenaRef(u64::from_le_bytes(*value.first_chunk().expect("a reference has eight bytes")));
                 scratch.extend_from_slice(&value_head(feature, reference.len()));
                 arena.read(reference, scratch);
             }
             // A variable-width feature may have a default, which an explicit null overrides.
-            Form::Changed | Form::Variable if !plan.features[feature].is_plain() => {
-                put_changed(feature, row, plan, scratch);
+            ValueForm::Evolved | ValueForm::Variable if !plan.features[feature].is_plain() => {
+                put_evolved(feature, row, plan, scratch);
             }
             _ => {}
         }
@@ -189,7 +193,7 @@ const WRITTEN_NULL: usize = u32::MAX as usize;
 /// feature's past types that can hold it. The digest therefore depends neither on schema changes nor on where a replica
 /// stores the value.
 #[cold]
-fn put_changed(feature: usize, row: &RowBuffer, plan: &LanePlan, scratch: &mut Vec<u8>) {
+fn put_evolved(feature: usize, row: &RowBuffer, plan: &LayoutPlan, scratch: &mut Vec<u8>) {
     match row.narrowest(plan, feature) {
         Some(value) => put_value(feature, &value, scratch),
         None if row.is_null(plan, &plan.features[feature]) => put_null(feature, scratch),
@@ -271,16 +275,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_one_row_of_fours_shows_in_the_next() {
-        let mut fours = Fours::default();
+    fn the_fixed4_buffer_leaks_nothing_into_the_next_row() {
+        let mut fixed4 = Fixed4Buffer::default();
         let shapes = [(33, 3), (33, 3), (35, 3), (43, 2), (34, 2), (34, 5), (34, 5), (34, 0), (34, 5)];
         for (row, (head, features)) in (1..).zip(shapes) {
             let values: Vec<[u8; 4]> = (0..features).map(|at| [row, at, 0xee, 0xff]).collect();
             let mut wanted = vec![row; head];
             values.iter().enumerate().for_each(|(at, value)| put_value(at, value, &mut wanted));
-            let start = fours.put(&wanted[..head], values.chunks(2), values.len());
-            assert_eq!(fours.bytes[start..], wanted, "row {row}");
-            put_times(&[0xdd; 30], &mut fours.bytes);
+            let start = fixed4.put(&wanted[..head], values.chunks(2), values.len());
+            assert_eq!(fixed4.bytes[start..], wanted, "row {row}");
+            put_times(&[0xdd; 30], &mut fixed4.bytes);
         }
     }
 }

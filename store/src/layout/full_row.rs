@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::plan::LanePlan;
+use super::plan::LayoutPlan;
 use super::row::RowBuffer;
 use crate::memory::report::vec_bytes;
 
@@ -23,10 +23,10 @@ pub(crate) struct FullRow {
 
 impl FullRow {
     /// Returns `None` if any feature has a variable width, was widened or has a default.
-    pub fn of(plan: &LanePlan) -> Option<Self> {
+    pub fn of(plan: &LayoutPlan) -> Option<Self> {
         let mut full = Self { validity: vec![0; plan.features.len().div_ceil(8)], ..Self::default() };
-        for (feature, (place, step)) in plan.features.iter().zip(&plan.digest_steps).enumerate() {
-            if place.variable || !place.is_plain() {
+        for (feature, (loc, step)) in plan.features.iter().zip(&plan.digest_steps).enumerate() {
+            if loc.variable || !loc.is_plain() {
                 return None;
             }
             match full.present.iter_mut().rfind(|(at, _)| *at == step.validity_at) {
@@ -34,10 +34,10 @@ impl FullRow {
                 None => full.present.push((step.validity_at, step.validity_mask)),
             }
             let start = full.spans.pop_if(|last| last.end == step.at).map_or(step.at, |last| last.start);
-            full.spans.push(start..step.at + place.width as u32);
+            full.spans.push(start..step.at + loc.width as u32);
             full.validity[feature / 8] |= 1 << (feature % 8);
-            full.value_bytes += place.width;
-            full.is_mixed |= place.width != 4;
+            full.value_bytes += loc.width;
+            full.is_mixed |= loc.width != 4;
         }
         Some(full)
     }
@@ -49,7 +49,7 @@ impl FullRow {
 
     /// Returns the runs of adjacent values, if the row is full and every value is 4 bytes wide.
     #[inline]
-    pub fn fours<'a>(&self, row: &'a RowBuffer) -> Option<impl Iterator<Item = &'a [[u8; 4]]>> {
+    pub fn fixed4<'a>(&self, row: &'a RowBuffer) -> Option<impl Iterator<Item = &'a [[u8; 4]]>> {
         let values = |span: &Range<u32>| row.bytes[span.start as usize..span.end as usize].as_chunks().0;
         (!self.is_mixed && self.is(row)).then(|| self.spans.iter().map(values))
     }

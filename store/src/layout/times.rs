@@ -26,7 +26,7 @@ use stoa_protocol::{FeatureGroup, Wire};
 use crate::memory::report::vec_bytes;
 
 /// Orders the events of a key: the event time, then the source's sequence.
-pub(crate) type Stamp = (i64, u64);
+pub(crate) type EventStamp = (i64, u64);
 
 /// The size of the longest encoding, in which every feature has a different event.
 const TIMES_BYTES_MAX: usize = 2 + GROUP_FEATURES_MAX * (size_of::<i64>() + size_of::<u64>() + 2);
@@ -38,9 +38,9 @@ const _: () = {
 
 /// A bitmap of feature numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Features(Vec<u64>);
+pub(crate) struct FeatureSet(Vec<u64>);
 
-impl Features {
+impl FeatureSet {
     /// The features in `0..all` that `has` accepts.
     pub fn of(all: usize, has: impl Fn(usize) -> bool) -> Self {
         let mut features = Self(vec![0; all.div_ceil(64)]);
@@ -125,25 +125,25 @@ impl Features {
 /// The meaning of a row that stores no per-value times: its newest event set the first `known` features, and the rest
 /// were never written.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Whole {
+pub(crate) struct ImplicitTimes {
     /// The writable features that have not been dropped.
-    pub live: Features,
+    pub live: FeatureSet,
     /// In such rows, the features from this number on were never written.
     pub known: u16,
     /// The live features from `known` on.
-    unknown: Features,
+    unknown: FeatureSet,
 }
 
-impl Whole {
+impl ImplicitTimes {
     pub fn new(group: &FeatureGroup, known: u16) -> Self {
         let writable = writable_count(&group.features);
-        let live = Features::of(group.features.len(), |at| at < writable && !group.features[at].dropped);
-        let unknown = Features::from_on(known.into(), live.0.len()).and(&live);
+        let live = FeatureSet::of(group.features.len(), |at| at < writable && !group.features[at].dropped);
+        let unknown = FeatureSet::from_on(known.into(), live.0.len()).and(&live);
         Self { live, known, unknown }
     }
 
     /// Whether such rows were written with all live features.
-    pub fn know_all(&self) -> bool {
+    pub fn covers_all_features(&self) -> bool {
         self.unknown.is_empty()
     }
 
@@ -158,35 +158,35 @@ impl Whole {
 
 /// The decoded per-value event times of a row. Features that are not listed were set by the row's newest event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Times {
+pub(crate) struct ValueTimes {
     /// The features that each older event set. The key `None` holds those that were never written.
-    older: BTreeMap<Option<Stamp>, Features>,
+    older: BTreeMap<Option<EventStamp>, FeatureSet>,
 }
 
-impl Times {
+impl ValueTimes {
     /// The times of a row whose newest event set all features.
     pub fn of_one_event() -> Self {
         Self { older: BTreeMap::new() }
     }
 
     /// The times of a row in which no feature was ever written.
-    pub fn unwritten(whole: &Whole) -> Self {
-        Self { older: BTreeMap::from([(None, whole.live.clone())]) }
+    pub fn unwritten(implicit: &ImplicitTimes) -> Self {
+        Self { older: BTreeMap::from([(None, implicit.live.clone())]) }
     }
 
     /// Decodes a row's times, which must be valid. Empty bytes mean the implicit times.
-    pub fn read(bytes: &[u8], whole: &Whole) -> Self {
-        let words = whole.words();
+    pub fn read(bytes: &[u8], implicit: &ImplicitTimes) -> Self {
+        let words = implicit.words();
         let mut older = BTreeMap::new();
-        let mut never = whole.unknown.clone();
+        let mut never = implicit.unknown.clone();
         if !bytes.is_empty() {
             let visit = |stamp, run: RangeInclusive<u16>| {
-                let features: &mut Features = older.entry(stamp).or_insert_with(|| Features::none(words));
+                let features: &mut FeatureSet = older.entry(stamp).or_insert_with(|| FeatureSet::none(words));
                 run.for_each(|feature| features.insert(feature.into()));
             };
             let known = visit_times(bytes, words * 64, visit).expect("it was checked, or made here");
-            let before = older.remove(&None).unwrap_or_else(|| Features::none(words));
-            never = Features::from_on(known.into(), words).or(&before).and(&whole.live);
+            let before = older.remove(&None).unwrap_or_else(|| FeatureSet::none(words));
+            never = FeatureSet::from_on(known.into(), words).or(&before).and(&implicit.live);
         }
         if !never.is_empty() {
             older.insert(None, never);
@@ -195,38 +195,44 @@ impl Times {
     }
 
     /// The subset of `features` that a late event may set, because no newer event has set them.
-    pub fn open_to(&self, features: &Features, event: Stamp) -> Features {
+    pub fn writable_by(&self, features: &FeatureSet, event: EventStamp) -> FeatureSet {
         let of_older = self.older.range(..=Some(event)).map(|(_, of)| of);
-        of_older.fold(Features::none(features.0.len()), |sum, of| sum.or(of)).and(features)
+        of_older.fold(FeatureSet::none(features.0.len()), |sum, of| sum.or(of)).and(features)
     }
 
     /// Records that `event` has set these features. `head` is the row's newest event before this one.
-    pub fn give(&mut self, features: &Features, event: Stamp, head: Option<Stamp>, whole: &Whole) {
+    pub fn record(
+        &mut self,
+        features: &FeatureSet,
+        event: EventStamp,
+        head: Option<EventStamp>,
+        implicit: &ImplicitTimes,
+    ) {
         if let Some(head) = head.filter(|head| event > *head) {
-            let of_head = self.older.values().fold(whole.live.clone(), |left, of| left.without(of));
+            let of_head = self.older.values().fold(implicit.live.clone(), |left, of| left.without(of));
             self.older.insert(Some(head), of_head);
         }
-        let given = |of: &mut Features| *of = std::mem::take(of).without(features);
-        self.older.values_mut().for_each(given);
+        let remove_written = |of: &mut FeatureSet| *of = std::mem::take(of).without(features);
+        self.older.values_mut().for_each(remove_written);
         if head.is_some_and(|head| event < head) {
-            let of_event = self.older.remove(&Some(event)).unwrap_or_else(|| Features::none(whole.words()));
+            let of_event = self.older.remove(&Some(event)).unwrap_or_else(|| FeatureSet::none(implicit.words()));
             self.older.insert(Some(event), of_event.or(features));
         }
     }
 
     /// Encodes the times into `out`. The result is empty if they equal the implicit times.
-    pub fn write(&self, whole: &Whole, out: &mut Vec<u8>) {
+    pub fn write(&self, implicit: &ImplicitTimes, out: &mut Vec<u8>) {
         out.clear();
-        let live = |of: &Features| of.clone().and(&whole.live);
-        let never = self.older.get(&None).map_or_else(|| Features::none(whole.words()), live);
+        let live = |of: &FeatureSet| of.clone().and(&implicit.live);
+        let never = self.older.get(&None).map_or_else(|| FeatureSet::none(implicit.words()), live);
         let older: Vec<_> = self.older.iter().filter_map(|(stamp, of)| Some(((*stamp)?, live(of)))).collect();
         let older: Vec<_> = older.into_iter().filter(|(_, of)| !of.is_empty()).collect();
-        if older.is_empty() && never == whole.unknown {
+        if older.is_empty() && never == implicit.unknown {
             return;
         }
-        let written = whole.live.clone().without(&never);
+        let written = implicit.live.clone().without(&never);
         let known = written.iter().last().map_or(0, |last| last + 1);
-        let before = never.without(&Features::from_on(known, whole.words()));
+        let before = never.without(&FeatureSet::from_on(known, implicit.words()));
         (known as u16 | if before.is_empty() { 0 } else { MORE }).put(out);
         before.put(out);
         for ((event_time, sequence), of) in older {
@@ -250,80 +256,80 @@ mod tests {
         FeatureGroup::simple(1, "g", &[("id", KeyType::Int64)], &features)
     }
 
-    fn written(times: &Times, whole: &Whole) -> Vec<u8> {
+    fn written(times: &ValueTimes, implicit: &ImplicitTimes) -> Vec<u8> {
         let mut out = Vec::new();
-        times.write(whole, &mut out);
+        times.write(implicit, &mut out);
         out
     }
 
     #[test]
-    fn a_row_that_was_written_whole_has_no_string_and_one_of_two_writers_a_short_one() {
-        let whole = Whole::new(&group(48), 48);
-        let mut times = Times::unwritten(&whole);
-        times.give(&whole.live, (7, 0), None, &whole);
-        assert_eq!(written(&times, &whole), []);
-        let half = Features::of(48, |at| at < 24);
-        let mut times = Times::unwritten(&whole);
-        times.give(&half, (7, 0), None, &whole);
-        assert_eq!(written(&times, &whole), [24, 0], "it knows the first 24");
-        times.give(&whole.live.clone().without(&half), (8, 0), Some((7, 0)), &whole);
-        assert_eq!(written(&times, &whole).len(), 2 + 16 + 4);
-        times.give(&half, (8, 0), Some((8, 0)), &whole);
-        assert_eq!(written(&times, &whole), []);
+    fn complete_rows_store_no_times_and_rows_of_two_writers_store_few() {
+        let implicit = ImplicitTimes::new(&group(48), 48);
+        let mut times = ValueTimes::unwritten(&implicit);
+        times.record(&implicit.live, (7, 0), None, &implicit);
+        assert_eq!(written(&times, &implicit), []);
+        let half = FeatureSet::of(48, |at| at < 24);
+        let mut times = ValueTimes::unwritten(&implicit);
+        times.record(&half, (7, 0), None, &implicit);
+        assert_eq!(written(&times, &implicit), [24, 0], "it knows the first 24");
+        times.record(&implicit.live.clone().without(&half), (8, 0), Some((7, 0)), &implicit);
+        assert_eq!(written(&times, &implicit).len(), 2 + 16 + 4);
+        times.record(&half, (8, 0), Some((8, 0)), &implicit);
+        assert_eq!(written(&times, &implicit), []);
     }
 
     #[test]
-    fn a_feature_that_came_later_was_never_written_in_rows_from_before() {
-        let before = Whole::new(&group(3), 3);
-        let after = Whole::new(&group(5), 3);
-        let times = Times::read(&[], &after);
-        assert_eq!(times.open_to(&after.live, (1, 1)).iter().collect::<Vec<_>>(), [3, 4]);
-        assert_eq!(written(&times, &after), written(&Times::read(&[], &before), &before));
-        assert_eq!(written(&Times::of_one_event(), &after), [5, 0]);
+    fn an_appended_feature_counts_as_never_written_in_older_rows() {
+        let before = ImplicitTimes::new(&group(3), 3);
+        let after = ImplicitTimes::new(&group(5), 3);
+        let times = ValueTimes::read(&[], &after);
+        assert_eq!(times.writable_by(&after.live, (1, 1)).iter().collect::<Vec<_>>(), [3, 4]);
+        assert_eq!(written(&times, &after), written(&ValueTimes::read(&[], &before), &before));
+        assert_eq!(written(&ValueTimes::of_one_event(), &after), [5, 0]);
     }
 
     #[test]
-    fn the_longest_string_there_is_has_a_slot() {
-        let whole = Whole::new(&group(GROUP_FEATURES_MAX), GROUP_FEATURES_MAX as u16);
-        let mut times = Times::unwritten(&whole);
+    fn the_longest_times_encoding_fits_an_arena_slot() {
+        let implicit = ImplicitTimes::new(&group(GROUP_FEATURES_MAX), GROUP_FEATURES_MAX as u16);
+        let mut times = ValueTimes::unwritten(&implicit);
         let mut head = None;
         // Write every second feature first, so that adjacent features are not written consecutively.
         for at in (0..GROUP_FEATURES_MAX).step_by(2).chain((1..GROUP_FEATURES_MAX).step_by(2)) {
             let event = (at as i64 + 1, 0);
-            times.give(&Features::of(GROUP_FEATURES_MAX, |feature| feature == at), event, head, &whole);
+            times.record(&FeatureSet::of(GROUP_FEATURES_MAX, |feature| feature == at), event, head, &implicit);
             head = head.max(Some(event));
         }
-        let bytes = written(&times, &whole);
+        let bytes = written(&times, &implicit);
         assert!(bytes.len() <= TIMES_BYTES_MAX && bytes.len() > TIMES_BYTES_MAX - 32, "{}", bytes.len());
-        assert!(written(&Times::read(&bytes, &whole), &whole) == bytes);
+        assert!(written(&ValueTimes::read(&bytes, &implicit), &implicit) == bytes);
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
         #[test]
-        fn what_is_known_of_a_row_does_not_depend_on_the_order_of_its_events(
+        fn per_value_times_do_not_depend_on_event_order(
             mut events in prop::collection::vec((prop::collection::vec(any::<bool>(), 70), any::<u64>()), 1..8),
             dropped in 0..70_usize,
         ) {
             let mut all = group(70);
             all.features[dropped].dropped = true;
-            let whole = Whole::new(&all, 70);
+            let implicit = ImplicitTimes::new(&all, 70);
             let mut seen = None;
             for round in 0..4 {
-                let mut times = Times::unwritten(&whole);
+                let mut times = ValueTimes::unwritten(&implicit);
                 let mut head = None;
                 for (gives, stamp) in &events {
-                    let (features, event) = (Features::of(70, |at| gives[at] && at != dropped), (*stamp as i64, *stamp));
+                    let (features, event) = (FeatureSet::of(70, |at| gives[at] && at != dropped), (*stamp as i64, *stamp));
                     let features = match head.is_some_and(|head| event < head) {
-                        true => times.open_to(&features, event),
+                        true => times.writable_by(&features, event),
                         false => features,
                     };
-                    times.give(&features, event, head, &whole);
+                    times.record(&features, event, head, &implicit);
                     head = head.max(Some(event));
                 }
-                let bytes = written(&times, &whole);
+                let bytes = written(&times, &implicit);
                 if !bytes.is_empty() {
-                    prop_assert_eq!(written(&Times::read(&bytes, &whole), &whole), bytes.clone());
+                    prop_assert_eq!(written(&ValueTimes::read(&bytes, &implicit), &implicit), bytes.clone());
                 }
                 prop_assert_eq!(seen.get_or_insert(bytes.clone()), &bytes);
                 let by = (round + 1) % events.len();
@@ -333,7 +339,7 @@ mod tests {
         }
 
         #[test]
-        fn damaged_strings_are_refused_or_read_and_panic_nowhere(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn corrupt_times_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
             let _ = visit_times(&bytes, 48, |_, run| assert!(*run.end() < 48));
         }
     }

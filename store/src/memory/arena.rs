@@ -7,7 +7,7 @@ use stoa_protocol::limits::VALUE_BYTES_MAX;
 
 use super::report::ARC_BYTES;
 use super::slab::{Slab, Slot};
-use super::slot_allocator::Numbers;
+use super::slot_allocator::SlotAllocator;
 
 const CLASSES: usize = 26;
 
@@ -119,7 +119,7 @@ impl Arena {
 
 #[derive(Default)]
 struct Class {
-    slots: Numbers,
+    slots: SlotAllocator,
     /// The memory used by this class's slab.
     slab_bytes: usize,
 }
@@ -172,7 +172,7 @@ impl ArenaWriter {
     /// Frees a slot. No reader may still access it.
     pub fn free(&mut self, reference: ArenaRef) {
         if reference.len() > 0 {
-            self.classes[reference.class()].slots.give_back(reference.slot());
+            self.classes[reference.class()].slots.deallocate(reference.slot());
         }
     }
 
@@ -189,11 +189,11 @@ impl ArenaWriter {
     }
 
     /// Starts compacting each class with at least `bytes_min` free bytes that needs it. Returns whether any started.
-    pub fn begin_moving(&mut self, bytes_min: usize) -> bool {
+    pub fn begin_compaction(&mut self, bytes_min: usize) -> bool {
         let mut any = false;
         for (class, slot_bytes) in self.classes.iter_mut().zip(CLASS_BYTES) {
-            if class.slots.is_worth(slot_bytes, bytes_min) {
-                class.slots.begin();
+            if class.slots.should_compact(slot_bytes, bytes_min) {
+                class.slots.begin_compaction();
                 any = true;
             }
         }
@@ -201,19 +201,22 @@ impl ArenaWriter {
     }
 
     /// Whether some class is fragmented enough to compact, and has at least `bytes_min` free bytes.
-    pub fn is_worth_moving(&self, bytes_min: usize) -> bool {
-        self.classes.iter().zip(CLASS_BYTES).any(|(class, slot_bytes)| class.slots.is_worth(slot_bytes, bytes_min))
+    pub fn should_compact(&self, bytes_min: usize) -> bool {
+        self.classes
+            .iter()
+            .zip(CLASS_BYTES)
+            .any(|(class, slot_bytes)| class.slots.should_compact(slot_bytes, bytes_min))
     }
 
     /// Whether compaction must move this value to another slot.
     #[inline]
-    pub fn leaves(&self, reference: ArenaRef) -> bool {
-        reference.len() > 0 && self.classes[reference.class()].slots.leaves(reference.slot())
+    pub fn must_move(&self, reference: ArenaRef) -> bool {
+        reference.len() > 0 && self.classes[reference.class()].slots.must_move(reference.slot())
     }
 
     /// Whether some slots above a compaction boundary have not been freed yet.
-    pub fn is_moving(&self) -> bool {
-        self.classes.iter().any(|class| class.slots.is_moving())
+    pub fn is_compacting(&self) -> bool {
+        self.classes.iter().any(|class| class.slots.is_compacting())
     }
 
     /// Returns up to `bytes_max` of one drained class to the operating system. Returns the number of bytes released.
@@ -252,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_of_every_length_come_back_and_slots_are_used_again() {
+    fn values_of_every_length_round_trip_and_slots_are_reused() {
         let mut arena = ArenaWriter::new();
         let lengths = [0, 1, 7, 8, 9, 16, 17, 24, 25, 33, 48, 49, 1_000, 49_153, VALUE_BYTES_MAX];
         let mut live: Vec<_> = lengths.iter().map(|&n| arena.put(&vec![n as u8; n])).collect();

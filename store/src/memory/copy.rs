@@ -13,24 +13,24 @@ use super::slab::Slot;
 use super::sync::AtomicU64;
 
 #[cfg(not(all(target_arch = "x86_64", not(loom), not(by_words))))]
-use by_words as how;
+use by_words as imp;
 #[cfg(all(target_arch = "x86_64", not(loom), not(by_words)))]
-use opaque as how;
+use opaque as imp;
 
 /// Copies `out.len()` bytes, starting at byte `offset` of `words`. Panics if they are out of bounds.
 #[inline]
 pub(super) fn copy(words: &[AtomicU64], offset: usize, out: &mut [u8]) {
     check(words, offset, out.len());
     // SAFETY: `check` has verified the source range, and the destination is exactly `out`.
-    unsafe { how::copy(words, offset, out.as_mut_ptr(), out.len()) };
+    unsafe { imp::copy(words, offset, out.as_mut_ptr(), out.len()) };
 }
 
 /// Loads eight bytes, starting at byte `offset` of `words`. Panics if they are out of bounds.
 #[inline]
-pub(super) fn eight(words: &[AtomicU64], offset: usize) -> u64 {
+pub(super) fn load_u64(words: &[AtomicU64], offset: usize) -> u64 {
     check(words, offset, size_of::<u64>());
     // SAFETY: `check` has verified that these eight bytes are in bounds.
-    unsafe { how::eight(words, offset) }
+    unsafe { imp::load_u64(words, offset) }
 }
 
 #[inline]
@@ -47,7 +47,7 @@ fn bytes_of(words: &[AtomicU64]) -> usize {
 
 /// A byte range to copy from a slot into a response row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Copied {
+pub(crate) struct CopyRange {
     /// The offset in the slot.
     pub from: u32,
     pub bytes: u32,
@@ -57,17 +57,17 @@ pub(crate) struct Copied {
 
 /// The ranges to copy from a slot into a row. Their bounds are checked once, instead of for every row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Copies {
+pub(crate) struct CopyList {
     slot_bytes: usize,
     row_bytes: usize,
-    all: Box<[Copied]>,
+    all: Box<[CopyRange]>,
 }
 
-impl Copies {
+impl CopyList {
     /// Panics if a range exceeds a slot of `slot_bytes` or a row of `row_bytes`.
-    pub fn new(slot_bytes: usize, row_bytes: usize, all: impl Iterator<Item = Copied>) -> Self {
+    pub fn new(slot_bytes: usize, row_bytes: usize, all: impl Iterator<Item = CopyRange>) -> Self {
         let all: Box<[_]> = all.collect();
-        for &Copied { from, bytes, to } in &all {
+        for &CopyRange { from, bytes, to } in &all {
             let end = |first: u32| first as usize + bytes as usize;
             assert!(
                 end(from) <= slot_bytes && end(to) <= row_bytes,
@@ -78,45 +78,45 @@ impl Copies {
     }
 
     /// Returns the faster equivalent if there is exactly one range.
-    pub fn single(&self) -> Option<Single> {
-        let [copied] = *self.all else { return None };
-        Some(Single { slot_bytes: self.slot_bytes, row_bytes: self.row_bytes, copied })
+    pub fn single(&self) -> Option<SingleCopy> {
+        let [range] = *self.all else { return None };
+        Some(SingleCopy { slot_bytes: self.slot_bytes, row_bytes: self.row_bytes, range })
     }
 
     /// Copies the ranges from one slot. Panics if the slot or row size differs from the one given to [`Self::new`].
     #[inline(always)]
     pub fn run(&self, slot: Slot<'_>, row: &mut [u8]) {
         let (words, bytes) = (slot.words(), row.len());
-        let is_as_said = bytes_of(words) == self.slot_bytes && bytes == self.row_bytes;
-        assert!(is_as_said, "a slot of {} bytes, a row of {bytes}: {self:?}", bytes_of(words));
+        let sizes_match = bytes_of(words) == self.slot_bytes && bytes == self.row_bytes;
+        assert!(sizes_match, "a slot of {} bytes, a row of {bytes}: {self:?}", bytes_of(words));
         let row = row.as_mut_ptr();
-        for &Copied { from, bytes, to } in &self.all {
+        for &CopyRange { from, bytes, to } in &self.all {
             // SAFETY: `new` checked that each range is within a slot and a row of these sizes, which were just
             // asserted.
-            unsafe { how::copy(words, from as usize, row.add(to as usize), bytes as usize) };
+            unsafe { imp::copy(words, from as usize, row.add(to as usize), bytes as usize) };
         }
     }
 }
 
 /// A [`CopyList`] with one range, which a loop over rows can keep in registers.
 #[derive(Clone, Copy)]
-pub(crate) struct Single {
+pub(crate) struct SingleCopy {
     slot_bytes: usize,
     row_bytes: usize,
-    copied: Copied,
+    range: CopyRange,
 }
 
-impl Single {
+impl SingleCopy {
     /// Like [`CopyList::run`].
     #[inline(always)]
     pub fn run(self, slot: Slot<'_>, row: &mut [u8]) {
         let words = slot.words();
-        let is_as_said = bytes_of(words) == self.slot_bytes && row.len() == self.row_bytes;
-        assert!(is_as_said, "a slot of {} bytes, a row of {}", bytes_of(words), row.len());
-        let Copied { from, bytes, to } = self.copied;
+        let sizes_match = bytes_of(words) == self.slot_bytes && row.len() == self.row_bytes;
+        assert!(sizes_match, "a slot of {} bytes, a row of {}", bytes_of(words), row.len());
+        let CopyRange { from, bytes, to } = self.range;
         // SAFETY: `CopyList::new` checked that the range is within a slot and a row of these sizes, which were just
         // asserted.
-        unsafe { how::copy(words, from as usize, row.as_mut_ptr().add(to as usize), bytes as usize) };
+        unsafe { imp::copy(words, from as usize, row.as_mut_ptr().add(to as usize), bytes as usize) };
     }
 }
 
@@ -140,8 +140,8 @@ mod by_words {
     ///
     /// # Safety
     /// There are no requirements. The function is unsafe only to match the other implementation.
-    pub unsafe fn eight(words: &[AtomicU64], offset: usize) -> u64 {
-        Slot::of(words).eight_by_words(offset)
+    pub unsafe fn load_u64(words: &[AtomicU64], offset: usize) -> u64 {
+        Slot::of(words).load_u64_by_words(offset)
     }
 }
 
@@ -155,14 +155,14 @@ mod opaque {
     use super::AtomicU64;
 
     /// The size of a vector in bytes.
-    const WIDE: usize = 16;
+    const VECTOR_BYTES: usize = 16;
     /// The size of a cache line in bytes.
-    const LINE: usize = 64;
+    const LINE_BYTES: usize = 64;
 
     /// # Safety
     /// The 16 bytes at `from` must be within live atomics.
     #[inline(always)]
-    unsafe fn wide(from: *const u8) -> __m128i {
+    unsafe fn load_16_bytes(from: *const u8) -> __m128i {
         let bytes;
         // SAFETY: the caller guarantees that the bytes are readable, and `movdqu` needs no alignment.
         unsafe {
@@ -174,7 +174,7 @@ mod opaque {
     /// # Safety
     /// The 64 bytes at `from` must be within live atomics.
     #[inline(always)]
-    unsafe fn line(from: *const u8) -> [__m128i; 4] {
+    unsafe fn load_64_bytes(from: *const u8) -> [__m128i; 4] {
         let (a, b, c, d);
         // SAFETY: the caller guarantees that the bytes are readable, and `movdqu` needs no alignment.
         unsafe {
@@ -197,7 +197,7 @@ mod opaque {
     /// # Safety
     /// The 8 bytes at `from` must be within live atomics.
     #[inline(always)]
-    unsafe fn word(from: *const u8) -> u64 {
+    unsafe fn load_8_bytes(from: *const u8) -> u64 {
         let bytes;
         // SAFETY: the caller guarantees that the bytes are readable, and `mov` needs no alignment.
         unsafe { asm!("mov {}, [{}]", lateout(reg) bytes, in(reg) from, options(nostack, preserves_flags, readonly)) };
@@ -207,7 +207,7 @@ mod opaque {
     /// # Safety
     /// The 4 bytes at `from` must be within live atomics.
     #[inline(always)]
-    unsafe fn four(from: *const u8) -> u32 {
+    unsafe fn load_4_bytes(from: *const u8) -> u32 {
         let bytes;
         // SAFETY: the caller guarantees that the bytes are readable, and `mov` needs no alignment.
         unsafe {
@@ -219,7 +219,7 @@ mod opaque {
     /// # Safety
     /// The byte at `from` must be within a live atomic.
     #[inline(always)]
-    unsafe fn one(from: *const u8) -> u8 {
+    unsafe fn load_byte(from: *const u8) -> u8 {
         let byte: u32;
         // SAFETY: the caller guarantees that the byte is readable.
         unsafe {
@@ -233,9 +233,9 @@ mod opaque {
     /// # Safety
     /// The eight bytes must be within `words`.
     #[inline(always)]
-    pub unsafe fn eight(words: &[AtomicU64], offset: usize) -> u64 {
+    pub unsafe fn load_u64(words: &[AtomicU64], offset: usize) -> u64 {
         // SAFETY: the caller guarantees that the bytes are within `words`, which is borrowed.
-        unsafe { word(words.as_ptr().cast::<u8>().add(offset)) }
+        unsafe { load_8_bytes(words.as_ptr().cast::<u8>().add(offset)) }
     }
 
     /// Copies `bytes` bytes, starting at byte `offset` of `words`. If the size is not a multiple of the load width, the
@@ -249,35 +249,35 @@ mod opaque {
         // the destination, which the caller guarantees to be valid. No access needs alignment.
         unsafe {
             let from = words.as_ptr().cast::<u8>().add(offset);
-            if bytes >= WIDE {
+            if bytes >= VECTOR_BYTES {
                 let mut at = 0;
-                while at + LINE <= bytes {
-                    for (part, vector) in line(from.add(at)).into_iter().enumerate() {
-                        _mm_storeu_si128(to.add(at + part * WIDE).cast(), vector);
+                while at + LINE_BYTES <= bytes {
+                    for (part, vector) in load_64_bytes(from.add(at)).into_iter().enumerate() {
+                        _mm_storeu_si128(to.add(at + part * VECTOR_BYTES).cast(), vector);
                     }
-                    at += LINE;
+                    at += LINE_BYTES;
                 }
-                while at + WIDE <= bytes {
-                    _mm_storeu_si128(to.add(at).cast(), wide(from.add(at)));
-                    at += WIDE;
+                while at + VECTOR_BYTES <= bytes {
+                    _mm_storeu_si128(to.add(at).cast(), load_16_bytes(from.add(at)));
+                    at += VECTOR_BYTES;
                 }
                 if at < bytes {
-                    let last = bytes - WIDE;
-                    _mm_storeu_si128(to.add(last).cast(), wide(from.add(last)));
+                    let last = bytes - VECTOR_BYTES;
+                    _mm_storeu_si128(to.add(last).cast(), load_16_bytes(from.add(last)));
                 }
             } else if bytes >= 8 {
                 let last = bytes - 8;
-                let (first, second) = (word(from), word(from.add(last)));
+                let (first, second) = (load_8_bytes(from), load_8_bytes(from.add(last)));
                 to.cast::<u64>().write_unaligned(first);
                 to.add(last).cast::<u64>().write_unaligned(second);
             } else if bytes >= 4 {
                 let last = bytes - 4;
-                let (first, second) = (four(from), four(from.add(last)));
+                let (first, second) = (load_4_bytes(from), load_4_bytes(from.add(last)));
                 to.cast::<u32>().write_unaligned(first);
                 to.add(last).cast::<u32>().write_unaligned(second);
             } else {
                 for at in 0..bytes {
-                    to.add(at).write(one(from.add(at)));
+                    to.add(at).write(load_byte(from.add(at)));
                 }
             }
         }
@@ -301,14 +301,14 @@ mod tests {
     }
 
     #[test]
-    fn either_way_copies_the_same_of_any_length_and_nothing_beside_it() {
+    fn both_implementations_copy_exactly_the_requested_bytes() {
         let (slab, written) = slab();
         for bytes in 0..SLOT_BYTES {
             for from in [0, 1, 7, 8, 13].into_iter().filter(|from| from + bytes <= SLOT_BYTES) {
                 let mut rows = [const { [0x55; SLOT_BYTES + 4] }; 2];
                 // SAFETY: the filter keeps the range within the slot, and each row has room for it at offset 2.
                 unsafe {
-                    how::copy(slab.slot(1).words(), from, rows[0].as_mut_ptr().add(2), bytes);
+                    imp::copy(slab.slot(1).words(), from, rows[0].as_mut_ptr().add(2), bytes);
                     by_words::copy(slab.slot(1).words(), from, rows[1].as_mut_ptr().add(2), bytes);
                 }
                 for row in rows {
@@ -321,15 +321,15 @@ mod tests {
     }
 
     #[test]
-    fn pieces_go_to_their_places_and_a_slot_or_row_of_another_length_is_refused() {
+    fn ranges_are_copied_to_their_offsets_and_a_wrong_slot_or_row_size_panics() {
         let (slab, written) = slab();
         let all = [(3, 5, 0), (40, 64, 5), (8, 1, 69), (100, 60, 72)];
-        let all = all.map(|(from, bytes, to)| Copied { from, bytes, to });
-        let copies = Copies::new(SLOT_BYTES, 140, all.into_iter());
+        let all = all.map(|(from, bytes, to)| CopyRange { from, bytes, to });
+        let copies = CopyList::new(SLOT_BYTES, 140, all.into_iter());
         let mut row = [0x55; 140];
         copies.run(slab.slot(1), &mut row);
         let mut wanted = [0x55; 140];
-        for Copied { from, bytes, to } in all {
+        for CopyRange { from, bytes, to } in all {
             let (from, to, bytes) = (from as usize, to as usize, bytes as usize);
             wanted[to..to + bytes].copy_from_slice(&written[from..from + bytes]);
         }
@@ -343,12 +343,12 @@ mod tests {
         assert!(refused(other.slot(0), 140) && refused(slab.slot(1), 139) && refused(slab.slot(1), 141));
         assert!(!refused(slab.slot(1), 140));
         assert!(copies.single().is_none(), "there are four");
-        for copied in all {
-            let single = Copies::new(SLOT_BYTES, 140, [copied].into_iter()).single().expect("there is one");
+        for range in all {
+            let single = CopyList::new(SLOT_BYTES, 140, [range].into_iter()).single().expect("there is one");
             let mut row = [0x55; 140];
             single.run(slab.slot(1), &mut row);
             let mut wanted = [0x55; 140];
-            let (from, to, bytes) = (copied.from as usize, copied.to as usize, copied.bytes as usize);
+            let (from, to, bytes) = (range.from as usize, range.to as usize, range.bytes as usize);
             wanted[to..to + bytes].copy_from_slice(&written[from..from + bytes]);
             assert_eq!(row, wanted);
             let refused = |slot: Slot<'_>, bytes: usize| {
@@ -360,11 +360,11 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_that_is_not_within_slot_and_row_is_refused() {
+    fn an_out_of_bounds_range_panics() {
         let cases =
             [(0, 24, 0, true), (1, 24, 0, false), (0, 24, 7, false), (24, 0, 30, true), (u32::MAX, 1, 0, false)];
         for (from, bytes, to, is_there) in cases {
-            let made = std::panic::catch_unwind(|| Copies::new(24, 30, [Copied { from, bytes, to }].into_iter()));
+            let made = std::panic::catch_unwind(|| CopyList::new(24, 30, [CopyRange { from, bytes, to }].into_iter()));
             assert_eq!(made.is_ok(), is_there, "{bytes} bytes from {from} to {to}");
         }
     }

@@ -31,13 +31,13 @@ const WINDOW_MIN: u32 = 1 << 10;
 const WINDOW_MAX: u32 = 1 << 15;
 
 /// After a window with a low hit rate, lookups are skipped for this many times the window size.
-const REST: u32 = 16;
+const BYPASS_FACTOR: u32 = 16;
 
-const PLACES_MIN: usize = 64;
+const BUCKETS_MIN: usize = 64;
 
 const _: () = {
-    assert!(PLACES_MIN.is_power_of_two() && ENTRIES_MAX * 4 / 3 < u32::MAX as usize);
-    assert!((WINDOW_MAX as usize) < ENTRIES_MAX, "a dictionary that is of no use does not fill before it is judged");
+    assert!(BUCKETS_MIN.is_power_of_two() && ENTRIES_MAX * 4 / 3 < u32::MAX as usize);
+    assert!((WINDOW_MAX as usize) < ENTRIES_MAX, "a dictionary that is of no use does not fill before its window ends");
 };
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -61,12 +61,12 @@ pub(crate) struct Dictionary {
     hits: u32,
     window: u32,
     /// The number of values to store without a lookup before trying again.
-    rest: u32,
+    bypass_left: u32,
 }
 
 impl Default for Dictionary {
     fn default() -> Self {
-        Self { table: Vec::new(), entries: 0, text_bytes: 0, puts: 0, hits: 0, window: WINDOW_MIN, rest: 0 }
+        Self { table: Vec::new(), entries: 0, text_bytes: 0, puts: 0, hits: 0, window: WINDOW_MIN, bypass_left: 0 }
     }
 }
 
@@ -81,13 +81,13 @@ impl Dictionary {
         if bytes.is_empty() || bytes.len() > VALUE_BYTES_MAX {
             return (arena.put(bytes), true);
         }
-        if self.rest > 0 {
-            self.rest -= 1;
+        if self.bypass_left > 0 {
+            self.bypass_left -= 1;
             return (arena.put(bytes), true);
         }
         self.puts += 1;
         let hash = value_hash(seed, bytes);
-        let known = self.find(hash, |other| arena.shared().equals(other, bytes) && !arena.leaves(other));
+        let known = self.find(hash, |other| arena.shared().equals(other, bytes) && !arena.must_move(other));
         let given = match known {
             Some(at) if self.table[at].count < u32::MAX => {
                 self.table[at].count += 1;
@@ -104,21 +104,21 @@ impl Dictionary {
             }
         };
         if self.puts == self.window {
-            self.judge();
+            self.end_window();
         }
         given
     }
 
     /// Moves one user off a slot that compaction is vacating. The first user allocates a new slot and the others share
     /// it, so the value temporarily has two entries. Returns the slot and whether it is newly allocated.
-    pub fn move_user(&mut self, reference: ArenaRef, seed: u64, arena: &mut ArenaWriter) -> (ArenaRef, bool) {
+    pub fn relocate(&mut self, reference: ArenaRef, seed: u64, arena: &mut ArenaWriter) -> (ArenaRef, bool) {
         let mut bytes = Vec::with_capacity(reference.len());
         arena.shared().read(reference, &mut bytes);
-        if !reference.is_shared() || self.place(reference, seed, arena.shared()).is_none() {
+        if !reference.is_shared() || self.bucket_of(reference, seed, arena.shared()).is_none() {
             return (arena.put(&bytes), true);
         }
         let hash = value_hash(seed, &bytes);
-        let other = self.find(hash, |other| arena.shared().equals(other, &bytes) && !arena.leaves(other));
+        let other = self.find(hash, |other| arena.shared().equals(other, &bytes) && !arena.must_move(other));
         if let Some(at) = other.filter(|&at| self.table[at].count < u32::MAX) {
             self.table[at].count += 1;
             return (self.table[at].reference, false);
@@ -132,7 +132,7 @@ impl Dictionary {
         if !reference.is_shared() {
             return true;
         }
-        let Some(at) = self.place(reference, seed, arena) else {
+        let Some(at) = self.bucket_of(reference, seed, arena) else {
             return true;
         };
         self.table[at].count -= 1;
@@ -142,7 +142,7 @@ impl Dictionary {
         self.entries -= 1;
         self.text_bytes -= reference.slot_bytes();
         self.close_gap(at);
-        if self.table.len() > PLACES_MIN && self.entries < self.table.len() / 8 {
+        if self.table.len() > BUCKETS_MIN && self.entries < self.table.len() / 8 {
             self.rebuild(self.table.len() / 2, |_| true);
         }
         true
@@ -156,34 +156,34 @@ impl Dictionary {
         assert_eq!(known.len(), self.entries);
         assert_eq!(known.iter().map(|entry| entry.reference.slot_bytes()).sum::<usize>(), self.text_bytes);
         for entry in known {
-            assert!(self.place(entry.reference, seed, arena).is_some(), "an entry is found by its value");
+            assert!(self.bucket_of(entry.reference, seed, arena).is_some(), "an entry is found by its value");
             assert_eq!(users.get(&entry.reference), Some(&entry.count), "rows that have {:?}", entry.reference);
         }
         for (reference, count) in users {
-            let known = self.place(*reference, seed, arena).is_some();
+            let known = self.bucket_of(*reference, seed, arena).is_some();
             assert!(known || *count == 1, "{count} rows have {reference:?}, of which nothing is known");
         }
     }
 
     /// Ends a window. A low hit rate starts a bypass. That, or a full table, evicts the entries with one user.
-    fn judge(&mut self) {
-        let worth_it = self.hits >= self.puts / 2;
+    fn end_window(&mut self) {
+        let is_useful = self.hits >= self.puts / 2;
         (self.puts, self.hits) = (0, 0);
         let full = self.entries == ENTRIES_MAX || self.text_bytes + VALUE_BYTES_MAX > TEXT_BYTES_MAX;
-        if !worth_it {
-            self.rest = self.window * REST;
+        if !is_useful {
+            self.bypass_left = self.window * BYPASS_FACTOR;
         }
         self.window = WINDOW_MAX.min(self.window * 2);
-        if !worth_it || full {
+        if !is_useful || full {
             let kept = self.table.iter().filter(|entry| entry.count > 1).count();
-            let places = if kept == 0 { 0 } else { (kept * 2).next_power_of_two().max(PLACES_MIN) };
-            self.rebuild(places, |entry| entry.count > 1);
+            let buckets = if kept == 0 { 0 } else { (kept * 2).next_power_of_two().max(BUCKETS_MIN) };
+            self.rebuild(buckets, |entry| entry.count > 1);
         }
     }
 
     fn insert(&mut self, hash: u32, reference: ArenaRef) -> ArenaRef {
         if (self.entries + 1) * 4 > self.table.len() * 3 {
-            self.rebuild((self.table.len() * 2).max(PLACES_MIN), |_| true);
+            self.rebuild((self.table.len() * 2).max(BUCKETS_MIN), |_| true);
         }
         self.entries += 1;
         self.text_bytes += reference.slot_bytes();
@@ -192,17 +192,17 @@ impl Dictionary {
     }
 
     /// Returns the bucket of the first entry with this hash that `matches` accepts.
-    fn find(&self, hash: u32, is: impl Fn(ArenaRef) -> bool) -> Option<usize> {
+    fn find(&self, hash: u32, matches: impl Fn(ArenaRef) -> bool) -> Option<usize> {
         if self.table.is_empty() {
             return None;
         }
-        let mut at = self.home(hash);
+        let mut at = self.home_bucket(hash);
         loop {
             let entry = &self.table[at];
             if entry.count == 0 {
                 return None;
             }
-            if entry.hash == hash && is(entry.reference) {
+            if entry.hash == hash && matches(entry.reference) {
                 return Some(at);
             }
             at = self.after(at);
@@ -210,7 +210,7 @@ impl Dictionary {
     }
 
     /// Returns the bucket of a shared slot, if it is in the table.
-    fn place(&self, reference: ArenaRef, seed: u64, arena: &Arena) -> Option<usize> {
+    fn bucket_of(&self, reference: ArenaRef, seed: u64, arena: &Arena) -> Option<usize> {
         let mut value = [0; VALUE_BYTES_MAX];
         let value = &mut value[..reference.len()];
         arena.copy(reference, value);
@@ -219,7 +219,7 @@ impl Dictionary {
 
     /// Stores an entry in the first empty bucket at or after its home bucket.
     fn add(&mut self, entry: Entry) {
-        let mut at = self.home(entry.hash);
+        let mut at = self.home_bucket(entry.hash);
         while self.table[at].count > 0 {
             at = self.after(at);
         }
@@ -231,7 +231,7 @@ impl Dictionary {
         let mask = self.table.len() - 1;
         let mut at = self.after(gap);
         while self.table[at].count > 0 {
-            let from_home = at.wrapping_sub(self.home(self.table[at].hash)) & mask;
+            let from_home = at.wrapping_sub(self.home_bucket(self.table[at].hash)) & mask;
             if from_home >= at.wrapping_sub(gap) & mask {
                 self.table[gap] = self.table[at];
                 gap = at;
@@ -242,8 +242,8 @@ impl Dictionary {
     }
 
     /// Rebuilds the table with `buckets` buckets and the entries that `keeps` accepts.
-    fn rebuild(&mut self, places: usize, keeps: impl Fn(&Entry) -> bool) {
-        let old = std::mem::replace(&mut self.table, vec![Entry::default(); places]);
+    fn rebuild(&mut self, buckets: usize, keeps: impl Fn(&Entry) -> bool) {
+        let old = std::mem::replace(&mut self.table, vec![Entry::default(); buckets]);
         (self.entries, self.text_bytes) = (0, 0);
         for entry in old.into_iter().filter(|entry| entry.count > 0 && keeps(entry)) {
             self.entries += 1;
@@ -252,12 +252,12 @@ impl Dictionary {
         }
     }
 
-    fn home(&self, hash: u32) -> usize {
+    fn home_bucket(&self, hash: u32) -> usize {
         hash as usize & (self.table.len() - 1)
     }
 
-    fn after(&self, place: usize) -> usize {
-        (place + 1) & (self.table.len() - 1)
+    fn after(&self, bucket: usize) -> usize {
+        (bucket + 1) & (self.table.len() - 1)
     }
 }
 
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_values_share_a_slot_until_the_last_of_them_goes() {
+    fn equal_values_share_a_slot_until_the_last_is_retired() {
         let mut table = Table::new();
         let given: Vec<_> = (0..1_200).map(|at| table.put(&format!("value {}", at % 400))).collect();
         table.check();
@@ -340,13 +340,13 @@ mod tests {
     }
 
     #[test]
-    fn a_dictionary_gives_up_where_every_value_is_another_one_and_tries_again_later() {
+    fn a_dictionary_is_bypassed_for_unique_values_and_retries_later() {
         let mut table = Table::new();
         let twice = table.put("twice");
         assert_eq!(table.put("twice"), twice);
         let first: Vec<_> = (2..WINDOW_MIN).map(|at| table.put(&at.to_string())).collect();
         table.check();
-        assert_eq!(table.dictionary.rest, WINDOW_MIN * REST);
+        assert_eq!(table.dictionary.bypass_left, WINDOW_MIN * BYPASS_FACTOR);
         assert_eq!(table.dictionary.entries, 1, "what has two users is counted on");
         assert!(table.dictionary.bytes() < 8_192, "{} bytes", table.dictionary.bytes());
         assert!(!table.put("twice").is_shared(), "it is not looked up any more");
@@ -355,14 +355,14 @@ mod tests {
         table.check();
         table.retire(twice);
         table.check();
-        table.dictionary.rest = 0;
+        table.dictionary.bypass_left = 0;
         let again = table.put("again");
         assert_eq!((again.is_shared(), table.put("again")), (true, again));
         table.check();
     }
 
     #[test]
-    fn a_full_dictionary_forgets_what_stands_there_once_and_stays_within_its_bounds() {
+    fn a_full_dictionary_evicts_single_use_entries_and_respects_its_limits() {
         let mut table = Table::new();
         let wide = |at: u32| format!("{at:>100}");
         // A third of the values are new. The loop stops one value before the end of a window.
@@ -373,7 +373,7 @@ mod tests {
         assert!(table.dictionary.text_bytes + VALUE_BYTES_MAX > TEXT_BYTES_MAX);
         table.check();
         table.put(&wide(1));
-        assert_eq!((table.dictionary.entries, table.dictionary.rest), (50, 0));
+        assert_eq!((table.dictionary.entries, table.dictionary.bypass_left), (50, 0));
         table.check();
     }
 }

@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use super::epochs::Guard;
-use super::garbage::{Dead, Retired, Trash};
+use super::garbage::{Garbage, GarbageQueue, RetiredMemory};
 use super::sync::{AtomicPtr, Ordering, last_pointer};
 
 /// Holds one `Arc<T>`. A replaced value goes to the garbage queue of the cell's epochs, and lives until every guard
@@ -32,11 +32,11 @@ impl<T: Send + Sync + 'static> EpochCell<T> {
 
     /// Replaces the value. Only the single writer may call this. `old_bytes` is the memory that dropping the old value
     /// frees.
-    pub fn replace(&self, value: Arc<T>, old_bytes: usize, trash: &mut Trash) {
+    pub fn replace(&self, value: Arc<T>, old_bytes: usize, garbage: &mut GarbageQueue) {
         let old = self.pointer.swap(Arc::into_raw(value).cast_mut(), Ordering::AcqRel);
         // SAFETY: the pointer comes from `Arc::into_raw`, and the swap removed it from the cell, so we own its count.
         let old = unsafe { Arc::from_raw(old.cast_const()) };
-        trash.push(Dead::Memory(Box::new(Retired { memory: old, bytes: old_bytes })));
+        garbage.push(Garbage::Memory(Box::new(RetiredMemory { memory: old, bytes: old_bytes })));
     }
 }
 
@@ -56,31 +56,31 @@ mod tests {
 
     #[test]
     fn a_replaced_value_lives_as_long_as_the_guard_that_saw_it() {
-        let (epochs, mut trash) = Epochs::new();
+        let (epochs, mut garbage) = Epochs::new();
         let first = Arc::new(String::from("first"));
         let weak = Arc::downgrade(&first);
         let cell = EpochCell::new(first);
         let guard = epochs.pin(0);
         let seen = cell.load(&guard);
-        cell.replace(Arc::new("second".into()), 30, &mut trash);
-        trash.collect(drop);
+        cell.replace(Arc::new("second".into()), 30, &mut garbage);
+        garbage.collect(drop);
         assert_eq!((seen.as_str(), weak.strong_count()), ("first", 1));
         assert_eq!(cell.load(&epochs.pin(1)), "second");
         drop(guard);
-        trash.collect(drop);
+        garbage.collect(drop);
         assert_eq!(weak.strong_count(), 0);
-        drop(trash);
+        drop(garbage);
         drop(cell);
     }
 
     #[test]
-    fn what_waits_when_the_writer_goes_outlives_its_readers() {
-        let (epochs, mut trash) = Epochs::new();
+    fn retired_values_outlive_the_writer_while_readers_hold_them() {
+        let (epochs, mut garbage) = Epochs::new();
         let cell = EpochCell::new(Arc::new(7));
         let guard = epochs.pin(0);
         let seen = cell.load(&guard);
-        cell.replace(Arc::new(8), 4, &mut trash);
-        drop(trash);
+        cell.replace(Arc::new(8), 4, &mut garbage);
+        drop(garbage);
         assert_eq!(*seen, 7);
     }
 }

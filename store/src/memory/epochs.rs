@@ -20,7 +20,7 @@
 use std::any::Any;
 use std::sync::{Arc, Mutex};
 
-use super::garbage::Trash;
+use super::garbage::GarbageQueue;
 use super::prefetch::prefetch;
 use super::report::ARC_BYTES;
 use super::sync::{AtomicU64, AtomicUsize, Ordering, fence, yield_now};
@@ -57,10 +57,10 @@ pub(crate) struct Epochs {
     slots: [Padded<[AtomicU64; LINE_SLOTS]>; LINES],
     /// Extra slots for cached readers on large machines, numbered from [`READERS_MAX`].
     extra: Box<[Padded<AtomicU64>]>,
-    homes: AtomicUsize,
+    next_preferred_slot: AtomicUsize,
     /// Retired memory that readers could still access when the writer was dropped. It is freed with the last reference
     /// to the epochs.
-    graveyard: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
+    orphans: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
 }
 
 impl Epochs {
@@ -71,34 +71,34 @@ impl Epochs {
 
     /// Creates the epochs of one partition and the writer's garbage queue. Every cell that is read under a guard of
     /// these epochs must be replaced through this queue.
-    pub fn new() -> (Arc<Self>, Trash) {
+    pub fn new() -> (Arc<Self>, GarbageQueue) {
         Self::with_extra(EXTRA_SLOTS.load(Ordering::Relaxed))
     }
 
-    fn with_extra(slots: usize) -> (Arc<Self>, Trash) {
+    fn with_extra(slots: usize) -> (Arc<Self>, GarbageQueue) {
         let epochs = Arc::new(Self {
             current: Padded(AtomicU64::new(FREE + 1)),
             slots: std::array::from_fn(|_| Padded(std::array::from_fn(|_| AtomicU64::new(FREE)))),
             extra: (0..slots).map(|_| Padded(AtomicU64::new(FREE))).collect(),
-            homes: AtomicUsize::new(0),
-            graveyard: Mutex::new(Vec::new()),
+            next_preferred_slot: AtomicUsize::new(0),
+            orphans: Mutex::new(Vec::new()),
         });
-        (epochs.clone(), Trash::new(epochs))
+        (epochs.clone(), GarbageQueue::new(epochs))
     }
 
     /// Returns a slot to try first. Successive callers get different ones.
-    pub fn home(&self) -> usize {
-        self.homes.fetch_add(1, Ordering::Relaxed) % READERS_MAX
+    pub fn preferred_slot(&self) -> usize {
+        self.next_preferred_slot.fetch_add(1, Ordering::Relaxed) % READERS_MAX
     }
 
     /// Prevents the reuse of everything that is reachable now, until the guard is dropped.
-    pub fn pin(&self, home: usize) -> Guard<'_> {
-        Guard { epochs: self, slot: self.claim(home) }
+    pub fn pin(&self, preferred_slot: usize) -> Guard<'_> {
+        Guard { epochs: self, slot: self.claim(preferred_slot) }
     }
 
     /// Like [`Epochs::pin`], but the guard borrows nothing, so that a snapshot can keep it.
-    pub fn pin_long(self: &Arc<Self>) -> LongGuard {
-        LongGuard { slot: self.claim(self.home()), epochs: self.clone() }
+    pub fn pin_owned(self: &Arc<Self>) -> OwnedGuard {
+        OwnedGuard { slot: self.claim(self.preferred_slot()), epochs: self.clone() }
     }
 
     /// Pins several partitions with a single fence. It never waits: it returns `None` unless each has a free slot near
@@ -106,8 +106,8 @@ impl Epochs {
     pub fn pin_all<'a>(all: impl ExactSizeIterator<Item = (&'a Self, usize)>) -> Option<Vec<Guard<'a>>> {
         const NEAR: usize = 4;
         let mut guards = Vec::with_capacity(all.len());
-        for (epochs, home) in all {
-            guards.push(Guard { epochs, slot: epochs.occupy(home..home + NEAR.min(READERS_MAX))? });
+        for (epochs, preferred_slot) in all {
+            guards.push(Guard { epochs, slot: epochs.occupy(preferred_slot..preferred_slot + NEAR.min(READERS_MAX))? });
         }
         fence(Ordering::SeqCst);
         Some(guards)
@@ -115,7 +115,7 @@ impl Epochs {
 
     /// Like [`Epochs::pin_all`], for a thread that keeps its guards while it pins more. It takes only even and extra
     /// slots, so a reader that waits for a slot never depends on such a thread.
-    pub fn pin_kept<'a>(all: impl Iterator<Item = &'a Self>, thread: usize) -> Option<Vec<Guard<'a>>> {
+    pub fn pin_cached<'a>(all: impl Iterator<Item = &'a Self>, thread: usize) -> Option<Vec<Guard<'a>>> {
         let slots = (thread..thread + READERS_MAX / 2).map(|at| at * 2);
         let slot = |epochs: &Self| {
             epochs
@@ -130,9 +130,9 @@ impl Epochs {
 
     /// Prefetches the memory that pinning accesses.
     #[inline]
-    pub fn prefetch(&self, home: usize) {
+    pub fn prefetch(&self, preferred_slot: usize) {
         prefetch(&self.current);
-        prefetch(self.slot(home % READERS_MAX));
+        prefetch(self.slot(preferred_slot % READERS_MAX));
     }
 
     #[inline]
@@ -143,9 +143,9 @@ impl Epochs {
         }
     }
 
-    fn claim(&self, home: usize) -> usize {
+    fn claim(&self, preferred_slot: usize) -> usize {
         loop {
-            if let Some(at) = self.occupy(home..home + READERS_MAX) {
+            if let Some(at) = self.occupy(preferred_slot..preferred_slot + READERS_MAX) {
                 fence(Ordering::SeqCst);
                 return at;
             }
@@ -172,7 +172,7 @@ impl Epochs {
     }
 
     #[inline]
-    fn leave(&self, slot: usize) {
+    fn unpin(&self, slot: usize) {
         self.slot(slot).store(FREE, Ordering::Release);
     }
 
@@ -190,8 +190,8 @@ impl Epochs {
         held.min().unwrap_or(u64::MAX)
     }
 
-    pub(super) fn bury(&self, dead: impl Iterator<Item = Arc<dyn Any + Send + Sync>>) {
-        self.graveyard.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).extend(dead);
+    pub(super) fn adopt_orphans(&self, item: impl Iterator<Item = Arc<dyn Any + Send + Sync>>) {
+        self.orphans.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).extend(item);
     }
 }
 
@@ -204,7 +204,7 @@ pub(crate) struct Guard<'a> {
 impl Guard<'_> {
     /// Whether the guard belongs to these epochs.
     #[inline]
-    pub fn is_of(&self, epochs: &Epochs) -> bool {
+    pub fn belongs_to(&self, epochs: &Epochs) -> bool {
         std::ptr::eq(self.epochs, epochs)
     }
 }
@@ -212,19 +212,19 @@ impl Guard<'_> {
 impl Drop for Guard<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.epochs.leave(self.slot);
+        self.epochs.unpin(self.slot);
     }
 }
 
 /// Pins an epoch for a snapshot until it is dropped.
-pub(crate) struct LongGuard {
+pub(crate) struct OwnedGuard {
     epochs: Arc<Epochs>,
     slot: usize,
 }
 
-impl Drop for LongGuard {
+impl Drop for OwnedGuard {
     fn drop(&mut self) {
-        self.epochs.leave(self.slot);
+        self.epochs.unpin(self.slot);
     }
 }
 
@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn every_reader_has_a_slot_of_its_own_and_gives_it_back() {
-        let (epochs, _trash) = Epochs::new();
+        let (epochs, _garbage) = Epochs::new();
         let guards: Vec<_> = (0..READERS_MAX).map(|_| epochs.pin(7)).collect();
         let mut slots: Vec<_> = guards.iter().map(|guard| guard.slot).collect();
         slots.sort_unstable();
@@ -246,8 +246,8 @@ mod tests {
 
     #[test]
     fn extra_slots_serve_more_threads_and_hold_back_the_writer() {
-        let (epochs, _trash) = Epochs::with_extra(100);
-        let pin = |thread| Epochs::pin_kept([&*epochs].into_iter(), thread);
+        let (epochs, _garbage) = Epochs::with_extra(100);
+        let pin = |thread| Epochs::pin_cached([&*epochs].into_iter(), thread);
         let mut kept: Vec<_> = (0..1_000).filter_map(pin).flatten().collect();
         assert_eq!(kept.len(), READERS_MAX / 2 + 100);
         kept.retain(|guard| guard.slot == READERS_MAX + 99);
@@ -258,9 +258,9 @@ mod tests {
 
     #[test]
     fn threads_that_keep_their_guards_leave_half_of_the_slots_to_others() {
-        let (epochs, _trash) = Epochs::new();
+        let (epochs, _garbage) = Epochs::new();
         let kept: Vec<_> =
-            (0..READERS_MAX).filter_map(|thread| Epochs::pin_kept([&*epochs].into_iter(), thread)).collect();
+            (0..READERS_MAX).filter_map(|thread| Epochs::pin_cached([&*epochs].into_iter(), thread)).collect();
         assert_eq!((kept.len(), epochs.pin(0).slot), (READERS_MAX / 2, 1));
     }
 }

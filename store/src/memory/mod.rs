@@ -3,8 +3,8 @@
 //! This module does not know about schemas, row layouts or commands. Start at [`slab`], which holds all row data in
 //! arrays that never move, and at [`epochs`], which decides when their slots can be reused.
 //!
-//! All unsafe code of the store is here. Slab words are relaxed atomics, so a bug in their users can yield a wrong value
-//! but no data race.
+//! All unsafe code of the store is here. Slab words are relaxed atomics, so a bug in their users can yield a wrong
+//! value but no data race.
 //!
 //! | Unsafe module | Reason |
 //! |---|---|

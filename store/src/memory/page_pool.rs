@@ -23,34 +23,34 @@ const SHARED_PAGES_MIN: usize = PAGES / 8 * 7;
 
 /// The maximum number of extents in a region, and its maximum size unless a single extent is larger. A region takes
 /// only address space until it is written.
-const FIELD_PLOTS: usize = 64;
-const FIELD_BYTES_MAX: usize = 64 << 20;
+const REGION_EXTENTS: usize = 64;
+const REGION_BYTES_MAX: usize = 64 << 20;
 
 /// For each extent size, the region to allocate from and the number of extents it has handed out. Addresses affect no
 /// results.
-static OPEN: Mutex<BTreeMap<usize, (Weak<Field>, usize)>> = Mutex::new(BTreeMap::new());
+static OPEN_REGIONS: Mutex<BTreeMap<usize, (Weak<Region>, usize)>> = Mutex::new(BTreeMap::new());
 
 /// A mapping that is divided into extents of one size. Each is handed out once, and the mapping is dropped with the
 /// last of them.
-struct Field {
+struct Region {
     map: MmapRaw,
     /// The offset of the first huge page boundary.
     start: usize,
-    plots: usize,
-    huge_pages: Mutex<Vec<Use>>,
+    extents: usize,
+    huge_pages: Mutex<Vec<HugePageUsage>>,
 }
 
 /// The written pages within one huge page range, and the number of extents that they belong to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Use {
+struct HugePageUsage {
     pages: usize,
-    plots: usize,
+    extents: usize,
     is_huge: bool,
 }
 
 /// A range of zeroed pages, each of which takes physical memory when it is first written.
-pub(super) struct Plot {
-    field: Arc<Field>,
+pub(super) struct Extent {
+    region: Arc<Region>,
     /// The page numbers within the region.
     pages: Range<usize>,
     /// The number of leading pages that have been written. Only the writer accesses it.
@@ -70,22 +70,22 @@ fn system_page_bytes() -> usize {
     PAGE_BYTES
 }
 
-impl Field {
+impl Region {
     /// Adds written pages, and the extents that newly have some, to a huge page range. Returns whether it should become
     /// a huge page now.
-    fn count(&self, huge_page: usize, pages: usize, plots: usize) -> bool {
+    fn count(&self, huge_page: usize, pages: usize, extents: usize) -> bool {
         let used = &mut lock(&self.huge_pages)[huge_page];
-        (used.pages, used.plots) = (used.pages + pages, used.plots + plots);
-        let is_full = used.pages >= if used.plots > 1 { SHARED_PAGES_MIN } else { PAGES };
+        (used.pages, used.extents) = (used.pages + pages, used.extents + extents);
+        let is_full = used.pages >= if used.extents > 1 { SHARED_PAGES_MIN } else { PAGES };
         is_full && !std::mem::replace(&mut used.is_huge, true)
     }
 
-    fn new(plot_bytes: usize) -> Option<Self> {
-        let plots = (FIELD_BYTES_MAX / plot_bytes).clamp(1, FIELD_PLOTS);
-        let huge_pages = (plots * plot_bytes).div_ceil(HUGE_PAGE_BYTES);
+    fn new(extent_bytes: usize) -> Option<Self> {
+        let extents = (REGION_BYTES_MAX / extent_bytes).clamp(1, REGION_EXTENTS);
+        let huge_pages = (extents * extent_bytes).div_ceil(HUGE_PAGE_BYTES);
         let map = MmapRaw::from(MmapOptions::new().len((huge_pages + 1) * HUGE_PAGE_BYTES).map_anon().ok()?);
         let start = map.as_mut_ptr().align_offset(HUGE_PAGE_BYTES);
-        Some(Self { map, start, plots, huge_pages: Mutex::new(vec![Use::default(); huge_pages]) })
+        Some(Self { map, start, extents, huge_pages: Mutex::new(vec![HugePageUsage::default(); huge_pages]) })
     }
 
     /// Calls `madvise` and ignores errors, which only cost speed or memory.
@@ -102,52 +102,52 @@ impl Field {
     }
 }
 
-impl Plot {
+impl Extent {
     /// Returns `None` if the system refuses a new mapping.
     pub fn new(bytes: usize) -> Option<Self> {
         // Advice applies to whole system pages, and must never reach a neighboring extent.
         let pages = bytes.next_multiple_of(system_page_bytes()) / PAGE_BYTES;
-        let mut open = lock(&OPEN);
-        let (last, given) = open.entry(pages * PAGE_BYTES).or_default();
-        let field = match last.upgrade().filter(|field| *given < field.plots) {
-            Some(field) => field,
+        let mut open = lock(&OPEN_REGIONS);
+        let (last, allocated) = open.entry(pages * PAGE_BYTES).or_default();
+        let region = match last.upgrade().filter(|region| *allocated < region.extents) {
+            Some(region) => region,
             None => {
-                let field = Arc::new(Field::new(pages * PAGE_BYTES)?);
-                (*last, *given) = (Arc::downgrade(&field), 0);
-                field
+                let region = Arc::new(Region::new(pages * PAGE_BYTES)?);
+                (*last, *allocated) = (Arc::downgrade(&region), 0);
+                region
             }
         };
-        *given += 1;
-        Some(Self { field, pages: (*given - 1) * pages..*given * pages, written: AtomicUsize::new(0) })
+        *allocated += 1;
+        Some(Self { region, pages: (*allocated - 1) * pages..*allocated * pages, written: AtomicUsize::new(0) })
     }
 
     /// The address of the first byte.
     pub fn first(&self) -> NonNull<u8> {
-        let first = self.field.map.as_mut_ptr().wrapping_add(self.field.start + self.pages.start * PAGE_BYTES);
+        let first = self.region.map.as_mut_ptr().wrapping_add(self.region.start + self.pages.start * PAGE_BYTES);
         NonNull::new(first).expect("a mapping has an address")
     }
 
     /// Records that the first `bytes` bytes are written or about to be. A range that becomes full is collapsed into a
     /// huge page, which copies it.
     #[inline]
-    pub fn fill(&self, bytes: usize) {
+    pub fn mark_written(&self, bytes: usize) {
         let (before, pages) = (self.written.load(Ordering::Relaxed), bytes.div_ceil(PAGE_BYTES).min(self.pages.len()));
         if pages > before {
-            self.fill_pages(before..pages);
+            self.mark_pages_written(before..pages);
         }
     }
 
-    fn fill_pages(&self, new: Range<usize>) {
+    fn mark_pages_written(&self, new: Range<usize>) {
         self.written.store(new.end, Ordering::Relaxed);
         for (huge_page, pages, is_first) in self.by_huge_page(new) {
-            if self.field.count(huge_page, pages, is_first.into()) {
+            if self.region.count(huge_page, pages, is_first.into()) {
                 /// Available since Linux 6.1, but not defined by every C library.
                 #[cfg(target_os = "linux")]
                 const MADV_COLLAPSE: libc::c_int = 25;
                 #[cfg(target_os = "linux")]
                 // SAFETY: this advice changes neither addresses nor content.
                 unsafe {
-                    self.field.advise(huge_page * PAGES..(huge_page + 1) * PAGES, MADV_COLLAPSE);
+                    self.region.advise(huge_page * PAGES..(huge_page + 1) * PAGES, MADV_COLLAPSE);
                 }
             }
         }
@@ -161,14 +161,18 @@ impl Plot {
     pub unsafe fn release(&self, bytes: usize) {
         let kept = (bytes.next_multiple_of(system_page_bytes()) / PAGE_BYTES).min(self.pages.len());
         for (huge_page, pages, is_first) in self.by_huge_page(kept..self.written.fetch_min(kept, Ordering::Relaxed)) {
-            let used = &mut lock(&self.field.huge_pages)[huge_page];
-            *used = Use { pages: used.pages - pages, plots: used.plots - usize::from(is_first), is_huge: false };
+            let used = &mut lock(&self.region.huge_pages)[huge_page];
+            *used = HugePageUsage {
+                pages: used.pages - pages,
+                extents: used.extents - usize::from(is_first),
+                is_huge: false,
+            };
         }
         #[cfg(target_os = "linux")]
         // SAFETY: the mapping is private and anonymous, and these pages belong only to this extent. The caller
         // guarantees that zeroing them is sound.
         unsafe {
-            self.field.advise(self.pages.start + kept..self.pages.end, libc::MADV_DONTNEED);
+            self.region.advise(self.pages.start + kept..self.pages.end, libc::MADV_DONTNEED);
         }
     }
 
@@ -184,7 +188,7 @@ impl Plot {
     }
 }
 
-impl Drop for Plot {
+impl Drop for Extent {
     fn drop(&mut self) {
         // SAFETY: the extent is being dropped, so nothing accesses its pages any more.
         unsafe { self.release(0) };
@@ -193,7 +197,7 @@ impl Drop for Plot {
         #[cfg(target_os = "linux")]
         // SAFETY: this advice changes neither addresses nor content.
         unsafe {
-            self.field.advise(self.pages.clone(), libc::MADV_NOHUGEPAGE);
+            self.region.advise(self.pages.clone(), libc::MADV_NOHUGEPAGE);
         }
     }
 }
@@ -202,26 +206,26 @@ impl Drop for Plot {
 mod tests {
     use super::*;
 
-    fn used(plot: &Plot, huge_page: usize) -> (usize, usize, bool) {
-        let Use { pages, plots, is_huge } = lock(&plot.field.huge_pages)[huge_page];
-        (pages, plots, is_huge)
+    fn used(extent: &Extent, huge_page: usize) -> (usize, usize, bool) {
+        let HugePageUsage { pages, extents, is_huge } = lock(&extent.region.huge_pages)[huge_page];
+        (pages, extents, is_huge)
     }
 
     #[test]
-    fn plots_become_a_huge_page_together_when_it_is_nearly_full_and_a_single_one_when_it_is_full() {
-        let [first, second] = [0; 2].map(|_| Plot::new(301 * PAGE_BYTES).unwrap());
-        first.fill(250 * PAGE_BYTES);
-        second.fill(197 * PAGE_BYTES);
+    fn shared_extents_become_a_huge_page_when_nearly_full_and_a_single_one_when_full() {
+        let [first, second] = [0; 2].map(|_| Extent::new(301 * PAGE_BYTES).unwrap());
+        first.mark_written(250 * PAGE_BYTES);
+        second.mark_written(197 * PAGE_BYTES);
         assert_eq!(used(&first, 0), (447, 2, false));
-        second.fill(usize::MAX);
+        second.mark_written(usize::MAX);
         assert_eq!([0, 1].map(|page| used(&first, page)), [(461, 2, true), (90, 1, false)]);
         drop(second);
         assert_eq!([0, 1].map(|page| used(&first, page)), [(250, 1, false), (0, 0, false)]);
 
-        let alone = Plot::new(601 * PAGE_BYTES).unwrap();
-        alone.fill(511 * PAGE_BYTES);
+        let alone = Extent::new(601 * PAGE_BYTES).unwrap();
+        alone.mark_written(511 * PAGE_BYTES);
         assert_eq!(used(&alone, 0), (511, 1, false));
-        alone.fill(511 * PAGE_BYTES + 1);
+        alone.mark_written(511 * PAGE_BYTES + 1);
         assert_eq!(used(&alone, 0), (512, 1, true));
     }
 }

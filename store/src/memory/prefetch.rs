@@ -7,15 +7,15 @@ const LINE_BYTES: usize = 64;
 
 /// Prefetches the cache line at which `value` starts. It does nothing on architectures other than x86_64.
 #[inline(always)]
-pub(crate) fn prefetch<T>(place: &T) {
-    prefetch_at(std::ptr::from_ref(place).cast());
+pub(crate) fn prefetch<T>(value: &T) {
+    prefetch_at(std::ptr::from_ref(value).cast());
 }
 
 /// Prefetches all cache lines of a slice.
 #[inline(always)]
-pub(crate) fn prefetch_all<T>(places: &[T]) {
-    let first: *const u8 = places.as_ptr().cast();
-    let end = first.wrapping_add(size_of_val(places));
+pub(crate) fn prefetch_all<T>(values: &[T]) {
+    let first: *const u8 = values.as_ptr().cast();
+    let end = first.wrapping_add(size_of_val(values));
     // Start at a line boundary, so that each line is prefetched exactly once for any alignment.
     let mut at = first.wrapping_sub(first.addr() % LINE_BYTES);
     while at < end {
@@ -25,14 +25,14 @@ pub(crate) fn prefetch_all<T>(places: &[T]) {
 }
 
 #[inline(always)]
-fn prefetch_at(place: *const u8) {
+fn prefetch_at(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch is not a memory access and has no observable effect, so any address is allowed. Every x86_64
     // CPU has SSE.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
-        _mm_prefetch::<_MM_HINT_T1>(place.cast());
+        _mm_prefetch::<_MM_HINT_T1>(address.cast());
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = place;
+    let _ = address;
 }

@@ -2,13 +2,13 @@
 
 /// The address of an index segment: its first unit and its unit count, which is a power of two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place(u32);
+pub(crate) struct SegmentAddr(u32);
 
 /// The bits of a [`SegmentAddr`] that encode the unit count. The other 27 bits address enough units for a table's 2^32
 /// rows.
 const SIZE_BITS: u32 = 5;
 
-impl Place {
+impl SegmentAddr {
     /// Addresses `1 << units_log2` units, starting at `first`.
     pub fn new(first: u32, units_log2: u32) -> Self {
         assert!(first < 1 << (32 - SIZE_BITS) && units_log2 < 1 << SIZE_BITS, "unit {first} of an index has no place");

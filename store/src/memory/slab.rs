@@ -43,7 +43,7 @@ pub(crate) struct Slab {
     /// The address of each segment's first word, or null before it is allocated. Readers need nothing else. These are
     /// std atomics even under loom, so that the models must rely on the ordering that publishing a slot number
     /// provides.
-    firsts: [AtomicPtr<AtomicU64>; SEGMENTS],
+    bases: [AtomicPtr<AtomicU64>; SEGMENTS],
     /// Owns the memory. Boxed, because a partition has many slabs and most have few segments.
     segments: [OnceLock<Box<Words>>; SEGMENTS],
 }
@@ -60,7 +60,7 @@ impl Slab {
         Self {
             words: bytes / WORD,
             growth,
-            firsts: [const { AtomicPtr::new(std::ptr::null_mut()) }; SEGMENTS],
+            bases: [const { AtomicPtr::new(std::ptr::null_mut()) }; SEGMENTS],
             segments: [const { OnceLock::new() }; SEGMENTS],
         }
     }
@@ -74,7 +74,7 @@ impl Slab {
     pub fn reserve(&self, slot: u32) {
         let (segment, offset) = self.growth.locate(slot);
         if let Some(words) = self.segments[segment].get() {
-            words.fill((offset + 1) * self.words);
+            words.mark_written((offset + 1) * self.words);
         }
         for at in (0..=segment).rev() {
             if self.segments[at].get().is_some() {
@@ -84,7 +84,7 @@ impl Slab {
             let words = || Box::new(Words::zeroed(slots * self.words, self.growth.huge_bytes_min));
             let words = self.segments[at].get_or_init(words);
             // Release: readers that see the pointer also see the zeroed words.
-            self.firsts[at].store(words.as_ptr().cast_mut(), Ordering::Release);
+            self.bases[at].store(words.as_ptr().cast_mut(), Ordering::Release);
         }
     }
 
@@ -151,10 +151,10 @@ impl Slab {
 
     /// Prefetches the base pointers for about the first million slots.
     #[inline]
-    pub fn prefetch_firsts(&self) {
+    pub fn prefetch_bases(&self) {
         prefetch(&self.words);
-        prefetch(&self.firsts[5]);
-        prefetch(&self.firsts[13]);
+        prefetch(&self.bases[5]);
+        prefetch(&self.bases[13]);
     }
 
     #[inline]
@@ -167,7 +167,7 @@ impl Slab {
     pub fn words_of(&self, slot: u32) -> &[AtomicU64] {
         let (segment, offset) = self.growth.locate(slot);
         // Acquire pairs with the release in `reserve`.
-        let first = self.firsts[segment].load(Ordering::Acquire);
+        let first = self.bases[segment].load(Ordering::Acquire);
         assert!(!first.is_null(), "a slot is reserved before its number is given away");
         // SAFETY: an allocated segment contains all slots that `locate` maps to it, each of `self.words` words, and
         // lives as long as `self`. The words are accessed only through shared references.
@@ -220,7 +220,7 @@ impl<'a> Slot<'a> {
             at += 1;
         }
         if !rest.is_empty() {
-            copy_few(rest, self.word_from(at, shift, rest.len()));
+            copy_partial_word(rest, self.word_from(at, shift, rest.len()));
         }
     }
 
@@ -239,8 +239,8 @@ impl<'a> Slot<'a> {
         if let (Some(first), Some(last), ..=16) = (bytes.first_chunk(), bytes.last_chunk(), bytes.len()) {
             // Most keys have 8 to 16 bytes, which two overlapping words cover.
             let end = offset + bytes.len() - WORD;
-            return copy::eight(self.words, offset) == u64::from_le_bytes(*first)
-                && copy::eight(self.words, end) == u64::from_le_bytes(*last);
+            return copy::load_u64(self.words, offset) == u64::from_le_bytes(*first)
+                && copy::load_u64(self.words, end) == u64::from_le_bytes(*last);
         }
         self.equals_by_words(offset, bytes)
     }
@@ -253,18 +253,19 @@ impl<'a> Slot<'a> {
         let is_word =
             |(word, chunk): (usize, &[u8; WORD])| self.word_from(at + word, shift, WORD) == u64::from_le_bytes(*chunk);
         whole.iter().enumerate().all(is_word)
-            && (rest.is_empty() || self.word_from(at + whole.len(), shift, rest.len()) & mask == word_of_few(rest))
+            && (rest.is_empty()
+                || self.word_from(at + whole.len(), shift, rest.len()) & mask == load_partial_word(rest))
     }
 
     /// Loads eight bytes, starting at `offset`.
-    pub(super) fn eight_by_words(self, offset: usize) -> u64 {
+    pub(super) fn load_u64_by_words(self, offset: usize) -> u64 {
         self.word_from(offset / WORD, (offset % WORD) as u32 * 8, WORD)
     }
 }
 
 /// Copies the first `out.len()` bytes of a word, fewer than eight. A call to `memcpy` would cost more than the copy.
 #[inline]
-pub(crate) fn copy_few(out: &mut [u8], word: u64) {
+pub(crate) fn copy_partial_word(out: &mut [u8], word: u64) {
     let count = out.len();
     // Four to seven bytes are two overlapping 4-byte stores.
     if let Some(first) = out.first_chunk_mut() {
@@ -280,7 +281,7 @@ pub(crate) fn copy_few(out: &mut [u8], word: u64) {
 
 /// Zero-extends fewer than eight bytes to a little-endian word.
 #[inline]
-fn word_of_few(bytes: &[u8]) -> u64 {
+fn load_partial_word(bytes: &[u8]) -> u64 {
     let four = |bytes: &[u8; 4]| u64::from(u32::from_le_bytes(*bytes));
     match (bytes.first_chunk(), bytes.last_chunk()) {
         (Some(first), Some(last)) => four(first) | four(last) << ((bytes.len() - 4) * 8),
@@ -311,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_of_all_segments_are_apart_and_keep_their_bytes() {
+    fn slots_of_all_segments_are_disjoint_and_keep_their_bytes() {
         let slab = Slab::new(16);
         let slots = [0, 1, 63, 64, 191, 192, 447, 448, 5_000];
         slab.reserve(5_000);
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn all_parts_of_a_wide_slot_are_copied_and_compared_as_they_are() {
+    fn every_range_of_a_wide_slot_is_copied_and_compared_correctly() {
         const BYTES: usize = 304;
         let slab = Slab::new(BYTES);
         slab.reserve(2);
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beyond_a_slot_is_refused() {
+    fn access_beyond_a_slot_panics() {
         let slab = Slab::new(64);
         slab.reserve(1);
         for (from, bytes) in [(0, 65), (1, 64), (48, 17), (60, 8), (64, 1), (usize::MAX, 16), (usize::MAX - 7, 20)] {
@@ -389,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_is_not_reserved_is_refused() {
+    fn access_to_an_unreserved_slot_panics() {
         let slab = Slab::new(64);
         for slot in [0, 64, u32::MAX] {
             let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| slab.slot(slot).word(0)));
@@ -400,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_slot_of_all_has_a_place() {
+    fn the_highest_slot_number_has_a_segment() {
         let growth = Growth::OF_VALUES;
         assert_eq!([0, 63, 64, 191, 192].map(|slot| growth.locate(slot)), [(0, 0), (0, 63), (1, 0), (1, 127), (2, 0)]);
         assert!(growth.locate(u32::MAX).0 < SEGMENTS);

@@ -15,29 +15,29 @@ use std::ops::Range;
 use super::report::vec_bytes;
 
 /// The minimum number of free slots below a new boundary, provided that at least as many are in use.
-const ROOM_MIN: u32 = 64;
+const HEADROOM_MIN: u32 = 64;
 
 /// Allocates slot numbers, starting at 0.
 #[derive(Debug, Default)]
-pub(crate) struct Numbers {
+pub(crate) struct SlotAllocator {
     next: u32,
     free: Vec<u32>,
     /// Compaction never moves slots below this number.
-    kept: u32,
-    leaving: Leaving,
+    pinned_below: u32,
+    compaction: CompactionState,
 }
 
 #[derive(Debug, Default)]
-enum Leaving {
+enum CompactionState {
     #[default]
-    No,
+    Idle,
     /// The slots from `boundary` on are being vacated. `returned` lists those that are already free.
-    Moving { border: u32, back: Vec<u32> },
+    Moving { boundary: u32, returned: Vec<u32> },
     /// All slots from `boundary` on are free, and are in no list.
-    Drained { border: u32 },
+    Drained { boundary: u32 },
 }
 
-impl Numbers {
+impl SlotAllocator {
     /// One more than the highest slot number.
     pub fn end(&self) -> u32 {
         self.next
@@ -46,14 +46,14 @@ impl Numbers {
     /// Allocates a free slot, preferably below the compaction boundary.
     pub fn take(&mut self) -> Option<u32> {
         if self.free.is_empty() {
-            match std::mem::take(&mut self.leaving) {
-                Leaving::No => {}
-                Leaving::Moving { back, .. } => self.free = back,
-                Leaving::Drained { border } => {
-                    if border + 1 < self.next {
-                        self.leaving = Leaving::Drained { border: border + 1 };
+            match std::mem::take(&mut self.compaction) {
+                CompactionState::Idle => {}
+                CompactionState::Moving { returned, .. } => self.free = returned,
+                CompactionState::Drained { boundary } => {
+                    if boundary + 1 < self.next {
+                        self.compaction = CompactionState::Drained { boundary: boundary + 1 };
                     }
-                    return Some(border);
+                    return Some(boundary);
                 }
             }
         }
@@ -77,10 +77,10 @@ impl Numbers {
     /// Adds `count` consecutive slots at the end. The caller must reserve their memory. They are above any boundary, so
     /// this cancels a compaction.
     pub fn grow_by(&mut self, count: u32, what: &str) -> Range<u32> {
-        match std::mem::take(&mut self.leaving) {
-            Leaving::No => {}
-            Leaving::Moving { back, .. } => self.free.extend(back),
-            Leaving::Drained { border } => self.free.extend(border..self.next),
+        match std::mem::take(&mut self.compaction) {
+            CompactionState::Idle => {}
+            CompactionState::Moving { returned, .. } => self.free.extend(returned),
+            CompactionState::Drained { boundary } => self.free.extend(boundary..self.next),
         }
         let first = self.next;
         for _ in 0..count {
@@ -90,96 +90,96 @@ impl Numbers {
     }
 
     /// Keeps the next compaction boundary at or above `end`.
-    pub fn keep_below(&mut self, end: u32) {
-        self.kept = end;
+    pub fn pin_below(&mut self, end: u32) {
+        self.pinned_below = end;
     }
 
     /// Frees a slot that nothing accesses any more.
-    pub fn give_back(&mut self, number: u32) {
-        match &mut self.leaving {
-            Leaving::Moving { border, back } if number >= *border => back.push(number),
+    pub fn deallocate(&mut self, number: u32) {
+        match &mut self.compaction {
+            CompactionState::Moving { boundary, returned } if number >= *boundary => returned.push(number),
             _ => self.free.push(number),
         }
     }
 
     /// The number of free slots.
     pub fn free(&self) -> u32 {
-        let beyond = match &self.leaving {
-            Leaving::No => 0,
-            Leaving::Moving { back, .. } => back.len() as u32,
-            Leaving::Drained { border } => self.next - border,
+        let beyond = match &self.compaction {
+            CompactionState::Idle => 0,
+            CompactionState::Moving { returned, .. } => returned.len() as u32,
+            CompactionState::Drained { boundary } => self.next - boundary,
         };
         self.free.len() as u32 + beyond
     }
 
     /// The memory of the free lists in bytes.
     pub fn list_bytes(&self) -> usize {
-        let back = match &self.leaving {
-            Leaving::Moving { back, .. } => vec_bytes(back),
-            Leaving::No | Leaving::Drained { .. } => 0,
+        let returned = match &self.compaction {
+            CompactionState::Moving { returned, .. } => vec_bytes(returned),
+            CompactionState::Idle | CompactionState::Drained { .. } => 0,
         };
-        vec_bytes(&self.free) + back
+        vec_bytes(&self.free) + returned
     }
 
     /// Whether compaction is worthwhile: more than a quarter of the slots are free, they amount to at least
     /// `bytes_min`, and more than an eighth of all slots would be released.
-    pub fn is_worth(&self, bytes_each: usize, bytes_min: usize) -> bool {
+    pub fn should_compact(&self, bytes_each: usize, bytes_min: usize) -> bool {
         let free = self.free.len();
         let many = free * 4 > self.next as usize && free * bytes_each >= bytes_min;
-        many && matches!(self.leaving, Leaving::No) && self.border() + self.next / 8 < self.next
+        many && matches!(self.compaction, CompactionState::Idle) && self.boundary() + self.next / 8 < self.next
     }
 
     /// Chooses a boundary an eighth above the used count, which leaves room for concurrent writes, and above all pinned
     /// slots.
-    fn border(&self) -> u32 {
+    fn boundary(&self) -> u32 {
         let used = self.next - self.free.len() as u32;
-        (used + (used / 8).max(used.min(ROOM_MIN))).max(self.kept).min(self.next)
+        (used + (used / 8).max(used.min(HEADROOM_MIN))).max(self.pinned_below).min(self.next)
     }
 
     /// Sets the boundary, in one pass over the free list. [`Self::should_compact`] must be true.
-    pub fn begin(&mut self) {
-        let border = self.border();
+    pub fn begin_compaction(&mut self) {
+        let boundary = self.boundary();
         assert!(
-            matches!(self.leaving, Leaving::No) && border < self.next,
-            "one border at a time, with something beyond"
+            matches!(self.compaction, CompactionState::Idle) && boundary < self.next,
+            "one compaction at a time, with slots to vacate"
         );
-        let back = self.free.iter().copied().filter(|number| *number >= border).collect();
-        self.free.retain(|number| *number < border);
+        let returned = self.free.iter().copied().filter(|number| *number >= boundary).collect();
+        self.free.retain(|number| *number < boundary);
         self.free.shrink_to_fit();
-        self.leaving = Leaving::Moving { border, back };
+        self.compaction = CompactionState::Moving { boundary, returned };
     }
 
     /// Whether the content of this slot must move below the boundary.
     #[inline]
-    pub fn leaves(&self, number: u32) -> bool {
-        matches!(self.leaving, Leaving::Moving { border, .. } if number >= border)
+    pub fn must_move(&self, number: u32) -> bool {
+        matches!(self.compaction, CompactionState::Moving { boundary, .. } if number >= boundary)
     }
 
     /// Whether there is a boundary, and the slots above it are not known to be drained yet.
-    pub fn is_moving(&self) -> bool {
-        matches!(self.leaving, Leaving::Moving { .. })
+    pub fn is_compacting(&self) -> bool {
+        matches!(self.compaction, CompactionState::Moving { .. })
     }
 
     /// Checks whether all slots above the boundary have been freed. Returns whether there are slots to release.
     pub fn drained(&mut self) -> bool {
-        if let Leaving::Moving { border, back } = &self.leaving
-            && back.len() as u32 == self.next - border
+        if let CompactionState::Moving { boundary, returned } = &self.compaction
+            && returned.len() as u32 == self.next - boundary
         {
-            self.leaving = Leaving::Drained { border: *border };
+            self.compaction = CompactionState::Drained { boundary: *boundary };
         }
-        matches!(self.leaving, Leaving::Drained { .. })
+        matches!(self.compaction, CompactionState::Drained { .. })
     }
 
     /// Removes up to `count_max` of the highest slots above the boundary and returns them. The range is empty unless
     /// they are drained.
     pub fn release(&mut self, count_max: u32) -> Range<u32> {
-        let Leaving::Drained { border } = self.leaving else {
+        let CompactionState::Drained { boundary } = self.compaction else {
             return self.next..self.next;
         };
         let end = self.next;
-        self.next = border.max(end.saturating_sub(count_max));
-        if self.next == border {
-            self.leaving = Leaving::No;
+        self.next = boundary.max(end.saturating_sub(count_max));
+        if self.next == boundary {
+            self.compaction = CompactionState::Idle;
         }
         self.next..end
     }
@@ -187,13 +187,16 @@ impl Numbers {
     /// Asserts that every slot is either in `used` or free, exactly once.
     pub fn check(&self, what: &str, mut used: Vec<u32>) {
         used.extend(&self.free);
-        match &self.leaving {
-            Leaving::No => {}
-            Leaving::Moving { border, back } => {
-                assert!(self.free.iter().all(|number| number < border) && back.iter().all(|number| number >= border));
-                used.extend(back);
+        match &self.compaction {
+            CompactionState::Idle => {}
+            CompactionState::Moving { boundary, returned } => {
+                assert!(
+                    self.free.iter().all(|number| number < boundary)
+                        && returned.iter().all(|number| number >= boundary)
+                );
+                used.extend(returned);
             }
-            Leaving::Drained { border } => used.extend(*border..self.next),
+            CompactionState::Drained { boundary } => used.extend(*boundary..self.next),
         }
         used.sort_unstable();
         assert!(used.iter().copied().eq(0..self.next), "every {what} is in use once, free once or waiting once");
@@ -204,50 +207,50 @@ impl Numbers {
 mod tests {
     use super::*;
 
-    fn numbers(given: u32, free: impl Fn(u32) -> bool) -> Numbers {
-        let mut numbers = Numbers::default();
+    fn allocator(given: u32, free: impl Fn(u32) -> bool) -> SlotAllocator {
+        let mut allocator = SlotAllocator::default();
         for _ in 0..given {
-            numbers.grow("rows");
+            allocator.grow("rows");
         }
-        (0..given).filter(|number| free(*number)).for_each(|number| numbers.give_back(number));
-        numbers
+        (0..given).filter(|number| free(*number)).for_each(|number| allocator.deallocate(number));
+        allocator
     }
 
     #[test]
-    fn what_lies_beyond_the_border_moves_below_it_and_the_highest_numbers_go() {
+    fn slots_above_the_boundary_move_below_it_and_are_released() {
         let mut used: Vec<u32> = (0..10_000).filter(|number| number % 4 == 0).collect();
-        let mut numbers = numbers(10_000, |number| number % 4 != 0);
-        assert!(!numbers.is_worth(8, 1 << 18) && numbers.is_worth(100, 1 << 18));
-        numbers.begin();
-        assert!(!numbers.is_worth(100, 1) && !numbers.drained() && numbers.is_moving());
+        let mut allocator = allocator(10_000, |number| number % 4 != 0);
+        assert!(!allocator.should_compact(8, 1 << 18) && allocator.should_compact(100, 1 << 18));
+        allocator.begin_compaction();
+        assert!(!allocator.should_compact(100, 1) && !allocator.drained() && allocator.is_compacting());
         for number in &mut used {
-            if numbers.leaves(*number) {
-                let new = numbers.take().unwrap();
-                assert!(!numbers.leaves(new));
-                assert!(!numbers.drained());
-                numbers.give_back(std::mem::replace(number, new));
+            if allocator.must_move(*number) {
+                let new = allocator.take().unwrap();
+                assert!(!allocator.must_move(new));
+                assert!(!allocator.drained());
+                allocator.deallocate(std::mem::replace(number, new));
             }
         }
-        numbers.check("row", used.clone());
-        assert!(numbers.drained() && !numbers.is_moving());
-        numbers.check("row", used.clone());
-        assert_eq!(numbers.release(1_000), 9_000..10_000);
-        numbers.check("row", used.clone());
-        assert_eq!(numbers.release(u32::MAX), 2_812..9_000);
-        assert_eq!((numbers.end(), numbers.free()), (2_812, 312));
-        assert_eq!(numbers.release(u32::MAX), 2_812..2_812);
-        numbers.check("row", used);
+        allocator.check("row", used.clone());
+        assert!(allocator.drained() && !allocator.is_compacting());
+        allocator.check("row", used.clone());
+        assert_eq!(allocator.release(1_000), 9_000..10_000);
+        allocator.check("row", used.clone());
+        assert_eq!(allocator.release(u32::MAX), 2_812..9_000);
+        assert_eq!((allocator.end(), allocator.free()), (2_812, 312));
+        assert_eq!(allocator.release(u32::MAX), 2_812..2_812);
+        allocator.check("row", used);
     }
 
     #[test]
-    fn growth_goes_before_and_takes_what_was_to_go() {
-        let mut moving = numbers(10_000, |number| number > 1_000);
-        moving.begin();
+    fn growth_takes_priority_over_compaction() {
+        let mut moving = allocator(10_000, |number| number > 1_000);
+        moving.begin_compaction();
         let given: Vec<_> = (0..8_999).map(|_| moving.take().unwrap()).collect();
-        assert!(!moving.is_moving() && moving.take().is_none());
+        assert!(!moving.is_compacting() && moving.take().is_none());
         moving.check("row", (0..=1_000).chain(given).collect());
-        let mut drained = numbers(10_000, |number| number > 1_000);
-        drained.begin();
+        let mut drained = allocator(10_000, |number| number > 1_000);
+        drained.begin_compaction();
         assert!(drained.drained());
         let given: Vec<_> = (0..8_000).map(|_| drained.take().unwrap()).collect();
         drained.check("row", (0..=1_000).chain(given.clone()).collect());
@@ -258,27 +261,27 @@ mod tests {
     }
 
     #[test]
-    fn numbers_in_a_row_end_a_border_and_what_is_to_stay_lies_below_the_next() {
+    fn contiguous_growth_cancels_compaction_and_pinned_slots_stay_below_the_boundary() {
         for drained in [false, true] {
-            let mut numbers = numbers(10_000, |number| number > 1_000 && number != 9_000);
+            let mut allocator = allocator(10_000, |number| number > 1_000 && number != 9_000);
             if drained {
-                numbers.give_back(9_000);
+                allocator.deallocate(9_000);
             }
-            numbers.begin();
-            assert_eq!(numbers.drained(), drained);
-            let row: Vec<u32> = numbers.grow_by(8, "units").collect();
+            allocator.begin_compaction();
+            assert_eq!(allocator.drained(), drained);
+            let row: Vec<u32> = allocator.grow_by(8, "units").collect();
             assert_eq!(row, (10_000..10_008).collect::<Vec<_>>());
-            assert!(!numbers.is_moving() && !numbers.drained());
+            assert!(!allocator.is_compacting() && !allocator.drained());
             let used = (0..=1_000).chain((!drained).then_some(9_000));
-            numbers.check("unit", used.clone().chain(row.iter().copied()).collect());
-            numbers.keep_below(10_008);
-            assert!(!numbers.is_worth(100, 1), "nothing lies beyond what stays");
-            row.into_iter().for_each(|number| numbers.give_back(number));
-            numbers.keep_below(5_000);
-            assert!(numbers.is_worth(100, 1));
-            numbers.begin();
-            assert!(numbers.leaves(5_000) && !numbers.leaves(4_999));
-            numbers.check("unit", used.collect());
+            allocator.check("unit", used.clone().chain(row.iter().copied()).collect());
+            allocator.pin_below(10_008);
+            assert!(!allocator.should_compact(100, 1), "nothing lies beyond what stays");
+            row.into_iter().for_each(|number| allocator.deallocate(number));
+            allocator.pin_below(5_000);
+            assert!(allocator.should_compact(100, 1));
+            allocator.begin_compaction();
+            assert!(allocator.must_move(5_000) && !allocator.must_move(4_999));
+            allocator.check("unit", used.collect());
         }
     }
 }

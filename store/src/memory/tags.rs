@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_tag_is_missed_and_no_other_or_empty_slot_matches_in_either_way_whatever_the_marks_are() {
+    fn both_implementations_match_exactly_the_equal_tags_for_any_marks() {
         for tag in 0x80..=0xff_u8 {
             for other in [0x80, 0x81, 0xfe, 0xff, tag ^ 1, tag ^ 0x40].into_iter().filter(|other| *other != tag) {
                 for at in 0..LINE_SLOTS {

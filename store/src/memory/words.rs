@@ -5,7 +5,7 @@ use std::ptr::NonNull;
 
 use memmap2::{MmapMut, MmapOptions};
 
-use super::page_pool::{HUGE_PAGE_BYTES, PAGE_BYTES, Plot};
+use super::page_pool::{Extent, HUGE_PAGE_BYTES, PAGE_BYTES};
 use super::sync::AtomicU64;
 
 /// Allocations of at least this size are mapped instead of taken from the heap, so that unwritten pages take no memory.
@@ -28,7 +28,7 @@ enum Memory {
     /// A leaked boxed slice, with padding for alignment to a cache line.
     Heap(NonNull<[AtomicU64]>),
     /// Part of a shared mapping, which uses small pages until they are full.
-    Plot(Plot),
+    Extent(Extent),
     /// A separate mapping with huge pages, which begin at offset `start`.
     #[cfg_attr(not(target_os = "linux"), allow(dead_code))] // huge pages are only used on Linux
     Huge { map: MmapMut, start: usize },
@@ -49,7 +49,11 @@ impl Words {
         let mapped = match bytes {
             _ if bytes < MAPPED_BYTES_MIN => None,
             _ if cfg!(target_os = "linux") && bytes >= huge_bytes_min => Self::huge(count),
-            _ => Plot::new(bytes).map(|plot| Self { first: plot.first().cast(), count, memory: Memory::Plot(plot) }),
+            _ => Extent::new(bytes).map(|extent| Self {
+                first: extent.first().cast(),
+                count,
+                memory: Memory::Extent(extent),
+            }),
         };
         // If mapping fails, the heap allocation will fail too and report the error.
         mapped.unwrap_or_else(|| Self::heap(count))
@@ -63,7 +67,7 @@ impl Words {
         #[cfg(target_os = "linux")]
         let _ = map.advise(memmap2::Advice::HugePage);
         let start = map.as_mut_ptr().align_offset(HUGE_PAGE_BYTES);
-        assert!(start + count * WORD_BYTES <= map.len(), "a mapping has room to begin at the border of a page");
+        assert!(start + count * WORD_BYTES <= map.len(), "a mapping has room for alignment to a huge page");
         // SAFETY: `start` is within the mapping, as asserted.
         let first = unsafe { map.as_mut_ptr().add(start) };
         let first = NonNull::new(first.cast()).expect("a mapping has an address");
@@ -92,25 +96,25 @@ impl Words {
     pub fn bytes(&self, written: usize) -> usize {
         match &self.memory {
             Memory::Heap(words) => words.len() * WORD_BYTES,
-            Memory::Plot(_) => (written.min(self.count) * WORD_BYTES).next_multiple_of(PAGE_BYTES),
+            Memory::Extent(_) => (written.min(self.count) * WORD_BYTES).next_multiple_of(PAGE_BYTES),
             Memory::Huge { .. } => (written.min(self.count) * WORD_BYTES).next_multiple_of(HUGE_PAGE_BYTES),
         }
     }
 
     /// Records that the first `words` words are written or about to be.
     #[inline]
-    pub fn fill(&self, words: usize) {
-        if let Memory::Plot(plot) = &self.memory {
-            plot.fill(words * WORD_BYTES);
+    pub fn mark_written(&self, words: usize) {
+        if let Memory::Extent(extent) = &self.memory {
+            extent.mark_written(words * WORD_BYTES);
         }
     }
 
     /// Releases the pages that are entirely after the first `kept` words. They then read as zero, and take memory again
     /// when written. Heap memory is not released.
     pub fn release(&self, kept: usize) {
-        if let Memory::Plot(plot) = &self.memory {
+        if let Memory::Extent(extent) = &self.memory {
             // SAFETY: the words are accessed only as atomics, and the caller has ensured that no reader needs them.
-            unsafe { plot.release(self.bytes(kept)) };
+            unsafe { extent.release(self.bytes(kept)) };
         }
         #[cfg(target_os = "linux")]
         if let Memory::Huge { map, start } = &self.memory {
@@ -156,7 +160,7 @@ mod tests {
     const HUGE_BYTES_MIN: usize = 4 << 20;
 
     #[test]
-    fn words_of_every_kind_begin_at_a_line_are_zero_and_keep_what_is_written() {
+    fn words_of_every_kind_are_aligned_zeroed_and_writable() {
         let (mapped, huge) = (MAPPED_BYTES_MIN / 8, HUGE_BYTES_MIN / 8);
         for count in [0, 1, 7, 8, 1_000, mapped - 1, mapped, mapped + 1, huge - 1, huge, huge + 1] {
             let words = Words::zeroed(count, HUGE_BYTES_MIN);
@@ -164,7 +168,7 @@ mod tests {
             assert_eq!(matches!(words.memory, Memory::Heap(_)), count < mapped);
             let alignment = match words.memory {
                 Memory::Heap(_) => LINE_BYTES,
-                Memory::Plot(_) => PAGE_BYTES,
+                Memory::Extent(_) => PAGE_BYTES,
                 Memory::Huge { .. } => HUGE_PAGE_BYTES,
             };
             assert_eq!(alignment == HUGE_PAGE_BYTES, count >= huge && cfg!(target_os = "linux"));
@@ -179,7 +183,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_mapping_is_counted_by_the_pages_that_were_written_and_the_heap_whole() {
+    fn a_mapping_is_counted_by_written_pages_and_the_heap_in_full() {
         let page = PAGE_BYTES / 8;
         let mapped = Words::zeroed(MAPPED_BYTES_MIN / 8 + 1, HUGE_BYTES_MIN);
         let cases = [(0, 0), (1, 1), (page, 1), (page + 1, 2), (usize::MAX, MAPPED_BYTES_MIN / PAGE_BYTES + 1)];
@@ -195,12 +199,12 @@ mod tests {
     }
 
     #[test]
-    fn words_that_share_huge_pages_keep_what_is_written_whatever_their_neighbours_do() {
+    fn words_that_share_huge_pages_are_unaffected_by_their_neighbors() {
         let count = MAPPED_BYTES_MIN / 8 + 3_001;
         let mut all: Vec<_> = (1..=70).map(|number| (number, Words::zeroed(count, HUGE_BYTES_MIN))).collect();
         for (number, words) in &all {
             assert!(words.iter().all(|word| word.swap(*number, Ordering::Relaxed) == 0));
-            words.fill(count);
+            words.mark_written(count);
         }
         all.retain(|(number, _)| number % 3 != 0);
         all.extract_if(.., |(number, _)| *number % 3 == 1).for_each(|(_, words)| words.release(7));
@@ -209,7 +213,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn pages_that_were_given_back_are_zero_and_those_before_them_as_they_were() {
+    fn released_pages_are_zero_and_earlier_ones_are_unchanged() {
         for count in [1_000, MAPPED_BYTES_MIN / 8, HUGE_BYTES_MIN / 8, 2 * HUGE_BYTES_MIN / 8 + 5] {
             let words = Words::zeroed(count, HUGE_BYTES_MIN);
             words.iter().for_each(|word| word.store(!0, Ordering::Relaxed));

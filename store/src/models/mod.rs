@@ -35,11 +35,11 @@ use stoa_protocol::FeatureGroupId;
 use crate::index::Index;
 use crate::index::segment::UNIT_ENTRIES_MAX;
 use crate::index::writer::IndexWriter;
-use crate::memory::access_check::Witness;
+use crate::memory::access_check::AccessCheck;
 use crate::memory::epoch_cell::EpochCell;
-use crate::memory::epochs::{Epochs, LongGuard};
-use crate::memory::garbage::{Dead, Retired, Trash};
-use crate::memory::segment_addr::Place;
+use crate::memory::epochs::{Epochs, OwnedGuard};
+use crate::memory::garbage::{Garbage, GarbageQueue, RetiredMemory};
+use crate::memory::segment_addr::SegmentAddr;
 use crate::memory::slab::Slab;
 use crate::memory::sync::{Ordering, prepare_fences};
 
@@ -63,36 +63,36 @@ fn explore(preemptions: Option<usize>, model: impl Fn() + Send + Sync + 'static)
 /// The content of a cell.
 struct Held {
     number: u32,
-    witness: Witness,
+    access: AccessCheck,
 }
 
 fn held(number: u32) -> Arc<Held> {
-    Arc::new(Held { number, witness: Witness::new() })
+    Arc::new(Held { number, access: AccessCheck::new() })
 }
 
 /// A cell and its writer, which reuses each value that it reclaims. The memory stays allocated to the end, so that a
 /// bug fails the model instead of causing undefined behavior.
 struct CellWriter {
     cell: Arc<EpochCell<Held>>,
-    trash: Trash,
+    garbage: GarbageQueue,
     kept: Vec<Arc<Held>>,
 }
 
 impl CellWriter {
     fn new() -> (Arc<Epochs>, Self) {
-        let (epochs, trash) = Epochs::new();
-        (epochs, Self { cell: Arc::new(EpochCell::new(held(0))), trash, kept: Vec::new() })
+        let (epochs, garbage) = Epochs::new();
+        (epochs, Self { cell: Arc::new(EpochCell::new(held(0))), garbage, kept: Vec::new() })
     }
 
     fn replace(&mut self, number: u32) {
-        self.cell.replace(held(number), size_of::<Held>(), &mut self.trash);
+        self.cell.replace(held(number), size_of::<Held>(), &mut self.garbage);
     }
 
     fn collect(&mut self) {
-        self.trash.collect(|dead| {
-            let Dead::Memory(retired) = dead else { unreachable!("the cell retires memory alone") };
+        self.garbage.collect(|item| {
+            let Garbage::Memory(retired) = item else { unreachable!("the cell retires memory alone") };
             let value = retired.memory.downcast::<Held>().expect("the cell holds values");
-            value.witness.fill();
+            value.access.write();
             self.kept.push(value);
         });
     }
@@ -100,19 +100,19 @@ impl CellWriter {
     /// Asserts that everything is reclaimed once all readers have left.
     fn finish(&mut self) {
         self.collect();
-        assert_eq!(self.trash.iter().count(), 0, "nobody is left that it could wait for");
+        assert_eq!(self.garbage.iter().count(), 0, "nobody is left that it could wait for");
     }
 }
 
 /// Spawns a reader that loads the cell `times` times, each under a new guard.
-fn look(epochs: &Arc<Epochs>, cell: &Arc<EpochCell<Held>>, times: usize) -> JoinHandle<()> {
+fn spawn_reader(epochs: &Arc<Epochs>, cell: &Arc<EpochCell<Held>>, times: usize) -> JoinHandle<()> {
     let (epochs, cell) = (epochs.clone(), cell.clone());
     thread::spawn(move || {
         let mut last = 0;
         for _ in 0..times {
             let guard = epochs.pin(0);
             let value = cell.load(&guard);
-            value.witness.look();
+            value.access.read();
             assert!(value.number >= last, "a cell went back from {last} to {}", value.number);
             last = value.number;
         }
@@ -120,10 +120,10 @@ fn look(epochs: &Arc<Epochs>, cell: &Arc<EpochCell<Held>>, times: usize) -> Join
 }
 
 #[test]
-fn a_value_is_not_used_again_while_the_reader_that_follows_the_cell_looks_at_it() {
+fn a_cell_value_is_not_reused_while_a_reader_holds_it() {
     explore(None, || {
         let (epochs, mut writer) = CellWriter::new();
-        let reader = look(&epochs, &writer.cell, 2);
+        let reader = spawn_reader(&epochs, &writer.cell, 2);
         writer.replace(1);
         writer.collect();
         writer.replace(2);
@@ -134,10 +134,10 @@ fn a_value_is_not_used_again_while_the_reader_that_follows_the_cell_looks_at_it(
 }
 
 #[test]
-fn two_readers_that_want_one_slot_do_not_give_up_each_others_values() {
+fn two_readers_contending_for_a_slot_both_keep_their_values() {
     explore(Some(3), || {
         let (epochs, mut writer) = CellWriter::new();
-        let readers = [look(&epochs, &writer.cell, 1), look(&epochs, &writer.cell, 1)];
+        let readers = [spawn_reader(&epochs, &writer.cell, 1), spawn_reader(&epochs, &writer.cell, 1)];
         writer.replace(1);
         writer.collect();
         writer.replace(2);
@@ -148,31 +148,31 @@ fn two_readers_that_want_one_slot_do_not_give_up_each_others_values() {
 }
 
 /// Memory that counts as reused as soon as it is dropped.
-struct Dropped(Arc<Witness>);
+struct Dropped(Arc<AccessCheck>);
 
 impl Drop for Dropped {
     fn drop(&mut self) {
-        self.0.fill();
+        self.0.write();
     }
 }
 
 #[test]
-fn what_waits_when_the_writer_goes_is_not_dropped_before_its_reader_has_left() {
+fn retired_memory_is_not_dropped_with_the_writer_while_a_reader_holds_it() {
     explore(None, || {
-        let (epochs, mut trash) = Epochs::new();
-        let (witness, linked) = (Arc::new(Witness::new()), Arc::new(AtomicBool::new(true)));
+        let (epochs, mut garbage) = Epochs::new();
+        let (access, linked) = (Arc::new(AccessCheck::new()), Arc::new(AtomicBool::new(true)));
         let reader = thread::spawn({
-            let (epochs, witness, linked) = (epochs.clone(), witness.clone(), linked.clone());
+            let (epochs, access, linked) = (epochs.clone(), access.clone(), linked.clone());
             move || {
                 let _guard = epochs.pin(0);
                 if linked.load(Ordering::Acquire) {
-                    witness.look();
+                    access.read();
                 }
             }
         });
         linked.store(false, Ordering::Release);
-        trash.push(Dead::Memory(Box::new(Retired { memory: Arc::new(Dropped(witness)), bytes: 0 })));
-        drop(trash);
+        garbage.push(Garbage::Memory(Box::new(RetiredMemory { memory: Arc::new(Dropped(access)), bytes: 0 })));
+        drop(garbage);
         reader.join().unwrap();
         drop(epochs);
     });
@@ -189,7 +189,7 @@ struct Table {
     index: Arc<Index>,
     /// Each row has two words, both `entity * 100 + version`.
     rows: Slab,
-    witnesses: [Witness; ROWS],
+    accesses: [AccessCheck; ROWS],
 }
 
 /// Entities with the same parity have the same hash, so that readers encounter the rows of other entities.
@@ -200,7 +200,7 @@ fn hash(entity: u64) -> u64 {
 impl Table {
     fn is(&self, row: u32, entity: u64) -> bool {
         assert_ne!(row, NO_ROW, "an entry before its row, or of a segment that is used again");
-        self.witnesses[row as usize].look();
+        self.accesses[row as usize].read();
         self.rows.slot(row).word(0) / 100 == entity
     }
 
@@ -212,7 +212,7 @@ impl Table {
         let words = out.as_chunks::<8>().0;
         let [first, second] = [0, 1].map(|at| u64::from_le_bytes(words[at]));
         assert_eq!(first, second, "one row is of one version");
-        self.witnesses[row as usize].look();
+        self.accesses[row as usize].read();
         first
     }
 
@@ -236,7 +236,7 @@ impl Table {
 struct TableWriter {
     table: Arc<Table>,
     index: IndexWriter,
-    trash: Trash,
+    garbage: GarbageQueue,
     next_row: u32,
     free_rows: Vec<u32>,
     /// The number of snapshots started.
@@ -247,11 +247,11 @@ struct TableWriter {
 
 impl TableWriter {
     fn new() -> Self {
-        let (epochs, trash) = Epochs::new();
+        let (epochs, garbage) = Epochs::new();
         let index = IndexWriter::new(GROUP, UNIT_ENTRIES_MAX);
-        let witnesses = std::array::from_fn(|_| Witness::new());
-        let table = Arc::new(Table { epochs, index: index.shared().clone(), rows: Slab::new(16), witnesses });
-        Self { table, index, trash, next_row: NO_ROW + 1, free_rows: Vec::new(), snapshots: 0, kept: Vec::new() }
+        let accesses = std::array::from_fn(|_| AccessCheck::new());
+        let table = Arc::new(Table { epochs, index: index.shared().clone(), rows: Slab::new(16), accesses });
+        Self { table, index, garbage, next_row: NO_ROW + 1, free_rows: Vec::new(), snapshots: 0, kept: Vec::new() }
     }
 
     /// Writes a version of an entity into a free row and publishes that.
@@ -264,27 +264,27 @@ impl TableWriter {
             self.next_row += 1;
             row
         });
-        table.witnesses[row as usize].fill();
+        table.accesses[row as usize].write();
         table.rows.write(row, &[entity * 100 + version; 2].map(u64::to_le_bytes).concat());
         let Some(found) = found else {
             let rehash = |row| hash(table.rows.slot(row).word(0) / 100);
-            self.index.insert(hash(entity), row, rehash, self.snapshots, self.snapshots, &mut self.trash);
+            self.index.insert(hash(entity), row, rehash, self.snapshots, self.snapshots, &mut self.garbage);
             return;
         };
-        self.index.replace(hash(entity), found, row, self.snapshots, self.snapshots, &mut self.trash);
-        self.trash.push(Dead::Row(GROUP, found.row));
+        self.index.replace(hash(entity), found, row, self.snapshots, self.snapshots, &mut self.garbage);
+        self.garbage.push(Garbage::Row(GROUP, found.row));
     }
 
     /// Reclaims rows and segments. Segments are poisoned before they are reused.
     fn collect(&mut self) {
-        self.trash.collect(|dead| match dead {
-            Dead::Row(_, row) => self.free_rows.push(row),
-            Dead::Value(_) => unreachable!("there are no values of variable width"),
-            Dead::Segment(_, place) => {
-                self.index.spoil(place, NO_ROW);
-                self.index.free(place);
+        self.garbage.collect(|item| match item {
+            Garbage::Row(_, row) => self.free_rows.push(row),
+            Garbage::Value(_) => unreachable!("there are no values of variable width"),
+            Garbage::Segment(_, addr) => {
+                self.index.poison(addr, NO_ROW);
+                self.index.free(addr);
             }
-            Dead::Memory(retired) => self.kept.push(retired.memory),
+            Garbage::Memory(retired) => self.kept.push(retired.memory),
         });
     }
 
@@ -303,12 +303,12 @@ impl TableWriter {
     fn finish(&mut self, readers: impl IntoIterator<Item = JoinHandle<()>>) {
         readers.into_iter().for_each(|reader| reader.join().unwrap());
         self.collect();
-        assert_eq!(self.trash.iter().count(), 0, "nobody is left that it could wait for");
+        assert_eq!(self.garbage.iter().count(), 0, "nobody is left that it could wait for");
     }
 }
 
 #[test]
-fn a_reader_that_finds_an_inserted_row_sees_the_whole_of_it() {
+fn a_reader_that_finds_an_inserted_row_sees_all_of_it() {
     explore(Some(3), || {
         let mut writer = TableWriter::new();
         writer.write(2, 0);
@@ -320,7 +320,7 @@ fn a_reader_that_finds_an_inserted_row_sees_the_whole_of_it() {
 }
 
 #[test]
-fn a_reader_sees_one_version_whole_and_none_before_it_again_while_rows_are_replaced_and_reused() {
+fn reads_are_untorn_and_monotonic_while_rows_are_replaced_and_reused() {
     explore(None, || {
         let mut writer = TableWriter::new();
         writer.write(2, 0);
@@ -333,7 +333,7 @@ fn a_reader_sees_one_version_whole_and_none_before_it_again_while_rows_are_repla
 }
 
 #[test]
-fn a_row_that_another_entity_takes_over_is_never_read_for_the_old_one() {
+fn a_reused_row_is_never_read_for_its_previous_entity() {
     explore(None, || {
         let mut writer = TableWriter::new();
         writer.write(2, 0);
@@ -348,7 +348,7 @@ fn a_row_that_another_entity_takes_over_is_never_read_for_the_old_one() {
 }
 
 #[test]
-fn a_reader_that_comes_late_and_one_that_stays_long_both_keep_their_rows() {
+fn a_late_reader_and_a_slow_reader_both_keep_their_rows() {
     explore(Some(3), || {
         let mut writer = TableWriter::new();
         writer.write(2, 0);
@@ -363,9 +363,9 @@ fn a_reader_that_comes_late_and_one_that_stays_long_both_keep_their_rows() {
 }
 
 /// Reads the segments of a snapshot, which must contain only entity 2 in version 0, and then ends the snapshot.
-fn read_snapshot(table: Arc<Table>, guard: LongGuard, segments: Vec<Place>) -> JoinHandle<()> {
+fn read_snapshot(table: Arc<Table>, guard: OwnedGuard, segments: Vec<SegmentAddr>) -> JoinHandle<()> {
     thread::spawn(move || {
-        let rows: Vec<_> = segments.iter().flat_map(|place| table.index.rows(*place)).collect();
+        let rows: Vec<_> = segments.iter().flat_map(|addr| table.index.rows(*addr)).collect();
         let versions: Vec<_> = rows.into_iter().map(|row| table.is(row, 2).then(|| table.version(row, 2))).collect();
         assert_eq!(versions, [Some(0)], "the rows of the moment when the snapshot began");
         drop(guard);
@@ -373,12 +373,12 @@ fn read_snapshot(table: Arc<Table>, guard: LongGuard, segments: Vec<Place>) -> J
 }
 
 #[test]
-fn a_snapshot_keeps_its_segment_and_a_reader_goes_from_it_to_the_copy() {
+fn a_snapshot_keeps_its_segment_while_readers_switch_to_the_copy() {
     explore(None, || {
         let mut writer = TableWriter::new();
         writer.write(2, 0);
-        let segments = writer.index.places().collect();
-        let snapshot = read_snapshot(writer.table.clone(), writer.table.epochs.pin_long(), segments);
+        let segments = writer.index.addrs().collect();
+        let snapshot = read_snapshot(writer.table.clone(), writer.table.epochs.pin_owned(), segments);
         writer.snapshots += 1;
         let reader = writer.read(1, 2);
         writer.write(2, 1);
@@ -390,7 +390,7 @@ fn a_snapshot_keeps_its_segment_and_a_reader_goes_from_it_to_the_copy() {
 }
 
 #[test]
-fn a_segment_that_was_copied_for_a_snapshot_is_not_used_again_under_a_reader() {
+fn a_segment_copied_for_a_snapshot_is_not_reused_under_a_reader() {
     explore(None, || {
         let mut writer = TableWriter::new();
         writer.write(2, 0);
@@ -406,7 +406,7 @@ fn a_segment_that_was_copied_for_a_snapshot_is_not_used_again_under_a_reader() {
 }
 
 #[test]
-fn a_row_is_found_all_the_time_while_its_segment_splits_and_the_directory_doubles() {
+fn a_row_is_always_found_while_its_segment_splits_and_the_directory_doubles() {
     explore(None, || {
         let mut writer = TableWriter::new();
         // Seven entries fill a segment. Each entity gets the row with its own number.
@@ -422,7 +422,7 @@ fn a_row_is_found_all_the_time_while_its_segment_splits_and_the_directory_double
 }
 
 #[test]
-fn a_row_is_found_all_the_time_while_its_segment_merges_and_those_that_were_are_used_again() {
+fn a_row_is_always_found_while_segments_merge_and_are_reused() {
     explore(None, || {
         let mut writer = TableWriter::new();
         (1..9).for_each(|entity| writer.write(entity, 0));
@@ -432,21 +432,21 @@ fn a_row_is_found_all_the_time_while_its_segment_merges_and_those_that_were_are_
         let rehash = |row| hash(table.rows.slot(row).word(0) / 100);
         let mut gone: Vec<_> = (3..9).map(|row| (rehash(row), row)).collect();
         gone.sort_unstable();
-        writer.index.remove(&gone, rehash, 0, &mut writer.trash);
+        writer.index.remove(&gone, rehash, 0, &mut writer.garbage);
         writer.collect();
         let reader = thread::spawn({
             let table = table.clone();
             move || (0..2).for_each(|_| assert_eq!(table.read(2), Some(0), "the entity was there all the time"))
         });
-        writer.index.tidy(0, rehash, 0, &mut writer.trash);
+        writer.index.compact(0, rehash, 0, &mut writer.garbage);
         writer.collect();
-        assert_eq!(writer.index.places().count(), 1);
+        assert_eq!(writer.index.addrs().count(), 1);
         writer.finish([reader]);
     });
 }
 
 #[test]
-fn a_walk_from_segment_to_segment_sees_whole_rows_while_they_are_inserted_and_replaced() {
+fn a_segment_scan_sees_untorn_rows_during_inserts_and_replacements() {
     explore(Some(3), || {
         let mut writer = TableWriter::new();
         writer.write(2, 0);

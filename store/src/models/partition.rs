@@ -10,7 +10,7 @@ use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
 use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureType, KeyType, LogIndex, RowBatchBuilder, Value};
 
 use super::explore;
-use crate::{Command, Partition, PartitionReader, SectionSource, StoreOptions, read_sections};
+use crate::{Command, Partition, PartitionReader, StoreOptions, SubRequestSource, read_sub_requests};
 
 /// The stack size, in words, of a thread that applies or reads. Loom's default is 4,096.
 const STACK_WORDS: usize = 1 << 16;
@@ -73,7 +73,7 @@ fn round_of(rows: &SectionRows, at: usize, id: i64) -> Option<i64> {
 }
 
 #[test]
-fn a_partition_answers_with_whole_rows_that_never_go_back_and_are_as_new_as_it_says() {
+fn reads_are_untorn_monotonic_and_as_new_as_the_reported_index() {
     const WRITES: [(u64, i64, i64); 4] = [(2, 7, 0), (3, 7, 1), (4, 8, 1), (5, 7, 2)];
     explore_deep(4, || {
         let (mut partition, reader) = begun();
@@ -108,10 +108,14 @@ fn a_read_of_two_partitions_keeps_the_rows_of_both() {
         let [(_still, still), (mut changing, changed)] = both;
         let reader = spawn_deep(move || {
             let keys = keys(&[7]);
-            let source =
-                |reader| SectionSource { reader, at_least: LogIndex(2), time_us: 0, keys: keys.range(0, keys.len()) };
+            let source = |reader| SubRequestSource {
+                reader,
+                at_least: LogIndex(2),
+                time_us: 0,
+                keys: keys.range(0, keys.len()),
+            };
             let mut answer = AnswerWriter::new(2);
-            let heads = read_sections(&projection(), &[source(&still), source(&changed)], &mut answer);
+            let heads = read_sub_requests(&projection(), &[source(&still), source(&changed)], &mut answer);
             let results: Vec<_> = heads.into_iter().map(|head| SectionResult::Rows(head.unwrap())).collect();
             let sections = parse_answer(answer.finish(&results).into_body().into()).unwrap();
             for rows in sections {
@@ -129,7 +133,7 @@ fn chunks(partition: &Partition) -> Vec<Bytes> {
 }
 
 #[test]
-fn a_snapshot_that_is_read_beside_commands_has_what_there_was_when_it_began() {
+fn a_snapshot_is_isolated_from_concurrent_commands() {
     explore_deep(3, || {
         let (mut partition, _reader) = begun();
         let (wanted, source) = (chunks(&partition), partition.snapshot());
@@ -143,7 +147,7 @@ fn a_snapshot_that_is_read_beside_commands_has_what_there_was_when_it_began() {
 }
 
 #[test]
-fn a_cold_row_is_found_all_the_time_while_it_is_taken_into_memory() {
+fn a_row_is_always_found_while_it_is_hydrated() {
     let made: &'static Mutex<Vec<Bytes>> = Box::leak(Box::default());
     explore_deep(0, || *made.lock().unwrap() = chunks(&begun().0));
     let made = made.lock().unwrap().clone();
@@ -153,7 +157,7 @@ fn a_cold_row_is_found_all_the_time_while_it_is_taken_into_memory() {
             let rows = reader.read(&projection(), &keys(&[7]), LogIndex(2)).unwrap();
             assert!(round_of(&rows, 0, 7).is_some(), "the row was there all the time");
         });
-        while partition.thaw(1).unwrap() {}
+        while partition.hydrate(1).unwrap() {}
         partition.apply(LogIndex(3), &write(7, 1));
         reader.join().unwrap();
     });

@@ -25,10 +25,10 @@
 use stoa_protocol::FeatureGroupId;
 
 use super::Partition;
-use crate::table::writer::Values;
+use crate::table::writer::ArenaValues;
 
 /// The compaction work that each written row pays for, in units of examined rows.
-const LOOKS_PER_ROW: usize = 8;
+const WORK_PER_ROW: usize = 8;
 
 /// The limit on accumulated credit: enough for a few segments.
 const CREDIT_MAX: i64 = 1 << 14;
@@ -41,7 +41,7 @@ const RELEASE_COST: usize = 2_000;
 
 /// The progress of a partition's memory compaction.
 #[derive(Debug, Default)]
-pub(crate) struct Tidy {
+pub(crate) struct Compaction {
     phase: Phase,
     /// The work that may still be done, in units of examined rows.
     credit: i64,
@@ -52,87 +52,87 @@ enum Phase {
     #[default]
     Idle,
     /// The next step handles the segment of the hash `from` in this feature group.
-    Moving { group: FeatureGroupId, from: u64, values: Values },
+    Moving { group: FeatureGroupId, from: u64, values: ArenaValues },
     /// Everything has moved. The vacated slots are being freed and then released.
-    Leaving,
+    Releasing,
 }
 
 impl Partition {
     /// Does some memory compaction, if enough memory is free: about as much work as examining `rows_max` rows, or a few
     /// hundred more. Returns whether work remains, now or later. Call it when no commands arrive, since commands do
     /// this work themselves.
-    pub fn tidy(&mut self, rows_max: usize) -> bool {
+    pub fn compact_memory(&mut self, rows_max: usize) -> bool {
         self.reclaim();
-        let credit = std::mem::replace(&mut self.tidy.credit, rows_max as i64);
+        let credit = std::mem::replace(&mut self.compaction.credit, rows_max as i64);
         self.spend();
-        self.tidy.credit = credit;
+        self.compaction.credit = credit;
         self.publish();
-        self.is_untidy()
+        self.needs_compaction()
     }
 
     /// Whether retired objects await reclamation, or [`Partition::compact_memory`] has work to do.
-    pub(crate) fn is_untidy(&self) -> bool {
-        self.tidy.phase != Phase::Idle || self.space.trash.iter().next().is_some() || self.is_worth_moving()
+    pub(crate) fn needs_compaction(&self) -> bool {
+        self.compaction.phase != Phase::Idle || self.ctx.garbage.iter().next().is_some() || self.should_compact()
     }
 
     /// Does the compaction work that a command with `rows` rows pays for.
-    pub(crate) fn tidy_after(&mut self, rows: usize) {
-        self.tidy.credit = (self.tidy.credit + (rows * LOOKS_PER_ROW) as i64).min(CREDIT_MAX);
+    pub(crate) fn compact_after(&mut self, rows: usize) {
+        self.compaction.credit = (self.compaction.credit + (rows * WORK_PER_ROW) as i64).min(CREDIT_MAX);
         self.spend();
     }
 
     fn spend(&mut self) {
-        while self.tidy.credit > 0 {
+        while self.compaction.credit > 0 {
             let Some(cost) = self.step() else { return };
-            self.tidy.credit -= cost as i64;
+            self.compaction.credit -= cost as i64;
         }
     }
 
     /// Runs one step. Returns its cost, or `None` if nothing can be done now.
     fn step(&mut self) -> Option<usize> {
-        match self.tidy.phase {
+        match self.compaction.phase {
             Phase::Idle => self.begin(),
-            Phase::Moving { .. } if self.space.has_snapshots() => None,
+            Phase::Moving { .. } if self.ctx.has_snapshots() => None,
             Phase::Moving { group, from, values } => Some(self.move_segment(group, from, values)),
-            Phase::Leaving => self.release(),
+            Phase::Releasing => self.release(),
         }
     }
 
-    fn is_worth_moving(&self) -> bool {
-        let bytes_min = self.shared.tidy_bytes_min;
-        !self.space.has_snapshots()
-            && (self.groups.values().any(|writer| writer.is_worth_moving(bytes_min))
-                || self.space.arena.is_worth_moving(bytes_min))
+    fn should_compact(&self) -> bool {
+        let bytes_min = self.shared.compaction_bytes_min;
+        !self.ctx.has_snapshots()
+            && (self.tables.values().any(|writer| writer.should_compact(bytes_min))
+                || self.ctx.arena.should_compact(bytes_min))
     }
 
     fn begin(&mut self) -> Option<usize> {
-        if !self.is_worth_moving() {
+        if !self.should_compact() {
             return None;
         }
-        let bytes_min = self.shared.tidy_bytes_min;
-        let values = if self.space.arena.begin_moving(bytes_min) { Values::Move } else { Values::Stay };
-        self.groups.values_mut().for_each(|writer| writer.begin_moving(bytes_min));
-        self.tidy.phase = self.next_group(FeatureGroupId(0), values);
+        let bytes_min = self.shared.compaction_bytes_min;
+        let values = if self.ctx.arena.begin_compaction(bytes_min) { ArenaValues::Move } else { ArenaValues::Keep };
+        self.tables.values_mut().for_each(|writer| writer.begin_compaction(bytes_min));
+        self.compaction.phase = self.next_group(FeatureGroupId(0), values);
         Some(1)
     }
 
     /// The phase that starts on the next feature group after `after` that has something to move, or else the release
     /// phase.
-    fn next_group(&self, after: FeatureGroupId, values: Values) -> Phase {
-        let mut later = self.groups.iter().filter(|(id, _)| **id > after);
-        let bytes_min = self.shared.tidy_bytes_min;
+    fn next_group(&self, after: FeatureGroupId, values: ArenaValues) -> Phase {
+        let mut later = self.tables.iter().filter(|(id, _)| **id > after);
+        let bytes_min = self.shared.compaction_bytes_min;
         let found = later.find(|(_, writer)| {
-            writer.is_moving()
+            writer.is_compacting()
                 || writer.is_index_sparse(bytes_min)
-                || (values == Values::Move && writer.has_values_apart())
+                || (values == ArenaValues::Move && writer.uses_arena())
         });
-        found.map_or(Phase::Leaving, |(id, _)| Phase::Moving { group: *id, from: 0, values })
+        found.map_or(Phase::Releasing, |(id, _)| Phase::Moving { group: *id, from: 0, values })
     }
 
-    fn move_segment(&mut self, group: FeatureGroupId, from: u64, values: Values) -> usize {
-        let writer = self.groups.get_mut(&group).expect("groups are never dropped");
-        let (cost, next) = writer.move_segment(&mut self.space, from, values);
-        self.tidy.phase = match next {
+    fn move_segment(&mut self, group: FeatureGroupId, from: u64, values: ArenaValues) -> usize {
+        let writer = self.tables.get_mut(&group).expect("groups are never dropped");
+        let (cost, next) = writer.move_segment(&mut self.ctx, from, values);
+        self.compaction.phase = match next {
             Some(from) => Phase::Moving { group, from, values },
             None => self.next_group(group, values),
         };
@@ -141,14 +141,14 @@ impl Partition {
 
     /// Releases pages that nothing can access any more.
     fn release(&mut self) -> Option<usize> {
-        let groups = &mut self.groups;
+        let groups = &mut self.tables;
         let of_rows = groups.values_mut().map(|writer| writer.release(RELEASE_BYTES)).find(|bytes| *bytes > 0);
-        if of_rows.unwrap_or_else(|| self.space.arena.release(RELEASE_BYTES)) > 0 {
+        if of_rows.unwrap_or_else(|| self.ctx.arena.release(RELEASE_BYTES)) > 0 {
             return Some(RELEASE_COST);
         }
-        let waits = self.groups.values().any(|writer| writer.is_moving()) || self.space.arena.is_moving();
+        let waits = self.tables.values().any(|writer| writer.is_compacting()) || self.ctx.arena.is_compacting();
         if !waits {
-            self.tidy.phase = Phase::Idle;
+            self.compaction.phase = Phase::Idle;
         }
         None
     }

@@ -7,7 +7,7 @@ use stoa_protocol::aggregate::{EventBatch, IdCheck, State};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 
-use super::{Partition, fits};
+use super::{Partition, check_batch};
 use crate::command::Command;
 
 impl Partition {
@@ -31,22 +31,22 @@ impl Partition {
 
     /// Empty unless the batch fits a feature group with event IDs.
     fn find_events(&self, batch: &RowBatch, test: impl Fn(&State<'_>, &EventBatch<'_>, usize) -> bool) -> Vec<usize> {
-        let found = self.groups.get(&batch.group()).and_then(|writer| {
-            let layout = writer.group.aggregates.as_deref().filter(|layout| layout.has_event_id())?;
-            fits(batch, &writer.group.definition, &writer.group.key_types).ok()?;
-            Some(writer.find_events(&self.space, layout, batch, test))
+        let found = self.tables.get(&batch.group()).and_then(|writer| {
+            let layout = writer.table.aggregates.as_deref().filter(|layout| layout.has_event_id())?;
+            check_batch(batch, &writer.table.definition, &writer.table.key_types).ok()?;
+            Some(writer.find_events(&self.ctx, layout, batch, test))
         });
         found.unwrap_or_default()
     }
 
-    pub(super) fn refuse_unchecked(&self, command: &Command) -> Option<ErrorBody> {
+    pub(super) fn reject_unchecked(&self, command: &Command) -> Option<ErrorBody> {
         let (Command::Write { stamp_us, step: None, batch } | Command::WriteCopied { stamp_us, step: None, batch, .. }) =
             command
         else {
             return None;
         };
         let (group, now_us) = (self.group(batch.group())?, self.time_us.max(*stamp_us));
-        if !group.has_aggregates() || batch.has_origins(group) || self.transfers.refusal().is_some() {
+        if !group.has_aggregates() || batch.has_origins(group) || self.repartition.write_rejection().is_some() {
             return None;
         }
         let row = *self.find_events(batch, |state, events, row| state.is_unchecked(events, row, now_us)).first()?;

@@ -23,37 +23,37 @@ use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, Wire};
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::compaction::Tidy;
+use self::compaction::Compaction;
 use self::outcome::Outcome;
 use self::restore::Existing;
 use crate::command::Command;
 use crate::command::purge::PurgeMark;
-use crate::command::repartition::{Transfer, Transfers};
-use crate::command::sessions::{Sessions, StepVerdict, content_hash};
+use crate::command::repartition::{RepartitionState, RepartitionStep};
+use crate::command::sessions::{SequenceCheck, Sessions, content_hash};
 use crate::format::error::RestoreError;
 use crate::layout::digest::{Digest, GroupDigest, STATE_DIGEST_ID, state_digest};
 use crate::memory::epochs::Epochs;
-use crate::memory::garbage::Dead;
+use crate::memory::garbage::Garbage;
 use crate::memory::report::{MemoryReport, map_bytes};
 use crate::options::StoreOptions;
 use crate::read::reader::PartitionReader;
-use crate::table::context::Space;
-use crate::table::list::Groups;
-use crate::table::shared::{PublishedGroup, Shared};
-use crate::table::writer::GroupWriter;
-use crate::table::writer::apply::Rule;
+use crate::table::context::WriteContext;
+use crate::table::list::TableList;
+use crate::table::shared::{PublishedGroup, SharedState};
+use crate::table::writer::TableWriter;
+use crate::table::writer::apply::WriteRule;
 
 /// The single writer of a partition. The same commands always produce the same logical state.
 pub struct Partition {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) space: Space,
+    pub(crate) shared: Arc<SharedState>,
+    pub(crate) ctx: WriteContext,
     /// Boxed, because a B-tree node reserves room for eleven values even if it holds one.
-    pub(crate) groups: BTreeMap<FeatureGroupId, Box<GroupWriter>>,
-    pub(crate) tidy: Tidy,
+    pub(crate) tables: BTreeMap<FeatureGroupId, Box<TableWriter>>,
+    pub(crate) compaction: Compaction,
     /// The sum of the tables' memory reports.
-    groups_memory: MemoryReport,
+    tables_memory: MemoryReport,
     pub(crate) sessions: Sessions,
-    pub(crate) transfers: Transfers,
+    pub(crate) repartition: RepartitionState,
     pub(crate) purge: PurgeMark,
     /// The partition time: the largest command timestamp so far.
     pub(crate) time_us: i64,
@@ -64,18 +64,18 @@ pub struct Partition {
 impl Partition {
     /// Creates an empty partition at log index 0, and a reader for it.
     pub fn new(options: StoreOptions) -> (Partition, PartitionReader) {
-        let (epochs, trash) = Epochs::new();
-        let space = Space::new(options.index_seed, trash);
-        let shared = Arc::new(Shared::new(&options, epochs, space.arena.shared().clone()));
+        let (epochs, garbage) = Epochs::new();
+        let ctx = WriteContext::new(options.index_seed, garbage);
+        let shared = Arc::new(SharedState::new(&options, epochs, ctx.arena.shared().clone()));
         let reader = PartitionReader::new(shared.clone());
         let mut partition = Self {
             shared,
-            space,
-            groups: BTreeMap::new(),
-            tidy: Tidy::default(),
-            groups_memory: MemoryReport::default(),
+            ctx,
+            tables: BTreeMap::new(),
+            compaction: Compaction::default(),
+            tables_memory: MemoryReport::default(),
             sessions: Sessions::default(),
-            transfers: Transfers::default(),
+            repartition: RepartitionState::default(),
             purge: PurgeMark::default(),
             time_us: i64::MIN,
             applied: LogIndex(0),
@@ -92,21 +92,21 @@ impl Partition {
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> Outcome {
         assert!(index > self.applied, "entry {index} comes after {}: the log is applied in its order", self.applied);
         self.reclaim();
-        if self.is_cold()
-            && let Err(error) = self.thaw_for(command)
+        if self.is_hydrating()
+            && let Err(error) = self.hydrate_for(command)
         {
             return Outcome::Damaged(error);
         }
         let outcome = self.execute(index, command);
         self.applied = index;
-        self.tidy_after(command.unpacked().iter().filter_map(Command::batch).map(RowBatch::rows).sum());
+        self.compact_after(command.unpacked().iter().filter_map(Command::batch).map(RowBatch::rows).sum());
         self.publish();
         outcome
     }
 
     fn execute(&mut self, index: LogIndex, command: &Command) -> Outcome {
         match command {
-            _ if let Some(error) = self.refuse_unchecked(command) => Outcome::Refused(error),
+            _ if let Some(error) = self.reject_unchecked(command) => Outcome::Refused(error),
             Command::Noop => Outcome::Noop,
             Command::Packed(pack) => {
                 let outcomes = pack.writes().iter().map(|write| {
@@ -116,26 +116,26 @@ impl Partition {
                 });
                 Outcome::Packed(outcomes.collect())
             }
-            Command::Define(group) => self.define(index, group, Rule::ByValue),
-            Command::DefineByRow(group) => self.define(index, group, Rule::ByRow),
+            Command::Define(group) => self.define(index, group, WriteRule::ByValue),
+            Command::DefineByRow(group) => self.define(index, group, WriteRule::ByRow),
             Command::Write { stamp_us, step, batch } => {
                 self.raise_time(*stamp_us);
-                self.write(index, *step, batch, Rule::ByValue)
+                self.write(index, *step, batch, WriteRule::ByValue)
             }
             Command::WriteByRow { stamp_us, step, batch } => {
                 self.raise_time(*stamp_us);
-                self.write(index, *step, batch, Rule::ByRow)
+                self.write(index, *step, batch, WriteRule::ByRow)
             }
             Command::WriteRemainder { stamp_us, step, content, batch } => {
                 self.raise_time(*stamp_us);
-                self.write_step(index, (*step, *content), batch.as_ref(), Rule::ByValue)
+                self.write_step(index, (*step, *content), batch.as_ref(), WriteRule::ByValue)
             }
             Command::WriteCopied { stamp_us, step, content, batch, copy } => {
                 self.raise_time(*stamp_us);
-                let outcome = self.write_step(index, (*step, *content), Some(batch), Rule::ByValue);
+                let outcome = self.write_step(index, (*step, *content), Some(batch), WriteRule::ByValue);
                 if matches!(&outcome, Outcome::Wrote(answer) if !answer.repeated) {
                     // The leader has logged the staged schema, and checked the copy against it.
-                    self.write(index, None, &copy.1, Rule::ByValue);
+                    self.write(index, None, &copy.1, WriteRule::ByValue);
                 }
                 outcome
             }
@@ -158,8 +158,8 @@ impl Partition {
             }
             Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } => {
                 self.raise_time(sweep.stamp_us);
-                let writer = self.groups.get_mut(&sweep.group).filter(|_| self.transfers.leaving.is_none());
-                let removed = writer.map_or(0, |writer| writer.sweep(&mut self.space, sweep, index));
+                let writer = self.tables.get_mut(&sweep.group).filter(|_| self.repartition.source_of.is_none());
+                let removed = writer.map_or(0, |writer| writer.sweep(&mut self.ctx, sweep, index));
                 Outcome::Swept(removed)
             }
             Command::Restore { stamp_us, group, rows }
@@ -175,7 +175,7 @@ impl Partition {
             }
             Command::Transfer { stamp_us, transfer } => {
                 self.raise_time(*stamp_us);
-                self.transfer(index, transfer)
+                self.apply_repartition_step(index, transfer)
             }
         }
     }
@@ -187,12 +187,12 @@ impl Partition {
 
     /// The definition of a feature group.
     pub fn group(&self, id: FeatureGroupId) -> Option<&FeatureGroup> {
-        self.groups.get(&id).map(|writer| &writer.group.definition)
+        self.tables.get(&id).map(|writer| &writer.table.definition)
     }
 
     /// The definitions of all feature groups, sorted by ID.
     pub fn groups(&self) -> impl Iterator<Item = &FeatureGroup> {
-        self.groups.values().map(|writer| &writer.group.definition)
+        self.tables.values().map(|writer| &writer.table.definition)
     }
 
     /// The last batch applied for a writer session.
@@ -221,84 +221,90 @@ impl Partition {
     ///
     /// # Errors
     /// The rows are corrupt or do not match the snapshot's digest. The partition must then be discarded.
-    pub fn thaw(&mut self, rows_max: usize) -> Result<bool, RestoreError> {
+    pub fn hydrate(&mut self, rows_max: usize) -> Result<bool, RestoreError> {
         self.reclaim();
         let mut left = rows_max;
-        let ids: Vec<FeatureGroupId> = self.groups.keys().copied().collect();
+        let ids: Vec<FeatureGroupId> = self.tables.keys().copied().collect();
         for id in ids {
-            let writer = self.groups.get_mut(&id).expect("it was there above");
-            if writer.thaw.is_none() {
+            let writer = self.tables.get_mut(&id).expect("it was there above");
+            if writer.hydration.is_none() {
                 continue;
             }
-            let old_bytes = writer.group.replaced_bytes();
-            left = left.saturating_sub(writer.thaw_some(&mut self.space, left)?);
-            if writer.thaw.is_none() {
-                self.publish_groups(old_bytes);
+            let old_bytes = writer.table.replaced_bytes();
+            left = left.saturating_sub(writer.hydrate_some(&mut self.ctx, left)?);
+            if writer.hydration.is_none() {
+                self.publish_tables(old_bytes);
             }
             if left == 0 {
                 break;
             }
         }
         self.publish();
-        Ok(self.is_cold())
+        Ok(self.is_hydrating())
     }
 
     /// Verifies one snapshot chunk ahead of its first reader. Returns false if all have been checked. Corruption is
     /// reported by whatever reads or hydrates the chunk.
     pub fn verify_next_chunk(&self) -> bool {
-        self.groups.values().filter_map(|writer| writer.group.cold.as_ref()).any(|cold| cold.verify_next())
+        self.tables.values().filter_map(|writer| writer.table.mapped.as_ref()).any(|mapped| mapped.verify_next())
     }
 
     /// Whether some rows are still only in the snapshot that the partition was restored from.
-    pub fn is_cold(&self) -> bool {
-        self.groups.values().any(|writer| writer.thaw.is_some())
+    pub fn is_hydrating(&self) -> bool {
+        self.tables.values().any(|writer| writer.hydration.is_some())
     }
 
     /// Whether this definition would replace an existing one: it differs and is a valid successor.
     fn changes_schema(&self, group: &FeatureGroup) -> bool {
-        let known = self.groups.get(&group.id).map(|writer| &writer.group.definition);
+        let known = self.tables.get(&group.id).map(|writer| &writer.table.definition);
         known.is_some_and(|known| known != group && group.check().is_ok() && group.follows(known).is_ok())
     }
 
     /// Hydrates a feature group's rows up to and including `last_hash`.
-    fn thaw_to(&mut self, group: FeatureGroupId, last_hash: u64) -> Result<(), RestoreError> {
-        let Some(writer) = self.groups.get_mut(&group).filter(|writer| writer.thaw.is_some()) else { return Ok(()) };
-        let old_bytes = writer.group.replaced_bytes();
-        writer.thaw_to(&mut self.space, last_hash)?;
-        if writer.thaw.is_none() {
-            self.publish_groups(old_bytes);
+    fn hydrate_to(&mut self, group: FeatureGroupId, last_hash: u64) -> Result<(), RestoreError> {
+        let Some(writer) = self.tables.get_mut(&group).filter(|writer| writer.hydration.is_some()) else {
+            return Ok(());
+        };
+        let old_bytes = writer.table.replaced_bytes();
+        writer.hydrate_to(&mut self.ctx, last_hash)?;
+        if writer.hydration.is_none() {
+            self.publish_tables(old_bytes);
         }
         Ok(())
     }
 
     /// Hydrates the rows that a command touches. A schema change needs its whole feature group, and a sweep needs all
     /// hashes up to the end of its range.
-    fn thaw_for(&mut self, command: &Command) -> Result<(), RestoreError> {
+    fn hydrate_for(&mut self, command: &Command) -> Result<(), RestoreError> {
         match command {
-            Command::Transfer { transfer: Transfer::Rows(import), .. } => self.thaw_imported(import),
+            Command::Transfer { transfer: RepartitionStep::Rows(import), .. } => self.hydrate_imported(import),
             Command::Restore { group, rows, .. }
             | Command::Replace { group, rows, .. }
-            | Command::Insert { group, rows, .. } => self.thaw_restored(*group, rows),
+            | Command::Insert { group, rows, .. } => self.hydrate_restored(*group, rows),
             Command::Noop | Command::Stamp { .. } | Command::Transfer { .. } | Command::Purge { .. } => Ok(()),
             Command::WriteRemainder { batch: None, .. } => Ok(()),
-            Command::Packed(pack) => pack.writes().iter().try_for_each(|write| self.thaw_for(write)),
+            Command::Packed(pack) => pack.writes().iter().try_for_each(|write| self.hydrate_for(write)),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {
-                self.thaw_to(group.id, u64::MAX)
+                self.hydrate_to(group.id, u64::MAX)
             }
             Command::Define(_) | Command::DefineByRow(_) => Ok(()),
             Command::Rewind { .. } | Command::RewindClock { .. } => {
-                Vec::from_iter(self.groups.keys().copied()).into_iter().try_for_each(|id| self.thaw_to(id, u64::MAX))
+                Vec::from_iter(self.tables.keys().copied()).into_iter().try_for_each(|id| self.hydrate_to(id, u64::MAX))
             }
-            Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } => self.thaw_to(sweep.group, sweep.last_hash),
+            Command::Sweep(sweep) | Command::GuardedSweep { sweep, .. } => {
+                self.hydrate_to(sweep.group, sweep.last_hash)
+            }
             Command::Write { batch, .. }
             | Command::WriteByRow { batch, .. }
-            | Command::WriteRemainder { batch: Some(batch), .. } => self.thaw_batch(batch),
-            Command::WriteCopied { batch, copy, .. } => self.thaw_batch(batch).and_then(|()| self.thaw_batch(&copy.1)),
+            | Command::WriteRemainder { batch: Some(batch), .. } => self.hydrate_batch(batch),
+            Command::WriteCopied { batch, copy, .. } => {
+                self.hydrate_batch(batch).and_then(|()| self.hydrate_batch(&copy.1))
+            }
         }
     }
 
-    fn thaw_batch(&mut self, batch: &RowBatch) -> Result<(), RestoreError> {
-        self.groups.get_mut(&batch.group()).map_or(Ok(()), |writer| writer.thaw_batch(&mut self.space, batch))
+    fn hydrate_batch(&mut self, batch: &RowBatch) -> Result<(), RestoreError> {
+        self.tables.get_mut(&batch.group()).map_or(Ok(()), |writer| writer.hydrate_batch(&mut self.ctx, batch))
     }
 
     /// The digest, which every change maintains incrementally.
@@ -308,27 +314,27 @@ impl Partition {
 
     /// Recomputes the digest from the rows. A difference from [`Partition::digest`] indicates corruption.
     pub fn recompute_digest(&self) -> Digest {
-        self.digest_with(|writer| writer.recompute_digest(&self.space))
+        self.digest_with(|writer| writer.recompute_digest(&self.ctx))
     }
 
     /// The partition's memory usage.
     pub fn memory(&self) -> MemoryReport {
-        let mut report = self.groups_memory;
+        let mut report = self.tables_memory;
         report.add(&self.common_memory());
         report
     }
 
     /// The memory that belongs to no single table.
     fn common_memory(&self) -> MemoryReport {
-        let arena = self.space.arena.bytes();
-        let trash = &self.space.trash;
-        let maps = Shared::maps_bytes(self.groups.len())
-            + map_bytes(self.groups.len(), size_of::<(FeatureGroupId, Box<GroupWriter>)>());
-        let made_of = size_of::<Self>() + Shared::BYTES + self.shared.epochs.bytes() + maps;
+        let arena = self.ctx.arena.bytes();
+        let garbage = &self.ctx.garbage;
+        let maps = SharedState::maps_bytes(self.tables.len())
+            + map_bytes(self.tables.len(), size_of::<(FeatureGroupId, Box<TableWriter>)>());
+        let structures = size_of::<Self>() + SharedState::BYTES + self.shared.epochs.bytes() + maps;
         MemoryReport {
             // The tables count the arena slots that they use. Retired and free slots are counted here.
-            dead: arena.free + self.space.waiting_bytes + trash.memory_bytes() as u64,
-            overhead: arena.overhead + (made_of + trash.list_bytes() + self.sessions.bytes()) as u64,
+            dead: arena.free + self.ctx.retired_bytes + garbage.memory_bytes() as u64,
+            overhead: arena.overhead + (structures + garbage.list_bytes() + self.sessions.bytes()) as u64,
             ..MemoryReport::default()
         }
         .summed()
@@ -338,36 +344,36 @@ impl Partition {
     pub fn check(&self) {
         self.sessions.check();
         let mut live = Vec::new();
-        self.groups.values().for_each(|writer| writer.check(&self.space, &self.space.trash, &mut live));
-        let waiting = |dead: &Dead| match dead {
-            Dead::Value(reference) => Some(*reference),
-            Dead::Row(..) | Dead::Segment(..) | Dead::Memory(_) => None,
+        self.tables.values().for_each(|writer| writer.check(&self.ctx, &self.ctx.garbage, &mut live));
+        let waiting = |item: &Garbage| match item {
+            Garbage::Value(reference) => Some(*reference),
+            Garbage::Row(..) | Garbage::Segment(..) | Garbage::Memory(_) => None,
         };
-        let waiting: Vec<_> = self.space.trash.iter().filter_map(waiting).collect();
-        let waiting_bytes: usize = waiting.iter().map(|reference| reference.slot_bytes()).sum();
-        assert_eq!(waiting_bytes as u64, self.space.waiting_bytes);
+        let waiting: Vec<_> = self.ctx.garbage.iter().filter_map(waiting).collect();
+        let retired_bytes: usize = waiting.iter().map(|reference| reference.slot_bytes()).sum();
+        assert_eq!(retired_bytes as u64, self.ctx.retired_bytes);
         live.extend(waiting);
-        self.space.arena.check(&mut live);
+        self.ctx.arena.check(&mut live);
         assert_eq!(self.digest(), self.recompute_digest(), "the digest is that of the rows");
         assert_eq!(self.sum_definitions(), self.definitions);
         let published = self.shared.published();
         assert_eq!((published.applied, published.memory.rows), (self.applied, self.memory().rows));
         let mut groups = MemoryReport::default();
-        self.groups.values().for_each(|writer| groups.add(&writer.memory()));
-        assert_eq!(groups, self.groups_memory, "the sum is that of the groups");
-        assert_eq!(groups.arena + self.space.waiting_bytes, self.space.arena.bytes().used);
+        self.tables.values().for_each(|writer| groups.add(&writer.memory()));
+        assert_eq!(groups, self.tables_memory, "the sum is that of the groups");
+        assert_eq!(groups.arena + self.ctx.retired_bytes, self.ctx.arena.bytes().used);
     }
 
-    fn digest_with(&self, of: impl Fn(&GroupWriter) -> GroupDigest) -> Digest {
+    fn digest_with(&self, of: impl Fn(&TableWriter) -> GroupDigest) -> Digest {
         Digest {
             state: self.state_digest(),
-            groups: self.groups.iter().map(|(id, writer)| (*id, of(writer))).collect(),
+            groups: self.tables.iter().map(|(id, writer)| (*id, of(writer))).collect(),
         }
     }
 
     fn state_digest(&self) -> u128 {
-        let transfers = if self.transfers.is_empty() { 0 } else { xxh3_128(&self.transfers.to_bytes()) };
-        state_digest(self.sessions.digest(), self.definitions, self.time_us).wrapping_add(transfers)
+        let repartition = if self.repartition.is_empty() { 0 } else { xxh3_128(&self.repartition.to_bytes()) };
+        state_digest(self.sessions.digest(), self.definitions, self.time_us).wrapping_add(repartition)
     }
 
     /// Time never goes back, even if a new leader's clock is behind. Only a rewind lowers it.
@@ -377,10 +383,10 @@ impl Partition {
 
     /// Recomputes the digest of all definitions.
     pub(crate) fn sum_definitions(&self) -> u128 {
-        self.groups.values().fold(0, |sum: u128, writer| sum.wrapping_add(writer.definition_digest()))
+        self.tables.values().fold(0, |sum: u128, writer| sum.wrapping_add(writer.definition_digest()))
     }
 
-    fn define(&mut self, index: LogIndex, group: &FeatureGroup, rule: Rule) -> Outcome {
+    fn define(&mut self, index: LogIndex, group: &FeatureGroup, rule: WriteRule) -> Outcome {
         let refused = |code, message: String| Outcome::Refused(ErrorBody::new(code, message));
         if let Err(error) = group.check() {
             return refused(ErrorCode::BadRequest, error.to_string());
@@ -388,11 +394,11 @@ impl Partition {
         if group.id == STATE_DIGEST_ID {
             return refused(ErrorCode::BadRequest, "a feature group ID must be at least 1".into());
         }
-        let Some(writer) = self.groups.get(&group.id) else {
+        let Some(writer) = self.tables.get(&group.id) else {
             self.add_group(group.clone());
             return Outcome::Defined;
         };
-        let known = &writer.group.definition;
+        let known = &writer.table.definition;
         if known == group {
             return Outcome::Defined;
         }
@@ -400,22 +406,22 @@ impl Partition {
             let name = known.full_name();
             return refused(ErrorCode::Conflict, format!("{name} is at schema {}: {why}", known.schema_version));
         }
-        let writer = self.groups.get_mut(&group.id).expect("it was there above");
-        let (old_bytes, before) = (writer.group.replaced_bytes(), writer.definition_digest());
+        let writer = self.tables.get_mut(&group.id).expect("it was there above");
+        let (old_bytes, before) = (writer.table.replaced_bytes(), writer.definition_digest());
         writer.extend(group.clone(), index, rule);
         self.definitions = self.definitions.wrapping_sub(before).wrapping_add(writer.definition_digest());
-        self.publish_groups(old_bytes);
+        self.publish_tables(old_bytes);
         Outcome::Defined
     }
 
     pub(crate) fn add_group(&mut self, group: FeatureGroup) {
-        let writer = Box::new(GroupWriter::new(group, &self.shared));
+        let writer = Box::new(TableWriter::new(group, &self.shared));
         self.definitions = self.definitions.wrapping_add(writer.definition_digest());
-        self.groups.insert(writer.group.definition.id, writer);
-        self.publish_groups(0);
+        self.tables.insert(writer.table.definition.id, writer);
+        self.publish_tables(0);
     }
 
-    fn write(&mut self, index: LogIndex, step: Option<SessionStep>, batch: &RowBatch, rule: Rule) -> Outcome {
+    fn write(&mut self, index: LogIndex, step: Option<SessionStep>, batch: &RowBatch, rule: WriteRule) -> Outcome {
         self.write_step(index, (step, step.map_or(0, |_| content_hash(batch))), Some(batch), rule)
     }
 
@@ -425,13 +431,13 @@ impl Partition {
         index: LogIndex,
         (step, content): (Option<SessionStep>, u64),
         batch: Option<&RowBatch>,
-        rule: Rule,
+        rule: WriteRule,
     ) -> Outcome {
         // Check this first: a retry of an applied batch must succeed even if the schema has changed since.
-        if let Some(outcome) = step.and_then(|step| self.settled(step, content)) {
+        if let Some(outcome) = step.and_then(|step| self.out_of_sequence_outcome(step, content)) {
             return outcome;
         }
-        if let Some(error) = self.transfers.refusal() {
+        if let Some(error) = self.repartition.write_rejection() {
             return Outcome::Refused(error);
         }
         let Some(batch) = batch else {
@@ -439,11 +445,11 @@ impl Partition {
             let incarnation = self.shared.incarnation;
             return Outcome::Wrote(WriteAnswer { index, incarnation, applied: 0, older: Vec::new(), repeated: false });
         };
-        let Some(writer) = self.groups.get_mut(&batch.group()) else {
+        let Some(writer) = self.tables.get_mut(&batch.group()) else {
             let message = format!("the partition has no feature group {}", batch.group());
             return Outcome::Refused(ErrorBody::new(ErrorCode::SchemaMismatch, message));
         };
-        if let Err(error) = fits(batch, &writer.group.definition, &writer.group.key_types) {
+        if let Err(error) = check_batch(batch, &writer.table.definition, &writer.table.key_types) {
             return Outcome::Refused(error);
         }
         if let Some(step) = step {
@@ -451,12 +457,12 @@ impl Partition {
         }
         // If existing rows predate some features, a late event can still set those. Per-value times must then be
         // recorded, whichever rule the entry was logged with.
-        let rule = if writer.knows_all() { rule } else { Rule::ByValue };
-        if rule == Rule::ByValue && writer.lacks_times(batch) {
+        let rule = if writer.knows_all() { rule } else { WriteRule::ByValue };
+        if rule == WriteRule::ByValue && writer.lacks_times(batch) {
             self.add_times(batch.group());
         }
-        let writer = self.groups.get_mut(&batch.group()).expect("it was there above");
-        let (older, unchecked) = writer.apply(&mut self.space, batch, self.time_us, index, rule);
+        let writer = self.tables.get_mut(&batch.group()).expect("it was there above");
+        let (older, unchecked) = writer.apply(&mut self.ctx, batch, self.time_us, index, rule);
         let applied = (batch.rows() - older.len() - unchecked) as u32;
         Outcome::Wrote(WriteAnswer { index, incarnation: self.shared.incarnation, applied, older, repeated: false })
     }
@@ -464,23 +470,23 @@ impl Partition {
     /// Publishes the column group for per-value times before any row uses it, so that a reader that sees such a row
     /// also sees the new plan.
     fn add_times(&mut self, group: FeatureGroupId) {
-        let writer = self.groups.get_mut(&group).expect("rows are written to it");
-        let old_bytes = writer.group.replaced_bytes();
+        let writer = self.tables.get_mut(&group).expect("rows are written to it");
+        let old_bytes = writer.table.replaced_bytes();
         writer.add_times();
-        self.publish_groups(old_bytes);
+        self.publish_tables(old_bytes);
     }
 
     /// Returns the outcome for a batch that is not the next one in its session, or `None` if it is.
-    fn settled(&self, step: SessionStep, content: u64) -> Option<Outcome> {
+    fn out_of_sequence_outcome(&self, step: SessionStep, content: u64) -> Option<Outcome> {
         let SessionStep { session, sequence } = step;
-        let (code, message) = match self.sessions.verdict(step, content) {
-            StepVerdict::Next => return None,
-            StepVerdict::Repeated(index) => {
+        let (code, message) = match self.sessions.check_sequence(step, content) {
+            SequenceCheck::Next => return None,
+            SequenceCheck::Repeated(index) => {
                 let incarnation = self.shared.incarnation;
                 let answer = WriteAnswer { index, incarnation, applied: 0, older: Vec::new(), repeated: true };
                 return Some(Outcome::Wrote(answer));
             }
-            StepVerdict::Gap(last) => (
+            SequenceCheck::Gap(last) => (
                 ErrorCode::SessionGap,
                 format!(
                     "batch {sequence} of writer session {session:032x} is out of sequence: the last one applied was \
@@ -488,7 +494,7 @@ impl Partition {
                     last.saturating_add(1)
                 ),
             ),
-            StepVerdict::Other => (
+            SequenceCheck::Conflict => (
                 ErrorCode::SessionConflict,
                 format!(
                     "batch {sequence} of writer session {session:032x} was already applied with different rows: two \
@@ -501,46 +507,46 @@ impl Partition {
 
     /// Frees the retired objects that no reader can still access.
     pub(crate) fn reclaim(&mut self) {
-        let Space { arena, trash, waiting_bytes, .. } = &mut self.space;
-        trash.collect(|dead| match dead {
-            Dead::Row(group, row) => {
-                self.groups.get_mut(&group).expect("groups are never dropped").free(row);
+        let WriteContext { arena, garbage, retired_bytes, .. } = &mut self.ctx;
+        garbage.collect(|item| match item {
+            Garbage::Row(group, row) => {
+                self.tables.get_mut(&group).expect("groups are never dropped").free(row);
             }
-            Dead::Value(reference) => {
-                *waiting_bytes -= reference.slot_bytes() as u64;
+            Garbage::Value(reference) => {
+                *retired_bytes -= reference.slot_bytes() as u64;
                 arena.free(reference);
             }
-            Dead::Segment(group, place) => {
-                self.groups.get_mut(&group).expect("groups are never dropped").free_segment(place);
+            Garbage::Segment(group, addr) => {
+                self.tables.get_mut(&group).expect("groups are never dropped").free_segment(addr);
             }
-            Dead::Memory(retired) => drop(retired),
+            Garbage::Memory(retired) => drop(retired),
         });
-        self.space.notice_snapshots();
+        self.ctx.refresh_snapshots();
     }
 
     /// Publishes the current list of tables to readers. `old_bytes` is the memory freed with the old list, besides the
     /// list itself.
-    pub(crate) fn publish_groups(&mut self, old_bytes: usize) {
-        let table = Groups::new(self.groups.values().map(|writer| &writer.group));
-        let old_bytes = old_bytes + Shared::table_bytes(self.groups.len());
-        self.shared.groups.replace(Arc::new(table), old_bytes, &mut self.space.trash);
+    pub(crate) fn publish_tables(&mut self, old_bytes: usize) {
+        let list = TableList::new(self.tables.values().map(|writer| &writer.table));
+        let old_bytes = old_bytes + SharedState::table_bytes(self.tables.len());
+        self.shared.tables.replace(Arc::new(list), old_bytes, &mut self.ctx.garbage);
     }
 
     /// Publishes the applied index and the statistics to readers.
     pub(crate) fn publish(&mut self) {
         let mut published = self.shared.published();
         published.rows_to_hydrate = 0;
-        for (id, writer) in &mut self.groups {
-            published.rows_to_hydrate += writer.thaw.as_ref().map_or(0, |thaw| thaw.unseen());
+        for (id, writer) in &mut self.tables {
+            published.rows_to_hydrate += writer.hydration.as_ref().map_or(0, |hydration| hydration.remaining());
             if let Some((before, memory)) = writer.reaccount() {
-                self.groups_memory.subtract(&before);
-                self.groups_memory.add(&memory);
+                self.tables_memory.subtract(&before);
+                self.tables_memory.add(&memory);
                 published.groups.insert(
                     *id,
                     PublishedGroup {
                         digest: writer.digest.total(),
                         latest: writer.latest,
-                        known: writer.whole.known,
+                        known: writer.implicit_times.known,
                         memory,
                     },
                 );
@@ -550,13 +556,13 @@ impl Partition {
         published.applied = self.applied;
         published.memory = memory;
         published.sessions = self.sessions.len();
-        published.leaving = self.transfers.leaving;
+        published.source_of = self.repartition.source_of;
         published.purge = self.purge;
         published.state_digest = self.state_digest();
-        self.shared.sealed.store(self.transfers.sealed.unwrap_or_default().0, Ordering::Release);
-        self.shared.retired.store(self.transfers.retired.unwrap_or_default().0, Ordering::Release);
-        self.shared.opened.store(self.transfers.opened.unwrap_or_default().0, Ordering::Release);
-        self.shared.untidy.store(self.is_untidy(), Ordering::Relaxed);
+        self.shared.sealed.store(self.repartition.sealed.unwrap_or_default().0, Ordering::Release);
+        self.shared.retired.store(self.repartition.retired.unwrap_or_default().0, Ordering::Release);
+        self.shared.opened.store(self.repartition.opened.unwrap_or_default().0, Ordering::Release);
+        self.shared.needs_compaction.store(self.needs_compaction(), Ordering::Relaxed);
         self.shared.logical_bytes.store(memory.logical_bytes, Ordering::Relaxed);
         self.shared.time_us.store(self.time_us, Ordering::Relaxed);
         // Release: a reader that sees this index also sees all rows written up to it.
@@ -566,7 +572,7 @@ impl Partition {
 
 /// Checks again what apply relies on: the schema version, features, types, keys, and that values fit their storage
 /// precision. Only the leader checks the rest, such as string contents and event times.
-fn fits(batch: &RowBatch, group: &FeatureGroup, keys: &[stoa_protocol::KeyType]) -> Result<(), ErrorBody> {
+fn check_batch(batch: &RowBatch, group: &FeatureGroup, keys: &[stoa_protocol::KeyType]) -> Result<(), ErrorBody> {
     let mismatch = |message| Err(ErrorBody::new(ErrorCode::SchemaMismatch, message));
     // Feature numbers never change and the definition records each feature's past types, so a batch with an earlier
     // schema is valid.

@@ -11,7 +11,7 @@ impl Partition {
         }
         self.purge.index = index;
         for group in groups {
-            self.groups.get_mut(group).into_iter().for_each(|writer| writer.forget_changes(index));
+            self.tables.get_mut(group).into_iter().for_each(|writer| writer.reset_dirty_tracking(index));
         }
     }
 }
@@ -61,8 +61,8 @@ mod tests {
         let base = snapshot(&warm, &[]);
         groups.iter().for_each(|group| write(&mut warm, group, 0..1, 0));
         let before = snapshot(&warm, &base);
-        let cold = Partition::restore(StoreOptions::default(), before.clone()).unwrap().0;
-        for mut partition in [warm, cold] {
+        let mapped = Partition::restore(StoreOptions::default(), before.clone()).unwrap().0;
+        for mut partition in [warm, mapped] {
             apply(&mut partition, Command::Purge { round: MapVersion(7), groups: vec![groups[0].id] });
             let (after, index) = (snapshot(&partition, &before), partition.applied);
             let holds = |secret: i64| after.concat().windows(8).any(|bytes| bytes == secret.to_le_bytes());
@@ -70,7 +70,7 @@ mod tests {
             let (mut restored, reader) = Partition::restore(StoreOptions::default(), after).unwrap();
             assert_eq!(reader.purge_mark(), PurgeMark { round: MapVersion(7), index });
             for of in [&mut partition, &mut restored] {
-                assert!(!of.thaw(usize::MAX).unwrap());
+                assert!(!of.hydrate(usize::MAX).unwrap());
                 of.check();
             }
         }

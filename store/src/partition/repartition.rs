@@ -5,15 +5,15 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex};
 
 use super::Partition;
 use super::outcome::Outcome;
-use crate::command::repartition::{Import, Transfer};
+use crate::command::repartition::{Import, RepartitionStep};
 use crate::format::error::RestoreError;
 
 impl Partition {
-    pub(super) fn transfer(&mut self, index: LogIndex, transfer: &Transfer) -> Outcome {
-        let was_open = self.transfers.opened.is_some();
-        let done = self.transfers.apply(index, transfer).and_then(|answer| match transfer {
-            Transfer::Rows(import) => self.import(index, import).map(|()| answer),
-            Transfer::Finish(finish) if !was_open => {
+    pub(super) fn apply_repartition_step(&mut self, index: LogIndex, step: &RepartitionStep) -> Outcome {
+        let was_open = self.repartition.opened.is_some();
+        let done = self.repartition.apply(index, step).and_then(|answer| match step {
+            RepartitionStep::Rows(import) => self.import(index, import).map(|()| answer),
+            RepartitionStep::Finish(finish) if !was_open => {
                 finish.sessions.iter().take(WRITER_SESSIONS_MAX).for_each(|session| self.sessions.inherit(*session));
                 Ok(answer)
             }
@@ -23,16 +23,16 @@ impl Partition {
     }
 
     /// Hydrates the rows that an import replaces.
-    pub(super) fn thaw_imported(&mut self, import: &Import) -> Result<(), RestoreError> {
-        let Some(writer) = self.groups.get_mut(&import.group) else { return Ok(()) };
+    pub(super) fn hydrate_imported(&mut self, import: &Import) -> Result<(), RestoreError> {
+        let Some(writer) = self.tables.get_mut(&import.group) else { return Ok(()) };
         let keys: Vec<&[u8]> = writer.rows_of(import).unwrap_or_default().iter().map(|row| row.key).collect();
-        writer.thaw_each(&mut self.space, &keys)
+        writer.hydrate_keys(&mut self.ctx, &keys)
     }
 
     pub(super) fn import(&mut self, index: LogIndex, import: &Import) -> Result<(), ErrorBody> {
         let Import { group, schema_version, .. } = *import;
         let Some(writer) =
-            self.groups.get_mut(&group).filter(|of| of.group.definition.schema_version == schema_version)
+            self.tables.get_mut(&group).filter(|writer| writer.table.definition.schema_version == schema_version)
         else {
             let message =
                 format!("the rows use schema {schema_version} of feature group {group}, but the partition does not");
@@ -45,7 +45,7 @@ impl Partition {
         if writer.lacks_times_of(import, &rows) {
             self.add_times(group);
         }
-        let writer = self.groups.get_mut(&group).expect("it was there above");
-        Ok(writer.import(&mut self.space, (import, &rows), index)?)
+        let writer = self.tables.get_mut(&group).expect("it was there above");
+        Ok(writer.import(&mut self.ctx, (import, &rows), index)?)
     }
 }

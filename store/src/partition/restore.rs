@@ -9,12 +9,12 @@ use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, FeatureGroupId, LogIndex,
 
 use super::Partition;
 use crate::command::repartition::{Import, Round};
-use crate::format::chunk::Layout;
+use crate::format::chunk::ChunkLayout;
 use crate::format::chunk_writer::ChunkWriter;
 use crate::format::error::RestoreError;
 use crate::index::index_hash;
 use crate::layout::row::RowBuffer;
-use crate::table::writer::GroupWriter;
+use crate::table::writer::TableWriter;
 
 /// What happens to an existing row.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,10 +27,10 @@ pub(super) enum Existing {
 }
 
 impl Partition {
-    pub(super) fn thaw_restored(&mut self, group: FeatureGroupId, rows: &StoredRows) -> Result<(), RestoreError> {
-        let Some(writer) = self.groups.get_mut(&group) else { return Ok(()) };
+    pub(super) fn hydrate_restored(&mut self, group: FeatureGroupId, rows: &StoredRows) -> Result<(), RestoreError> {
+        let Some(writer) = self.tables.get_mut(&group) else { return Ok(()) };
         let keys: Vec<&[u8]> = rows.iter().flat_map(RowHeader::parse).map(|row| row.key).collect();
-        writer.thaw_each(&mut self.space, &keys)
+        writer.hydrate_keys(&mut self.ctx, &keys)
     }
 
     pub(super) fn restore_rows(
@@ -40,8 +40,9 @@ impl Partition {
         rows: &StoredRows,
         existing: Existing,
     ) -> Result<RestoreCounts, ErrorBody> {
-        self.transfers.refusal().map_or(Ok(()), Err)?;
-        let Some(writer) = self.groups.get(&group).filter(|of| rows.layout().matches(&of.group.definition)) else {
+        self.repartition.write_rejection().map_or(Ok(()), Err)?;
+        let Some(writer) = self.tables.get(&group).filter(|writer| rows.layout().matches(&writer.table.definition))
+        else {
             let message = format!("the schema of feature group {group} changed while rows were being restored");
             return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
         };
@@ -50,7 +51,7 @@ impl Partition {
             // Only splits and merges have rounds.
             round: Round { source: PartitionId(0), as_of: index },
             group,
-            schema_version: writer.group.definition.schema_version,
+            schema_version: writer.table.definition.schema_version,
             known: rows.layout().known(),
             rows: match existing {
                 Existing::Merge | Existing::Keep => self.merged(writer, rows, existing, &mut counts)?,
@@ -58,26 +59,26 @@ impl Partition {
             },
         };
         self.import(index, &import)?;
-        self.groups.get_mut(&group).expect("it was found above").latest.written_us = Some(self.time_us);
+        self.tables.get_mut(&group).expect("it was found above").latest.written_us = Some(self.time_us);
         Ok(counts)
     }
 
     /// The new state of each key that changes.
     fn merged(
         &self,
-        writer: &GroupWriter,
+        writer: &TableWriter,
         rows: &StoredRows,
         rule: Existing,
         counts: &mut RestoreCounts,
     ) -> Result<Bytes, DecodeError> {
-        let (group, arena) = (&writer.group, self.space.arena.shared());
-        let layout = RowLayout::new(&group.definition, writer.whole.known);
+        let (table, arena) = (&writer.table, self.ctx.arena.shared());
+        let layout = RowLayout::new(&table.definition, writer.implicit_times.known);
         let is_forgotten =
-            |deleted_us: Option<i64>| deleted_us.is_some_and(|us| group.definition.forgets_delete(us, self.time_us));
-        let mut encoder = ChunkWriter::new(group.definition.id, Layout::Ranges, 0);
+            |deleted_us: Option<i64>| deleted_us.is_some_and(|us| table.definition.forgets_delete(us, self.time_us));
+        let mut encoder = ChunkWriter::new(table.definition.id, ChunkLayout::Ranges, 0);
         let (mut version, mut out) = (RowBuffer::default(), Vec::with_capacity(rows.bytes().len()));
-        let aggregates = aggregate::Layout::new(&group.definition.features)?.filter(|_| rule == Existing::Merge);
-        let expired_before = group.definition.expired_before(self.time_us);
+        let aggregates = aggregate::Layout::new(&table.definition.features)?.filter(|_| rule == Existing::Merge);
+        let expired_before = table.definition.expired_before(self.time_us);
         for row in rows.iter() {
             let RowHeader { key, event: (event_us, _), deleted_us, .. } = RowHeader::parse(row)?;
             let is_live = u64::from(deleted_us.is_none() && event_us >= expired_before);
@@ -85,15 +86,15 @@ impl Partition {
             if is_forgotten(deleted_us) {
                 continue;
             }
-            let hash = index_hash(self.space.seed, key);
-            let found = writer.index.find(hash, |existing| group.is_key(existing, key, arena));
-            found.iter().for_each(|found| group.load(found.row, &mut version));
-            if found.is_none() || is_forgotten(version.tombstone(&group.plan)) {
+            let hash = index_hash(self.ctx.seed, key);
+            let found = writer.index.find(hash, |existing| table.is_key(existing, key, arena));
+            found.iter().for_each(|found| table.load(found.row, &mut version));
+            if found.is_none() || is_forgotten(version.tombstone(&table.plan)) {
                 put_bytes(row, &mut out);
                 counts.written += is_live;
                 continue;
             }
-            encoder.put((hash, key), &group.plan, &version, |value, out| arena.read(value, out));
+            encoder.put((hash, key), &table.plan, &version, |value, out| arena.read(value, out));
             let merge = |_: &[u8], existing: &[u8]| -> Result<(), DecodeError> {
                 if existing == row && layout.known() == rows.layout().known() {
                     counts.unchanged += is_live;
@@ -108,7 +109,7 @@ impl Partition {
                     return Ok(());
                 }
                 let state =
-                    aggregates.as_ref().and_then(|of| self.combined(of, group.definition.id, [&existing, &restored]));
+                    aggregates.as_ref().and_then(|of| self.combined(of, table.definition.id, [&existing, &restored]));
                 let (is_same, mut merged) = (existing == restored, existing.clone().merge(restored));
                 if let Some((state, value)) = state.zip(merged.values.last_mut()) {
                     value.cell = Cell::Value(state.into());

@@ -5,11 +5,11 @@ use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, LogIndex};
 
 use super::Partition;
 use super::restore::Existing;
-use crate::format::chunk::Layout;
+use crate::format::chunk::ChunkLayout;
 use crate::format::chunk_writer::ChunkWriter;
 use crate::index::index_hash;
 use crate::layout::row::RowBuffer;
-use crate::table::writer::GroupWriter;
+use crate::table::writer::TableWriter;
 
 /// Rows that are rewritten at once, which bounds the extra memory.
 const ROWS_AT_ONCE: usize = 1_024;
@@ -18,19 +18,19 @@ impl Partition {
     /// Later times in rows and tombstones become `time_us` too, or they would supersede every new write. Where writers
     /// supply event times, those of values stay if they are at most `legal_us` later.
     pub(super) fn rewind(&mut self, index: LogIndex, time_us: i64, legal_us: i64) -> Result<(), ErrorBody> {
-        if self.transfers.leaving.is_some() || self.transfers.sealed.is_some() {
+        if self.repartition.source_of.is_some() || self.repartition.sealed.is_some() {
             return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));
         }
         self.time_us = self.time_us.min(time_us);
-        for id in Vec::from_iter(self.groups.keys().copied()) {
-            let has_event_times = self.groups[&id].group.definition.event_time.is_some();
+        for id in Vec::from_iter(self.tables.keys().copied()) {
+            let has_event_times = self.tables[&id].table.definition.event_time.is_some();
             let latest_us = time_us.saturating_add(if has_event_times { legal_us } else { 0 });
-            for rows in self.groups[&id].rows_after(time_us).chunks(ROWS_AT_ONCE) {
-                let rows = self.redated(&self.groups[&id], rows, [time_us, latest_us])?;
+            for rows in self.tables[&id].rows_after(time_us).chunks(ROWS_AT_ONCE) {
+                let rows = self.redated(&self.tables[&id], rows, [time_us, latest_us])?;
                 self.restore_rows(index, id, &rows, Existing::Replace)?;
                 self.reclaim();
             }
-            let latest = &mut self.groups.get_mut(&id).expect("it was listed above").latest;
+            let latest = &mut self.tables.get_mut(&id).expect("it was listed above").latest;
             latest.event_us = latest.event_us.map(|us| if us > latest_us { time_us } else { us });
         }
         Ok(())
@@ -38,19 +38,19 @@ impl Partition {
 
     fn redated(
         &self,
-        writer: &GroupWriter,
+        writer: &TableWriter,
         rows: &[u32],
         [time_us, latest_us]: [i64; 2],
     ) -> Result<StoredRows, DecodeError> {
-        let (group, arena) = (&writer.group, self.space.arena.shared());
-        let layout = RowLayout::new(&group.definition, writer.whole.known);
-        let mut encoder = ChunkWriter::new(group.definition.id, Layout::Ranges, 0);
+        let (table, arena) = (&writer.table, self.ctx.arena.shared());
+        let layout = RowLayout::new(&table.definition, writer.implicit_times.known);
+        let mut encoder = ChunkWriter::new(table.definition.id, ChunkLayout::Ranges, 0);
         let (mut version, mut out) = (RowBuffer::default(), Vec::new());
         for &row in rows {
-            group.load(row, &mut version);
-            group.with_key(row, arena, |key| {
-                let hash = index_hash(self.space.seed, key);
-                encoder.put((hash, key), &group.plan, &version, |value, out| arena.read(value, out));
+            table.load(row, &mut version);
+            table.with_key(row, arena, |key| {
+                let hash = index_hash(self.ctx.seed, key);
+                encoder.put((hash, key), &table.plan, &version, |value, out| arena.read(value, out));
             });
             let redate = |_: &[u8], bytes: &[u8]| -> Result<(), DecodeError> {
                 let mut row = StoredRow::decode(bytes, &layout)?;
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rewind_leaves_what_writes_at_the_right_time_would_have() {
+    fn a_rewind_gives_the_same_state_as_writes_at_the_correct_time() {
         let warm = written_at([10, 9_000]);
         let chunks = Vec::from_iter(warm.snapshot().filter_map(|part| part.unwrap().into_chunk()));
         for mut partition in [warm, Partition::restore(StoreOptions::default(), chunks).unwrap().0] {

@@ -9,7 +9,7 @@ use stoa_protocol::read::RowStatus;
 use stoa_protocol::row_block::{STATUS_AT, VALIDITY_AT, bytes_in_row};
 
 use super::projector::{Patch, Projector, put_default};
-use crate::layout::plan::{FeaturePlace, LanePlan};
+use crate::layout::plan::{FeatureLocation, LayoutPlan};
 use crate::layout::times::visit_times;
 
 /// The expiry rule of a feature group at one point in time.
@@ -24,8 +24,8 @@ pub(crate) struct Expiry {
 
 /// The state of a response row after the TTL check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Aged {
-    Lives,
+pub(crate) enum Liveness {
+    Live,
     /// The row has expired and keeps its last values.
     Expired,
     /// The row has expired and its values were cleared.
@@ -41,25 +41,25 @@ impl Expiry {
 
     /// Marks a response row if it has expired. Also clears its values, unless the feature group serves the last ones.
     #[inline]
-    pub fn mark(self, row: &mut [u8]) -> Aged {
+    pub fn mark(self, row: &mut [u8]) -> Liveness {
         let event_time = i64::from_le_bytes(*row.first_chunk().expect("a row begins with it"));
         if event_time >= self.before {
-            return Aged::Lives;
+            return Liveness::Live;
         }
         row[STATUS_AT] = RowStatus::Expired as u8;
         match self.on_expired {
             OnExpired::Expire => {
                 row[VALIDITY_AT..].fill(0);
-                Aged::Emptied
+                Liveness::Emptied
             }
-            OnExpired::ServeLast => Aged::Expired,
+            OnExpired::ServeLast => Liveness::Expired,
         }
     }
 
     /// Replaces the expired values of a live response row by null or their default. `times` holds the row's per-value
     /// event times.
     pub fn hide_values(self, times: &[u8], projector: &Projector, row: &mut [u8]) {
-        let hide = |value: &Ageing| {
+        let hide = |value: &ExpiringValue| {
             row[value.to..value.to + value.bytes].fill(0);
             row[value.validity.0] &= !value.validity.1;
             let default = projector.patches.iter().find(|patch| patch.to == value.to);
@@ -71,8 +71,8 @@ impl Expiry {
         let mut expired = Vec::new();
         let visit = |event: Option<(i64, u64)>, run: std::ops::RangeInclusive<u16>| {
             if event.is_some_and(|(event_time, _)| event_time < self.before) {
-                let first = projector.ageing.partition_point(|value| value.feature < *run.start());
-                expired.extend(projector.ageing[first..].iter().take_while(|value| value.feature <= *run.end()));
+                let first = projector.expiring.partition_point(|value| value.feature < *run.start());
+                expired.extend(projector.expiring[first..].iter().take_while(|value| value.feature <= *run.end()));
             }
         };
         // Malformed times are detected elsewhere: when the row is loaded, or by its checksum.
@@ -83,7 +83,7 @@ impl Expiry {
 
 /// The location, in a response row, of a value that can expire before its row does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ageing {
+pub(crate) struct ExpiringValue {
     pub feature: u16,
     /// The offset and size of the value.
     pub to: usize,
@@ -92,14 +92,14 @@ pub(crate) struct Ageing {
     pub validity: (usize, u8),
 }
 
-impl Ageing {
+impl ExpiringValue {
     /// `to` and `validity_at` are offsets in the response row.
-    pub fn new(feature: u16, place: &FeaturePlace, to: usize, validity_at: usize) -> Self {
-        Self { feature, to, bytes: bytes_in_row(place.ty), validity: (validity_at, place.validity_mask) }
+    pub fn new(feature: u16, loc: &FeatureLocation, to: usize, validity_at: usize) -> Self {
+        Self { feature, to, bytes: bytes_in_row(loc.ty), validity: (validity_at, loc.validity_mask) }
     }
 
     /// Whether rows of this plan can hold values that are older than the row.
-    pub fn is_in(plan: &LanePlan) -> bool {
+    pub fn is_in(plan: &LayoutPlan) -> bool {
         plan.times.is_some()
     }
 }

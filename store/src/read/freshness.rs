@@ -5,7 +5,7 @@ use stoa_protocol::freshness::{GroupProbe, GroupTimes, TimeSample};
 use super::reader::PartitionReader;
 use crate::layout::row::RowBuffer;
 use crate::layout::times::visit_times;
-use crate::table::Group;
+use crate::table::Table;
 
 impl PartitionReader {
     /// Runs a probe. A time in the future counts as that of the last write or, if that is unknown, as `now_us`.
@@ -17,9 +17,9 @@ impl PartitionReader {
         found.targets.resize_with(probe.targets.len(), TimeSample::default);
         let (latest, mut times) = (published.latest, Vec::new());
         let limit_us = latest.written_us.unwrap_or(now_us);
-        let mut visit = |group: &Group, row: &RowBuffer, record: fn(&mut TimeSample, i64)| {
+        let mut visit = |table: &Table, row: &RowBuffer, record: fn(&mut TimeSample, i64)| {
             times.clear();
-            row.times(&group.plan).into_iter().for_each(|reference| self.shared.arena.read(reference, &mut times));
+            row.times(&table.plan).into_iter().for_each(|reference| self.shared.arena.read(reference, &mut times));
             for (sample, (feature, _)) in found.targets.iter_mut().zip(&probe.targets) {
                 let time_us = match *feature {
                     None => Some(row.event_time()),
@@ -32,25 +32,25 @@ impl PartitionReader {
                 }
             }
         };
-        self.look_at(probe.group, probe.rows as usize, |group, row| {
-            visit(group, row, |sample, time_us| {
+        self.visit_sample(probe.group, probe.rows as usize, |table, row| {
+            visit(table, row, |sample, time_us| {
                 sample.sampled += 1;
                 sample.times_us.push(time_us);
             });
         });
 
         // A stream may update too few rows to show in a sample.
-        let guard = self.shared.epochs.pin(self.home);
-        let Some(group) = self.shared.groups.load(&guard).get(&probe.group) else { return found };
-        let (index, mut row) = (group.index.view(&guard), RowBuffer::default());
+        let guard = self.shared.epochs.pin(self.preferred_slot);
+        let Some(table) = self.shared.tables.load(&guard).get(&probe.group) else { return found };
+        let (index, mut row) = (table.index.view(&guard), RowBuffer::default());
         for (_, number) in latest.hashes.into_iter().filter_map(|hash| index.segment(hash).find(hash, |_| true)) {
-            group.load(number, &mut row);
-            if row.tombstone(&group.plan).is_none() {
-                visit(group, &row, |_, _| {});
+            table.load(number, &mut row);
+            if row.tombstone(&table.plan).is_none() {
+                visit(table, &row, |_, _| {});
             }
         }
         for (sample, (feature, _)) in found.targets.iter_mut().zip(&probe.targets) {
-            if feature.is_none_or(|at| group.plan.times.is_none() && at < published.known) {
+            if feature.is_none_or(|at| table.plan.times.is_none() && at < published.known) {
                 sample.newest_us = sample.newest_us.max(latest.event_us.map(|us| us.min(limit_us)));
             }
         }

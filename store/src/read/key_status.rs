@@ -5,12 +5,12 @@ use stoa_protocol::FeatureGroupId;
 use super::reader::PartitionReader;
 use crate::index::index_hash;
 use crate::layout::row::RowBuffer;
-use crate::table::Group;
+use crate::table::Table;
 use crate::table::mapped::Lookup;
 
 /// Whether a key has a row, a tombstone or neither.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
+pub enum KeyStatus {
     /// The key has no row and no tombstone in effect.
     None,
     /// The key has a row.
@@ -30,40 +30,40 @@ pub enum Fate {
 impl PartitionReader {
     /// Returns the status of a canonical key at the partition time. A row in a corrupt part of the last snapshot counts
     /// as absent; reads report the corruption.
-    pub fn fate(&self, group: FeatureGroupId, key: &[u8]) -> Fate {
-        self.try_fate(group, key).unwrap_or(Fate::None)
+    pub fn key_status(&self, group: FeatureGroupId, key: &[u8]) -> KeyStatus {
+        self.try_key_status(group, key).unwrap_or(KeyStatus::None)
     }
 
     /// Like [`Self::key_status`], but returns `None` if the key's part of the last snapshot is corrupt.
-    pub fn try_fate(&self, group: FeatureGroupId, key: &[u8]) -> Option<Fate> {
+    pub fn try_key_status(&self, group: FeatureGroupId, key: &[u8]) -> Option<KeyStatus> {
         let time_us = self.time_us();
-        let guard = self.shared.epochs.pin(self.home);
-        let Some(group) = self.shared.groups.load(&guard).get(&group) else { return Some(Fate::None) };
+        let guard = self.shared.epochs.pin(self.preferred_slot);
+        let Some(table) = self.shared.tables.load(&guard).get(&group) else { return Some(KeyStatus::None) };
         let hash = index_hash(self.shared.seed, key);
         let mut version = RowBuffer::default();
         let load_live = |version: &mut RowBuffer| {
-            let segment = group.index.view(&guard).segment(hash);
-            let found = segment.find(hash, |row| group.is_key(row, key, &self.shared.arena));
-            found.map(|(_, row)| group.load(row, version)).is_some()
+            let segment = table.index.view(&guard).segment(hash);
+            let found = segment.find(hash, |row| table.is_key(row, key, &self.shared.arena));
+            found.map(|(_, row)| table.load(row, version)).is_some()
         };
         let is_there = load_live(&mut version)
-            || match group.cold.as_ref().map(|cold| cold.lookup(hash, key)) {
-                Some(Ok(Lookup::Row(row))) => row.lay_out(&group.plan, &mut version).map(|()| true).ok()?,
+            || match table.mapped.as_ref().map(|mapped| mapped.lookup(hash, key)) {
+                Some(Ok(Lookup::Row(row))) => row.lay_out(&table.plan, &mut version).map(|()| true).ok()?,
                 // The row may have been hydrated after the first index lookup.
-                Some(Ok(Lookup::Thawed)) => load_live(&mut version),
+                Some(Ok(Lookup::Hydrated)) => load_live(&mut version),
                 Some(Err(_)) => return None,
                 _ => false,
             };
-        Some(if is_there { fate_of(group, &version, time_us) } else { Fate::None })
+        Some(if is_there { status_of(table, &version, time_us) } else { KeyStatus::None })
     }
 }
 
-fn fate_of(group: &Group, version: &RowBuffer, time_us: i64) -> Fate {
+fn status_of(table: &Table, version: &RowBuffer, time_us: i64) -> KeyStatus {
     let event_time = version.event_time();
-    match version.tombstone(&group.plan) {
-        None => Fate::Row { event_time },
-        Some(stamp_us) if group.definition.forgets_delete(stamp_us, time_us) => Fate::None,
-        Some(stamp_us) => Fate::Deleted { event_time, stamp_us },
+    match version.tombstone(&table.plan) {
+        None => KeyStatus::Row { event_time },
+        Some(stamp_us) if table.definition.forgets_delete(stamp_us, time_us) => KeyStatus::None,
+        Some(stamp_us) => KeyStatus::Deleted { event_time, stamp_us },
     }
 }
 
@@ -76,12 +76,12 @@ mod tests {
     use crate::{Command, Partition, SnapshotPart, StoreOptions};
 
     #[test]
-    fn a_key_that_was_written_is_a_row_and_a_deleted_one_is_remembered_for_the_late_horizon() {
+    fn a_written_key_is_a_row_and_a_deleted_one_is_reported_during_tombstone_retention() {
         let mut group = FeatureGroup::simple(1, "g", &[("id", KeyType::Bool)], &[("x", FeatureType::Int64)]);
         group.late_horizon_us = 10;
         let (mut partition, reader) = Partition::new(StoreOptions::default());
         let keys = [[0x10, 0], [0x10, 1]];
-        assert_eq!(reader.fate(group.id, &keys[0]), Fate::None, "there is no such group yet");
+        assert_eq!(reader.key_status(group.id, &keys[0]), KeyStatus::None, "there is no such group yet");
         partition.apply(LogIndex(1), &Command::Define(group.clone()));
         let mut batch = RowBatchBuilder::new(&group, &[0]);
         batch.upsert(&keys[0], 5, 0, &[Value::Int(7)]).unwrap();
@@ -91,10 +91,10 @@ mod tests {
             partition.snapshot().filter_map(|part| part.map(SnapshotPart::into_chunk).unwrap()).collect();
         let (_cold, restored) = Partition::restore(StoreOptions::default(), chunks).unwrap();
         for reader in [&reader, &restored] {
-            assert_eq!(reader.fate(group.id, &keys[0]), Fate::Row { event_time: 5 });
-            assert_eq!(reader.fate(group.id, &keys[1]), Fate::Deleted { event_time: 6, stamp_us: 100 });
+            assert_eq!(reader.key_status(group.id, &keys[0]), KeyStatus::Row { event_time: 5 });
+            assert_eq!(reader.key_status(group.id, &keys[1]), KeyStatus::Deleted { event_time: 6, stamp_us: 100 });
         }
         partition.apply(LogIndex(3), &Command::Stamp { stamp_us: 111 });
-        assert_eq!(reader.fate(group.id, &keys[1]), Fate::None, "an older event may come in its place");
+        assert_eq!(reader.key_status(group.id, &keys[1]), KeyStatus::None, "an older event may come in its place");
     }
 }

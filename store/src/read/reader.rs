@@ -17,7 +17,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex
 
 use super::gather::Target;
 use super::projector::Projector;
-use super::sweep::SweepLook;
+use super::sweep::SweepEstimate;
 use super::{gather, projector, sweep};
 use crate::command::purge::PurgeMark;
 use crate::index::index_hash;
@@ -25,17 +25,17 @@ use crate::layout::digest::STATE_DIGEST_ID;
 use crate::memory::epochs::{Epochs, Guard};
 use crate::memory::prefetch::prefetch;
 use crate::memory::report::MemoryReport;
-use crate::table::Group;
-use crate::table::list::{Groups, Listed};
+use crate::table::Table;
+use crate::table::list::{TableEntry, TableList};
 use crate::table::mapped::Lookup;
-use crate::table::shared::Shared;
+use crate::table::shared::SharedState;
 use crate::table::writer::row_logical_bytes;
 
 /// Reads one partition. Row reads take no lock and never wait for the writer. Clone it for each thread.
 pub struct PartitionReader {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedState>,
     /// The reader slot to try first, so that threads do not share a cache line.
-    pub(crate) home: usize,
+    pub(crate) preferred_slot: usize,
 }
 
 impl Clone for PartitionReader {
@@ -45,8 +45,8 @@ impl Clone for PartitionReader {
 }
 
 impl PartitionReader {
-    pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { home: shared.epochs.home(), shared }
+    pub(crate) fn new(shared: Arc<SharedState>) -> Self {
+        Self { preferred_slot: shared.epochs.preferred_slot(), shared }
     }
 
     /// Reads keys from this partition alone, at the partition time in its log. Each row is read atomically and is at
@@ -56,9 +56,10 @@ impl PartitionReader {
     /// # Errors
     /// See [`read_sub_requests`].
     pub fn read(&self, projection: &Projection, keys: &KeyBlock, at_least: LogIndex) -> Result<SectionRows, ErrorBody> {
-        let source = SectionSource { reader: self, at_least, time_us: self.time_us(), keys: keys.range(0, keys.len()) };
+        let source =
+            SubRequestSource { reader: self, at_least, time_us: self.time_us(), keys: keys.range(0, keys.len()) };
         let mut answer = AnswerWriter::new(1);
-        let result = read_sections(projection, &[source], &mut answer).remove(0);
+        let result = read_sub_requests(projection, &[source], &mut answer).remove(0);
         let result = result.map_or_else(SectionResult::Failed, SectionResult::Rows);
         parse_answer(answer.finish(&[result]).into_body().into()).expect("what was just written").remove(0)
     }
@@ -100,8 +101,8 @@ impl PartitionReader {
     }
 
     /// The ID of the split or merge that this partition is a source of, according to its log.
-    pub fn leaving(&self) -> Option<u64> {
-        self.shared.published().leaving
+    pub fn repartition_id(&self) -> Option<u64> {
+        self.shared.published().source_of
     }
 
     /// The last purge that has been applied.
@@ -117,16 +118,16 @@ impl PartitionReader {
 
     /// Counts what a sweep at `time_us` would remove, starting at `first_hash`, until at least `rows_max` rows have
     /// been examined. It reads only the headers of hydrated rows. Returns `None` if the feature group is unknown.
-    pub fn look_for_sweep(
+    pub fn estimate_sweep(
         &self,
         group: FeatureGroupId,
         first_hash: u64,
         rows_max: usize,
         time_us: i64,
-    ) -> Option<SweepLook> {
-        let guard = self.shared.epochs.pin(self.home);
-        let group = self.shared.groups.load(&guard).get(&group)?;
-        Some(sweep::look(group, &guard, first_hash, rows_max, |rows| group.removable(rows, time_us).count()))
+    ) -> Option<SweepEstimate> {
+        let guard = self.shared.epochs.pin(self.preferred_slot);
+        let table = self.shared.tables.load(&guard).get(&group)?;
+        Some(sweep::estimate(table, &guard, first_hash, rows_max, |rows| table.removable(rows, time_us).count()))
     }
 
     /// Counts the rows in memory with these event times, among about `rows_max` from a hash on.
@@ -137,23 +138,24 @@ impl PartitionReader {
         first_hash: u64,
         rows_max: usize,
     ) -> CountPage {
-        let guard = self.shared.epochs.pin(self.home);
-        let Some(group) = self.shared.groups.load(&guard).get(&group) else { return (0, None) };
+        let guard = self.shared.epochs.pin(self.preferred_slot);
+        let Some(table) = self.shared.tables.load(&guard).get(&group) else { return (0, None) };
         let wanted = |event_us, deleted_us: Option<i64>| deleted_us.is_none() && events_us.contains(&event_us);
-        let look = sweep::look(group, &guard, first_hash, rows_max, |rows| group.filter_by_time(rows, wanted).count());
-        (look.removable as u64, look.last_hash.checked_add(1))
+        let estimate =
+            sweep::estimate(table, &guard, first_hash, rows_max, |rows| table.filter_by_time(rows, wanted).count());
+        (estimate.removable as u64, estimate.last_hash.checked_add(1))
     }
 
     /// Whether the partition has received the definition of a feature group.
     pub fn has_group(&self, group: FeatureGroupId) -> bool {
-        let guard = self.shared.epochs.pin(self.home);
-        self.shared.groups.load(&guard).get(&group).is_some()
+        let guard = self.shared.epochs.pin(self.preferred_slot);
+        self.shared.tables.load(&guard).get(&group).is_some()
     }
 
     /// Whether some rows of a feature group are still only in the snapshot that the partition was restored from.
-    pub fn is_cold(&self, group: FeatureGroupId) -> bool {
-        let guard = self.shared.epochs.pin(self.home);
-        self.shared.groups.load(&guard).get(&group).is_some_and(|group| group.cold.is_some())
+    pub fn is_hydrating(&self, group: FeatureGroupId) -> bool {
+        let guard = self.shared.epochs.pin(self.preferred_slot);
+        self.shared.tables.load(&guard).get(&group).is_some_and(|table| table.mapped.is_some())
     }
 
     /// Rows and tombstones of the restored snapshot that hydration has not reached.
@@ -196,8 +198,8 @@ impl PartitionReader {
 
     /// Whether memory can be reclaimed. If no commands arrive, call
     /// [`Partition::compact_memory`](crate::Partition::compact_memory).
-    pub fn is_untidy(&self) -> bool {
-        self.shared.untidy.load(Ordering::Relaxed)
+    pub fn needs_compaction(&self) -> bool {
+        self.shared.needs_compaction.load(Ordering::Relaxed)
     }
 
     /// The limit on the partition's logical size, if any.
@@ -225,7 +227,7 @@ impl PartitionReader {
 
 /// One sub-request of a multi-get: the keys to read from one partition.
 #[derive(Clone, Copy)]
-pub struct SectionSource<'a> {
+pub struct SubRequestSource<'a> {
     /// The partition.
     pub reader: &'a PartitionReader,
     /// The response must reflect at least this log index.
@@ -253,9 +255,9 @@ pub struct SectionSource<'a> {
 /// - [`ErrorCode::TooLarge`]: the response would not fit in a frame.
 /// - [`ErrorCode::NotReady`]: schemas changed repeatedly during the read.
 /// - [`ErrorCode::ReplicaOut`]: a row is still in the startup snapshot, which is corrupt.
-pub fn read_sections(
+pub fn read_sub_requests(
     projection: &Projection,
-    sources: &[SectionSource<'_>],
+    sources: &[SubRequestSource<'_>],
     answer: &mut AnswerWriter,
 ) -> Vec<Result<SectionHead, ErrorBody>> {
     for _ in 0..SCHEMA_CHANGES_MAX {
@@ -277,35 +279,35 @@ const SCHEMA_CHANGES_MAX: usize = 4;
 /// refers to them.
 fn read_under_one_schema(
     projection: &Projection,
-    sources: &[SectionSource<'_>],
+    sources: &[SubRequestSource<'_>],
     answer: &mut AnswerWriter,
 ) -> Option<Vec<Result<SectionHead, ErrorBody>>> {
-    let stays = Stays::enter(sources);
-    let before: Vec<_> = stays.schemas(sources).collect();
+    let guards = ReadGuards::pin(sources);
+    let before: Vec<_> = guards.schemas(sources).collect();
     if sources.len() > 1 {
-        bring_near(
-            sources.iter().enumerate().map(|(at, source)| (&*source.reader.shared, stays.of(at))),
+        prefetch_tables(
+            sources.iter().enumerate().map(|(at, source)| (&*source.reader.shared, guards.of(at))),
             projection.group,
         );
     }
-    let mut fitting = None;
+    let mut last_checked = None;
     let mut results = Vec::with_capacity(sources.len());
-    let mut classes: Vec<Class<'_>> = Vec::with_capacity(1);
+    let mut batches: Vec<PlanBatch<'_>> = Vec::with_capacity(1);
     for (at, source) in sources.iter().enumerate() {
         // Load the applied index before any lookup, so that every row found is at least as new.
         let applied = source.check_applied();
         let shared = &source.reader.shared;
-        let guard = stays.of(at);
+        let guard = guards.of(at);
         let placed = applied.and_then(|applied| {
-            let listed = source.group(projection, &mut fitting, guard)?;
-            let class = Class::of(&mut classes, listed, projection, sources.len());
-            let (first_row, rows) = (class.rows, class.rows + source.keys.len());
-            gather::check_answer_bytes(class.projector.layout.block_bytes(rows))?;
-            class.rows = rows;
-            class.sections.push(at);
-            class.targets.push(Target::new(shared, listed, guard, source.time_us, first_row));
+            let entry = source.table(projection, &mut last_checked, guard)?;
+            let batch = PlanBatch::of(&mut batches, entry, projection, sources.len());
+            let (first_row, rows) = (batch.rows, batch.rows + source.keys.len());
+            gather::check_answer_bytes(batch.projector.layout.block_bytes(rows))?;
+            batch.rows = rows;
+            batch.sub_requests.push(at);
+            batch.targets.push(Target::new(shared, entry, guard, source.time_us, first_row));
             Ok(SectionHead {
-                schema_version: listed.schema_version,
+                schema_version: entry.schema_version,
                 applied,
                 incarnation: shared.incarnation,
                 // The store knows neither the time nor the leader's progress. The node fills in the staleness.
@@ -318,26 +320,26 @@ fn read_under_one_schema(
         });
         results.push(placed);
     }
-    for class in &classes {
-        let (number, mut block) = answer.block(&class.projector.layout, class.rows);
+    for batch in &batches {
+        let (number, mut block) = answer.block(&batch.projector.layout, batch.rows);
         let keys =
-            class.targets.iter().zip(&class.sections).flat_map(|(of, at)| {
+            batch.targets.iter().zip(&batch.sub_requests).flat_map(|(of, at)| {
                 (of.first_row..).zip(sources[*at].keys.iter()).map(move |(to, key)| (of, key, to))
             });
-        let failed = gather::gather(&class.targets, keys, usize::MAX, &class.projector, &mut block);
+        let failed = gather::gather(&batch.targets, keys, usize::MAX, &batch.projector, &mut block);
         block.finish();
-        for &at in &class.sections {
+        for &at in &batch.sub_requests {
             if let Ok(head) = &mut results[at] {
                 head.block = number;
             }
         }
-        failed.into_iter().for_each(|(target, error)| results[class.sections[target]] = Err(error));
+        failed.into_iter().for_each(|(target, error)| results[batch.sub_requests[target]] = Err(error));
     }
-    stays.schemas(sources).eq(before).then_some(results)
+    guards.schemas(sources).eq(before).then_some(results)
 }
 
 /// The epoch guards that a read holds on its partitions.
-struct Stays<'a> {
+struct ReadGuards<'a> {
     guards: Vec<Guard<'a>>,
     /// The guard number of each sub-request. Empty if each has its own guard.
     shared: Vec<usize>,
@@ -352,62 +354,62 @@ thread_local! {
     pub(crate) static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed);
 }
 
-impl<'a> Stays<'a> {
-    fn enter(sources: &[SectionSource<'a>]) -> Self {
+impl<'a> ReadGuards<'a> {
+    fn pin(sources: &[SubRequestSource<'a>]) -> Self {
         let thread = THREAD.with(|thread| *thread);
         let all = sources.iter().map(|source| (&*source.reader.shared.epochs, thread * 2));
-        all.clone().for_each(|(epochs, home)| epochs.prefetch(home));
-        Epochs::pin_all(all).map_or_else(|| Self::enter_crowded(sources), |guards| Self { guards, shared: Vec::new() })
+        all.clone().for_each(|(epochs, preferred_slot)| epochs.prefetch(preferred_slot));
+        Epochs::pin_all(all).map_or_else(|| Self::pin_in_order(sources), |guards| Self { guards, shared: Vec::new() })
     }
 
     /// A request can have more sub-requests than a partition has reader slots, so this pins each partition only once.
     /// All threads pin in address order, so those that hold the last slots of some partitions cannot deadlock.
     #[cold]
-    fn enter_crowded(sources: &[SectionSource<'a>]) -> Self {
+    fn pin_in_order(sources: &[SubRequestSource<'a>]) -> Self {
         let mut readers: Vec<&'a PartitionReader> = sources.iter().map(|source| source.reader).collect();
-        readers.sort_unstable_by_key(|reader| place(reader));
-        readers.dedup_by_key(|reader| place(reader));
+        readers.sort_unstable_by_key(|reader| address(reader));
+        readers.dedup_by_key(|reader| address(reader));
         Self {
-            guards: readers.iter().map(|reader| reader.shared.epochs.pin(reader.home)).collect(),
+            guards: readers.iter().map(|reader| reader.shared.epochs.pin(reader.preferred_slot)).collect(),
             shared: sources
                 .iter()
-                .map(|of| readers.partition_point(|reader| place(reader) < place(of.reader)))
+                .map(|of| readers.partition_point(|reader| address(reader) < address(of.reader)))
                 .collect(),
         }
     }
 
-    fn of(&self, section: usize) -> &Guard<'a> {
-        &self.guards[self.shared.get(section).copied().unwrap_or(section)]
+    fn of(&self, sub_request: usize) -> &Guard<'a> {
+        &self.guards[self.shared.get(sub_request).copied().unwrap_or(sub_request)]
     }
 
     /// The address of each partition's table list, which changes whenever a definition does.
-    fn schemas(&self, sources: &[SectionSource<'_>]) -> impl Iterator<Item = *const Groups> {
-        sources.iter().enumerate().map(|(at, source)| std::ptr::from_ref(source.reader.shared.groups.load(self.of(at))))
+    fn schemas(&self, sources: &[SubRequestSource<'_>]) -> impl Iterator<Item = *const TableList> {
+        sources.iter().enumerate().map(|(at, source)| std::ptr::from_ref(source.reader.shared.tables.load(self.of(at))))
     }
 }
 
 /// Prefetches the pointer chain to a feature group's rows. Each step runs over all partitions, so that their cache
 /// misses overlap.
-pub(crate) fn bring_near<'g>(
-    partitions: impl Iterator<Item = (&'g Shared, &'g Guard<'g>)> + Clone,
+pub(crate) fn prefetch_tables<'g>(
+    partitions: impl Iterator<Item = (&'g SharedState, &'g Guard<'g>)> + Clone,
     group: FeatureGroupId,
 ) {
-    let tables = partitions.map(|(shared, guard)| (shared.groups.load(guard), guard));
-    tables.clone().for_each(|(groups, _)| prefetch(groups));
-    tables.clone().for_each(|(groups, _)| groups.prefetch());
-    let listed = tables.filter_map(|(groups, guard)| Some((groups.listed(&group)?, guard)));
-    for (listed, _) in listed.clone() {
-        listed.index.prefetch();
-        listed.heads.prefetch_firsts();
+    let lists = partitions.map(|(shared, guard)| (shared.tables.load(guard), guard));
+    lists.clone().for_each(|(tables, _)| prefetch(tables));
+    lists.clone().for_each(|(tables, _)| tables.prefetch());
+    let entries = lists.filter_map(|(tables, guard)| Some((tables.entry(&group)?, guard)));
+    for (entry, _) in entries.clone() {
+        entry.index.prefetch();
+        entry.heads.prefetch_bases();
     }
-    listed.for_each(|(listed, guard)| listed.index.prefetch_directory(guard));
+    entries.for_each(|(entry, guard)| entry.index.prefetch_directory(guard));
 }
 
-fn place(reader: &PartitionReader) -> *const Shared {
+fn address(reader: &PartitionReader) -> *const SharedState {
     Arc::as_ptr(&reader.shared)
 }
 
-impl SectionSource<'_> {
+impl SubRequestSource<'_> {
     fn check_applied(&self) -> Result<LogIndex, ErrorBody> {
         let applied = self.reader.applied();
         let applied = if planted!(IgnorePosition) { applied.max(self.at_least) } else { applied };
@@ -418,38 +420,40 @@ impl SectionSource<'_> {
         Ok(applied)
     }
 
-    /// Validates the sub-request and returns its table. `fitting` caches a table that the projection has already been
+    /// Validates the sub-request and returns its table. `last_checked` caches a table that the projection has already been
     /// checked against.
-    fn group<'g>(
+    fn table<'g>(
         &'g self,
         projection: &Projection,
-        fitting: &mut Option<&'g Listed>,
+        last_checked: &mut Option<&'g TableEntry>,
         guard: &'g Guard<'_>,
-    ) -> Result<&'g Listed, ErrorBody> {
-        let groups = self.reader.shared.groups.load(guard);
-        let Some(group) = groups.listed(&projection.group) else {
+    ) -> Result<&'g TableEntry, ErrorBody> {
+        let tables = self.reader.shared.tables.load(guard);
+        let Some(found) = tables.entry(&projection.group) else {
             let message =
                 format!("the partition has not received the schema of feature group {} yet", projection.group);
             return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
         };
         // A schema version of a feature group is the same in all partitions.
-        let alike = match *fitting {
-            Some(alike) if (alike.schema_version, alike.fingerprint) == (group.schema_version, group.fingerprint) => {
-                alike
+        let checked = match *last_checked {
+            Some(checked)
+                if (checked.schema_version, checked.fingerprint) == (found.schema_version, found.fingerprint) =>
+            {
+                checked
             }
             _ => {
-                check_projection(projection, &group.group)?;
-                fitting.insert(group)
+                check_projection(projection, &found.table)?;
+                last_checked.insert(found)
             }
         };
         let bad = |(at, error)| ErrorBody::new(ErrorCode::BadKey, format!("key {at} of the sub-request: {error}"));
-        self.keys.check(&alike.group.key_types).map_err(bad)?;
-        Ok(group)
+        self.keys.check(&checked.table.key_types).map_err(bad)?;
+        Ok(found)
     }
 }
 
-pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result<(), ErrorBody> {
-    let definition = &group.definition;
+pub(crate) fn check_projection(projection: &Projection, table: &Table) -> Result<(), ErrorBody> {
+    let definition = &table.definition;
     if definition.has_ended() {
         let message = format!("feature group {} was dropped", definition.full_name());
         return Err(ErrorBody::new(ErrorCode::NotFound, message));
@@ -469,7 +473,7 @@ pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result
         return Err(ErrorBody::new(ErrorCode::NotFound, message));
     }
     let dropped = |at: &&u16| definition.features[usize::from(**at)].dropped;
-    let any_dropped = !group.plan.dropped.is_empty();
+    let any_dropped = !table.plan.dropped.is_empty();
     if let Some(feature) = any_dropped.then(|| projection.features.iter().find(dropped)).flatten() {
         let (name, schema) = (&definition.features[usize::from(*feature)].name, definition.schema_version);
         let message = format!("{name} was dropped from {} in schema {schema} or earlier", definition.full_name());
@@ -479,38 +483,43 @@ pub(crate) fn check_projection(projection: &Projection, group: &Group) -> Result
 }
 
 /// The sub-requests whose tables have the same layout plan.
-struct Class<'g> {
+struct PlanBatch<'g> {
     fingerprint: u128,
     projector: Rc<Projector>,
     /// The position of each sub-request in the request, and its target.
-    sections: Vec<usize>,
+    sub_requests: Vec<usize>,
     targets: Vec<Target<'g>>,
     rows: usize,
 }
 
-impl<'g> Class<'g> {
+impl<'g> PlanBatch<'g> {
     /// Returns the batch for a table's plan, and creates it if necessary.
-    fn of<'a>(classes: &'a mut Vec<Self>, listed: &Listed, projection: &Projection, sections: usize) -> &'a mut Self {
-        let fingerprint = listed.fingerprint;
-        let known = classes.iter().position(|class| class.fingerprint == fingerprint);
+    fn of<'a>(
+        batches: &'a mut Vec<Self>,
+        entry: &TableEntry,
+        projection: &Projection,
+        sub_requests: usize,
+    ) -> &'a mut Self {
+        let fingerprint = entry.fingerprint;
+        let known = batches.iter().position(|batch| batch.fingerprint == fingerprint);
         let at = known.unwrap_or_else(|| {
-            let projector = projector::compiled(&listed.group.plan, &projection.features);
+            let projector = projector::compiled(&entry.table.plan, &projection.features);
             // The first plan usually covers all sub-requests.
-            let room = if classes.is_empty() { sections } else { 0 };
-            classes.push(Self {
+            let room = if batches.is_empty() { sub_requests } else { 0 };
+            batches.push(Self {
                 fingerprint,
                 projector,
-                sections: Vec::with_capacity(room),
+                sub_requests: Vec::with_capacity(room),
                 targets: Vec::with_capacity(room),
                 rows: 0,
             });
-            classes.len() - 1
+            batches.len() - 1
         });
-        &mut classes[at]
+        &mut batches[at]
     }
 }
 
-pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody> {
+pub(crate) fn admits(shared: &SharedState, batch: &RowBatch) -> Result<(), ErrorBody> {
     let Some(limit) = shared.logical_bytes_max else {
         return Ok(());
     };
@@ -518,28 +527,29 @@ pub(crate) fn admits(shared: &Shared, batch: &RowBatch) -> Result<(), ErrorBody>
         return Ok(());
     }
     let guard = shared.epochs.pin(0);
-    let Some(group) = shared.groups.load(&guard).get(&batch.group()) else {
+    let Some(table) = shared.tables.load(&guard).get(&batch.group()) else {
         let message = format!("the partition has not received the schema of feature group {} yet", batch.group());
         return Err(ErrorBody::new(ErrorCode::SchemaNotReady, message));
     };
-    let row_bytes = row_logical_bytes(&group.definition);
+    let row_bytes = row_logical_bytes(&table.definition);
     let used = shared.logical_bytes.load(Ordering::Relaxed);
-    let mut growth = state_growth_max(group.aggregates.as_deref(), batch);
+    let mut growth = state_growth_max(table.aggregates.as_deref(), batch);
     // Far from the limit, an upper bound is enough and no key has to be looked up.
-    if used.saturating_add(growth + growth_max(&group.definition, batch)) <= limit {
+    if used.saturating_add(growth + growth_max(&table.definition, batch)) <= limit {
         return Ok(());
     }
-    let index = group.index.view(&guard);
+    let index = table.index.view(&guard);
     for row in 0..batch.rows() {
         let key = batch.key(row);
         let hash = index_hash(shared.seed, key);
-        let is = |row| group.is_key(row, key, &shared.arena);
-        let is_cold = || group.cold.as_ref().is_some_and(|cold| matches!(cold.lookup(hash, key), Ok(Lookup::Row(_))));
-        if index.segment(hash).find(hash, is).is_none() && !is_cold() {
+        let is = |row| table.is_key(row, key, &shared.arena);
+        let is_hydrating =
+            || table.mapped.as_ref().is_some_and(|mapped| matches!(mapped.lookup(hash, key), Ok(Lookup::Row(_))));
+        if index.segment(hash).find(hash, is).is_none() && !is_hydrating() {
             growth += row_bytes + key.len() as u64;
         }
         for (at, column) in batch.columns().iter().enumerate() {
-            let dropped = group.plan.features.get(usize::from(column.feature)).is_some_and(|place| place.dropped);
+            let dropped = table.plan.features.get(usize::from(column.feature)).is_some_and(|address| address.dropped);
             if column.ty.width() == Width::Variable && !dropped {
                 growth += batch.value(at, row).map_or(0, |value| value.len() as u64);
             }

@@ -6,24 +6,24 @@ use stoa_protocol::key::KeyBlock;
 
 use super::reader::PartitionReader;
 use crate::layout::row::RowBuffer;
-use crate::table::Group;
+use crate::table::Table;
 
 /// Limits the rows examined per wanted row, so that sampling does not scan a feature group that is mostly tombstones.
-const TOMBSTONES_A_ROW_MAX: usize = 16;
+const EXAMINED_PER_ROW_MAX: usize = 16;
 
 impl PartitionReader {
     /// Returns the statistics of a feature group. Nulls are counted in up to `sample` rows with the lowest hashes,
     /// which is independent of their values. Rows that are not hydrated yet are counted but not sampled.
-    pub fn facts(&self, id: FeatureGroupId, sample: usize) -> RowFacts {
+    pub fn statistics(&self, id: FeatureGroupId, sample: usize) -> RowFacts {
         let Some(published) = self.shared.published().groups.get(&id).copied() else { return RowFacts::default() };
         let (mut sampled, mut nulls) = (0, Vec::new());
-        self.look_at(id, sample, |Group { plan, definition, .. }, version| {
+        self.visit_sample(id, sample, |Table { plan, definition, .. }, version| {
             nulls.resize(definition.features.len(), None);
             for (at, feature) in
                 definition.features[..plan.writable].iter().enumerate().filter(|(_, feature)| !feature.dropped)
             {
                 let has_default = feature.default.is_some() && !version.is_null(plan, &plan.features[at]);
-                *nulls[at].get_or_insert(0) += u32::from(!version.holds(plan, at) && !has_default);
+                *nulls[at].get_or_insert(0) += u32::from(!version.has_value(plan, at) && !has_default);
             }
             sampled += 1;
         });
@@ -37,25 +37,25 @@ impl PartitionReader {
     }
 
     /// Appends the keys of up to `count` rows: the first ones that [`statistics`](Self::statistics) samples.
-    pub fn examples(&self, id: FeatureGroupId, count: usize, keys: &mut KeyBlock) {
-        self.look_at(id, count, |group, version| {
+    pub fn sample_keys(&self, id: FeatureGroupId, count: usize, keys: &mut KeyBlock) {
+        self.visit_sample(id, count, |table, version| {
             let mut key = Vec::new();
-            version.key(&group.plan, &self.shared.arena, &mut key);
+            version.key(&table.plan, &self.shared.arena, &mut key);
             keys.push(&key);
         });
     }
 
-    pub(crate) fn look_at(&self, id: FeatureGroupId, count: usize, mut look: impl FnMut(&Group, &RowBuffer)) {
-        let guard = self.shared.epochs.pin(self.home);
-        let Some(group) = self.shared.groups.load(&guard).get(&id) else { return };
-        let index = group.index.view(&guard);
+    pub(crate) fn visit_sample(&self, id: FeatureGroupId, count: usize, mut visit: impl FnMut(&Table, &RowBuffer)) {
+        let guard = self.shared.epochs.pin(self.preferred_slot);
+        let Some(table) = self.shared.tables.load(&guard).get(&id) else { return };
+        let index = table.index.view(&guard);
         let next = |(_, last_hash): &(_, u64)| Some(index.segment_with_end(last_hash.checked_add(1)?));
         let rows = std::iter::successors(Some(index.segment_with_end(0)), next).flat_map(|(segment, _)| segment.rows());
         let (mut left, mut version) = (count, RowBuffer::default());
-        for row in rows.take(count * TOMBSTONES_A_ROW_MAX) {
-            group.load(row, &mut version);
-            if version.tombstone(&group.plan).is_none() {
-                look(group, &version);
+        for row in rows.take(count * EXAMINED_PER_ROW_MAX) {
+            table.load(row, &mut version);
+            if version.tombstone(&table.plan).is_none() {
+                visit(table, &version);
                 left -= 1;
             }
             if left == 0 {
@@ -102,23 +102,23 @@ mod tests {
     }
 
     #[test]
-    fn nulls_are_those_that_reads_show_and_a_sample_comes_near_the_whole() {
+    fn null_counts_match_reads_and_a_sample_approximates_them() {
         let (_partition, reader, id) = filled();
         let nulls = vec![Some(1_000), Some(0), Some(4_000)];
         let whole =
             RowFacts { rows: 4_000, written_us: Some(9_000), newest_event_us: Some(ROWS), sampled: 4_000, nulls };
-        assert_eq!(reader.facts(id, 10_000), whole);
-        let sample = reader.facts(id, 500);
+        assert_eq!(reader.statistics(id, 10_000), whole);
+        let sample = reader.statistics(id, 500);
         assert!(sample.sampled == 500 && (0.18..0.32).contains(&sample.null_share(0).unwrap()), "{sample:?}");
     }
 
     #[test]
-    fn after_a_start_from_a_snapshot_all_is_known_but_the_time_of_the_last_write() {
+    fn a_restore_keeps_all_statistics_except_the_last_write_time() {
         let (partition, reader, id) = filled();
         let chunks: Vec<Bytes> =
             partition.snapshot().filter_map(|part| part.map(SnapshotPart::into_chunk).unwrap()).collect();
         let (mut partition, restored) = Partition::restore(StoreOptions::default(), chunks).unwrap();
-        while partition.thaw(1_000).unwrap() {}
-        assert_eq!(restored.facts(id, 10_000), RowFacts { written_us: None, ..reader.facts(id, 10_000) });
+        while partition.hydrate(1_000).unwrap() {}
+        assert_eq!(restored.statistics(id, 10_000), RowFacts { written_us: None, ..reader.statistics(id, 10_000) });
     }
 }

@@ -11,12 +11,12 @@ use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
 
 use super::rows::SortedRows;
 use crate::command::repartition::{Finish, Import, Round};
-use crate::format::chunk::Layout;
+use crate::format::chunk::ChunkLayout;
 use crate::format::chunk_writer::ChunkWriter;
 use crate::format::error::RestoreError;
-use crate::memory::epochs::LongGuard;
+use crate::memory::epochs::OwnedGuard;
 use crate::partition::Partition;
-use crate::table::Group;
+use crate::table::Table;
 
 /// The maximum size of the rows in one command, unless a single row is larger. They take about 1 ms to encode and 2 ms
 /// to apply.
@@ -44,12 +44,12 @@ pub struct Export {
     sessions: Vec<u128>,
     targets: Vec<RangeInclusive<u64>>,
     groups: VecDeque<GroupRows>,
-    _guard: LongGuard,
+    _guard: OwnedGuard,
     _token: Arc<()>,
 }
 
 struct GroupRows {
-    group: Arc<Group>,
+    table: Arc<Table>,
     known: u16,
     /// `None` after the last row.
     rows: Option<SortedRows>,
@@ -70,33 +70,33 @@ impl Partition {
         wanted: impl Fn(FeatureGroupId) -> bool,
     ) -> Export {
         let mut groups = VecDeque::new();
-        for (id, writer) in self.groups.iter().filter(|(id, _)| wanted(**id)) {
-            let rows = if after > LogIndex(0) && after >= writer.eras.known_after() {
-                let mut changed = writer.eras.changed_after(after);
+        for (id, writer) in self.tables.iter().filter(|(id, _)| wanted(**id)) {
+            let rows = if after > LogIndex(0) && after >= writer.dirty_rows.known_after() {
+                let mut changed = writer.dirty_rows.changed_after(after);
                 changed.removed.clear();
                 if planted!(CopyLacksChanges) {
                     changed.rows.iter_mut().for_each(|word| *word &= word.wrapping_sub(1));
                 }
-                (changed.row_count() > 0).then(|| SortedRows::changed(writer, &self.space, changed))
+                (changed.row_count() > 0).then(|| SortedRows::changed(writer, &self.ctx, changed))
             } else {
-                Some(SortedRows::all(writer, &self.space))
+                Some(SortedRows::all(writer, &self.ctx))
             };
             groups.extend(rows.map(|rows| GroupRows {
-                group: writer.group.clone(),
-                known: writer.whole.known,
+                table: writer.table.clone(),
+                known: writer.implicit_times.known,
                 rows: Some(rows),
-                row: ChunkWriter::new(*id, Layout::Ranges, 0),
+                row: ChunkWriter::new(*id, ChunkLayout::Ranges, 0),
                 pieces: vec![Vec::new(); targets.len()],
                 is_announced: false,
             }));
         }
-        let (round, token) = (Round { source, as_of: self.applied }, self.space.begin_snapshot());
+        let (round, token) = (Round { source, as_of: self.applied }, self.ctx.begin_snapshot());
         Export {
             round,
             sessions: self.sessions.numbers(),
             targets,
             groups,
-            _guard: self.shared.epochs.pin_long(),
+            _guard: self.shared.epochs.pin_owned(),
             _token: token,
         }
     }
@@ -130,7 +130,7 @@ impl Iterator for Export {
 impl GroupRows {
     fn next_part(&mut self, round: Round, targets: &[RangeInclusive<u64>]) -> Result<Option<ExportPart>, RestoreError> {
         if !std::mem::replace(&mut self.is_announced, true) {
-            return Ok(Some(ExportPart::Group(self.group.definition.clone())));
+            return Ok(Some(ExportPart::Group(self.table.definition.clone())));
         }
         let mut work = 0;
         while let Some(rows) = &mut self.rows {
@@ -153,7 +153,7 @@ impl GroupRows {
     /// Adds the row just encoded, if any, to its target's piece. If that piece was too full for it, returns the piece
     /// and starts a new one.
     fn sort_row(&mut self, targets: &[RangeInclusive<u64>]) -> Option<(usize, Vec<u8>)> {
-        let Group { definition, key_types, .. } = &*self.group;
+        let Table { definition, key_types, .. } = &*self.table;
         self.row.take_row(|key, row| {
             let prefix = key_prefix(key_types, key, usize::from(definition.entity.partition_by));
             let hash = partition_hash(prefix.unwrap_or(key));
@@ -167,7 +167,7 @@ impl GroupRows {
     }
 
     fn part(&self, round: Round, target: usize, rows: Vec<u8>) -> ExportPart {
-        let FeatureGroup { id: group, schema_version, .. } = self.group.definition;
+        let FeatureGroup { id: group, schema_version, .. } = self.table.definition;
         ExportPart::Rows(target, Import { round, group, schema_version, known: self.known, rows: rows.into() })
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use crate::index::index_hash;
 use crate::memory::arena::Arena;
-use crate::memory::segment_addr::Place;
-use crate::table::Group;
-use crate::table::context::Space;
+use crate::memory::segment_addr::SegmentAddr;
+use crate::table::Table;
+use crate::table::context::WriteContext;
 use crate::table::dirty_ranges::range;
-use crate::table::dirty_rows::Changed;
-use crate::table::writer::GroupWriter;
+use crate::table::dirty_rows::ChangeSet;
+use crate::table::writer::TableWriter;
 
 /// The prefetch distance in rows.
 const AHEAD: usize = 12;
@@ -21,53 +21,53 @@ const STEP_WORDS: usize = 32;
 
 /// The remaining rows. Their row numbers are not reused before the snapshot ends.
 pub(super) struct LiveRows {
-    pub group: Arc<Group>,
+    pub table: Arc<Table>,
     pub arena: Arc<Arena>,
     seed: u64,
     /// The index segments with their last hashes, in reverse order. None is modified before the snapshot ends.
-    segments: Vec<(Place, u64)>,
+    segments: Vec<(SegmentAddr, u64)>,
     /// A bitmap of the changed rows that are not in a bucket yet.
     unhashed: Vec<u64>,
     /// The changed rows with their hashes, bucketed by hash prefix, in reverse order.
     buckets: Vec<Vec<(u64, u32)>>,
     /// The remaining rows of the current segment or bucket, in reverse order.
-    begun: Vec<(u64, u32)>,
+    current: Vec<(u64, u32)>,
 }
 
 impl LiveRows {
     /// All rows in the index.
-    pub fn all(writer: &GroupWriter, space: &Space) -> Self {
+    pub fn all(writer: &TableWriter, ctx: &WriteContext) -> Self {
         let (mut segments, mut from) = (Vec::new(), Some(0));
-        while let Some((place, next)) = from.map(|hash| writer.index.place_from(hash)) {
-            segments.push((place, next.map_or(u64::MAX, |next| next - 1)));
+        while let Some((addr, next)) = from.map(|hash| writer.index.addr_and_next(hash)) {
+            segments.push((addr, next.map_or(u64::MAX, |next| next - 1)));
             from = next;
         }
         segments.reverse();
-        Self { segments, ..Self::changed(writer, space, Changed::default()) }
+        Self { segments, ..Self::changed(writer, ctx, ChangeSet::default()) }
     }
 
     /// The segment of a hash, and enough further segments for `rows` rows.
-    pub fn starting_at(writer: &GroupWriter, space: &Space, hash: u64, rows: usize) -> Self {
+    pub fn starting_at(writer: &TableWriter, ctx: &WriteContext, hash: u64, rows: usize) -> Self {
         let (mut segments, mut from, mut found) = (Vec::new(), Some(hash), 0);
-        while let Some((place, next)) = from.filter(|_| found < rows).map(|hash| writer.index.place_from(hash)) {
-            found += if segments.is_empty() { 0 } else { writer.group.index.rows(place).count() };
-            segments.push((place, next.map_or(u64::MAX, |next| next - 1)));
+        while let Some((addr, next)) = from.filter(|_| found < rows).map(|hash| writer.index.addr_and_next(hash)) {
+            found += if segments.is_empty() { 0 } else { writer.table.index.rows(addr).count() };
+            segments.push((addr, next.map_or(u64::MAX, |next| next - 1)));
             from = next;
         }
         segments.reverse();
-        Self { segments, ..Self::changed(writer, space, Changed::default()) }
+        Self { segments, ..Self::changed(writer, ctx, ChangeSet::default()) }
     }
 
     /// Only the changed rows.
-    pub fn changed(writer: &GroupWriter, space: &Space, changed: Changed) -> Self {
+    pub fn changed(writer: &TableWriter, ctx: &WriteContext, changed: ChangeSet) -> Self {
         Self {
-            group: writer.group.clone(),
-            arena: space.arena.shared().clone(),
-            seed: space.seed,
+            table: writer.table.clone(),
+            arena: ctx.arena.shared().clone(),
+            seed: ctx.seed,
             segments: Vec::new(),
             buckets: vec![Vec::new(); changed.row_count().div_ceil(BUCKET_ROWS).next_power_of_two() as usize],
             unhashed: changed.rows,
-            begun: Vec::new(),
+            current: Vec::new(),
         }
     }
 
@@ -92,18 +92,18 @@ impl LiveRows {
     /// The hash and number of the next row.
     #[inline]
     pub fn peek(&mut self) -> Option<(u64, u32)> {
-        while self.begun.is_empty() {
-            self.begin_next()?;
+        while self.current.is_empty() {
+            self.load_next()?;
         }
-        self.begun.last().copied()
+        self.current.last().copied()
     }
 
     /// Advances past the row that [`Self::peek`] returned.
     #[inline]
-    pub fn pass(&mut self) {
-        self.begun.pop();
-        if let Some(far) = self.begun.len().checked_sub(AHEAD) {
-            self.group.prefetch_row(self.begun[far].1);
+    pub fn advance(&mut self) {
+        self.current.pop();
+        if let Some(far) = self.current.len().checked_sub(AHEAD) {
+            self.table.prefetch_row(self.current[far].1);
         }
     }
 
@@ -111,35 +111,35 @@ impl LiveRows {
     pub fn skip_to(&mut self, first_hash: u64) {
         self.segments.truncate(self.segments.partition_point(|(_, last_hash)| *last_hash >= first_hash));
         while self.peek().is_some_and(|(hash, _)| hash < first_hash) {
-            self.begun.pop();
+            self.current.pop();
         }
     }
 
-    fn begin_next(&mut self) -> Option<()> {
-        let mut rows = std::mem::take(&mut self.begun);
-        if let Some((place, _)) = self.segments.pop() {
-            self.group.index.rows(place).for_each(|row| rows.push((0, row)));
+    fn load_next(&mut self) -> Option<()> {
+        let mut rows = std::mem::take(&mut self.current);
+        if let Some((addr, _)) = self.segments.pop() {
+            self.table.index.rows(addr).for_each(|row| rows.push((0, row)));
             self.hash(&mut rows);
         } else {
             rows = self.buckets.pop()?;
         }
         rows.sort_unstable_by_key(|(hash, _)| !hash);
         for alike in rows.chunk_by_mut(|one, next| one.0 == next.0).filter(|alike| alike.len() > 1) {
-            alike.sort_by_cached_key(|(_, row)| self.group.with_key(*row, &self.arena, <[u8]>::to_vec));
+            alike.sort_by_cached_key(|(_, row)| self.table.with_key(*row, &self.arena, <[u8]>::to_vec));
             alike.reverse();
         }
-        rows.iter().rev().take(AHEAD).for_each(|(_, row)| self.group.prefetch_row(*row));
-        self.begun = rows;
+        rows.iter().rev().take(AHEAD).for_each(|(_, row)| self.table.prefetch_row(*row));
+        self.current = rows;
         Some(())
     }
 
     /// Fills in the hash of each row's key.
     fn hash(&self, rows: &mut [(u64, u32)]) {
-        rows.iter().for_each(|(_, row)| self.group.prefetch_key(*row));
+        rows.iter().for_each(|(_, row)| self.table.prefetch_key(*row));
         let mut key = Vec::new();
         for (hash, row) in rows {
             key.clear();
-            self.group.key_of(*row, &self.arena, &mut key);
+            self.table.key_of(*row, &self.arena, &mut key);
             *hash = index_hash(self.seed, &key);
         }
     }

@@ -12,7 +12,7 @@ const RUNS_MIN: usize = 4;
 
 /// The inputs of the decision. All sizes are logical bytes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Merge {
+pub(super) struct MergePolicy {
     /// The current size of the feature group.
     pub live_bytes: u64,
     /// The size of the changes since the last run.
@@ -20,12 +20,12 @@ pub(super) struct Merge {
     /// No delta can start before this index.
     pub known_after: LogIndex,
     /// Whether rows are still being hydrated from these runs. A size-triggered rewrite waits for that.
-    pub is_cold: bool,
+    pub is_hydrating: bool,
     /// Differs between partitions, so that those with similar write loads do not all merge at once.
     pub seed: u64,
 }
 
-impl Merge {
+impl MergePolicy {
     /// Returns how many of the oldest runs to reuse.
     pub fn runs_kept(self, runs: &[Run]) -> usize {
         let bytes_from =
@@ -33,7 +33,7 @@ impl Merge {
         // Write a new base once the deltas reach 1 to 1.5 times the live size. That costs at most one byte per byte of
         // delta.
         let stored_max = self.live_bytes * (32 + self.seed % 9) / 16;
-        if self.changed_bytes >= self.live_bytes || (bytes_from(0) > stored_max && !self.is_cold) {
+        if self.changed_bytes >= self.live_bytes || (bytes_from(0) > stored_max && !self.is_hydrating) {
             return 0;
         }
         if runs.len() < ((self.live_bytes / BYTES_PER_RUN) as usize).clamp(RUNS_MIN, RUNS_MAX) {
@@ -58,7 +58,8 @@ mod tests {
         let (mut runs, mut written) = (vec![run(live_bytes)], 0);
         for _ in 0..deltas {
             live_bytes += growth;
-            let merge = Merge { live_bytes, changed_bytes, known_after: LogIndex(0), is_cold: false, seed: 0 };
+            let merge =
+                MergePolicy { live_bytes, changed_bytes, known_after: LogIndex(0), is_hydrating: false, seed: 0 };
             let merged: u64 = runs.drain(merge.runs_kept(&runs)..).map(|run| run.bytes).sum();
             let bytes = (merged + changed_bytes).min(live_bytes);
             runs.push(run(bytes));
@@ -69,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_is_written_a_few_times_whatever_the_size_of_the_group() {
+    fn write_amplification_is_bounded_for_any_group_size() {
         for (mib, times_max) in [(4, 1.0), (40, 2.0), (120, 2.0), (400, 3.0), (1_600, 3.0), (16_000, 4.5)] {
             let times = amplification(mib << 20, 0, 10_000);
             assert!(times <= times_max, "{times} times at {mib} MiB");

@@ -29,7 +29,7 @@ impl RemovedKeys {
     }
 
     /// Advances past the next key, including duplicates from other sweeps.
-    pub fn pass(&mut self) {
+    pub fn advance(&mut self) {
         while let Some(Reverse((hash, key, rest))) = self.sweeps.pop() {
             self.push(rest);
             if self.peek() != Some((hash, &key)) {

@@ -4,18 +4,18 @@ use stoa_protocol::key::check_key;
 use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, Reader, Wire};
 
-use crate::format::chunk::{ChunkKind, Opened, open};
+use crate::format::chunk::{ChunkKind, Frame, open};
 use crate::format::chunk_source::ChunkSource;
 use crate::format::error::RestoreError;
 use crate::format::header::Header;
-use crate::format::trailer::Table;
+use crate::format::trailer::Trailer;
 use crate::index::index_hash;
 use crate::options::StoreOptions;
 use crate::partition::Partition;
 use crate::read::reader::PartitionReader;
-use crate::table::context::Space;
-use crate::table::mapped::Cold;
-use crate::table::writer::{GroupWriter, Restored, RestoredRow};
+use crate::table::context::WriteContext;
+use crate::table::mapped::MappedRows;
+use crate::table::writer::{Restored, RestoredRow, TableWriter};
 
 impl Partition {
     /// Restores a partition from the chunks of a [`SnapshotSource`](crate::SnapshotSource), in order. The index seed
@@ -36,8 +36,8 @@ impl Partition {
         }
         let mut restore = Restore::begin(options, first.payload)?;
         match first.version {
-            1 => restore.read_whole(&chunks)?,
-            _ => restore.read_table(&chunks)?,
+            1 => restore.read_format_1(&chunks)?,
+            _ => restore.read_with_trailer(&chunks)?,
         }
         let Restore { mut partition, reader, .. } = restore;
         partition.publish();
@@ -45,9 +45,9 @@ impl Partition {
     }
 }
 
-fn open_at(chunks: &[ChunkSource], at: usize) -> Result<Opened<'_>, RestoreError> {
-    let place = at as u32;
-    open(chunks.get(at).ok_or(RestoreError::Incomplete)?.fetched(place)?, place)
+fn open_at(chunks: &[ChunkSource], at: usize) -> Result<Frame<'_>, RestoreError> {
+    let position = at as u32;
+    open(chunks.get(at).ok_or(RestoreError::Incomplete)?.fetched(position)?, position)
 }
 
 struct Restore {
@@ -67,21 +67,21 @@ impl Restore {
         partition.applied = header.applied;
         partition.time_us = header.time_us;
         partition.sessions = header.sessions;
-        partition.transfers = header.transfers;
+        partition.repartition = header.repartition;
         partition.purge = header.purge;
         Ok(Self { partition, reader, last: None, last_key: Vec::new(), ended: false })
     }
 
     /// Reads format 2 or later: the definitions, and the trailer that assigns the row chunks to feature groups.
-    fn read_table(&mut self, chunks: &[ChunkSource]) -> Result<(), RestoreError> {
+    fn read_with_trailer(&mut self, chunks: &[ChunkSource]) -> Result<(), RestoreError> {
         let last = chunks.len() - 1;
-        let trailer = open_at(chunks, last)?;
-        if trailer.kind != ChunkKind::Trailer || trailer.version < 2 {
+        let frame = open_at(chunks, last)?;
+        if frame.kind != ChunkKind::Trailer || frame.version < 2 {
             return Err(RestoreError::Incomplete);
         }
-        let table = Table::get(trailer.payload, trailer.version)?;
+        let trailer = Trailer::get(frame.payload, frame.version)?;
         let mut at = 1;
-        for _ in &table.groups {
+        for _ in &trailer.groups {
             let definition = open_at(chunks, at)?;
             if definition.kind != ChunkKind::Definition {
                 return Err(RestoreError::Incomplete);
@@ -89,55 +89,56 @@ impl Restore {
             self.definition(definition.payload)?;
             at += 1;
         }
-        let Partition { groups, applied, space, .. } = &mut self.partition;
-        for (writer, of) in groups.values_mut().zip(&table.groups) {
-            let definition = &writer.group.definition;
-            if definition.id != of.id {
+        let Partition { tables, applied, ctx, .. } = &mut self.partition;
+        for (writer, summary) in tables.values_mut().zip(&trailer.groups) {
+            let definition = &writer.table.definition;
+            if definition.id != summary.id {
                 return Err(RestoreError::Digest {
-                    what: format!("found feature group {}, expected {}", of.id, definition.id),
+                    what: format!("found feature group {}, expected {}", summary.id, definition.id),
                 });
             }
-            let end = at.checked_add(of.chunks.len()).filter(|end| *end <= last).ok_or(RestoreError::Incomplete)?;
-            let here = chunks[at..end].iter().cloned().zip(at as u32..).zip(&of.chunks);
-            let here = here.map(|((source, place), entry)| (source, place, *entry)).collect();
-            let cold = Cold::new(of.id, definition.features.len(), here, of.run_chunks());
-            writer.begin_cold(space, of, cold, *applied);
+            let end =
+                at.checked_add(summary.chunks.len()).filter(|end| *end <= last).ok_or(RestoreError::Incomplete)?;
+            let here = chunks[at..end].iter().cloned().zip(at as u32..).zip(&summary.chunks);
+            let here = here.map(|((source, position), entry)| (source, position, *entry)).collect();
+            let mapped = MappedRows::new(summary.id, definition.features.len(), here, summary.run_chunks());
+            writer.attach_snapshot(ctx, summary, mapped, *applied);
             at = end;
         }
         if at != last {
             return Err(RestoreError::Incomplete);
         }
         self.partition.definitions = self.partition.sum_definitions();
-        self.partition.publish_groups(0);
-        match self.partition.digest().state == table.state {
+        self.partition.publish_tables(0);
+        match self.partition.digest().state == trailer.state {
             true => Ok(()),
             false => Err(RestoreError::Digest { what: "sessions, definitions or time".into() }),
         }
     }
 
     /// Reads format 1: loads all rows in order, and checks them against the digests in the trailer.
-    fn read_whole(&mut self, chunks: &[ChunkSource]) -> Result<(), RestoreError> {
+    fn read_format_1(&mut self, chunks: &[ChunkSource]) -> Result<(), RestoreError> {
         for at in 1..chunks.len() {
-            let opened = open_at(chunks, at)?;
-            if self.ended || opened.version != 1 {
+            let frame = open_at(chunks, at)?;
+            if self.ended || frame.version != 1 {
                 return Err(RestoreError::Incomplete);
             }
-            match opened.kind {
+            match frame.kind {
                 ChunkKind::Header => return Err(RestoreError::Incomplete),
-                ChunkKind::Definition => self.definition(opened.payload)?,
-                ChunkKind::Rows => self.rows(opened.payload)?,
-                ChunkKind::Trailer => self.trailer(opened.payload)?,
+                ChunkKind::Definition => self.definition(frame.payload)?,
+                ChunkKind::Rows => self.rows(frame.payload)?,
+                ChunkKind::Trailer => self.trailer(frame.payload)?,
             }
         }
         let applied = self.partition.applied;
-        self.partition.groups.values_mut().for_each(|writer| writer.forget_changes(applied));
+        self.partition.tables.values_mut().for_each(|writer| writer.reset_dirty_tracking(applied));
         if self.ended { Ok(()) } else { Err(RestoreError::Incomplete) }
     }
 
     fn definition(&mut self, payload: &[u8]) -> Result<(), RestoreError> {
         let group = FeatureGroup::from_bytes(payload)?;
         group.check()?;
-        let after_last = self.partition.groups.last_key_value().is_none_or(|(last, _)| *last < group.id);
+        let after_last = self.partition.tables.last_key_value().is_none_or(|(last, _)| *last < group.id);
         if group.id == FeatureGroupId(0) || !after_last || self.last.is_some() {
             return Err(DecodeError::invalid(
                 "the ID of a definition",
@@ -155,18 +156,18 @@ impl Restore {
         let id = FeatureGroupId::get(&mut input)?;
         // A row has at least a key length, an event time, a sequence and flags.
         let count = input.count(19, "rows")?;
-        let Partition { groups, space, .. } = &mut self.partition;
-        let writer = groups.get_mut(&id).ok_or_else(|| {
+        let Partition { tables, ctx, .. } = &mut self.partition;
+        let writer = tables.get_mut(&id).ok_or_else(|| {
             DecodeError::invalid("the feature group of a row chunk", id, "a previously defined feature group")
         })?;
         let mut values = Vec::new();
         for _ in 0..count {
             let length = usize::from(u16::get(&mut input)?);
             let key = input.take(length, "a key")?;
-            if let Err(error) = check_key(&writer.group.key_types, key) {
+            if let Err(error) = check_key(&writer.table.key_types, key) {
                 return Err(DecodeError::invalid("a key", error, "canonical encoding").into());
             }
-            let hash = index_hash(space.seed, key);
+            let hash = index_hash(ctx.seed, key);
             if self.last.is_some_and(|(last, last_hash)| (last, last_hash, &self.last_key[..]) >= (id, hash, key)) {
                 return Err(DecodeError::invalid(
                     "a row",
@@ -178,7 +179,7 @@ impl Restore {
             self.last = Some((id, hash));
             self.last_key.clear();
             self.last_key.extend_from_slice(key);
-            restore_row(&mut input, writer, space, (key, hash), &mut values)?;
+            restore_row(&mut input, writer, ctx, (key, hash), &mut values)?;
         }
         Ok(input.finish()?)
     }
@@ -201,7 +202,7 @@ impl Restore {
                 return differs(format!("the rows of feature group {id}"));
             }
         }
-        for (id, writer) in &self.partition.groups {
+        for (id, writer) in &self.partition.tables {
             let memory = writer.memory();
             if u64::get(&mut input)? != memory.rows + memory.tombstones {
                 return differs(format!("the row count of feature group {id}"));
@@ -216,15 +217,15 @@ impl Restore {
 /// truncated row changes nothing.
 fn restore_row<'a>(
     input: &mut Reader<'a>,
-    writer: &mut GroupWriter,
-    space: &mut Space,
+    writer: &mut TableWriter,
+    ctx: &mut WriteContext,
     (key, hash): (&[u8], u64),
     values: &mut Vec<Restored<'a>>,
 ) -> Result<(), DecodeError> {
     let event_time = i64::get(input)?;
     let sequence = u64::get(input)?;
-    let group = writer.group.clone();
-    let plan = &group.plan;
+    let table = writer.table.clone();
+    let plan = &table.plan;
     values.clear();
     let tombstone = match u8::get(input)? {
         1 => Some(i64::get(input)?),
@@ -232,19 +233,19 @@ fn restore_row<'a>(
             let validity = input.take(plan.features.len().div_ceil(8), "validity")?;
             let nulls = input.take(plan.defaults.len().div_ceil(8), "the null bitmap")?;
             let mut bit = 0;
-            for (feature, place) in plan.features.iter().enumerate() {
+            for (feature, loc) in plan.features.iter().enumerate() {
                 let present = validity[feature / 8] >> (feature % 8) & 1 == 1;
-                let null = place.null.is_some() && {
+                let null = loc.null.is_some() && {
                     bit += 1;
                     nulls[(bit - 1) / 8] >> ((bit - 1) % 8) & 1 == 1
                 };
-                values.push(match (present, place.variable) {
+                values.push(match (present, loc.variable) {
                     (true, _) if null => {
                         return Err(DecodeError::invalid("a field marked as null", "non-null", "null"));
                     }
                     (false, _) if null => Restored::Null,
                     (false, _) => Restored::Nothing,
-                    (true, false) => Restored::Value(input.take(place.width, "a value")?),
+                    (true, false) => Restored::Value(input.take(loc.width, "a value")?),
                     (true, true) => {
                         let length = input.count(1, "a value")?;
                         if length > VALUE_BYTES_MAX {
@@ -258,6 +259,6 @@ fn restore_row<'a>(
         }
         other => return Err(DecodeError::invalid("a row's flags field", other, "0 or 1")),
     };
-    writer.restore_row(space, key, hash, &RestoredRow { event_time, sequence, tombstone, values });
+    writer.restore_row(ctx, key, hash, &RestoredRow { event_time, sequence, tombstone, values });
     Ok(())
 }

@@ -8,20 +8,20 @@ use super::removed::RemovedKeys;
 use crate::format::chunk_writer::ChunkWriter;
 use crate::format::error::RestoreError;
 use crate::layout::row::RowBuffer;
-use crate::table::context::Space;
-use crate::table::dirty_rows::Changed;
-use crate::table::mapped::Cold;
+use crate::table::context::WriteContext;
+use crate::table::dirty_rows::ChangeSet;
+use crate::table::mapped::MappedRows;
 use crate::table::mapped::cursor::Cursor;
-use crate::table::writer::GroupWriter;
+use crate::table::writer::TableWriter;
 
 /// The cost of a mapped row, relative to a row in memory.
-const COLD_ROW_WORK: usize = 4;
+const MAPPED_ROW_WORK: usize = 4;
 
 /// Rows ordered by hash and then by key. The set of rows is fixed at creation.
 pub(super) struct SortedRows {
     live: LiveRows,
     /// For a full run: the rows that had not been hydrated from the startup snapshot.
-    cold: Option<(Arc<Cold>, Cursor)>,
+    mapped: Option<(Arc<MappedRows>, Cursor)>,
     /// For a delta: the keys that sweeps have removed.
     removed: RemovedKeys,
     version: RowBuffer,
@@ -30,28 +30,28 @@ pub(super) struct SortedRows {
 
 impl SortedRows {
     /// All rows of a table.
-    pub fn all(writer: &GroupWriter, space: &Space) -> Self {
-        Self::with_cold(LiveRows::all(writer, space), writer, space)
+    pub fn all(writer: &TableWriter, ctx: &WriteContext) -> Self {
+        Self::with_mapped(LiveRows::all(writer, ctx), writer, ctx)
     }
 
     /// The given rows in memory, and all rows that are not hydrated yet.
-    pub fn with_cold(live: LiveRows, writer: &GroupWriter, space: &Space) -> Self {
-        let removed = RemovedKeys::new(space.seed, Vec::new());
-        let cold = writer.thaw.as_ref().map(|thaw| thaw.rest());
-        Self { live, cold, removed, version: RowBuffer::default(), key: Vec::new() }
+    pub fn with_mapped(live: LiveRows, writer: &TableWriter, ctx: &WriteContext) -> Self {
+        let removed = RemovedKeys::new(ctx.seed, Vec::new());
+        let mapped = writer.hydration.as_ref().map(|hydration| hydration.rest());
+        Self { live, mapped, removed, version: RowBuffer::default(), key: Vec::new() }
     }
 
     /// The changed rows and removed keys of a table.
-    pub fn changed(writer: &GroupWriter, space: &Space, mut changed: Changed) -> Self {
-        let removed = RemovedKeys::new(space.seed, std::mem::take(&mut changed.removed));
-        let live = LiveRows::changed(writer, space, changed);
-        Self { live, cold: None, removed, version: RowBuffer::default(), key: Vec::new() }
+    pub fn changed(writer: &TableWriter, ctx: &WriteContext, mut changed: ChangeSet) -> Self {
+        let removed = RemovedKeys::new(ctx.seed, std::mem::take(&mut changed.removed));
+        let live = LiveRows::changed(writer, ctx, changed);
+        Self { live, mapped: None, removed, version: RowBuffer::default(), key: Vec::new() }
     }
 
     /// Skips the rows below `first_hash`. It is not for use with [`Self::changed`].
     pub fn skip_to(&mut self, first_hash: u64) -> Result<(), RestoreError> {
         self.live.skip_to(first_hash);
-        self.cold.as_mut().map_or(Ok(()), |(cold, cursor)| cursor.skip_to(cold, first_hash))
+        self.mapped.as_mut().map_or(Ok(()), |(mapped, cursor)| cursor.skip_to(mapped, first_hash))
     }
 
     /// Writes the next row up to `last_hash`, or makes progress toward it. Returns the cost in rows, or `None` if no
@@ -62,22 +62,22 @@ impl SortedRows {
             return Ok(Some(work));
         }
         let next = self.live.peek().filter(|(hash, _)| *hash <= last_hash);
-        let LiveRows { group, arena, .. } = &self.live;
+        let LiveRows { table, arena, .. } = &self.live;
         // If both sources have a key, the row in memory is the newer one.
         let beside_live = |hash: u64, key: &[u8]| match next {
-            Some((live, row)) => hash.cmp(&live).then_with(|| group.with_key(row, arena, |live| key.cmp(live))),
+            Some((live, row)) => hash.cmp(&live).then_with(|| table.with_key(row, arena, |live| key.cmp(live))),
             None => Ordering::Less,
         };
-        if let Some((cold, cursor)) = &mut self.cold
-            && let Some((hash, row)) = cursor.peek(cold)?.filter(|(hash, _)| *hash <= last_hash)
+        if let Some((mapped, cursor)) = &mut self.mapped
+            && let Some((hash, row)) = cursor.peek(mapped)?.filter(|(hash, _)| *hash <= last_hash)
             && let order @ (Ordering::Less | Ordering::Equal) = beside_live(hash, row.key)
         {
             if order.is_lt() && !row.is_removed() {
-                row.lay_out(&group.plan, &mut self.version)?;
-                out.put((hash, row.key), &group.plan, &self.version, |value, out| out.extend(row.value(value)));
+                row.lay_out(&table.plan, &mut self.version)?;
+                out.put((hash, row.key), &table.plan, &self.version, |value, out| out.extend(row.value(value)));
             }
-            cursor.pass(cold, hash, row.key);
-            return Ok(Some(COLD_ROW_WORK));
+            cursor.advance(mapped, hash, row.key);
+            return Ok(Some(MAPPED_ROW_WORK));
         }
         if let Some((hash, key)) = self.removed.peek()
             && let order @ (Ordering::Less | Ordering::Equal) = beside_live(hash, key)
@@ -85,15 +85,15 @@ impl SortedRows {
             if order.is_lt() {
                 out.put_removed(hash, key);
             }
-            self.removed.pass();
+            self.removed.advance();
             return Ok(Some(1));
         }
         let Some((hash, row)) = next else { return Ok(None) };
-        group.load(row, &mut self.version);
+        table.load(row, &mut self.version);
         self.key.clear();
-        self.version.key(&group.plan, arena, &mut self.key);
-        out.put((hash, &self.key), &group.plan, &self.version, |value, out| arena.read(value, out));
-        self.live.pass();
+        self.version.key(&table.plan, arena, &mut self.key);
+        out.put((hash, &self.key), &table.plan, &self.version, |value, out| arena.read(value, out));
+        self.live.advance();
         Ok(Some(1))
     }
 }

@@ -8,13 +8,13 @@ use stoa_protocol::stored_rows::{RowHeader, RowLayout, StoredRows};
 
 use super::live::LiveRows;
 use super::rows::SortedRows;
-use crate::format::chunk::Layout;
+use crate::format::chunk::ChunkLayout;
 use crate::format::chunk_writer::ChunkWriter;
 use crate::format::error::RestoreError;
 use crate::index::index_hash;
 use crate::layout::row::RowBuffer;
 use crate::partition::Partition;
-use crate::table::dirty_rows::Changed;
+use crate::table::dirty_rows::ChangeSet;
 
 /// A page ends after this many bytes or examined rows, which is under a millisecond of work.
 const PAGE_BYTES: usize = 256 << 10;
@@ -46,18 +46,18 @@ impl Partition {
         after: Option<&[u8]>,
         wanted: impl Fn(&[u8]) -> bool,
     ) -> Result<Option<Scanned>, RestoreError> {
-        let Some(writer) = self.groups.get(&group) else { return Ok(None) };
-        let after = after.map(|key| scan_order(self.space.seed, key));
+        let Some(writer) = self.tables.get(&group) else { return Ok(None) };
+        let after = after.map(|key| scan_order(self.ctx.seed, key));
         let first_hash = after.map_or(0, |(hash, _)| hash);
-        let live = LiveRows::starting_at(writer, &self.space, first_hash, PAGE_ROWS);
-        let mut rows = SortedRows::with_cold(live, writer, &self.space);
+        let live = LiveRows::starting_at(writer, &self.ctx, first_hash, PAGE_ROWS);
+        let mut rows = SortedRows::with_mapped(live, writer, &self.ctx);
         rows.skip_to(first_hash)?;
 
-        let mut encoder = ChunkWriter::new(group, Layout::Ranges, 0);
+        let mut encoder = ChunkWriter::new(group, ChunkLayout::Ranges, 0);
         let (mut out, mut examined, mut bookmark) = (Vec::with_capacity(PAGE_BYTES + PAGE_BYTES / 8), 0, None);
         while bookmark.is_none() && rows.step(u64::MAX, &mut encoder)?.is_some() {
             encoder.take_row(|key, row| {
-                if examined == 0 && Some(scan_order(self.space.seed, key)) <= after {
+                if examined == 0 && Some(scan_order(self.ctx.seed, key)) <= after {
                     return;
                 }
                 examined += 1;
@@ -67,7 +67,7 @@ impl Partition {
                 bookmark = (examined == PAGE_ROWS || out.len() >= PAGE_BYTES).then(|| key.to_vec());
             });
         }
-        let layout = RowLayout::new(&writer.group.definition, writer.whole.known);
+        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known);
         Ok(Some(Scanned { rows: StoredRows::new(layout, out.into()).expect("each row has its length"), bookmark }))
     }
 
@@ -81,23 +81,23 @@ impl Partition {
         after: Option<&[u8]>,
         keys: impl Iterator<Item = &'k [u8]>,
     ) -> Result<Option<Scanned>, RestoreError> {
-        let Some(writer) = self.groups.get(&group) else { return Ok(None) };
-        let (seed, arena) = (self.space.seed, self.space.arena.shared());
+        let Some(writer) = self.tables.get(&group) else { return Ok(None) };
+        let (seed, arena) = (self.ctx.seed, self.ctx.arena.shared());
         let after = after.map(|key| scan_order(seed, key));
         let keys = BTreeSet::from_iter(keys.map(|key| scan_order(seed, key)).filter(|order| Some(*order) > after));
 
-        let mut encoder = ChunkWriter::new(group, Layout::Ranges, 0);
+        let mut encoder = ChunkWriter::new(group, ChunkLayout::Ranges, 0);
         let (mut out, mut version, mut bookmark) = (Vec::new(), RowBuffer::default(), None);
         for (hash, key) in keys {
-            if let Some(found) = writer.index.find(hash, |row| writer.group.is_key(row, key, arena)) {
-                writer.group.load(found.row, &mut version);
-                encoder.put((hash, key), &writer.group.plan, &version, |value, out| arena.read(value, out));
+            if let Some(found) = writer.index.find(hash, |row| writer.table.is_key(row, key, arena)) {
+                writer.table.load(found.row, &mut version);
+                encoder.put((hash, key), &writer.table.plan, &version, |value, out| arena.read(value, out));
                 encoder.take_row(|_, row| put_bytes(row, &mut out));
-            } else if writer.thaw.is_some() {
-                let none = LiveRows::changed(writer, &self.space, Changed::default());
-                let mut cold = SortedRows::with_cold(none, writer, &self.space);
-                cold.skip_to(hash)?;
-                while cold.step(hash, &mut encoder)?.is_some() {
+            } else if writer.hydration.is_some() {
+                let none = LiveRows::changed(writer, &self.ctx, ChangeSet::default());
+                let mut mapped = SortedRows::with_mapped(none, writer, &self.ctx);
+                mapped.skip_to(hash)?;
+                while mapped.step(hash, &mut encoder)?.is_some() {
                     encoder.take_row(|found, row| (found == key).then(|| put_bytes(row, &mut out)));
                 }
             }
@@ -106,7 +106,7 @@ impl Partition {
                 break;
             }
         }
-        let layout = RowLayout::new(&writer.group.definition, writer.whole.known);
+        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known);
         Ok(Some(Scanned { rows: StoredRows::new(layout, out.into()).expect("each row has its length"), bookmark }))
     }
 
@@ -121,18 +121,18 @@ impl Partition {
         first_hash: u64,
         mut visit: impl FnMut(&[u8], i64, Option<(&[u8], &RowLayout)>),
     ) -> Result<Option<u64>, RestoreError> {
-        let Some(writer) = self.groups.get(&group) else { return Ok(None) };
+        let Some(writer) = self.tables.get(&group) else { return Ok(None) };
         // It must reach past the page, or the end of the page would look like that of the partition.
-        let live = LiveRows::starting_at(writer, &self.space, first_hash, 2 * PAGE_ROWS);
-        let mut rows = SortedRows::with_cold(live, writer, &self.space);
+        let live = LiveRows::starting_at(writer, &self.ctx, first_hash, 2 * PAGE_ROWS);
+        let mut rows = SortedRows::with_mapped(live, writer, &self.ctx);
         rows.skip_to(first_hash)?;
 
-        let mut encoder = ChunkWriter::new(group, Layout::Ranges, 0);
-        let layout = RowLayout::new(&writer.group.definition, writer.whole.known);
+        let mut encoder = ChunkWriter::new(group, ChunkLayout::Ranges, 0);
+        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known);
         let (mut examined, mut bytes, mut last, mut next) = (0, 0, None, None);
         while next.is_none() && rows.step(u64::MAX, &mut encoder)?.is_some() {
             encoder.take_row(|key, row| {
-                let hash = Some(index_hash(self.space.seed, key));
+                let hash = Some(index_hash(self.ctx.seed, key));
                 if (examined >= PAGE_ROWS || bytes >= PAGE_BYTES) && hash != last {
                     next = hash;
                     return;

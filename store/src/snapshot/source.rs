@@ -7,11 +7,11 @@ use bytes::Bytes;
 use stoa_protocol::{LogIndex, Wire};
 
 use super::group_parts::GroupParts;
-use crate::format::chunk::{ChunkKind, Layout, Says, seal};
+use crate::format::chunk::{ChunkFormat, ChunkKind, ChunkLayout, seal};
 use crate::format::error::RestoreError;
 use crate::format::header::put_header;
-use crate::format::trailer::{SnapshotBase, Table};
-use crate::memory::epochs::LongGuard;
+use crate::format::trailer::{SnapshotBase, Trailer};
+use crate::memory::epochs::OwnedGuard;
 use crate::partition::Partition;
 
 /// One item of a [`SnapshotSource`].
@@ -45,8 +45,8 @@ pub struct SnapshotSource {
     head: VecDeque<SnapshotPart>,
     groups: VecDeque<GroupParts>,
     /// The trailer so far, or `None` once it has been emitted.
-    table: Option<Table>,
-    _guard: LongGuard,
+    trailer: Option<Trailer>,
+    _guard: OwnedGuard,
     /// While this lives, index segments are copied on write.
     _token: Option<Arc<()>>,
 }
@@ -59,53 +59,54 @@ impl Partition {
     /// therefore grows by everything that is overwritten ([`MemoryReport::dead`](crate::MemoryReport::dead)) until the
     /// source is dropped.
     pub fn snapshot(&self) -> SnapshotSource {
-        SnapshotSource::new(self, None, Layout::Ranges)
+        SnapshotSource::new(self, None, ChunkLayout::Ranges)
     }
 
     /// Like [`Self::snapshot`], but reuses the unchanged chunks of `base`, an earlier snapshot of this partition.
     pub fn snapshot_over(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
-        SnapshotSource::new(self, base, Layout::Ranges)
+        SnapshotSource::new(self, base, ChunkLayout::Ranges)
     }
 
     /// Like [`Self::snapshot_over`], but in format 4, whose cost is proportional to the changes. Rows written or
     /// removed since `base` form a delta over its chunks. Deltas are occasionally merged with each other or with the
     /// base. This call scans one byte per row of each changed feature group.
     pub fn snapshot_with_deltas(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
-        SnapshotSource::new(self, base, Layout::Runs)
+        SnapshotSource::new(self, base, ChunkLayout::Runs)
     }
 }
 
 impl SnapshotSource {
-    fn new(partition: &Partition, base: Option<&SnapshotBase>, layout: Layout) -> Self {
-        let (space, applied) = (&partition.space, partition.applied);
-        let base = base.filter(|base| base.seed == space.seed && base.applied <= applied);
-        let chunk = |kind, payload: Vec<u8>| SnapshotPart::Chunk(seal(kind, Says::NoTimes, &payload));
+    fn new(partition: &Partition, base: Option<&SnapshotBase>, layout: ChunkLayout) -> Self {
+        let (ctx, applied) = (&partition.ctx, partition.applied);
+        let base = base.filter(|base| base.seed == ctx.seed && base.applied <= applied);
+        let chunk = |kind, payload: Vec<u8>| SnapshotPart::Chunk(seal(kind, ChunkFormat::NoTimes, &payload));
         let header = put_header(
-            space.seed,
+            ctx.seed,
             partition.shared.incarnation,
             (applied, partition.time_us),
-            (&partition.sessions, &partition.transfers),
+            (&partition.sessions, &partition.repartition),
             partition.purge,
         );
         let (mut head, mut groups) = (VecDeque::from([chunk(ChunkKind::Header, header)]), VecDeque::new());
-        for (id, writer) in &partition.groups {
+        for (id, writer) in &partition.tables {
             // Dirty tracking restarts at each schema change, so a base that it covers has the current definition.
-            let alike = base.filter(|base| layout == Layout::Runs && base.applied >= writer.eras.known_after());
+            let alike =
+                base.filter(|base| layout == ChunkLayout::Runs && base.applied >= writer.dirty_rows.known_after());
             head.push_back(match alike.and_then(|base| base.definition(*id)) {
-                Some(place) => SnapshotPart::Kept(place),
-                None => chunk(ChunkKind::Definition, writer.group.definition.to_bytes()),
+                Some(position) => SnapshotPart::Kept(position),
+                None => chunk(ChunkKind::Definition, writer.table.definition.to_bytes()),
             });
             groups.push_back(match layout {
-                Layout::Ranges => GroupParts::in_ranges(writer, space, base),
-                Layout::Runs => GroupParts::in_runs(writer, space, base, applied),
+                ChunkLayout::Ranges => GroupParts::in_ranges(writer, ctx, base),
+                ChunkLayout::Runs => GroupParts::in_runs(writer, ctx, base, applied),
             });
         }
-        let token = space.begin_snapshot();
+        let token = ctx.begin_snapshot();
         Self {
             applied,
             head,
-            table: Some(Table { layout, state: partition.digest().state, groups: Vec::new() }),
-            _guard: partition.shared.epochs.pin_long(),
+            trailer: Some(Trailer { layout, state: partition.digest().state, groups: Vec::new() }),
+            _guard: partition.shared.epochs.pin_owned(),
             _token: groups.iter().any(GroupParts::reads_index).then_some(token),
             groups,
         }
@@ -125,12 +126,12 @@ impl SnapshotSource {
                 return Ok(Some(part));
             }
             let done = self.groups.pop_front().expect("it is the first");
-            self.table.as_mut().expect("it is written last").groups.push(done.finish());
+            self.trailer.as_mut().expect("it is written last").groups.push(done.finish());
         }
-        let Some(table) = self.table.take() else { return Ok(None) };
-        let mut trailer = Vec::new();
-        let says = table.put(&mut trailer);
-        Ok(Some(SnapshotPart::Chunk(seal(ChunkKind::Trailer, says, &trailer))))
+        let Some(trailer) = self.trailer.take() else { return Ok(None) };
+        let mut payload = Vec::new();
+        let format = trailer.put(&mut payload);
+        Ok(Some(SnapshotPart::Chunk(seal(ChunkKind::Trailer, format, &payload))))
     }
 }
 
@@ -141,7 +142,7 @@ impl Iterator for SnapshotSource {
         let next = self.next_part();
         if next.is_err() {
             self.groups.clear();
-            self.table = None;
+            self.trailer = None;
         }
         next.transpose()
     }

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, Weak};
 use stoa_planted::planted;
 
 use crate::memory::arena::{ArenaRef, ArenaWriter};
-use crate::memory::garbage::{Dead, Trash};
+use crate::memory::garbage::{Garbage, GarbageQueue};
 
-pub(crate) struct Space {
+pub(crate) struct WriteContext {
     pub arena: ArenaWriter,
-    pub trash: Trash,
+    pub garbage: GarbageQueue,
     /// The size of the retired arena slots that await reclamation.
-    pub waiting_bytes: u64,
+    pub retired_bytes: u64,
     /// The seed of the index hash.
     pub seed: u64,
     /// The number of snapshots started before the current command. New index segments are tagged with it.
@@ -30,12 +30,12 @@ struct Snapshots {
     live: Vec<(u64, Weak<()>)>,
 }
 
-impl Space {
-    pub fn new(seed: u64, trash: Trash) -> Self {
+impl WriteContext {
+    pub fn new(seed: u64, garbage: GarbageQueue) -> Self {
         Self {
             arena: ArenaWriter::new(),
-            trash,
-            waiting_bytes: 0,
+            garbage,
+            retired_bytes: 0,
             seed,
             generation: 0,
             shared_before: 0,
@@ -49,8 +49,8 @@ impl Space {
             return self.arena.free(reference);
         }
         if reference.len() > 0 {
-            self.waiting_bytes += reference.slot_bytes() as u64;
-            self.trash.push(Dead::Value(reference));
+            self.retired_bytes += reference.slot_bytes() as u64;
+            self.garbage.push(Garbage::Value(reference));
         }
     }
 
@@ -70,7 +70,7 @@ impl Space {
     }
 
     /// Detects snapshots that have started or ended. It runs before each command.
-    pub fn notice_snapshots(&mut self) {
+    pub fn refresh_snapshots(&mut self) {
         let snapshots = self.snapshots.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
         snapshots.live.retain(|(_, token)| token.strong_count() > 0);
         self.generation = snapshots.begun;

@@ -4,25 +4,25 @@ use stoa_protocol::LogIndex;
 
 /// The log index of the last change to each range. A range consists of all index hashes with the same prefix.
 #[derive(Debug)]
-pub(crate) struct Changes {
+pub(crate) struct DirtyRanges {
     depth: u32,
     last: Vec<LogIndex>,
 }
 
-impl Default for Changes {
+impl Default for DirtyRanges {
     fn default() -> Self {
         Self::new(LogIndex(0))
     }
 }
 
-impl Changes {
+impl DirtyRanges {
     /// Starts with a single range that last changed at or before `index`.
     pub fn new(index: LogIndex) -> Self {
         Self { depth: 0, last: vec![index] }
     }
 
     /// Records that the command at `index` changes a row with this hash.
-    pub fn note(&mut self, hash: u64, index: LogIndex) {
+    pub fn mark(&mut self, hash: u64, index: LogIndex) {
         let range = range(hash, self.depth);
         self.last[range] = index;
     }
@@ -64,16 +64,16 @@ mod tests {
 
     #[test]
     fn a_change_is_seen_in_the_range_of_its_hash_at_every_depth_and_in_no_other() {
-        let mut changes = Changes::new(LogIndex(5));
-        changes.note(u64::MAX, LogIndex(6));
-        assert_eq!(changes.last(3, 0), LogIndex(6), "one range is all of them");
-        changes.refine(2);
-        changes.refine(1);
-        changes.note(0b10 << 62, LogIndex(9));
-        let at = |depth, range| changes.last(depth, range).0;
+        let mut dirty_ranges = DirtyRanges::new(LogIndex(5));
+        dirty_ranges.mark(u64::MAX, LogIndex(6));
+        assert_eq!(dirty_ranges.last(3, 0), LogIndex(6), "one range is all of them");
+        dirty_ranges.refine(2);
+        dirty_ranges.refine(1);
+        dirty_ranges.mark(0b10 << 62, LogIndex(9));
+        let at = |depth, range| dirty_ranges.last(depth, range).0;
         assert_eq!([at(2, 0), at(2, 1), at(2, 2), at(2, 3)], [6, 6, 9, 6]);
         assert_eq!([at(1, 0), at(1, 1), at(0, 0)], [6, 9, 9]);
         assert_eq!([at(3, 3), at(3, 4), at(3, 5), at(3, 6)], [6, 9, 9, 6]);
-        assert_eq!(changes.bytes(), 32);
+        assert_eq!(dirty_ranges.bytes(), 32);
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use stoa_protocol::key::check_key;
 use stoa_protocol::{DecodeError, RowBatch};
 
-use super::Group;
-use super::context::Space;
-use super::mapped::batch_lookup::Finder;
+use super::Table;
+use super::context::WriteContext;
+use super::mapped::batch_lookup::BatchLookup;
 use super::mapped::cursor::Cursor;
-use super::mapped::{Cold, ignores_damage};
-use super::writer::GroupWriter;
+use super::mapped::{MappedRows, ignores_damage};
+use super::writer::TableWriter;
 use crate::format::error::RestoreError;
-use crate::format::row::ColdRow;
-use crate::format::trailer::GroupTable;
+use crate::format::row::EncodedRow;
+use crate::format::trailer::GroupSummary;
 use crate::index::index_hash;
 use crate::layout::digest::{GroupDigest, Scratch, range_of, row_digest};
 use crate::layout::row::RowBuffer;
@@ -25,11 +25,11 @@ const CHUNK_ROWS: usize = 4_096;
 const KEYS_AT_ONCE: usize = 64;
 
 /// The hydration progress of one table.
-pub(crate) struct Thaw {
-    cold: Arc<Cold>,
+pub(crate) struct Hydration {
+    mapped: Arc<MappedRows>,
     /// The next key to hydrate.
     cursor: Cursor,
-    finder: Finder,
+    lookup: BatchLookup,
     /// The number of rows that are not in memory yet.
     left: u64,
     /// The totals of the rows that the cursor has passed, and those that the snapshot's trailer promises.
@@ -47,19 +47,19 @@ struct Sums {
     variable_bytes: u64,
 }
 
-impl Thaw {
+impl Hydration {
     /// Starts with no row hydrated. `summary` supplies the totals to verify at the end.
-    pub fn new(cold: Arc<Cold>, table: &GroupTable, seed: u64) -> Self {
+    pub fn new(mapped: Arc<MappedRows>, summary: &GroupSummary, seed: u64) -> Self {
         let expected = Sums {
-            digest: table.digest.clone(),
-            rows: table.rows,
-            tombstones: table.tombstones,
-            variable_bytes: table.variable_bytes,
+            digest: summary.digest.clone(),
+            rows: summary.rows,
+            tombstones: summary.tombstones,
+            variable_bytes: summary.variable_bytes,
         };
         let (version, scratch) = (RowBuffer::default(), Scratch::default());
-        let left = table.rows + table.tombstones;
-        let (cursor, finder) = (Cursor::new(&cold, seed), Finder::new(&cold));
-        Self { cursor, finder, cold, left, seen: Sums::default(), expected, version, scratch }
+        let left = summary.rows + summary.tombstones;
+        let (cursor, lookup) = (Cursor::new(&mapped, seed), BatchLookup::new(&mapped));
+        Self { cursor, lookup, mapped, left, seen: Sums::default(), expected, version, scratch }
     }
 
     pub fn left(&self) -> u64 {
@@ -67,48 +67,54 @@ impl Thaw {
     }
 
     /// Rows and tombstones that the cursor has not reached.
-    pub fn unseen(&self) -> u64 {
+    pub fn remaining(&self) -> u64 {
         (self.expected.rows + self.expected.tombstones).saturating_sub(self.seen.rows + self.seen.tombstones)
     }
 
     /// The keys that the cursor has not reached. Those that commands have touched are also in memory.
-    pub fn rest(&self) -> (Arc<Cold>, Cursor) {
-        (self.cold.clone(), self.cursor.clone())
+    pub fn rest(&self) -> (Arc<MappedRows>, Cursor) {
+        (self.mapped.clone(), self.cursor.clone())
     }
 
     /// Heap memory in bytes, without the chunk data.
     pub fn bytes(&self) -> usize {
         let buffers = self.version.bytes.capacity() + self.scratch.bytes();
-        size_of::<Self>() + buffers + self.cursor.bytes() + self.finder.bytes() + self.cold.bytes()
+        size_of::<Self>() + buffers + self.cursor.bytes() + self.lookup.bytes() + self.mapped.bytes()
     }
 }
 
-impl GroupWriter {
+impl TableWriter {
     /// Hydrates the rows that a batch touches, so that apply finds them in memory.
-    pub fn thaw_batch(&mut self, space: &mut Space, batch: &RowBatch) -> Result<(), RestoreError> {
-        self.thaw_each(space, &(0..batch.rows()).map(|row| batch.key(row)).collect::<Vec<_>>())
+    pub fn hydrate_batch(&mut self, ctx: &mut WriteContext, batch: &RowBatch) -> Result<(), RestoreError> {
+        self.hydrate_keys(ctx, &(0..batch.rows()).map(|row| batch.key(row)).collect::<Vec<_>>())
     }
 
     /// Hydrates the rows with these keys.
-    pub fn thaw_each(&mut self, space: &mut Space, keys: &[&[u8]]) -> Result<(), RestoreError> {
-        let Some(mut thaw) = self.thaw.take() else { return Ok(()) };
-        self.stale = true;
-        let taken = keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| self.thaw_touched(space, &mut thaw, keys));
-        self.thaw = Some(thaw);
+    pub fn hydrate_keys(&mut self, ctx: &mut WriteContext, keys: &[&[u8]]) -> Result<(), RestoreError> {
+        let Some(mut hydration) = self.hydration.take() else { return Ok(()) };
+        self.memory_changed = true;
+        let taken = keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| self.hydrate_touched(ctx, &mut hydration, keys));
+        self.hydration = Some(hydration);
         taken
     }
 
-    fn thaw_touched(&mut self, space: &mut Space, thaw: &mut Thaw, keys: &[&[u8]]) -> Result<(), RestoreError> {
-        let cold = thaw.cold.clone();
-        let hashed = keys.iter().map(|key| (index_hash(space.seed, key), *key));
-        let (hashes, keys): (Vec<u64>, Vec<&[u8]>) = hashed.filter(|(hash, _)| !cold.is_thawed(*hash)).unzip();
+    fn hydrate_touched(
+        &mut self,
+        ctx: &mut WriteContext,
+        hydration: &mut Hydration,
+        keys: &[&[u8]],
+    ) -> Result<(), RestoreError> {
+        let mapped = hydration.mapped.clone();
+        let hashed = keys.iter().map(|key| (index_hash(ctx.seed, key), *key));
+        let (hashes, keys): (Vec<u64>, Vec<&[u8]>) = hashed.filter(|(hash, _)| !mapped.is_hydrated(*hash)).unzip();
         hashes.iter().for_each(|hash| self.index.prefetch(*hash));
-        for ((lead, hash), key) in thaw.finder.leads(&cold, &hashes)?.into_iter().zip(hashes).zip(keys) {
-            if let Some(lead) = lead
-                && !self.is_in_memory(space, hash, key)
-                && let Some(row) = lead.follow(&cold, hash, key)?
+        for ((candidate, hash), key) in hydration.lookup.candidates(&mapped, &hashes)?.into_iter().zip(hashes).zip(keys)
+        {
+            if let Some(candidate) = candidate
+                && !self.is_in_memory(ctx, hash, key)
+                && let Some(row) = candidate.resolve(&mapped, hash, key)?
             {
-                self.take_in(space, thaw, row, hash)?;
+                self.load_row(ctx, hydration, row, hash)?;
             }
         }
         Ok(())
@@ -116,124 +122,130 @@ impl GroupWriter {
 
     /// Advances hydration by up to `rows_max` keys and returns how many it examined. After the last key, it verifies
     /// the totals and replaces the table by one without mapped rows, which the caller must publish.
-    pub fn thaw_some(&mut self, space: &mut Space, rows_max: usize) -> Result<usize, RestoreError> {
-        let Some(mut thaw) = self.thaw.take() else { return Ok(0) };
-        self.stale = true;
-        let seen = match self.thaw_keys(space, &mut thaw, rows_max) {
+    pub fn hydrate_some(&mut self, ctx: &mut WriteContext, rows_max: usize) -> Result<usize, RestoreError> {
+        let Some(mut hydration) = self.hydration.take() else { return Ok(0) };
+        self.memory_changed = true;
+        let seen = match self.advance_cursor(ctx, &mut hydration, rows_max) {
             Ok(Some(seen)) => seen,
             unfinished => {
-                self.thaw = Some(thaw);
+                self.hydration = Some(hydration);
                 return unfinished.map(|_| rows_max);
             }
         };
-        if (thaw.seen != thaw.expected || thaw.left > 0) && !ignores_damage() {
-            let what = format!("the rows of feature group {}", self.group.definition.id);
-            self.thaw = Some(thaw);
+        if (hydration.seen != hydration.expected || hydration.left > 0) && !ignores_damage() {
+            let what = format!("the rows of feature group {}", self.table.definition.id);
+            self.hydration = Some(hydration);
             return Err(RestoreError::Digest { what });
         }
-        self.group = Arc::new(self.group.without_cold());
+        self.table = Arc::new(self.table.without_mapped_rows());
         Ok(seen)
     }
 
     /// Hydrates all rows up to and including `last_hash`.
-    pub fn thaw_to(&mut self, space: &mut Space, last_hash: u64) -> Result<(), RestoreError> {
-        while self.thaw.as_ref().is_some_and(|thaw| !thaw.cold.is_thawed(last_hash)) {
-            self.thaw_some(space, CHUNK_ROWS)?;
+    pub fn hydrate_to(&mut self, ctx: &mut WriteContext, last_hash: u64) -> Result<(), RestoreError> {
+        while self.hydration.as_ref().is_some_and(|hydration| !hydration.mapped.is_hydrated(last_hash)) {
+            self.hydrate_some(ctx, CHUNK_ROWS)?;
         }
         Ok(())
     }
 
     /// Hydrates up to `keys_max` keys. Returns their number if it reached the end, and `None` otherwise.
-    fn thaw_keys(
+    fn advance_cursor(
         &mut self,
-        space: &mut Space,
-        thaw: &mut Thaw,
+        ctx: &mut WriteContext,
+        hydration: &mut Hydration,
         keys_max: usize,
     ) -> Result<Option<usize>, RestoreError> {
-        let (cold, mut seen) = (thaw.cold.clone(), 0);
-        while let Some((hash, row)) = thaw.cursor.peek(&cold)? {
+        let (mapped, mut seen) = (hydration.mapped.clone(), 0);
+        while let Some((hash, row)) = hydration.cursor.peek(&mapped)? {
             if seen == keys_max {
-                cold.set_thawed_below(hash);
+                mapped.set_hydrated_below(hash);
                 return Ok(None);
             }
             if !row.is_removed() {
-                self.thaw_row(space, thaw, row, hash)?;
+                self.hydrate_row(ctx, hydration, row, hash)?;
             }
-            thaw.cursor.pass(&cold, hash, row.key);
+            hydration.cursor.advance(&mapped, hash, row.key);
             seen += 1;
         }
-        cold.set_thawed_below(u64::MAX);
+        mapped.set_hydrated_below(u64::MAX);
         Ok(Some(seen))
     }
 
     /// Adds a row to the totals, and loads it unless a command already has.
-    fn thaw_row(
+    fn hydrate_row(
         &mut self,
-        space: &mut Space,
-        thaw: &mut Thaw,
-        row: ColdRow<'_>,
+        ctx: &mut WriteContext,
+        hydration: &mut Hydration,
+        row: EncodedRow<'_>,
         hash: u64,
     ) -> Result<(), RestoreError> {
-        let Group { definition, key_types, plan, .. } = &*self.group;
+        let Table { definition, key_types, plan, .. } = &*self.table;
         check_key(key_types, row.key).map_err(|error| DecodeError::invalid("a key", error, "canonical encoding"))?;
         let range = range_of(key_types, definition.entity.partition_by, row.key);
-        let Thaw { version, scratch, .. } = thaw;
+        let Hydration { version, scratch, .. } = hydration;
         let (digest, bytes) = match row.lay_out_full(plan, version) {
-            true => (row_digest(definition.id, row.key, version, plan, space.arena.shared(), scratch), 0),
+            true => (row_digest(definition.id, row.key, version, plan, ctx.arena.shared(), scratch), 0),
             false => row.digest(definition.id, plan, &mut scratch.any)?,
         };
-        if !self.is_in_memory(space, hash, row.key) {
-            self.take_in(space, thaw, row, hash)?;
+        if !self.is_in_memory(ctx, hash, row.key) {
+            self.load_row(ctx, hydration, row, hash)?;
         }
-        thaw.seen.digest.add(range, digest);
-        thaw.seen.variable_bytes += (row.key.len() + bytes) as u64;
-        let count = if row.is_tombstone() { &mut thaw.seen.tombstones } else { &mut thaw.seen.rows };
+        hydration.seen.digest.add(range, digest);
+        hydration.seen.variable_bytes += (row.key.len() + bytes) as u64;
+        let count = if row.is_tombstone() { &mut hydration.seen.tombstones } else { &mut hydration.seen.rows };
         *count += 1;
         Ok(())
     }
 
     /// Visits the rows that are not in memory. Stops at the first corrupt one.
-    pub fn visit_cold(&self, space: &Space, mut visit: impl FnMut(ColdRow<'_>)) {
-        let Some((cold, mut cursor)) = self.thaw.as_deref().map(Thaw::rest) else { return };
-        while let Ok(Some((hash, row))) = cursor.peek(&cold) {
-            if !row.is_removed() && !self.is_in_memory(space, hash, row.key) {
+    pub fn visit_unhydrated(&self, ctx: &WriteContext, mut visit: impl FnMut(EncodedRow<'_>)) {
+        let Some((mapped, mut cursor)) = self.hydration.as_deref().map(Hydration::rest) else { return };
+        while let Ok(Some((hash, row))) = cursor.peek(&mapped) {
+            if !row.is_removed() && !self.is_in_memory(ctx, hash, row.key) {
                 visit(row);
             }
-            cursor.pass(&cold, hash, row.key);
+            cursor.advance(&mapped, hash, row.key);
         }
     }
 
-    fn is_in_memory(&self, space: &Space, hash: u64, key: &[u8]) -> bool {
-        let arena = space.arena.shared();
-        self.index.find(hash, |row| self.group.is_key(row, key, arena)).is_some()
+    fn is_in_memory(&self, ctx: &WriteContext, hash: u64, key: &[u8]) -> bool {
+        let arena = ctx.arena.shared();
+        self.index.find(hash, |row| self.table.is_key(row, key, arena)).is_some()
     }
 
     /// Loads one row whose key is not in memory. The table's digest and counts already include it.
-    fn take_in(&mut self, space: &mut Space, thaw: &mut Thaw, row: ColdRow<'_>, hash: u64) -> Result<(), RestoreError> {
-        let plan = &self.group.plan;
+    fn load_row(
+        &mut self,
+        ctx: &mut WriteContext,
+        hydration: &mut Hydration,
+        row: EncodedRow<'_>,
+        hash: u64,
+    ) -> Result<(), RestoreError> {
+        let plan = &self.table.plan;
         // Decode the whole row first, so that an error leaks no arena slots.
-        row.lay_out(plan, &mut thaw.version)?;
-        thaw.left = thaw.left.checked_sub(1).ok_or_else(|| RestoreError::Digest {
-            what: format!("the row count of feature group {}", self.group.definition.id),
+        row.lay_out(plan, &mut hydration.version)?;
+        hydration.left = hydration.left.checked_sub(1).ok_or_else(|| RestoreError::Digest {
+            what: format!("the row count of feature group {}", self.table.definition.id),
         })?;
-        if thaw.version.tombstone(plan).is_none() && Some(thaw.version.event_time()) > self.latest.event_us {
-            (self.latest.event_us, self.latest.hashes[0]) = (Some(thaw.version.event_time()), hash);
+        if hydration.version.tombstone(plan).is_none() && Some(hydration.version.event_time()) > self.latest.event_us {
+            (self.latest.event_us, self.latest.hashes[0]) = (Some(hydration.version.event_time()), hash);
         }
-        self.add_cold(space, row, hash, &mut thaw.version);
+        self.insert_hydrated(ctx, row, hash, &mut hydration.version);
         Ok(())
     }
 }
 
-impl Group {
-    fn without_cold(&self) -> Self {
+impl Table {
+    fn without_mapped_rows(&self) -> Self {
         Self {
             definition: self.definition.clone(),
             key_types: self.key_types.clone(),
             plan: self.plan.clone(),
             aggregates: self.aggregates.clone(),
-            lanes: self.lanes.clone(),
+            column_groups: self.column_groups.clone(),
             index: self.index.clone(),
-            cold: None,
+            mapped: None,
         }
     }
 }

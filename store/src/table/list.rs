@@ -5,56 +5,56 @@ use std::sync::Arc;
 
 use stoa_protocol::FeatureGroupId;
 
-use super::Group;
+use super::Table;
 use crate::index::Index;
 use crate::memory::prefetch::prefetch;
 use crate::memory::slab::Slab;
 
 /// Sorted by feature group ID.
 #[derive(Default)]
-pub(crate) struct Groups(Box<[Listed]>);
+pub(crate) struct TableList(Box<[TableEntry]>);
 
 /// A table, with copies of its frequently read fields.
-pub(crate) struct Listed {
+pub(crate) struct TableEntry {
     id: FeatureGroupId,
-    pub group: Arc<Group>,
+    pub table: Arc<Table>,
     /// The table's first column group.
     pub heads: Arc<Slab>,
     pub index: Arc<Index>,
     pub fingerprint: u128,
     pub schema_version: u32,
     pub expires: bool,
-    pub is_cold: bool,
+    pub is_hydrating: bool,
 }
 
-impl Groups {
+impl TableList {
     /// `tables` must be sorted by feature group ID.
-    pub fn new<'a>(groups: impl Iterator<Item = &'a Arc<Group>>) -> Self {
-        let listed = |group: &Arc<Group>| Listed {
-            id: group.definition.id,
-            group: group.clone(),
-            heads: group.lanes[0].clone(),
-            index: group.index.clone(),
-            fingerprint: group.plan.fingerprint,
-            schema_version: group.definition.schema_version,
-            expires: group.definition.depends_on_time(),
-            is_cold: group.cold.is_some(),
+    pub fn new<'a>(tables: impl Iterator<Item = &'a Arc<Table>>) -> Self {
+        let entry = |table: &Arc<Table>| TableEntry {
+            id: table.definition.id,
+            table: table.clone(),
+            heads: table.column_groups[0].clone(),
+            index: table.index.clone(),
+            fingerprint: table.plan.fingerprint,
+            schema_version: table.definition.schema_version,
+            expires: table.definition.depends_on_time(),
+            is_hydrating: table.mapped.is_some(),
         };
-        Self(groups.map(listed).collect())
+        Self(tables.map(entry).collect())
     }
 
     /// Prefetches the entry that a binary search examines first.
     #[inline]
     pub fn prefetch(&self) {
-        self.0.get(self.0.len() / 2).into_iter().for_each(|listed| prefetch(&listed.id));
+        self.0.get(self.0.len() / 2).into_iter().for_each(|entry| prefetch(&entry.id));
     }
 
     #[inline]
-    pub fn listed(&self, id: &FeatureGroupId) -> Option<&Listed> {
-        self.0.get(self.0.binary_search_by_key(id, |listed| listed.id).ok()?)
+    pub fn entry(&self, id: &FeatureGroupId) -> Option<&TableEntry> {
+        self.0.get(self.0.binary_search_by_key(id, |entry| entry.id).ok()?)
     }
 
-    pub fn get(&self, id: &FeatureGroupId) -> Option<&Arc<Group>> {
-        self.listed(id).map(|listed| &listed.group)
+    pub fn get(&self, id: &FeatureGroupId) -> Option<&Arc<Table>> {
+        self.entry(id).map(|entry| &entry.table)
     }
 }

@@ -21,9 +21,9 @@ use stoa_planted::planted;
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::{FeatureGroup, KeyType};
 
-use self::mapped::Cold;
+use self::mapped::MappedRows;
 use crate::index::Index;
-use crate::layout::plan::{EVENT_TIME_AT, FLAG_TOMBSTONE, FLAGS_AT, LanePlan};
+use crate::layout::plan::{EVENT_TIME_AT, FLAG_TOMBSTONE, FLAGS_AT, LayoutPlan};
 use crate::layout::row::RowBuffer;
 use crate::memory::arena::{Arena, ArenaRef};
 use crate::memory::report::{ARC_BYTES, definition_bytes, vec_bytes};
@@ -34,31 +34,39 @@ const SWEEP_AHEAD: usize = 16;
 
 /// One schema version of a table, as readers see it. A schema change creates a new `Table` that shares the existing
 /// column groups.
-pub(crate) struct Group {
+pub(crate) struct Table {
     pub definition: FeatureGroup,
     pub key_types: Vec<KeyType>,
-    pub plan: LanePlan,
+    pub plan: LayoutPlan,
     pub aggregates: Option<Arc<Layout>>,
-    pub lanes: Vec<Arc<Slab>>,
+    pub column_groups: Vec<Arc<Slab>>,
     pub index: Arc<Index>,
     /// The rows that have not been hydrated from the startup snapshot; see [`mapped`].
-    pub cold: Option<Arc<Cold>>,
+    pub mapped: Option<Arc<MappedRows>>,
 }
 
-impl Group {
+impl Table {
     /// Creates an empty table. Features are packed in `order` into column groups of up to `column_group_bytes_max`.
-    pub fn new(definition: FeatureGroup, index: Arc<Index>, lane_bytes_max: usize, order: &[usize]) -> Self {
-        let plan = LanePlan::new(&definition, lane_bytes_max, order);
-        let lanes = plan.strides.iter().map(|stride| Arc::new(Slab::new(*stride))).collect();
+    pub fn new(definition: FeatureGroup, index: Arc<Index>, column_group_bytes_max: usize, order: &[usize]) -> Self {
+        let plan = LayoutPlan::new(&definition, column_group_bytes_max, order);
+        let column_groups = plan.strides.iter().map(|stride| Arc::new(Slab::new(*stride))).collect();
         let aggregates = Layout::new(&definition.features).ok().flatten().map(Arc::new);
-        Self { key_types: definition.entity.key_types(), definition, plan, aggregates, lanes, index, cold: None }
+        Self {
+            key_types: definition.entity.key_types(),
+            definition,
+            plan,
+            aggregates,
+            column_groups,
+            index,
+            mapped: None,
+        }
     }
 
     /// Returns the table with a newer schema. The first `rows` row numbers are null in the new column groups. All rows
     /// must be hydrated.
     pub fn extended(&self, definition: FeatureGroup, rows: u32) -> Self {
         let plan = self.plan.extended(&definition);
-        Self { cold: None, ..self.laid_out(definition, plan, rows) }
+        Self { mapped: None, ..self.laid_out(definition, plan, rows) }
     }
 
     /// Returns the table with a column group for per-value event times. The first `rows` row numbers and the mapped
@@ -67,28 +75,28 @@ impl Group {
         self.laid_out(self.definition.clone(), self.plan.with_times(&self.definition), rows)
     }
 
-    fn laid_out(&self, definition: FeatureGroup, plan: LanePlan, rows: u32) -> Self {
-        let mut lanes = self.lanes.clone();
-        for &stride in &plan.strides[lanes.len()..] {
-            let lane = Slab::new(stride);
+    fn laid_out(&self, definition: FeatureGroup, plan: LayoutPlan, rows: u32) -> Self {
+        let mut column_groups = self.column_groups.clone();
+        for &stride in &plan.strides[column_groups.len()..] {
+            let column_group = Slab::new(stride);
             if let Some(last) = rows.checked_sub(1) {
-                lane.reserve(last);
+                column_group.reserve(last);
             }
-            lanes.push(Arc::new(lane));
+            column_groups.push(Arc::new(column_group));
         }
-        let (key_types, index, cold) = (self.key_types.clone(), self.index.clone(), self.cold.clone());
-        Self { key_types, definition, plan, aggregates: self.aggregates.clone(), lanes, index, cold }
+        let (key_types, index, mapped) = (self.key_types.clone(), self.index.clone(), self.mapped.clone());
+        Self { key_types, definition, plan, aggregates: self.aggregates.clone(), column_groups, index, mapped }
     }
 
     /// The memory of this structure behind an `Arc`, in bytes, without rows and index.
     pub fn bytes(&self) -> usize {
-        let lanes = vec_bytes(&self.lanes) + self.lanes.len() * (ARC_BYTES + size_of::<Slab>());
-        ARC_BYTES + size_of::<Self>() + self.parts_bytes() + lanes
+        let column_groups = vec_bytes(&self.column_groups) + self.column_groups.len() * (ARC_BYTES + size_of::<Slab>());
+        ARC_BYTES + size_of::<Self>() + self.parts_bytes() + column_groups
     }
 
     /// The part of [`Self::bytes`] that is freed when a new `Table` replaces this one.
     pub fn replaced_bytes(&self) -> usize {
-        ARC_BYTES + size_of::<Self>() + self.parts_bytes() + vec_bytes(&self.lanes)
+        ARC_BYTES + size_of::<Self>() + self.parts_bytes() + vec_bytes(&self.column_groups)
     }
 
     fn parts_bytes(&self) -> usize {
@@ -98,28 +106,28 @@ impl Group {
     /// Reads a row from all column groups.
     pub fn load(&self, row: u32, out: &mut RowBuffer) {
         out.bytes.resize(self.plan.row_bytes(), 0);
-        for (lane, &start) in self.lanes.iter().zip(&self.plan.starts) {
-            lane.read(row, &mut out.bytes[start..start + lane.stride()]);
+        for (column_group, &start) in self.column_groups.iter().zip(&self.plan.starts) {
+            column_group.read(row, &mut out.bytes[start..start + column_group.stride()]);
         }
     }
 
     /// Writes a row to all column groups. Only the writer may call this, for a row number that no reader can reach.
     pub fn store(&self, row: u32, version: &RowBuffer) {
-        for (lane, &start) in self.lanes.iter().zip(&self.plan.starts) {
-            lane.write(row, &version.bytes[start..start + lane.stride()]);
+        for (column_group, &start) in self.column_groups.iter().zip(&self.plan.starts) {
+            column_group.write(row, &version.bytes[start..start + column_group.stride()]);
         }
     }
 
     pub fn is_key(&self, row: u32, key: &[u8], arena: &Arena) -> bool {
-        self.is_key_of(self.lanes[0].slot(row), key, arena)
+        self.is_key_of(self.column_groups[0].slot(row), key, arena)
     }
 
     /// Like [`Self::is_key`], given the row's slot in column group 0.
     #[inline(always)]
     pub fn is_key_of(&self, head: Slot<'_>, key: &[u8], arena: &Arena) -> bool {
-        let place = self.plan.key;
-        match place.inline {
-            true => place.width == key.len() && head.equals(place.offset, key),
+        let loc = self.plan.key;
+        match loc.inline {
+            true => loc.width == key.len() && head.equals(loc.offset, key),
             false => arena.equals(self.key_reference(head), key),
         }
     }
@@ -140,7 +148,7 @@ impl Group {
         rows: &'a [u32],
         wanted: impl Fn(i64, Option<i64>) -> bool + 'a,
     ) -> impl Iterator<Item = u32> + 'a {
-        let heads = &self.lanes[0];
+        let heads = &self.column_groups[0];
         let is_wanted = move |row: u32| {
             let head = heads.slot(row);
             let deleted_us = (head.word(FLAGS_AT / 8) as u8 & FLAG_TOMBSTONE != 0).then(|| {
@@ -160,37 +168,37 @@ impl Group {
 
     /// Appends the key of a row.
     pub fn key_of(&self, row: u32, arena: &Arena, out: &mut Vec<u8>) {
-        let (place, head) = (self.plan.key, self.lanes[0].slot(row));
-        if place.inline {
+        let (loc, head) = (self.plan.key, self.column_groups[0].slot(row));
+        if loc.inline {
             let start = out.len();
-            out.resize(start + place.width, 0);
-            head.copy(place.offset, &mut out[start..]);
+            out.resize(start + loc.width, 0);
+            head.copy(loc.offset, &mut out[start..]);
         } else {
             arena.read(self.key_reference(head), out);
         }
     }
 
     /// Calls `visit` with the key of a row.
-    pub fn with_key<T>(&self, row: u32, arena: &Arena, look: impl FnOnce(&[u8]) -> T) -> T {
-        let (place, mut buffer) = (self.plan.key, [0; KEY_BUFFER_BYTES]);
-        if let Some(key) = buffer.get_mut(..place.width).filter(|_| place.inline) {
-            self.lanes[0].slot(row).copy(place.offset, key);
-            return look(key);
+    pub fn with_key<T>(&self, row: u32, arena: &Arena, visit: impl FnOnce(&[u8]) -> T) -> T {
+        let (loc, mut buffer) = (self.plan.key, [0; KEY_BUFFER_BYTES]);
+        if let Some(key) = buffer.get_mut(..loc.width).filter(|_| loc.inline) {
+            self.column_groups[0].slot(row).copy(loc.offset, key);
+            return visit(key);
         }
         let mut key = Vec::new();
         self.key_of(row, arena, &mut key);
-        look(&key)
+        visit(&key)
     }
 
     /// Prefetches a row's key, or its reference if the key is in the arena.
     pub fn prefetch_key(&self, row: u32) {
-        let place = self.plan.key;
-        self.lanes[0].prefetch(row, place.offset, place.width);
+        let loc = self.plan.key;
+        self.column_groups[0].prefetch(row, loc.offset, loc.width);
     }
 
     #[inline]
     pub fn prefetch_row(&self, row: u32) {
-        self.lanes.iter().for_each(|lane| lane.prefetch(row, 0, lane.stride()));
+        self.column_groups.iter().for_each(|column_group| column_group.prefetch(row, 0, column_group.stride()));
     }
 
     fn key_reference(&self, head: Slot<'_>) -> ArenaRef {

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use stoa_protocol::{FeatureGroupId, LogIndex};
 
-use super::list::{Groups, Listed};
+use super::list::{TableEntry, TableList};
 use crate::command::purge::PurgeMark;
-use crate::layout::column_order::LaneOrders;
+use crate::layout::column_order::ColumnOrders;
 use crate::memory::arena::Arena;
 use crate::memory::epoch_cell::EpochCell;
 use crate::memory::epochs::Epochs;
@@ -16,24 +16,24 @@ use crate::memory::report::{ARC_BYTES, MemoryReport, map_bytes};
 use crate::memory::sync;
 use crate::options::StoreOptions;
 
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub incarnation: u32,
     pub seed: u64,
     pub logical_bytes_max: Option<u64>,
-    pub lane_bytes_max: usize,
+    pub column_group_bytes_max: usize,
     /// Many partitions share this, so it is in no memory report.
-    pub lane_orders: Arc<LaneOrders>,
+    pub column_orders: Arc<ColumnOrders>,
     pub segment_entries_max: usize,
-    pub tidy_bytes_min: usize,
+    pub compaction_bytes_min: usize,
     pub epochs: Arc<Epochs>,
     pub arena: Arc<Arena>,
-    pub groups: EpochCell<Groups>,
+    pub tables: EpochCell<TableList>,
     /// The index of the last command that readers can rely on. It is stored with release after the command's rows.
     pub applied: sync::AtomicU64,
     pub logical_bytes: AtomicU64,
     /// The partition time according to the log.
     pub time_us: AtomicI64,
-    pub untidy: AtomicBool,
+    pub needs_compaction: AtomicBool,
     /// Whether another instance has replaced this partition.
     pub superseded: AtomicBool,
     /// The log indexes at which the partition was sealed, retired and opened, or 0. They are stored before `applied`.
@@ -43,23 +43,23 @@ pub(crate) struct Shared {
     published: Mutex<Published>,
 }
 
-impl Shared {
+impl SharedState {
     pub fn new(options: &StoreOptions, epochs: Arc<Epochs>, arena: Arc<Arena>) -> Self {
         Self {
             incarnation: options.incarnation,
             seed: options.index_seed,
             logical_bytes_max: options.logical_bytes_max,
-            lane_bytes_max: options.lane_bytes_max,
-            lane_orders: options.lane_orders.clone(),
+            column_group_bytes_max: options.lane_bytes_max,
+            column_orders: options.lane_orders.clone(),
             segment_entries_max: options.segment_entries_max,
-            tidy_bytes_min: options.tidy_bytes_min,
+            compaction_bytes_min: options.tidy_bytes_min,
             epochs,
             arena,
-            groups: EpochCell::new(Arc::new(Groups::default())),
+            tables: EpochCell::new(Arc::new(TableList::default())),
             applied: sync::AtomicU64::new(0),
             logical_bytes: AtomicU64::new(0),
             time_us: AtomicI64::new(i64::MIN),
-            untidy: AtomicBool::new(false),
+            needs_compaction: AtomicBool::new(false),
             superseded: AtomicBool::new(false),
             sealed: AtomicU64::new(0),
             retired: AtomicU64::new(0),
@@ -78,7 +78,7 @@ impl Shared {
 
     /// The memory of a table list with `groups` entries, in bytes.
     pub fn table_bytes(groups: usize) -> usize {
-        ARC_BYTES + size_of::<Groups>() + groups * size_of::<Listed>()
+        ARC_BYTES + size_of::<TableList>() + groups * size_of::<TableEntry>()
     }
 
     /// Locks the figures for status reports and scrubs. Row reads never take this lock.
@@ -89,7 +89,7 @@ impl Shared {
 
 /// The latest writes to a feature group that this replica has seen since it started.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Latest {
+pub(crate) struct LatestWrites {
     pub written_us: Option<i64>,
     pub event_us: Option<i64>,
     /// The key hashes of recently written rows. Writers of different columns usually get different slots.
@@ -106,7 +106,7 @@ pub(crate) struct Published {
     pub memory: MemoryReport,
     pub sessions: usize,
     pub rows_to_hydrate: u64,
-    pub leaving: Option<u64>,
+    pub source_of: Option<u64>,
     pub purge: PurgeMark,
 }
 
@@ -114,7 +114,7 @@ pub(crate) struct Published {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct PublishedGroup {
     pub digest: u128,
-    pub latest: Latest,
+    pub latest: LatestWrites,
     /// In rows without per-value times, the features from this number on were never written.
     pub known: u16,
     pub memory: MemoryReport,

@@ -5,7 +5,7 @@ use stoa_protocol::aggregate::{Layout, StateReader, words_of};
 use stoa_protocol::row_block::{BlockColumn, BlockWriter, VALIDITY_AT};
 
 use super::{Found, Probe, Target};
-use crate::format::row::ColdRow;
+use crate::format::row::EncodedRow;
 use crate::layout::row::RowBuffer;
 use crate::memory::arena::ArenaRef;
 use crate::memory::slab::Slot;
@@ -28,10 +28,10 @@ struct Wanted {
 pub(super) fn fill(
     projector: &Projector,
     chunk: &[Probe<'_>],
-    cold: &[Option<ColdRow<'_>>],
+    mapped: &[Option<EncodedRow<'_>>],
     block: &mut BlockWriter<'_>,
 ) {
-    let Some(layout) = chunk.first().and_then(|probe| probe.of.group.aggregates.as_deref()) else { return };
+    let Some(layout) = chunk.first().and_then(|probe| probe.target.table.aggregates.as_deref()) else { return };
     let wanted = |&(aggregate, column): &(usize, BlockColumn)| Wanted {
         section: layout.section_of(aggregate),
         aggregate,
@@ -52,11 +52,11 @@ pub(super) fn fill(
         sections.iter().for_each(|section| state.prefetch(reader.bounds(*section).0));
     }
     for (probe, state) in &rows {
-        fill_row(&wanted, state.reader(layout, time_of(probe.of)), block.row_mut(probe.to()));
+        fill_row(&wanted, state.reader(layout, time_of(probe.target)), block.row_mut(probe.to()));
     }
-    for (probe, row) in chunk.iter().zip(cold).filter(|(probe, _)| probe.found == Found::Cold) {
-        let state = row.as_ref().map_or(&[][..], |row| cold_state(probe, row));
-        fill_row(&wanted, StateReader::new(layout, words_of(state), time_of(probe.of)), block.row_mut(probe.to()));
+    for (probe, row) in chunk.iter().zip(mapped).filter(|(probe, _)| probe.found == Found::Mapped) {
+        let state = row.as_ref().map_or(&[][..], |row| mapped_state(probe, row));
+        fill_row(&wanted, StateReader::new(layout, words_of(state), time_of(probe.target)), block.row_mut(probe.to()));
     }
 }
 
@@ -84,16 +84,16 @@ fn fill_row(wanted: &[Wanted], mut reader: StateReader<'_, impl Fn(usize) -> Opt
 pub(super) fn append_last(
     projector: &Projector,
     offset: usize,
-    (probe, cold): (&Probe<'_>, Option<&ColdRow<'_>>),
+    (probe, mapped): (&Probe<'_>, Option<&EncodedRow<'_>>),
     heap: &mut Vec<u8>,
 ) {
     let wanted = projector.aggregates.iter().find(|(_, column)| column.offset as usize == offset);
-    let Some((layout, &(aggregate, _))) = probe.of.group.aggregates.as_deref().zip(wanted) else { return };
-    match cold {
+    let Some((layout, &(aggregate, _))) = probe.target.table.aggregates.as_deref().zip(wanted) else { return };
+    match mapped {
         Some(row) => {
-            StateReader::new(layout, words_of(cold_state(probe, row)), time_of(probe.of)).last(aggregate, heap)
+            StateReader::new(layout, words_of(mapped_state(probe, row)), time_of(probe.target)).last(aggregate, heap)
         }
-        None => Stored::of(probe).reader(layout, time_of(probe.of)).last(aggregate, heap),
+        None => Stored::of(probe).reader(layout, time_of(probe.target)).last(aggregate, heap),
     }
 }
 
@@ -103,8 +103,8 @@ fn time_of(target: &Target<'_>) -> i64 {
     target.expiry.map_or(i64::MIN, |expiry| expiry.time_us)
 }
 
-fn cold_state<'a>(probe: &Probe<'_>, row: &ColdRow<'a>) -> &'a [u8] {
-    let (plan, mut version) = (&probe.of.group.plan, RowBuffer::default());
+fn mapped_state<'a>(probe: &Probe<'_>, row: &EncodedRow<'a>) -> &'a [u8] {
+    let (plan, mut version) = (&probe.target.table.plan, RowBuffer::default());
     let reference = row.lay_out(plan, &mut version).ok().and_then(|()| version.reference(plan, plan.state()));
     reference.map_or(&[], |reference| row.value(reference))
 }
@@ -119,10 +119,10 @@ struct Stored<'a> {
 impl<'a> Stored<'a> {
     #[inline]
     fn of(probe: &Probe<'a>) -> Self {
-        let (place, mut bytes) = (probe.of.group.plan.state(), [0; 8]);
-        probe.of.group.lanes[place.lane].slot(probe.row).copy(place.offset, &mut bytes);
+        let (loc, mut bytes) = (probe.target.table.plan.state(), [0; 8]);
+        probe.target.table.column_groups[loc.column_group].slot(probe.row).copy(loc.offset, &mut bytes);
         let reference = ArenaRef(u64::from_le_bytes(bytes));
-        Self { slot: probe.of.arena.slot(reference), words: reference.len() / 8 }
+        Self { slot: probe.target.arena.slot(reference), words: reference.len() / 8 }
     }
 
     #[inline]

@@ -1,8 +1,8 @@
 //! Finds rows within one chunk through its entry table.
 
-use crate::format::chunk::{Layout, ROWS_HEAD_BYTES, row_checksum};
+use crate::format::chunk::{ChunkLayout, ROWS_HEAD_BYTES, row_checksum};
 use crate::format::error::RestoreError;
-use crate::format::row::ColdRow;
+use crate::format::row::EncodedRow;
 use crate::memory::prefetch::prefetch;
 
 /// The number of interpolation search steps. Hashes are uniform, so these end next to the wanted row, whereas a binary
@@ -11,29 +11,29 @@ const GUESSES: usize = 3;
 
 /// A chunk of rows whose frame has been verified.
 #[derive(Clone, Copy)]
-pub(super) struct Rows<'a> {
+pub(super) struct ChunkRows<'a> {
     /// The payload up to the end of the last row.
     payload: &'a [u8],
     entries: &'a [u8],
-    layout: Layout,
+    layout: ChunkLayout,
     count: usize,
-    place: u32,
+    position: u32,
     features: usize,
 }
 
-impl<'a> Rows<'a> {
+impl<'a> ChunkRows<'a> {
     /// Returns `None` if the payload is too short for the entries of `count` rows.
-    pub fn new(payload: &'a [u8], layout: Layout, count: usize, place: u32, features: usize) -> Option<Self> {
+    pub fn new(payload: &'a [u8], layout: ChunkLayout, count: usize, position: u32, features: usize) -> Option<Self> {
         let bytes = count * layout.entry_bytes();
         let (payload, entries) = match layout {
-            Layout::Ranges => (payload, payload.get(ROWS_HEAD_BYTES..ROWS_HEAD_BYTES + bytes)?),
-            Layout::Runs => payload.split_at(payload.len().checked_sub(bytes)?),
+            ChunkLayout::Ranges => (payload, payload.get(ROWS_HEAD_BYTES..ROWS_HEAD_BYTES + bytes)?),
+            ChunkLayout::Runs => payload.split_at(payload.len().checked_sub(bytes)?),
         };
-        Some(Self { payload, entries, layout, count, place, features })
+        Some(Self { payload, entries, layout, count, position, features })
     }
 
     pub fn none() -> Self {
-        Self { payload: &[], entries: &[], layout: Layout::Ranges, count: 0, place: 0, features: 0 }
+        Self { payload: &[], entries: &[], layout: ChunkLayout::Ranges, count: 0, position: 0, features: 0 }
     }
 
     pub fn len(&self) -> usize {
@@ -42,21 +42,21 @@ impl<'a> Rows<'a> {
 
     /// The upper half of a row's hash.
     #[inline]
-    pub fn upper(&self, row: usize) -> u32 {
+    pub fn upper_hash(&self, row: usize) -> u32 {
         self.field(row, 0)
     }
 
     /// Returns a row after verifying its checksum, if it has its own.
-    pub fn get(&self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
-        match self.layout == Layout::Ranges || row_checksum(self.bytes(row)) == self.field(row, 2) {
+    pub fn get(&self, row: usize) -> Result<EncodedRow<'a>, RestoreError> {
+        match self.layout == ChunkLayout::Ranges || row_checksum(self.bytes(row)) == self.field(row, 2) {
             true => self.get_again(row),
             false => Err(self.damaged()),
         }
     }
 
     /// Returns a row that has already been verified.
-    pub fn get_again(&self, row: usize) -> Result<ColdRow<'a>, RestoreError> {
-        ColdRow::new(&self.payload[..self.end(row)], self.start(row), self.features).map_err(|_| self.damaged())
+    pub fn get_again(&self, row: usize) -> Result<EncodedRow<'a>, RestoreError> {
+        EncodedRow::new(&self.payload[..self.end(row)], self.start(row), self.features).map_err(|_| self.damaged())
     }
 
     /// The numbers of the rows that may have a hash.
@@ -68,21 +68,21 @@ impl<'a> Rows<'a> {
     #[inline]
     pub fn candidates_near(&self, mut at: usize, hash: u64) -> impl Iterator<Item = usize> {
         let wanted = (hash >> 32) as u32;
-        while at > 0 && self.upper(at - 1) >= wanted {
+        while at > 0 && self.upper_hash(at - 1) >= wanted {
             at -= 1;
         }
-        while at < self.count && self.upper(at) < wanted {
+        while at < self.count && self.upper_hash(at) < wanted {
             at += 1;
         }
-        (at..self.count).take_while(move |row| self.upper(*row) == wanted)
+        (at..self.count).take_while(move |row| self.upper_hash(*row) == wanted)
     }
 
     /// One step of interpolation search: improves the guess `at` for the row with this hash.
     #[inline]
     fn nearer(&self, at: usize, hash: u64) -> usize {
         let Some(last) = self.count.checked_sub(1) else { return 0 };
-        let density = last as f32 / (self.upper(last) - self.upper(0)).max(1) as f32;
-        let distance = ((hash >> 32) as i64 - i64::from(self.upper(at))) as f32 * density;
+        let density = last as f32 / (self.upper_hash(last) - self.upper_hash(0)).max(1) as f32;
+        let distance = ((hash >> 32) as i64 - i64::from(self.upper_hash(at))) as f32 * density;
         at.saturating_add_signed(distance as isize).min(last)
     }
 
@@ -102,10 +102,10 @@ impl<'a> Rows<'a> {
     /// Checks that the entries are ascending and point into the payload. This must pass before any other method is
     /// used.
     pub fn check(&self, first_hash: u64) -> Result<(), RestoreError> {
-        let rows_at = ROWS_HEAD_BYTES + if self.layout == Layout::Ranges { self.entries.len() } else { 0 };
-        let follows = |row| self.upper(row - 1) <= self.upper(row) && self.start(row - 1) < self.start(row);
+        let rows_at = ROWS_HEAD_BYTES + if self.layout == ChunkLayout::Ranges { self.entries.len() } else { 0 };
+        let follows = |row| self.upper_hash(row - 1) <= self.upper_hash(row) && self.start(row - 1) < self.start(row);
         let is_sound = self.count > 0
-            && (self.upper(0), self.start(0)) == ((first_hash >> 32) as u32, rows_at)
+            && (self.upper_hash(0), self.start(0)) == ((first_hash >> 32) as u32, rows_at)
             && (1..self.count).all(follows)
             && self.start(self.count - 1) < self.payload.len();
         if is_sound { Ok(()) } else { Err(self.damaged()) }
@@ -130,6 +130,6 @@ impl<'a> Rows<'a> {
     }
 
     fn damaged(&self) -> RestoreError {
-        RestoreError::Damaged { chunk: self.place }
+        RestoreError::Damaged { chunk: self.position }
     }
 }

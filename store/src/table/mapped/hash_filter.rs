@@ -10,7 +10,7 @@ const WORD_ROWS: usize = 4;
 const WORD_BITS: u64 = u32::BITS as u64;
 
 /// A bitmap over the upper halves of a chunk's hashes. The mapping from hash to bit preserves order.
-pub(super) struct Sieve {
+pub(super) struct HashFilter {
     first: u32,
     /// The size of the range from the first to the last hash, inclusive.
     span: u64,
@@ -27,39 +27,39 @@ struct Word {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Spot {
+pub(super) struct FilterBit {
     word: usize,
     bit: u32,
 }
 
-impl Sieve {
+impl HashFilter {
     /// Builds the filter for `rows` rows, whose upper hash halves must be ascending.
-    pub fn new(rows: usize, upper: impl Fn(usize) -> u32) -> Self {
+    pub fn new(rows: usize, upper_hash: impl Fn(usize) -> u32) -> Self {
         let Some(last) = rows.checked_sub(1) else { return Self { first: 0, span: 0, scale: 0, words: Box::new([]) } };
-        let (first, words) = (upper(0), rows.div_ceil(WORD_ROWS));
-        let span = u64::from(upper(last) - first) + 1;
+        let (first, words) = (upper_hash(0), rows.div_ceil(WORD_ROWS));
+        let span = u64::from(upper_hash(last) - first) + 1;
         let scale = ((words as u64 * WORD_BITS) << 32) / span;
-        let mut sieve = Self { first, span, scale, words: vec![Word::default(); words].into() };
+        let mut filter = Self { first, span, scale, words: vec![Word::default(); words].into() };
         for row in (0..rows).rev() {
-            let (word, bit) = sieve.place(upper(row) - first);
-            sieve.words[word] = Word { bits: sieve.words[word].bits | bit, row: row as u32 };
+            let (word, bit) = filter.word_and_mask(upper_hash(row) - first);
+            filter.words[word] = Word { bits: filter.words[word].bits | bit, row: row as u32 };
         }
-        sieve
+        filter
     }
 
     /// Locates and prefetches the bit for an upper hash half, without testing it. Returns `None` only if no row
     /// matches.
     #[inline]
-    pub fn spot(&self, upper: u32) -> Option<Spot> {
-        let offset = upper.checked_sub(self.first).filter(|offset| u64::from(*offset) < self.span)?;
-        let (word, bit) = self.place(offset);
+    pub fn locate(&self, upper_hash: u32) -> Option<FilterBit> {
+        let offset = upper_hash.checked_sub(self.first).filter(|offset| u64::from(*offset) < self.span)?;
+        let (word, bit) = self.word_and_mask(offset);
         prefetch(&self.words[word]);
-        Some(Spot { word, bit })
+        Some(FilterBit { word, bit })
     }
 
     /// Tests a bit. Returns a row at or just before the first match, and `None` only if no row matches.
     #[inline]
-    pub fn near(&self, Spot { word, bit }: Spot) -> Option<usize> {
+    pub fn row_hint(&self, FilterBit { word, bit }: FilterBit) -> Option<usize> {
         let Word { bits, row } = self.words[word];
         (bits & bit != 0).then(|| (row + (bits & (bit - 1)).count_ones()) as usize)
     }
@@ -70,7 +70,7 @@ impl Sieve {
 
     /// Returns the word number and the bit mask.
     #[inline]
-    fn place(&self, offset: u32) -> (usize, u32) {
+    fn word_and_mask(&self, offset: u32) -> (usize, u32) {
         let bit = (u64::from(offset) * self.scale) >> 32;
         ((bit / WORD_BITS) as usize, 1 << (bit % WORD_BITS))
     }
@@ -83,42 +83,46 @@ mod tests {
     use super::*;
     use crate::index::index_hash;
 
-    fn sieve(uppers: &[u32]) -> Sieve {
-        Sieve::new(uppers.len(), |row| uppers[row])
+    fn filter(upper_hashes: &[u32]) -> HashFilter {
+        HashFilter::new(upper_hashes.len(), |row| upper_hashes[row])
     }
 
-    fn near(sieve: &Sieve, upper: u32) -> Option<usize> {
-        sieve.near(sieve.spot(upper)?)
+    fn row_hint(filter: &HashFilter, upper_hash: u32) -> Option<usize> {
+        filter.row_hint(filter.locate(upper_hash)?)
     }
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
         #[test]
-        fn what_is_there_passes_and_is_led_to_no_later_row(
-            mut uppers in prop::collection::vec(prop_oneof![any::<u32>(), 0..9u32, u32::MAX - 9..], 0..200),
+        fn present_hashes_pass_and_the_hint_is_never_past_their_row(
+            mut upper_hashes in prop::collection::vec(prop_oneof![any::<u32>(), 0..9u32, u32::MAX - 9..], 0..200),
             shift in 0..32u32,
             other: u32,
         ) {
-            uppers.iter_mut().for_each(|upper| *upper >>= shift);
-            uppers.sort_unstable();
-            let sieve = sieve(&uppers);
-            for (row, upper) in uppers.iter().enumerate() {
-                prop_assert!(near(&sieve, *upper).is_some_and(|near| near <= row));
+            upper_hashes.iter_mut().for_each(|upper_hash| *upper_hash >>= shift);
+            upper_hashes.sort_unstable();
+            let filter = filter(&upper_hashes);
+            for (row, upper_hash) in upper_hashes.iter().enumerate() {
+                prop_assert!(row_hint(&filter, *upper_hash).is_some_and(|row_hint| row_hint <= row));
             }
-            prop_assert!(near(&sieve, other >> shift).is_none_or(|near| near < uppers.len()));
+            prop_assert!(row_hint(&filter, other >> shift).is_none_or(|row_hint| row_hint < upper_hashes.len()));
         }
     }
 
     #[test]
-    fn most_hashes_that_are_not_there_are_held_back_and_the_others_are_a_row_or_so_away() {
-        let upper = |key: u32| (index_hash(1, &key.to_le_bytes()) >> 32) as u32;
-        let mut uppers: Vec<u32> = (0..10_000).map(upper).collect();
-        uppers.sort_unstable();
-        let sieve = sieve(&uppers);
-        let passed = (10_000..20_000).filter(|key| near(&sieve, upper(*key)).is_some()).count();
-        let away: usize = uppers.iter().enumerate().map(|(row, upper)| row - near(&sieve, *upper).unwrap()).sum();
+    fn most_absent_hashes_are_rejected_and_hints_are_close() {
+        let upper_hash = |key: u32| (index_hash(1, &key.to_le_bytes()) >> 32) as u32;
+        let mut upper_hashes: Vec<u32> = (0..10_000).map(upper_hash).collect();
+        upper_hashes.sort_unstable();
+        let filter = filter(&upper_hashes);
+        let passed = (10_000..20_000).filter(|key| row_hint(&filter, upper_hash(*key)).is_some()).count();
+        let away: usize = upper_hashes
+            .iter()
+            .enumerate()
+            .map(|(row, upper_hash)| row - row_hint(&filter, *upper_hash).unwrap())
+            .sum();
         assert!(passed < 1_300 && away < 3_000, "{passed} passed, {away} rows away");
-        assert_eq!(sieve.bytes(), 20_000);
+        assert_eq!(filter.bytes(), 20_000);
     }
 }

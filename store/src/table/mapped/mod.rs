@@ -26,17 +26,17 @@ use std::ops::Range;
 use stoa_planted::planted;
 use stoa_protocol::{FeatureGroupId, Reader, Wire};
 
-use self::chunk_rows::Rows;
-use crate::format::chunk::{ChunkKind, Layout, chunk_of_rows, payload_of};
+use self::chunk_rows::ChunkRows;
+use crate::format::chunk::{ChunkKind, ChunkLayout, chunk_of_rows, payload_of};
 use crate::format::chunk_source::ChunkSource;
 use crate::format::error::RestoreError;
-use crate::format::row::ColdRow;
+use crate::format::row::EncodedRow;
 use crate::format::trailer::ChunkEntry;
 use crate::memory::report::{ARC_BYTES, vec_bytes};
 use crate::memory::sync::{AtomicU8, AtomicU64, Ordering};
 
 /// The snapshot chunks of one feature group.
-pub(crate) struct Cold {
+pub(crate) struct MappedRows {
     group: FeatureGroupId,
     /// The number of features in the schema that the rows were written with.
     features: usize,
@@ -44,19 +44,19 @@ pub(crate) struct Cold {
     /// The chunks of each run, by ascending first hash. The newest run comes first.
     runs: Vec<Range<usize>>,
     /// All rows with lower hashes have been hydrated.
-    thawed_below: AtomicU64,
+    hydrated_below: AtomicU64,
 }
 
 /// A chunk, whose bytes must not be accessed before they are fetched and verified.
 struct Chunk {
     source: ChunkSource,
     /// Its position in the snapshot, for error messages.
-    place: u32,
+    position: u32,
     entry: ChunkEntry,
     state: AtomicU8,
 }
 
-const UNSEEN: u8 = 0;
+const UNVERIFIED: u8 = 0;
 const GOOD: u8 = 1;
 const DAMAGED: u8 = 2;
 /// The disk read failed. It is not retried, because every reader could block on the disk for seconds.
@@ -65,9 +65,9 @@ const UNREADABLE: u8 = 3;
 /// The result of looking up a key.
 pub(crate) enum Lookup<'a> {
     /// The hash has been hydrated, so the index is authoritative for this key.
-    Thawed,
+    Hydrated,
     Missing,
-    Row(ColdRow<'a>),
+    Row(EncodedRow<'a>),
 }
 
 /// An injected bug: treats unreadable data as absent.
@@ -75,7 +75,7 @@ pub(super) fn ignores_damage() -> bool {
     planted!(BelieveRottenSnapshot)
 }
 
-impl Cold {
+impl MappedRows {
     /// Takes each chunk with its position in the snapshot and its trailer entry. `runs` lists the oldest run first.
     pub fn new(
         group: FeatureGroupId,
@@ -84,8 +84,14 @@ impl Cold {
         mut runs: Vec<Range<usize>>,
     ) -> Self {
         runs.reverse();
-        let chunk = |(source, place, entry)| Chunk { source, place, entry, state: AtomicU8::new(UNSEEN) };
-        Self { group, features, chunks: chunks.into_iter().map(chunk).collect(), runs, thawed_below: AtomicU64::new(0) }
+        let chunk = |(source, position, entry)| Chunk { source, position, entry, state: AtomicU8::new(UNVERIFIED) };
+        Self {
+            group,
+            features,
+            chunks: chunks.into_iter().map(chunk).collect(),
+            runs,
+            hydrated_below: AtomicU64::new(0),
+        }
     }
 
     /// The number of chunks.
@@ -95,7 +101,7 @@ impl Cold {
 
     /// An upper bound on the row count. It is derived from the chunk sizes and does not trust the stored counts.
     pub fn rows_max(&self) -> u64 {
-        self.chunks.iter().map(|chunk| (chunk.source.bytes().len() / Layout::Ranges.entry_bytes()) as u64).sum()
+        self.chunks.iter().map(|chunk| (chunk.source.bytes().len() / ChunkLayout::Ranges.entry_bytes()) as u64).sum()
     }
 
     /// Heap memory in bytes, without the chunk data.
@@ -105,8 +111,8 @@ impl Cold {
 
     /// Looks up a key that was not found in the index.
     pub fn lookup(&self, hash: u64, key: &[u8]) -> Result<Lookup<'_>, RestoreError> {
-        if self.is_thawed(hash) {
-            return Ok(Lookup::Thawed);
+        if self.is_hydrated(hash) {
+            return Ok(Lookup::Hydrated);
         }
         for chunk in self.runs.iter().flat_map(|run| self.chunks_of(run, hash)) {
             let rows = self.rows(chunk)?;
@@ -122,8 +128,8 @@ impl Cold {
 
     /// Verifies the first unchecked chunk and records the result. Returns false if there is none.
     pub fn verify_next(&self) -> bool {
-        let unseen = self.chunks.iter().position(|chunk| chunk.state.load(Ordering::Acquire) == UNSEEN);
-        unseen.inspect(|at| drop(self.doubted(*at))).is_some()
+        let remaining = self.chunks.iter().position(|chunk| chunk.state.load(Ordering::Acquire) == UNVERIFIED);
+        remaining.inspect(|at| drop(self.verify_and_get_rows(*at))).is_some()
     }
 
     /// The chunks of a run that may contain `hash`. Rows with equal hashes can span a chunk boundary.
@@ -135,44 +141,44 @@ impl Cold {
 
     /// Returns the rows of a chunk, and verifies its frame and entries on first use.
     #[inline]
-    fn rows(&self, at: usize) -> Result<Rows<'_>, RestoreError> {
+    fn rows(&self, at: usize) -> Result<ChunkRows<'_>, RestoreError> {
         match self.chunks[at].state.load(Ordering::Acquire) {
-            GOOD => self.trusted(&self.chunks[at]),
-            _ => self.doubted(at),
+            GOOD => self.verified_rows(&self.chunks[at]),
+            _ => self.verify_and_get_rows(at),
         }
     }
 
     #[cold]
-    fn doubted(&self, at: usize) -> Result<Rows<'_>, RestoreError> {
+    fn verify_and_get_rows(&self, at: usize) -> Result<ChunkRows<'_>, RestoreError> {
         let chunk = &self.chunks[at];
         let state = chunk.state.load(Ordering::Acquire);
         let rows = match state {
-            DAMAGED => Err(RestoreError::Damaged { chunk: chunk.place }),
+            DAMAGED => Err(RestoreError::Damaged { chunk: chunk.position }),
             UNREADABLE => {
                 let reason = "an earlier disk read failed".to_owned();
-                Err(RestoreError::Unreadable { chunk: chunk.place, reason })
+                Err(RestoreError::Unreadable { chunk: chunk.position, reason })
             }
-            UNSEEN => self.verify(chunk),
-            _ => self.trusted(chunk),
+            UNVERIFIED => self.verify(chunk),
+            _ => self.verified_rows(chunk),
         };
         let found = match &rows {
             Ok(_) => GOOD,
             Err(RestoreError::Unreadable { .. }) => UNREADABLE,
             Err(_) => DAMAGED,
         };
-        if state == UNSEEN {
+        if state == UNVERIFIED {
             // Other threads may verify the chunk concurrently, with the same result.
-            let _ = chunk.state.compare_exchange(UNSEEN, found, Ordering::AcqRel, Ordering::Acquire);
+            let _ = chunk.state.compare_exchange(UNVERIFIED, found, Ordering::AcqRel, Ordering::Acquire);
         }
         match rows {
-            Err(_) if ignores_damage() => Ok(Rows::none()),
+            Err(_) if ignores_damage() => Ok(ChunkRows::none()),
             rows => rows,
         }
     }
 
-    fn verify<'a>(&'a self, chunk: &'a Chunk) -> Result<Rows<'a>, RestoreError> {
-        let damaged = RestoreError::Damaged { chunk: chunk.place };
-        let (kind, payload, crc) = chunk_of_rows(chunk.source.fetched(chunk.place)?, chunk.place)?;
+    fn verify<'a>(&'a self, chunk: &'a Chunk) -> Result<ChunkRows<'a>, RestoreError> {
+        let damaged = RestoreError::Damaged { chunk: chunk.position };
+        let (kind, payload, crc) = chunk_of_rows(chunk.source.fetched(chunk.position)?, chunk.position)?;
         let mut input = Reader::new(payload);
         let group = FeatureGroupId::get(&mut input)?;
         let count = u32::get(&mut input)?;
@@ -180,7 +186,7 @@ impl Cold {
         if !fits {
             return Err(damaged);
         }
-        let rows = self.trusted(chunk)?;
+        let rows = self.verified_rows(chunk)?;
         rows.check(chunk.entry.first_hash)?;
         if ignores_damage() {
             (0..rows.len()).try_for_each(|row| rows.get(row).map(drop))?;
@@ -190,28 +196,29 @@ impl Cold {
 
     /// Returns the rows of a chunk that has already been verified.
     #[inline]
-    fn trusted<'a>(&'a self, chunk: &'a Chunk) -> Result<Rows<'a>, RestoreError> {
-        let rows =
-            |(layout, payload)| Rows::new(payload, layout, chunk.entry.rows as usize, chunk.place, self.features);
-        payload_of(chunk.source.bytes()).and_then(rows).ok_or(RestoreError::Damaged { chunk: chunk.place })
+    fn verified_rows<'a>(&'a self, chunk: &'a Chunk) -> Result<ChunkRows<'a>, RestoreError> {
+        let rows = |(layout, payload)| {
+            ChunkRows::new(payload, layout, chunk.entry.rows as usize, chunk.position, self.features)
+        };
+        payload_of(chunk.source.bytes()).and_then(rows).ok_or(RestoreError::Damaged { chunk: chunk.position })
     }
 
     /// Fetches a chunk again before all of it is read, because its pages may have been evicted since it was verified.
     fn fetch(&self, at: usize) -> Result<(), RestoreError> {
         let chunk = &self.chunks[at];
-        chunk.source.fetched(chunk.place).map(drop)
+        chunk.source.fetched(chunk.position).map(drop)
     }
 
     fn first_hash(&self, at: usize) -> u64 {
         self.chunks[at].entry.first_hash
     }
 
-    pub(super) fn is_thawed(&self, hash: u64) -> bool {
-        hash < self.thawed_below.load(Ordering::Acquire)
+    pub(super) fn is_hydrated(&self, hash: u64) -> bool {
+        hash < self.hydrated_below.load(Ordering::Acquire)
     }
 
-    pub(super) fn set_thawed_below(&self, hash: u64) {
+    pub(super) fn set_hydrated_below(&self, hash: u64) {
         // Release: readers that see the watermark also see the hydrated rows in the index.
-        self.thawed_below.store(hash, Ordering::Release);
+        self.hydrated_below.store(hash, Ordering::Release);
     }
 }

@@ -9,24 +9,24 @@ use stoa_protocol::message::RowOutcome;
 use stoa_protocol::widen::widen;
 use stoa_protocol::{LogIndex, RowBatch, RowOp};
 
-use super::{GroupWriter, Side};
+use super::{Side, TableWriter};
 use crate::format::trailer::depth_of;
 use crate::index::index_hash;
-use crate::index::writer::Found;
-use crate::layout::batch_columns::{BatchColumns, Column, one_by_one};
-use crate::layout::plan::LanePlan;
-use crate::layout::row::SetValues;
-use crate::layout::times::{Features, Stamp, Times, Whole, visit_times};
+use crate::index::writer::IndexEntry;
+use crate::layout::batch_columns::{BatchColumns, Column, individual_columns};
+use crate::layout::plan::LayoutPlan;
+use crate::layout::row::ValueSetter;
+use crate::layout::times::{EventStamp, FeatureSet, ImplicitTimes, ValueTimes, visit_times};
 use crate::memory::arena::ArenaRef;
-use crate::table::Group;
-use crate::table::context::Space;
+use crate::table::Table;
+use crate::table::context::WriteContext;
 
 /// The prefetch distance in rows. Index lines are prefetched twice as far ahead.
 const AHEAD: usize = 8;
 
 /// The conflict resolution rule. A command is always applied by the rule that it was logged with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Rule {
+pub(crate) enum WriteRule {
     /// For each feature, the newest event that sets it wins. Used since cluster version 5.
     ByValue,
     /// An event older than its row changes nothing. A newer one gives the whole row its event time.
@@ -34,54 +34,54 @@ pub(crate) enum Rule {
 }
 
 /// A batch that is being applied, with the data derived from it.
-struct Coming<'a> {
+struct IncomingBatch<'a> {
     batch: &'a RowBatch,
-    rule: Rule,
+    rule: WriteRule,
     time_us: i64,
     columns: BatchColumns<'a>,
     /// The individual columns, for late events, which may set only some of their features.
-    one_by_one: OnceCell<Vec<Column<'a>>>,
-    whole: Whole,
+    individual_columns: OnceCell<Vec<Column<'a>>>,
+    implicit: ImplicitTimes,
     /// The features that the batch's upserts set.
-    gives: Features,
+    supplied: FeatureSet,
     /// The encoded times of a row that the batch overwrites completely. `None` if the batch lacks some features.
-    times_of_whole: Option<Vec<u8>>,
+    times_of_full_write: Option<Vec<u8>>,
     /// The inputs and result of the last computation of per-value times. Rows from the same job usually repeat them.
-    last: RefCell<Option<(Turn, Vec<u8>)>>,
+    last: RefCell<Option<(TimesKey, Vec<u8>)>>,
 }
 
 /// The inputs that determine a row's new per-value times: the event, the key's state, the row's newest event and the
 /// reference to its old times. References can be compared, because no arena slot is reused within a batch.
-type Turn = (Stamp, Standing, Option<Stamp>, Option<ArenaRef>);
+type TimesKey = (EventStamp, KeyState, Option<EventStamp>, Option<ArenaRef>);
 
-impl<'a> Coming<'a> {
-    fn new(plan: &LanePlan, whole: &Whole, batch: &'a RowBatch, rule: Rule, time_us: i64) -> Self {
-        let gives = given(batch, whole);
-        let times_of_whole = gives.contain(&whole.live).then(|| {
+impl<'a> IncomingBatch<'a> {
+    fn new(plan: &LayoutPlan, implicit: &ImplicitTimes, batch: &'a RowBatch, rule: WriteRule, time_us: i64) -> Self {
+        let supplied = supplied_features(batch, implicit);
+        let times_of_full_write = supplied.contain(&implicit.live).then(|| {
             let mut times = Vec::new();
-            Times::of_one_event().write(whole, &mut times);
+            ValueTimes::of_one_event().write(implicit, &mut times);
             times
         });
-        let (columns, one_by_one) = (BatchColumns::new(plan, batch), OnceCell::new());
-        let (whole, last) = (whole.clone(), RefCell::new(None));
-        Self { batch, rule, time_us, columns, one_by_one, whole, gives, times_of_whole, last }
+        let (columns, individual_columns) = (BatchColumns::new(plan, batch), OnceCell::new());
+        let (implicit, last) = (implicit.clone(), RefCell::new(None));
+        Self { batch, rule, time_us, columns, individual_columns, implicit, supplied, times_of_full_write, last }
     }
 }
 
 /// The features that a batch's upserts set, without dropped ones.
-fn given(batch: &RowBatch, whole: &Whole) -> Features {
-    Features::of_each(&whole.live, batch.columns().iter().map(|column| column.feature.into()))
+fn supplied_features(batch: &RowBatch, implicit: &ImplicitTimes) -> FeatureSet {
+    FeatureSet::of_each(&implicit.live, batch.columns().iter().map(|column| column.feature.into()))
 }
 
 /// The old values that a new version no longer uses, each with the number of its dictionary.
 pub(super) type Retired = Vec<(usize, ArenaRef)>;
 
-impl GroupWriter {
+impl TableWriter {
     /// Whether the batch may need per-value event times, and the table has no column group for them yet.
     pub fn lacks_times(&self, batch: &RowBatch) -> bool {
-        let is_partial = || !given(batch, &self.whole).contain(&self.whole.live);
+        let is_partial = || !supplied_features(batch, &self.implicit_times).contain(&self.implicit_times.live);
         let updates = || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Upsert);
-        self.group.plan.times.is_none() && (!self.whole.know_all() || (is_partial() && updates()))
+        self.table.plan.times.is_none() && (!self.implicit_times.covers_all_features() || (is_partial() && updates()))
     }
 
     /// Applies the rows of a validated batch in order. Readers see each row change atomically, but not the whole batch.
@@ -90,31 +90,31 @@ impl GroupWriter {
     /// could not be checked.
     pub fn apply(
         &mut self,
-        space: &mut Space,
+        ctx: &mut WriteContext,
         batch: &RowBatch,
         time_us: i64,
         index: LogIndex,
-        rule: Rule,
+        rule: WriteRule,
     ) -> (Vec<u32>, usize) {
-        let hashes: Vec<u64> = (0..batch.rows()).map(|row| index_hash(space.seed, batch.key(row))).collect();
-        self.changes.refine(depth_of(self.logical_bytes()));
-        self.eras.begin_write(index, space.generation);
-        self.stale = true;
-        let group = self.group.clone();
+        let hashes: Vec<u64> = (0..batch.rows()).map(|row| index_hash(ctx.seed, batch.key(row))).collect();
+        self.dirty_ranges.refine(depth_of(self.logical_bytes()));
+        self.dirty_rows.begin_write(index, ctx.generation);
+        self.memory_changed = true;
+        let table = self.table.clone();
         // A write that is spread over many partitions has few rows for each, so this initial prefetch often covers most
         // of them.
         hashes.iter().take(2 * AHEAD).for_each(|hash| self.index.prefetch(*hash));
-        let coming = Coming::new(&group.plan, &self.whole, batch, rule, time_us);
+        let incoming = IncomingBatch::new(&table.plan, &self.implicit_times, batch, rule, time_us);
         let (mut older, mut unchecked) = (Vec::new(), 0);
-        if let Some(layout) = group.aggregates.as_deref() {
-            (older, unchecked) = self.apply_events(space, (&group, layout), &coming, &hashes, index);
+        if let Some(layout) = table.aggregates.as_deref() {
+            (older, unchecked) = self.apply_events(ctx, (&table, layout), &incoming, &hashes, index);
         } else {
             hashes.iter().take(AHEAD).enumerate().for_each(|(ahead, hash)| self.prefetch_rows(*hash, ahead));
             for (row, &hash) in hashes.iter().enumerate() {
                 self.prefetch_ahead(&hashes, row);
-                match self.apply_row(space, &group, &coming, (row, hash)) {
+                match self.apply_row(ctx, &table, &incoming, (row, hash)) {
                     RowOutcome::Older => older.push(row as u32),
-                    _ => self.changes.note(hash, index),
+                    _ => self.dirty_ranges.mark(hash, index),
                 }
             }
         }
@@ -145,10 +145,10 @@ impl GroupWriter {
     /// Prefetches the likely row for a hash, and the free slot that its new version will get, `ahead` allocations from
     /// now.
     fn prefetch_rows(&self, hash: u64, ahead: usize) {
-        let standing = self.index.find(hash, |_| true).map(|found| found.row);
-        for row in standing.into_iter().chain(self.numbers.upcoming(ahead)) {
-            self.group.prefetch_row(row);
-            self.eras.prefetch(row);
+        let existing = self.index.find(hash, |_| true).map(|found| found.row);
+        for row in existing.into_iter().chain(self.row_allocator.upcoming(ahead)) {
+            self.table.prefetch_row(row);
+            self.dirty_rows.prefetch(row);
         }
     }
 
@@ -161,74 +161,75 @@ impl GroupWriter {
     #[inline(always)]
     fn apply_row(
         &mut self,
-        space: &mut Space,
-        group: &Group,
-        coming: &Coming<'_>,
+        ctx: &mut WriteContext,
+        table: &Table,
+        incoming: &IncomingBatch<'_>,
         (row, hash): (usize, u64),
     ) -> RowOutcome {
-        let Coming { batch, rule, time_us, .. } = *coming;
+        let IncomingBatch { batch, rule, time_us, .. } = *incoming;
         let (key, event) = (batch.key(row), (batch.event_time(row), batch.sequence(row)));
-        let (definition, plan) = (&group.definition, &group.plan);
-        let found = self.index.find(hash, |row| group.is_key(row, key, space.arena.shared()));
-        let mut standing = Standing::Nothing;
+        let (definition, plan) = (&table.definition, &table.plan);
+        let found = self.index.find(hash, |row| table.is_key(row, key, ctx.arena.shared()));
+        let mut existing = KeyState::Nothing;
         if let Some(found) = found {
-            group.load(found.row, &mut self.old);
+            table.load(found.row, &mut self.old);
             let tombstone = self.old.tombstone(plan);
             // A tombstone past its retention counts as no row, whether or not it has been swept.
             let in_force = tombstone.is_none_or(|stamp_us| !definition.forgets_delete(stamp_us, time_us));
             let sequence = if planted!(TieIgnoresSequence) { event.1 } else { self.old.sequence() };
             if in_force && event < (self.old.event_time(), sequence) && !planted!(OlderEventWins) {
                 return match (rule, tombstone) {
-                    (Rule::ByValue, None) if !planted!(LateIsLost) => {
-                        self.apply_late(space, group, coming, (row, hash), found)
+                    (WriteRule::ByValue, None) if !planted!(LateIsLost) => {
+                        self.apply_late(ctx, table, incoming, (row, hash), found)
                     }
                     _ => RowOutcome::Older,
                 };
             }
-            standing = match tombstone {
-                None => Standing::Row,
-                Some(_) if in_force => Standing::Tombstone,
-                Some(_) => Standing::Nothing,
+            existing = match tombstone {
+                None => KeyState::Row,
+                Some(_) if in_force => KeyState::Tombstone,
+                Some(_) => KeyState::Nothing,
             };
         }
         let delete = batch.op(row) == RowOp::Delete;
-        let stands = standing == Standing::Row;
+        let is_live = existing == KeyState::Row;
         // Expired values must not reappear in a newer row, whether or not they have been swept. With per-value times,
         // reads hide them instead.
-        let has_expired = rule == Rule::ByRow && stands && self.old.event_time() < definition.expired_before(time_us);
-        let inherits = stands && !delete && !has_expired && !planted!(ForgetAbsent);
+        let has_expired =
+            rule == WriteRule::ByRow && is_live && self.old.event_time() < definition.expired_before(time_us);
+        let inherits = is_live && !delete && !has_expired && !planted!(ForgetAbsent);
         let mut retired = Retired::new();
         if inherits {
             self.inherit(plan, &mut retired);
-            if rule == Rule::ByRow {
-                self.forget_expired(space, plan, definition.expired_before(time_us), &mut retired);
+            if rule == WriteRule::ByRow {
+                self.forget_expired(ctx, plan, definition.expired_before(time_us), &mut retired);
             }
         } else {
             self.new.clear(plan);
-            self.set_key(space, key, found.is_some());
+            self.set_key(ctx, key, found.is_some());
         }
         self.new.set_event(event.0, event.1);
-        if stands && !inherits {
-            retired.extend(self.old.values_apart(plan));
+        if is_live && !inherits {
+            retired.extend(self.old.arena_values(plan));
         }
         if delete {
             self.new.set_tombstone(plan, time_us);
         } else {
             let mut version = std::mem::take(&mut self.new);
-            let torn = stands && planted!(TornRow);
+            let torn = is_live && planted!(TornRow);
             if !torn {
-                coming.columns.set_fours(row, &mut version);
+                incoming.columns.set_fixed4(row, &mut version);
             }
             let mut new = version.set_values(plan);
-            let columns = coming.columns.rest.iter().take(if torn { 1 } else { usize::MAX });
-            columns.for_each(|column| self.set_column(space, &mut new, column, row, &mut retired));
+            let columns = incoming.columns.rest.iter().take(if torn { 1 } else { usize::MAX });
+            columns.for_each(|column| self.set_column(ctx, &mut new, column, row, &mut retired));
             drop(new);
             self.new = version;
-            if rule == Rule::ByValue {
-                self.note_event(space, plan, coming, event, standing);
+            if rule == WriteRule::ByValue {
+                self.update_times(ctx, plan, incoming, event, existing);
             }
         }
-        self.replace(space, key, hash, found, retired);
+        self.replace(ctx, key, hash, found, retired);
         RowOutcome::Applied
     }
 
@@ -237,64 +238,65 @@ impl GroupWriter {
     /// features.
     fn apply_late(
         &mut self,
-        space: &mut Space,
-        group: &Group,
-        coming: &Coming<'_>,
+        ctx: &mut WriteContext,
+        table: &Table,
+        incoming: &IncomingBatch<'_>,
         (row, hash): (usize, u64),
-        found: Found,
+        found: IndexEntry,
     ) -> RowOutcome {
-        let Coming { batch, whole, .. } = coming;
-        let (plan, event) = (&group.plan, (batch.event_time(row), batch.sequence(row)));
-        let mut times = self.times_of_old(space, plan, whole);
+        let IncomingBatch { batch, implicit, .. } = incoming;
+        let (plan, event) = (&table.plan, (batch.event_time(row), batch.sequence(row)));
+        let mut times = self.times_of_old(ctx, plan, implicit);
         let delete = batch.op(row) == RowOp::Delete;
-        let open = times.open_to(if delete { &whole.live } else { &coming.gives }, event);
-        if open.is_empty() {
+        let writable = times.writable_by(if delete { &implicit.live } else { &incoming.supplied }, event);
+        if writable.is_empty() {
             return RowOutcome::Older;
         }
-        times.give(&open, event, Some((self.old.event_time(), self.old.sequence())), whole);
+        times.record(&writable, event, Some((self.old.event_time(), self.old.sequence())), implicit);
         let mut retired = Retired::new();
         self.inherit(plan, &mut retired);
         if delete {
-            open.iter().for_each(|feature| self.forget(plan, feature, &mut retired));
+            writable.iter().for_each(|feature| self.forget(plan, feature, &mut retired));
         } else {
-            let columns = coming.one_by_one.get_or_init(|| one_by_one(plan, batch));
+            let columns = incoming.individual_columns.get_or_init(|| individual_columns(plan, batch));
             let mut version = std::mem::take(&mut self.new);
             let mut new = version.set_values(plan);
-            for column in columns.iter().filter(|column| open.has(column.feature)) {
-                self.set_column(space, &mut new, column, row, &mut retired);
+            for column in columns.iter().filter(|column| writable.has(column.feature)) {
+                self.set_column(ctx, &mut new, column, row, &mut retired);
             }
             drop(new);
             self.new = version;
         }
-        times.write(whole, &mut self.times);
-        self.set_times(space, plan);
-        self.replace(space, batch.key(row), hash, Some(found), retired);
+        times.write(implicit, &mut self.times);
+        self.set_times(ctx, plan);
+        self.replace(ctx, batch.key(row), hash, Some(found), retired);
         RowOutcome::Applied
     }
 
     /// Initializes the new version from the old one, without dropped features and per-value times.
-    fn inherit(&mut self, plan: &LanePlan, retired: &mut Retired) {
+    fn inherit(&mut self, plan: &LayoutPlan, retired: &mut Retired) {
         self.new.copy_from(&self.old);
         plan.dropped.iter().for_each(|feature| self.forget(plan, (*feature).into(), retired));
-        if let Some((place, times)) = plan.times.as_ref().zip(self.old.times(plan)) {
-            retired.push((place.dictionary, times));
-            self.new.put(plan, place, None);
+        if let Some((loc, times)) = plan.times.as_ref().zip(self.old.times(plan)) {
+            retired.push((loc.dictionary, times));
+            self.new.put(plan, loc, None);
         }
     }
 
     /// Clears a feature in the new version, as if it had never been written.
-    fn forget(&mut self, plan: &LanePlan, feature: usize, retired: &mut Retired) {
-        let place = &plan.features[feature];
-        retired.extend(self.new.reference(plan, place).map(|reference| (place.dictionary, reference)));
+    fn forget(&mut self, plan: &LayoutPlan, feature: usize, retired: &mut Retired) {
+        let loc = &plan.features[feature];
+        retired.extend(self.new.reference(plan, loc).map(|reference| (loc.dictionary, reference)));
         self.new.forget(plan, feature);
     }
 
     /// Clears the values older than `before`, for a new version that will have a single event time.
-    fn forget_expired(&mut self, space: &Space, plan: &LanePlan, before: i64, retired: &mut Retired) {
+    fn forget_expired(&mut self, ctx: &WriteContext, plan: &LayoutPlan, before: i64, retired: &mut Retired) {
         let Some(times) = self.old.times(plan) else { return };
         let (mut bytes, mut expired) = (Vec::new(), Vec::new());
-        space.arena.shared().read(times, &mut bytes);
-        let visit = |event: Option<Stamp>, run| expired.extend(event.filter(|event| event.0 < before).map(|_| run));
+        ctx.arena.shared().read(times, &mut bytes);
+        let visit =
+            |event: Option<EventStamp>, run| expired.extend(event.filter(|event| event.0 < before).map(|_| run));
         visit_times(&bytes, plan.features.len(), visit).expect("it was made here, or checked");
         expired.into_iter().flatten().for_each(|feature| self.forget(plan, feature.into(), retired));
     }
@@ -303,108 +305,108 @@ impl GroupWriter {
     #[inline]
     fn set_column(
         &mut self,
-        space: &mut Space,
-        new: &mut SetValues<'_>,
+        ctx: &mut WriteContext,
+        new: &mut ValueSetter<'_>,
         column: &Column<'_>,
         row: usize,
         retired: &mut Retired,
     ) {
-        let Column { feature, place, ty, values } = column;
-        retired.extend(new.reference(place).map(|reference| (place.dictionary, reference)));
+        let Column { feature, loc, ty, values } = column;
+        retired.extend(new.reference(loc).map(|reference| (loc.dictionary, reference)));
         match values.value(row) {
-            Some(bytes) if place.variable => {
-                let reference = self.put_value(space, place.dictionary, bytes).0.to_le_bytes();
-                new.set(*feature, place, Some(&reference));
+            Some(bytes) if loc.variable => {
+                let reference = self.put_value(ctx, loc.dictionary, bytes).0.to_le_bytes();
+                new.set(*feature, loc, Some(&reference));
             }
             // The batch uses an earlier schema, with a narrower type.
-            Some(bytes) if *ty != place.ty => {
-                let wide = widen(*ty, place.ty, bytes);
+            Some(bytes) if *ty != loc.ty => {
+                let wide = widen(*ty, loc.ty, bytes);
                 if planted!(EarlierByPlace) {
                     let mut taken = [0; 8];
                     taken[..bytes.len()].copy_from_slice(bytes);
-                    return new.set(*feature, place, Some(&taken[..place.width]));
+                    return new.set(*feature, loc, Some(&taken[..loc.width]));
                 }
-                new.set(*feature, place, Some(&wide));
+                new.set(*feature, loc, Some(&wide));
             }
-            Some(bytes) if let Some(storage) = place.storage => new.set_narrowed(*feature, place, storage, bytes),
-            fixed_or_null => new.set(*feature, place, fixed_or_null),
+            Some(bytes) if let Some(storage) = loc.storage => new.set_narrowed(*feature, loc, storage, bytes),
+            fixed_or_null => new.set(*feature, loc, fixed_or_null),
         }
     }
 
     /// Sets the new version's per-value times after `event`, the row's newest, has set the batch's features.
-    fn note_event(
+    fn update_times(
         &mut self,
-        space: &mut Space,
-        plan: &LanePlan,
-        coming: &Coming<'_>,
-        event: Stamp,
-        standing: Standing,
+        ctx: &mut WriteContext,
+        plan: &LayoutPlan,
+        incoming: &IncomingBatch<'_>,
+        event: EventStamp,
+        existing: KeyState,
     ) {
-        if let Some(times) = &coming.times_of_whole {
+        if let Some(times) = &incoming.times_of_full_write {
             self.times.clone_from(times);
-            return self.set_times(space, plan);
+            return self.set_times(ctx, plan);
         }
-        let head = (standing != Standing::Nothing).then(|| (self.old.event_time(), self.old.sequence()));
-        let said = if standing == Standing::Row { self.old.times(plan) } else { None };
-        let (turn, mut last) = ((event, standing, head, said), coming.last.borrow_mut());
-        if let Some((_, times)) = last.as_ref().filter(|(last, _)| *last == turn) {
+        let head = (existing != KeyState::Nothing).then(|| (self.old.event_time(), self.old.sequence()));
+        let old_times = if existing == KeyState::Row { self.old.times(plan) } else { None };
+        let (times_key, mut last) = ((event, existing, head, old_times), incoming.last.borrow_mut());
+        if let Some((_, times)) = last.as_ref().filter(|(last, _)| *last == times_key) {
             self.times.clone_from(times);
-            return self.set_times(space, plan);
+            return self.set_times(ctx, plan);
         }
-        let whole = &coming.whole;
-        let mut times = match standing {
-            Standing::Nothing => Times::unwritten(whole),
-            Standing::Tombstone => Times::of_one_event(),
-            Standing::Row => self.times_of_old(space, plan, whole),
+        let implicit = &incoming.implicit;
+        let mut times = match existing {
+            KeyState::Nothing => ValueTimes::unwritten(implicit),
+            KeyState::Tombstone => ValueTimes::of_one_event(),
+            KeyState::Row => self.times_of_old(ctx, plan, implicit),
         };
-        times.give(&coming.gives, event, head, whole);
-        times.write(whole, &mut self.times);
-        *last = Some((turn, self.times.clone()));
-        self.set_times(space, plan);
+        times.record(&incoming.supplied, event, head, implicit);
+        times.write(implicit, &mut self.times);
+        *last = Some((times_key, self.times.clone()));
+        self.set_times(ctx, plan);
     }
 
-    fn times_of_old(&mut self, space: &Space, plan: &LanePlan, whole: &Whole) -> Times {
+    fn times_of_old(&mut self, ctx: &WriteContext, plan: &LayoutPlan, implicit: &ImplicitTimes) -> ValueTimes {
         self.times.clear();
-        self.old.times(plan).into_iter().for_each(|times| space.arena.shared().read(times, &mut self.times));
-        Times::read(&self.times, whole)
+        self.old.times(plan).into_iter().for_each(|times| ctx.arena.shared().read(times, &mut self.times));
+        ValueTimes::read(&self.times, implicit)
     }
 
     /// Stores the encoded times from `self.times` in the new version, which must have none yet.
-    pub(super) fn set_times(&mut self, space: &mut Space, plan: &LanePlan) {
+    pub(super) fn set_times(&mut self, ctx: &mut WriteContext, plan: &LayoutPlan) {
         if self.times.is_empty() {
             return;
         }
-        let place = plan.times.as_ref().expect("the group has a place before a row needs it");
+        let loc = plan.times.as_ref().expect("the group has a place before a row needs it");
         let times = std::mem::take(&mut self.times);
-        let reference = self.put_value(space, place.dictionary, &times).0.to_le_bytes();
+        let reference = self.put_value(ctx, loc.dictionary, &times).0.to_le_bytes();
         self.times = times;
-        self.new.put(plan, place, Some(&reference));
+        self.new.put(plan, loc, Some(&reference));
     }
 
     /// Accounts for and publishes the new version, replacing the old one if there is one.
     pub(super) fn replace(
         &mut self,
-        space: &mut Space,
+        ctx: &mut WriteContext,
         key: &[u8],
         hash: u64,
-        found: Option<Found>,
+        found: Option<IndexEntry>,
         mut retired: Retired,
     ) {
         if self.next_state.is_some() {
             self.set_next_state(&mut retired);
         }
         if found.is_some() {
-            self.account(space, key, Side::Old);
+            self.account(ctx, key, Side::Old);
         }
-        self.account(space, key, Side::New);
-        self.publish(space, hash, found, self.eras.present());
-        retired.into_iter().for_each(|(dictionary, reference)| self.retire_value(space, dictionary, reference));
+        self.account(ctx, key, Side::New);
+        self.publish(ctx, hash, found, self.dirty_rows.current());
+        retired.into_iter().for_each(|(dictionary, reference)| self.retire_value(ctx, dictionary, reference));
     }
 }
 
 /// The state of a key when an event arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum KeyState {
     /// No row, or a tombstone past its retention.
     Nothing,
     Tombstone,

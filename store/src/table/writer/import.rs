@@ -4,26 +4,26 @@
 use stoa_protocol::key::check_key;
 use stoa_protocol::{DecodeError, LogIndex, Reader};
 
-use super::GroupWriter;
+use super::TableWriter;
 use crate::command::repartition::Import;
-use crate::format::row::ColdRow;
+use crate::format::row::EncodedRow;
 use crate::format::trailer::depth_of;
 use crate::index::index_hash;
-use crate::layout::times::{Times, Whole};
-use crate::table::context::Space;
+use crate::layout::times::{ImplicitTimes, ValueTimes};
+use crate::table::context::WriteContext;
 
-impl GroupWriter {
+impl TableWriter {
     /// Parses the rows of an import, which must use this table's schema.
-    pub fn rows_of<'i>(&self, import: &'i Import) -> Result<Vec<ColdRow<'i>>, DecodeError> {
-        let features = self.group.definition.features.len();
+    pub fn rows_of<'i>(&self, import: &'i Import) -> Result<Vec<EncodedRow<'i>>, DecodeError> {
+        let features = self.table.definition.features.len();
         if usize::from(import.known) > features {
             return Err(DecodeError::invalid("the feature count of imported rows", import.known, features));
         }
         let (mut input, mut rows) = (Reader::new(&import.rows), Vec::new());
         while input.left() > 0 {
             let length = input.count(1, "a row")?;
-            let row = ColdRow::new(input.take(length, "a row")?, 0, features)?;
-            check_key(&self.group.key_types, row.key)
+            let row = EncodedRow::new(input.take(length, "a row")?, 0, features)?;
+            check_key(&self.table.key_types, row.key)
                 .map_err(|error| DecodeError::invalid("a key", error, "canonical encoding"))?;
             rows.push(row);
         }
@@ -34,31 +34,32 @@ impl GroupWriter {
     /// times.
     pub fn adopt_known(&mut self, import: &Import) {
         if self.rows + self.tombstones == 0 {
-            self.whole = Whole::new(&self.group.definition, import.known);
-            self.stale = true;
+            self.implicit_times = ImplicitTimes::new(&self.table.definition, import.known);
+            self.memory_changed = true;
         }
     }
 
     /// Whether these rows may need per-value event times, and the table has no column group for them yet.
-    pub fn lacks_times_of(&self, import: &Import, rows: &[ColdRow<'_>]) -> bool {
-        self.group.plan.times.is_none() && (import.known != self.whole.known || rows.iter().any(ColdRow::has_times))
+    pub fn lacks_times_of(&self, import: &Import, rows: &[EncodedRow<'_>]) -> bool {
+        self.table.plan.times.is_none()
+            && (import.known != self.implicit_times.known || rows.iter().any(EncodedRow::has_times))
     }
 
     /// Replaces the existing rows with the imported ones. Stops at the first malformed row.
     pub fn import(
         &mut self,
-        space: &mut Space,
-        (import, rows): (&Import, &[ColdRow<'_>]),
+        ctx: &mut WriteContext,
+        (import, rows): (&Import, &[EncodedRow<'_>]),
         index: LogIndex,
     ) -> Result<(), DecodeError> {
-        self.changes.refine(depth_of(self.logical_bytes()));
-        self.eras.begin_write(index, space.generation);
-        self.stale = true;
-        let theirs = Whole::new(&self.group.definition, import.known);
+        self.dirty_ranges.refine(depth_of(self.logical_bytes()));
+        self.dirty_rows.begin_write(index, ctx.generation);
+        self.memory_changed = true;
+        let theirs = ImplicitTimes::new(&self.table.definition, import.known);
         for row in rows {
-            let hash = index_hash(space.seed, row.key);
-            self.import_row(space, *row, hash, &theirs)?;
-            self.changes.note(hash, index);
+            let hash = index_hash(ctx.seed, row.key);
+            self.import_row(ctx, *row, hash, &theirs)?;
+            self.dirty_ranges.mark(hash, index);
             let event_us = (!row.is_tombstone()).then(|| self.new.event_time());
             self.latest.event_us = self.latest.event_us.max(event_us);
         }
@@ -67,35 +68,35 @@ impl GroupWriter {
 
     fn import_row(
         &mut self,
-        space: &mut Space,
-        row: ColdRow<'_>,
+        ctx: &mut WriteContext,
+        row: EncodedRow<'_>,
         hash: u64,
-        theirs: &Whole,
+        theirs: &ImplicitTimes,
     ) -> Result<(), DecodeError> {
-        let group = self.group.clone();
-        let plan = &group.plan;
+        let table = self.table.clone();
+        let plan = &table.plan;
         row.lay_out(plan, &mut self.new)?;
-        plan.times.iter().for_each(|place| self.new.put(plan, place, None));
-        for place in &plan.variable {
-            if let Some(here) = self.new.reference(plan, place) {
-                let there = self.put_value(space, place.dictionary, row.value(here)).0.to_le_bytes();
-                self.new.put(plan, place, Some(&there));
+        plan.times.iter().for_each(|loc| self.new.put(plan, loc, None));
+        for loc in &plan.variable {
+            if let Some(here) = self.new.reference(plan, loc) {
+                let there = self.put_value(ctx, loc.dictionary, row.value(here)).0.to_le_bytes();
+                self.new.put(plan, loc, Some(&there));
             }
         }
-        if theirs.known == self.whole.known || row.is_tombstone() {
+        if theirs.known == self.implicit_times.known || row.is_tombstone() {
             row.times().clone_into(&mut self.times);
         } else {
-            Times::read(row.times(), theirs).write(&self.whole, &mut self.times);
+            ValueTimes::read(row.times(), theirs).write(&self.implicit_times, &mut self.times);
         }
-        self.set_times(space, plan);
-        let found = self.index.find(hash, |standing| group.is_key(standing, row.key, space.arena.shared()));
+        self.set_times(ctx, plan);
+        let found = self.index.find(hash, |existing| table.is_key(existing, row.key, ctx.arena.shared()));
         let mut retired = Vec::new();
         if let Some(found) = found {
-            group.load(found.row, &mut self.old);
-            retired.extend(self.old.values_apart(plan));
+            table.load(found.row, &mut self.old);
+            retired.extend(self.old.arena_values(plan));
         }
-        self.set_key(space, row.key, found.is_some());
-        self.replace(space, row.key, hash, found, retired);
+        self.set_key(ctx, row.key, found.is_some());
+        self.replace(ctx, row.key, hash, found, retired);
         Ok(())
     }
 }

@@ -8,31 +8,31 @@ use stoa_protocol::generation::COPY_SCHEMA;
 use stoa_protocol::message::RowOutcome;
 use stoa_protocol::{LogIndex, RowBatch, RowOp};
 
-use super::{Coming, Retired};
+use super::{IncomingBatch, Retired};
 use crate::index::index_hash;
 use crate::layout::row::RowBuffer;
-use crate::table::Group;
-use crate::table::context::Space;
-use crate::table::writer::GroupWriter;
+use crate::table::Table;
+use crate::table::context::WriteContext;
+use crate::table::writer::TableWriter;
 
-impl GroupWriter {
+impl TableWriter {
     /// The rows of a batch that pass a test against the state of their key, ascending. Keys without a state have none.
     pub fn find_events(
         &self,
-        space: &Space,
+        ctx: &WriteContext,
         layout: &Layout,
         batch: &RowBatch,
         test: impl Fn(&State<'_>, &EventBatch<'_>, usize) -> bool,
     ) -> Vec<usize> {
-        let (group, plan, arena) = (&self.group, &self.group.plan, space.arena.shared());
+        let (table, plan, arena) = (&self.table, &self.table.plan, ctx.arena.shared());
         let (events, mut state, mut passed) = (EventBatch::new(layout, batch), State::new(layout), Vec::new());
         let (mut rows, mut version) = (Vec::from_iter(0..batch.rows()), RowBuffer::default());
         rows.sort_unstable_by_key(|row| batch.key(*row));
         for run in rows.chunk_by(|a, b| batch.key(*a) == batch.key(*b)) {
             let key = batch.key(run[0]);
-            let found = self.index.find(index_hash(space.seed, key), |row| group.is_key(row, key, arena));
+            let found = self.index.find(index_hash(ctx.seed, key), |row| table.is_key(row, key, arena));
             let Some(found) = found else { continue };
-            group.load(found.row, &mut version);
+            table.load(found.row, &mut version);
             if version.tombstone(plan).is_none()
                 && let Some(stored) = version.reference(plan, plan.state())
             {
@@ -48,13 +48,13 @@ impl GroupWriter {
     #[inline(never)]
     pub(super) fn apply_events(
         &mut self,
-        space: &mut Space,
-        (group, layout): (&Group, &Layout),
-        coming: &Coming<'_>,
+        ctx: &mut WriteContext,
+        (table, layout): (&Table, &Layout),
+        incoming: &IncomingBatch<'_>,
         hashes: &[u64],
         index: LogIndex,
     ) -> (Vec<u32>, usize) {
-        let batch = coming.batch;
+        let batch = incoming.batch;
         let mut rows = Vec::from_iter(0..batch.rows());
         let by_key = |&a: &usize, &b: &usize| hashes[a].cmp(&hashes[b]).then_with(|| batch.key(a).cmp(batch.key(b)));
         // The sort is stable, so the events of each key keep their order.
@@ -68,8 +68,8 @@ impl GroupWriter {
         let mut unchecked = 0;
         for (at, (run, &hash)) in runs.into_iter().zip(&hashes).enumerate() {
             self.prefetch_ahead(&hashes, at);
-            if self.apply_run(space, group, coming, (run, hash), &mut events, (&mut older, &mut unchecked)) {
-                self.changes.note(hash, index);
+            if self.apply_run(ctx, table, incoming, (run, hash), &mut events, (&mut older, &mut unchecked)) {
+                self.dirty_ranges.mark(hash, index);
             }
         }
         older.sort_unstable();
@@ -80,32 +80,32 @@ impl GroupWriter {
     /// Returns whether the key may have changed.
     fn apply_run(
         &mut self,
-        space: &mut Space,
-        group: &Group,
-        coming: &Coming<'_>,
+        ctx: &mut WriteContext,
+        table: &Table,
+        incoming: &IncomingBatch<'_>,
         (run, hash): (&[usize], u64),
         (events, state): &mut (EventBatch<'_>, State<'_>),
         (older, unchecked): (&mut Vec<u32>, &mut usize),
     ) -> bool {
-        let (batch, plan, arena) = (coming.batch, &group.plan, space.arena.shared());
-        let (key, place) = (batch.key(run[0]), plan.state());
-        let found = self.index.find(hash, |row| group.is_key(row, key, arena));
+        let (batch, plan, arena) = (incoming.batch, &table.plan, ctx.arena.shared());
+        let (key, loc) = (batch.key(run[0]), plan.state());
+        let found = self.index.find(hash, |row| table.is_key(row, key, arena));
         let tombstone = found.and_then(|found| {
-            group.load(found.row, &mut self.old);
+            table.load(found.row, &mut self.old);
             self.old.tombstone(plan)
         });
         let erased_before = tombstone
-            .filter(|stamp_us| !group.definition.forgets_delete(*stamp_us, coming.time_us))
+            .filter(|stamp_us| !table.definition.forgets_delete(*stamp_us, incoming.time_us))
             .map(|_| (self.old.event_time(), self.old.sequence()));
         let found = found.filter(|_| tombstone.is_none());
-        let stored = found.and_then(|_| self.old.reference(plan, place)).unwrap_or_default();
+        let stored = found.and_then(|_| self.old.reference(plan, loc)).unwrap_or_default();
         state.load(stored.len(), |to| arena.copy(stored, to));
         if found.is_none()
             && tombstone.is_none()
             && batch.schema_version() == COPY_SCHEMA
-            && group.definition.is_filling()
+            && table.definition.is_filling()
         {
-            state.await_restore(group.definition.id);
+            state.await_restore(table.definition.id);
         }
 
         let (mut newest, mut has_advanced) = (None, false);
@@ -127,13 +127,13 @@ impl GroupWriter {
                     }
                     has_advanced = true;
                 }
-                let check = state.check_id(events, row, coming.time_us);
+                let check = state.check_id(events, row, incoming.time_us);
                 if check == IdCheck::Duplicate {
                     older.push(row as u32);
                     continue;
                 }
                 *unchecked += usize::from(check == IdCheck::Unchecked);
-                state.add(events, row, coming.time_us);
+                state.add(events, row, incoming.time_us);
             }
             newest = newest.max(Some((event, row)));
         }
@@ -142,17 +142,17 @@ impl GroupWriter {
         if newest.is_none() && !has_advanced {
             return false;
         }
-        state.trim_ids(coming.time_us);
-        self.next_state = Some(self.put_value(space, place.dictionary, state.bytes()));
+        state.trim_ids(incoming.time_us);
+        self.next_state = Some(self.put_value(ctx, loc.dictionary, state.bytes()));
         // All events of a batch supply the same fields, so the newest one supersedes the others.
-        let outcome = newest.map(|(_, row)| self.apply_row(space, group, coming, (row, hash)));
+        let outcome = newest.map(|(_, row)| self.apply_row(ctx, table, incoming, (row, hash)));
         if matches!(outcome, None | Some(RowOutcome::Older)) && found.is_some() {
             // A late event changes no field, but it counts.
             self.new.copy_from(&self.old);
-            self.replace(space, key, hash, found, Retired::new());
+            self.replace(ctx, key, hash, found, Retired::new());
         }
         if let Some(unused) = self.next_state.take() {
-            self.retire_value(space, place.dictionary, unused);
+            self.retire_value(ctx, loc.dictionary, unused);
         }
         true
     }
@@ -160,9 +160,9 @@ impl GroupWriter {
     /// Moves the next state into the new version, unless that is a tombstone.
     #[inline(never)]
     pub(super) fn set_next_state(&mut self, retired: &mut Retired) {
-        let (plan, place) = (&self.group.plan, self.group.plan.state());
+        let (plan, loc) = (&self.table.plan, self.table.plan.state());
         if let Some(state) = self.next_state.take_if(|_| self.new.tombstone(plan).is_none()) {
-            retired.extend(self.new.reference(plan, place).map(|inherited| (place.dictionary, inherited)));
+            retired.extend(self.new.reference(plan, loc).map(|inherited| (loc.dictionary, inherited)));
             self.new.set_value(plan, plan.features.len() - 1, Some(&state.0.to_le_bytes()));
         }
     }
