@@ -1,8 +1,8 @@
 //! Old names that other crates still use.
 
 use stoa_protocol::FeatureGroupId;
-use stoa_protocol::facts::RowFacts;
 use stoa_protocol::key::KeyBlock;
+use stoa_protocol::statistics::RowStatistics;
 
 pub use crate::{
     CacheGuards as Stay, CacheSource as Newcomer, ColumnOrders as LaneOrders, KeyStatus as Fate, ReaderCache as Shelf,
@@ -36,7 +36,7 @@ impl PartitionReader {
         self.try_key_status(group, key)
     }
 
-    pub fn facts(&self, id: FeatureGroupId, sample: usize) -> RowFacts {
+    pub fn facts(&self, id: FeatureGroupId, sample: usize) -> RowStatistics {
         self.statistics(id, sample)
     }
 

@@ -6,8 +6,8 @@
 use proptest::prelude::*;
 use stoa_protocol::key::{KeyBlock, encode_key};
 use stoa_protocol::limits::TTL_US_MIN;
-use stoa_protocol::read::{Projection, RowStatus, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::read::{Projection, RowStatus, SubResponse};
+use stoa_protocol::row_block::{AnswerWriter, SubResponseRows, parse_answer};
 use stoa_protocol::{
     FeatureGroup, FeatureType, KeyType, KeyValue, LogIndex, OnExpired, RowBatchBuilder, Storage, Ttl, Value,
 };
@@ -96,7 +96,7 @@ impl Tested {
         Self(partition, reader)
     }
 
-    fn read(&self, time_us: i64) -> SectionRows {
+    fn read(&self, time_us: i64) -> SubResponseRows {
         let mut keys = KeyBlock::new();
         (0..KEYS).for_each(|id| keys.push(&key(id)));
         let features = (0..FEATURES as u16).collect();
@@ -105,7 +105,7 @@ impl Tested {
             SubRequestSource { reader: &self.1, at_least: LogIndex(0), time_us, keys: keys.range(0, keys.len()) };
         let mut answer = AnswerWriter::new(1);
         let head = read_sub_requests(&projection, &[source], &mut answer).remove(0).unwrap();
-        parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
+        parse_answer(answer.finish(&[SubResponse::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
     }
 }
 

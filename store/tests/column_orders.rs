@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::key::{KeyBlock, encode_key};
-use stoa_protocol::read::{Projection, RowStatus, SectionResult};
+use stoa_protocol::read::{Projection, RowStatus, SubResponse};
 use stoa_protocol::row_block::{AnswerWriter, parse_answer};
 use stoa_protocol::types::ItemType;
 use stoa_protocol::{
@@ -261,10 +261,10 @@ fn partitions_of_two_orders_are_read_together() {
     let sources: Vec<_> = partitions.iter().map(|(_, reader)| source(reader)).collect();
     let mut answer = AnswerWriter::new(sources.len());
     let heads = read_sub_requests(&projection, &sources, &mut answer);
-    let results: Vec<_> = heads.into_iter().map(|head| SectionResult::Rows(head.unwrap())).collect();
+    let results: Vec<_> = heads.into_iter().map(|head| SubResponse::Rows(head.unwrap())).collect();
     let body = answer.finish(&results).into_body().into();
-    let sections = parse_answer(body).unwrap();
-    for (rows, wanted) in sections.into_iter().zip(wanted) {
+    let sub_requests = parse_answer(body).unwrap();
+    for (rows, wanted) in sub_requests.into_iter().zip(wanted) {
         let rows = rows.unwrap();
         for (row, (status, time, values)) in wanted.into_iter().enumerate() {
             assert_eq!((rows.status(row), rows.event_time(row)), (status, time));
@@ -290,7 +290,7 @@ fn partitions_of_all_orders_are_read_from_one_cache() {
     (0..ROWS + 10).for_each(|id| keys.push(&key(id)));
     let (of_keys, mut answer) = ((0..keys.len() as u16).map(|at| at % 4).collect::<Vec<_>>(), AnswerWriter::new(1));
     let head = cache.read(&projection, (keys.range(0, keys.len()), &of_keys), &of_keys[..4], &mut answer).unwrap();
-    let rows = parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap();
+    let rows = parse_answer(answer.finish(&[SubResponse::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap();
     for (row, (status, time, values)) in answers(&partitions[0].1, &group).into_iter().enumerate() {
         assert_eq!((rows.status(row), rows.event_time(row)), (status, time));
         assert!((0..values.len()).map(|column| rows.value(column, row).map(<[u8]>::to_vec)).eq(values), "row {row}");
@@ -314,7 +314,7 @@ fn responses_are_smaller_when_a_views_features_are_adjacent() {
         let source = SubRequestSource { reader: &reader, at_least: LogIndex(0), time_us: 0, keys };
         let mut answer = AnswerWriter::new(1);
         let head = read_sub_requests(&projection, &[source], &mut answer).remove(0).unwrap();
-        answer.finish(&[SectionResult::Rows(head)]).into_body().len()
+        answer.finish(&[SubResponse::Rows(head)]).into_body().len()
     };
     let (apart, together) = (bytes(ColumnOrders::default()), bytes(ColumnOrders::by_views([(GROUP, view.clone())])));
     assert_eq!(apart - together, 10 * (16 - 2), "sixteen validity bits in as many bytes of each row, or in two");

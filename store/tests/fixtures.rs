@@ -8,7 +8,7 @@ use bytes::Bytes;
 use stoa_protocol::catalog::Feature;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::key::encode_key;
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::types::ItemType;
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType, KeyValue, LogIndex, RowBatchBuilder, Storage, Value};
 use stoa_store::{Command, Outcome, Partition, StoreOptions, Sweep};
@@ -91,7 +91,7 @@ fn partition() -> Partition {
         let id = key(&[KeyType::Int64, KeyType::String], &[(at as i64 - 1).into(), "shop".into()]);
         rows.upsert(&id, at as i64 - 1, at as u64, &values).unwrap();
     }
-    let step = Some(SessionStep { session: 1 << 90, sequence: 1 });
+    let step = Some(SessionSequence { session: 1 << 90, sequence: 1 });
     assert!(matches!(apply(&Command::Write { stamp_us: 5, step, batch: rows.finish().unwrap() }), Outcome::Wrote(_)));
     let mut rows = RowBatchBuilder::new(&narrow, &[0]);
     for id in 0..40_i64 {
@@ -110,7 +110,7 @@ fn partition() -> Partition {
     assert_eq!(apply(&Command::Define(narrow.clone())), Outcome::Defined);
     let mut rows = RowBatchBuilder::new(&narrow, &[1]);
     rows.upsert(&key(&[KeyType::Int32], &[7.into()]), 100, 0, &[Value::String("new".into())]).unwrap();
-    let step = Some(SessionStep { session: 7, sequence: 1 });
+    let step = Some(SessionSequence { session: 7, sequence: 1 });
     assert!(matches!(apply(&Command::Write { stamp_us: 12, step, batch: rows.finish().unwrap() }), Outcome::Wrote(_)));
     partition
 }

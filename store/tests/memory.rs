@@ -13,7 +13,7 @@ use std::ops::Range;
 use cap::Cap;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::key::encode_key;
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::{
     Feature, FeatureGroup, FeatureType, KeyType, KeyValue, LogIndex, RowBatch, RowBatchBuilder, Value,
 };
@@ -320,7 +320,7 @@ fn sessions() -> Shape {
     for session in 0..2_000u128 {
         let mut builder = RowBatchBuilder::new(&group, &[0]);
         builder.upsert(&key(&group, session as u64 % 10), 1, session as u64, &[float(0, 0)]).unwrap();
-        let step = Some(SessionStep { session: session.wrapping_mul(0x9e37_79b9_7f4a_7c15), sequence: 1 });
+        let step = Some(SessionSequence { session: session.wrapping_mul(0x9e37_79b9_7f4a_7c15), sequence: 1 });
         let command = Command::Write { stamp_us: 1, step, batch: builder.finish().unwrap() };
         assert!(matches!(tested.apply(&command), Outcome::Wrote(_)));
     }

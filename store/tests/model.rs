@@ -11,9 +11,9 @@ use proptest::prelude::*;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::key::{KeyBlock, encode_key};
 use stoa_protocol::limits::{SWEEP_ROWS_MAX, TTL_US_MIN};
-use stoa_protocol::message::{RowOutcome, SessionStep};
-use stoa_protocol::read::{Projection, RowStatus, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::message::{RowOutcome, SessionSequence};
+use stoa_protocol::read::{Projection, RowStatus, SubResponse};
+use stoa_protocol::row_block::{AnswerWriter, SubResponseRows, parse_answer};
 use stoa_protocol::widen::widen;
 use stoa_protocol::{
     ErrorCode, Feature, FeatureGroup, FeatureGroupId, FeatureType, KeyType, KeyValue, LogIndex, OnExpired, RowBatch,
@@ -607,7 +607,7 @@ impl Bench {
             row.time = if seed % 2 == 1 { stamp_us - row.time * UNIT } else { row.time * UNIT };
             filled.push(row);
         }
-        let step = step.map(|(session, sequence)| SessionStep { session, sequence });
+        let step = step.map(|(session, sequence)| SessionSequence { session, sequence });
         let batch = batch(&definition, &features, &filled);
         let dropped = |feature: &u16| self.definitions[&id].features[usize::from(*feature)].dropped;
         filled.iter_mut().for_each(|row| row.values.retain(|feature, _| !dropped(feature)));
@@ -685,7 +685,7 @@ impl Bench {
         }
     }
 
-    fn compare(&self, group: &FeatureGroup, features: &[u16], answer: &SectionRows, time_us: i64) {
+    fn compare(&self, group: &FeatureGroup, features: &[u16], answer: &SubResponseRows, time_us: i64) {
         for key in 0..KEYS {
             let row = self.model.rows.get(&(group.id.0, key)).filter(|row| row.deleted_at.is_none());
             let at = key as usize;
@@ -765,17 +765,23 @@ fn block(keys: &[Vec<u8>]) -> KeyBlock {
     block
 }
 
-fn read(reader: &PartitionReader, group: u64, schema_version: u32, features: &[u16], keys: &[Vec<u8>]) -> SectionRows {
+fn read(
+    reader: &PartitionReader,
+    group: u64,
+    schema_version: u32,
+    features: &[u16],
+    keys: &[Vec<u8>],
+) -> SubResponseRows {
     let answer = reader.read(&projection(group, schema_version, features), &block(keys), LogIndex(0));
     answer.unwrap_or_else(|error| panic!("{error}"))
 }
 
-fn read_at(reader: &PartitionReader, projection: &Projection, keys: &[Vec<u8>], time_us: i64) -> SectionRows {
+fn read_at(reader: &PartitionReader, projection: &Projection, keys: &[Vec<u8>], time_us: i64) -> SubResponseRows {
     let keys = block(keys);
     let source = SubRequestSource { reader, at_least: LogIndex(0), time_us, keys: keys.range(0, keys.len()) };
     let mut answer = AnswerWriter::new(1);
     let head = read_sub_requests(projection, &[source], &mut answer).remove(0).unwrap();
-    parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
+    parse_answer(answer.finish(&[SubResponse::Rows(head)]).into_body().into()).unwrap().remove(0).unwrap()
 }
 
 /// The number of index segment merges observed.
@@ -845,7 +851,7 @@ fn a_batch_with_invalid_keys_or_types_is_rejected_without_advancing_its_session(
     let cases =
         [(builder.finish().unwrap(), ErrorCode::BadKey), (batch(&foreign, &[0], &[]), ErrorCode::SchemaMismatch)];
     for (batch, code) in cases {
-        let step = Some(SessionStep { session: 5, sequence: 1 });
+        let step = Some(SessionSequence { session: 5, sequence: 1 });
         let outcome = bench.apply(&Command::Write { stamp_us: 0, step, batch });
         assert!(matches!(outcome, Outcome::Refused(e) if e.code == code));
     }

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use stoa_protocol::key::{KeyBlock, encode_key};
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::read::Projection;
 use stoa_protocol::value::ValueError;
 use stoa_protocol::{
@@ -263,7 +263,7 @@ fn an_unrepresentable_value_is_rejected_by_the_batch_builder_and_by_apply() {
         assert_eq!(error.code, ErrorCode::BadValue);
         assert!(error.message.contains(&format!("row 1, {wanted}")), "{error}");
         let index = LogIndex(partition.applied().0 + 1);
-        let step = Some(SessionStep { session: 3, sequence: 1 });
+        let step = Some(SessionSequence { session: 3, sequence: 1 });
         let outcome = partition.apply(index, &Command::Write { stamp_us: 1, step, batch: foreign });
         assert_eq!(outcome, Outcome::Refused(error));
         assert_eq!((partition.digest(), partition.session(3).last), (before.0.clone(), 0));

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use proptest::prelude::*;
 use stoa_protocol::key::{KeyBlock, encode_key, partition_hash};
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::read::{Projection, RowStatus};
 use stoa_protocol::{
     ErrorCode, FeatureGroup, FeatureGroupId, FeatureType, KeyType, KeyValue, LogIndex, PartitionId, RowBatchBuilder,
@@ -249,7 +249,7 @@ fn a_source_skips_sweeps_and_once_sealed_accepts_only_retries_until_aborted() {
     let (mut source, now) = (Replica::new(0..=u64::MAX), group(FEATURES.0));
     let step = |sequence| match write(&now, 1, (1, sequence), None) {
         Command::Write { batch, .. } => {
-            Command::Write { stamp_us: 0, step: Some(SessionStep { session: 1, sequence }), batch }
+            Command::Write { stamp_us: 0, step: Some(SessionSequence { session: 1, sequence }), batch }
         }
         _ => unreachable!(),
     };

@@ -5,8 +5,8 @@
 
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::key::{KeyBlock, encode_key};
-use stoa_protocol::read::{Projection, RowStatus, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::read::{Projection, RowStatus, SubResponse};
+use stoa_protocol::row_block::{AnswerWriter, SubResponseRows, parse_answer};
 use stoa_protocol::{
     ErrorBody, ErrorCode, Feature, FeatureGroup, FeatureGroupId, FeatureType, KeyType, LogIndex, RowBatchBuilder, Value,
 };
@@ -78,11 +78,11 @@ fn partition(number: i64, schemas: &[u32]) -> (Partition, PartitionReader) {
     (partition, reader)
 }
 
-fn read(projection: &Projection, sources: &[SubRequestSource<'_>]) -> Vec<Result<SectionRows, ErrorBody>> {
+fn read(projection: &Projection, sources: &[SubRequestSource<'_>]) -> Vec<Result<SubResponseRows, ErrorBody>> {
     let mut answer = AnswerWriter::default();
     let results: Vec<_> = read_sub_requests(projection, sources, &mut answer)
         .into_iter()
-        .map(|result| result.map_or_else(SectionResult::Failed, SectionResult::Rows))
+        .map(|result| result.map_or_else(SubResponse::Failed, SubResponse::Rows))
         .collect();
     parse_answer(answer.finish(&results).into_body().into()).unwrap()
 }
@@ -91,7 +91,7 @@ fn projection(schema_version: u32, features: &[u16]) -> Projection {
     Projection { group: FeatureGroupId(1), schema_version, features: features.to_vec() }
 }
 
-fn assert_rows(rows: &SectionRows, partition: i64, ids: impl Iterator<Item = i64>, features: &[u16]) {
+fn assert_rows(rows: &SubResponseRows, partition: i64, ids: impl Iterator<Item = i64>, features: &[u16]) {
     let group = schema(3);
     for (at, id) in ids.enumerate() {
         let is_there = (0..KEYS).contains(&id) && id % 9 != 0 && id % 9 != 4;
@@ -158,12 +158,17 @@ fn cache_sources(readers: &[PartitionReader]) -> Vec<CacheSource<'_>> {
 }
 
 /// Reads the keys from 0 to `count`, each from the partition with its number modulo `partitions`.
-fn read_cache(cache: &ReaderCache<'_>, projection: &Projection, count: i64, partitions: u16) -> Option<SectionRows> {
+fn read_cache(
+    cache: &ReaderCache<'_>,
+    projection: &Projection,
+    count: i64,
+    partitions: u16,
+) -> Option<SubResponseRows> {
     let (block, mut answer) = (keys(0..count), AnswerWriter::default());
     let of_keys: Vec<u16> = (0..count as u16).map(|id| id % partitions).collect();
     let touched = &of_keys[..usize::from(partitions)];
     let head = cache.read(projection, (block.range(0, block.len()), &of_keys), touched, &mut answer)?;
-    parse_answer(answer.finish(&[SectionResult::Rows(head)]).into_body().into()).unwrap().remove(0).ok()
+    parse_answer(answer.finish(&[SubResponse::Rows(head)]).into_body().into()).unwrap().remove(0).ok()
 }
 
 #[test]
@@ -258,7 +263,7 @@ fn an_oversized_sub_request_fails_without_affecting_the_others() {
         partition.apply(LogIndex(index), &Command::Write { stamp_us: 0, step: None, batch });
     }
     let block = keys(0..200);
-    let section = |first, count| SubRequestSource {
+    let sub_request = |first, count| SubRequestSource {
         reader: &reader,
         at_least: LogIndex(0),
         time_us: i64::MAX,
@@ -267,7 +272,7 @@ fn an_oversized_sub_request_fails_without_affecting_the_others() {
     // The sub-requests: 4 MB, one that is too large and spans several chunks, 2 MB, and one with only missing rows.
     let none = keys(1_000..1_090);
     let empty = SubRequestSource { reader: &reader, at_least: LogIndex(0), time_us: i64::MAX, keys: none.range(0, 90) };
-    let sources = [section(100, 70), section(0, 200), section(110, 30), empty];
+    let sources = [sub_request(100, 70), sub_request(0, 200), sub_request(110, 30), empty];
     let answers = read(&projection(1, &[0]), &sources);
     let [Ok(first), Err(error), Ok(last), Ok(none)] = &answers[..] else { panic!("{answers:?}") };
     assert_eq!(error.code, ErrorCode::TooLarge);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use stoa_protocol::batch::Retarget;
 use stoa_protocol::codec::{get_list, put_list};
 use stoa_protocol::limits::SWEEP_ROWS_MAX;
-use stoa_protocol::message::SessionStep;
+use stoa_protocol::message::SessionSequence;
 use stoa_protocol::stored_rows::StoredRows;
 use stoa_protocol::{DecodeError, FeatureGroup, FeatureGroupId, MapVersion, Reader, RowBatch, Wire};
 
@@ -84,7 +84,7 @@ pub enum Command {
         /// The leader's time when it proposed the batch, microseconds since 1970-01-01T00:00:00Z.
         stamp_us: i64,
         /// The writer session and the batch's sequence number in it.
-        step: Option<SessionStep>,
+        step: Option<SessionSequence>,
         /// The rows.
         batch: RowBatch,
     },
@@ -93,7 +93,7 @@ pub enum Command {
         /// See [`Command::Write`].
         stamp_us: i64,
         /// See [`Command::Write`].
-        step: Option<SessionStep>,
+        step: Option<SessionSequence>,
         /// See [`Command::Write`].
         batch: RowBatch,
     },
@@ -102,7 +102,7 @@ pub enum Command {
         /// See [`Command::Write`].
         stamp_us: i64,
         /// See [`Command::Write`].
-        step: Option<SessionStep>,
+        step: Option<SessionSequence>,
         /// The hash of the original batch, so that its session recognizes a retry from before or after the erasure.
         content: u64,
         /// The remaining rows.
@@ -113,7 +113,7 @@ pub enum Command {
         /// See [`Command::Write`].
         stamp_us: i64,
         /// See [`Command::Write`].
-        step: Option<SessionStep>,
+        step: Option<SessionSequence>,
         /// See [`Command::WriteRemainder`].
         content: u64,
         /// The rows for the current generation.
@@ -203,7 +203,7 @@ impl Command {
     /// Writes `batch` and `copy` in place of the batch that a client has `sent`.
     pub fn rewritten(
         stamp_us: i64,
-        step: Option<SessionStep>,
+        step: Option<SessionSequence>,
         sent: &RowBatch,
         batch: Option<RowBatch>,
         copy: Option<(Retarget, RowBatch)>,
@@ -283,17 +283,17 @@ impl Command {
                 out.reserve_exact(WRITE_HEADER_BYTES + batch.bytes().len());
                 put_head(KIND_WRITE, self.flags(), out);
                 stamp_us.put(out);
-                step.unwrap_or(SessionStep { session: 0, sequence: 0 }).put(out);
+                step.unwrap_or(SessionSequence { session: 0, sequence: 0 }).put(out);
                 out.extend_from_slice(batch.bytes());
             }
             Self::WriteRemainder { stamp_us, step, content, batch } => {
                 put_head(KIND_REMAINDER, if step.is_some() { FLAG_STEP } else { 0 }, out);
-                ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(out);
+                ((*stamp_us, step.unwrap_or(SessionSequence { session: 0, sequence: 0 })), *content).put(out);
                 batch.iter().for_each(|batch| out.extend_from_slice(batch.bytes()));
             }
             Self::WriteCopied { stamp_us, step, content, batch, copy } => {
                 put_head(KIND_COPIED, if step.is_some() { FLAG_STEP } else { 0 }, out);
-                ((*stamp_us, step.unwrap_or(SessionStep { session: 0, sequence: 0 })), *content).put(out);
+                ((*stamp_us, step.unwrap_or(SessionSequence { session: 0, sequence: 0 })), *content).put(out);
                 copy.0.put(out);
                 out.resize(out.len().next_multiple_of(8), 0);
                 out.extend_from_slice(batch.bytes());
@@ -372,8 +372,8 @@ impl Command {
             }
             KIND_WRITE | KIND_REMAINDER | KIND_COPIED => {
                 let stamp_us = i64::get(&mut input)?;
-                let step = SessionStep::get(&mut input)?;
-                let nothing = SessionStep { session: 0, sequence: 0 };
+                let step = SessionSequence::get(&mut input)?;
+                let nothing = SessionSequence { session: 0, sequence: 0 };
                 if flags & FLAG_STEP == 0 && step != nothing {
                     return Err(DecodeError::invalid("an unused batch sequence number", "not zero", "zero"));
                 }
@@ -457,7 +457,7 @@ mod tests {
         let mut batch = RowBatchBuilder::new(&group, &[0]);
         batch.upsert(&[0x10, 1], 5, 6, &[Value::Int(7)]).unwrap();
         let batch = batch.finish().unwrap();
-        let step = Some(SessionStep { session: 1 << 100, sequence: 4 });
+        let step = Some(SessionSequence { session: 1 << 100, sequence: 4 });
         let mut pack = Pack::default();
         pack.push(Command::Write { stamp_us: 9, step, batch: batch.clone() });
         pack.push(Command::rewritten(8, None, &batch, Some(batch.clone()), None));

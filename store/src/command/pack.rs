@@ -127,7 +127,7 @@ fn have_same_columns(one: &RowBatch, other: &RowBatch) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use stoa_protocol::message::SessionStep;
+    use stoa_protocol::message::SessionSequence;
     use stoa_protocol::{FeatureGroup, FeatureType, KeyType, LogIndex, RowBatchBuilder, Value};
 
     use super::*;
@@ -156,7 +156,7 @@ mod tests {
     fn packed_writes_have_the_outcomes_and_rows_of_separate_entries() {
         let step = |session, sequence, batch| Command::Write {
             stamp_us: 1,
-            step: Some(SessionStep { session, sequence }),
+            step: Some(SessionSequence { session, sequence }),
             batch,
         };
         let row = |id, event_us, bytes| batch(&group(id), 0, event_us, bytes);
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_pack_has_at_most_one_batch_of_a_writer_session() {
-        let (rows, step) = (batch(&group(1), 0, 1, 1), |session, sequence| Some(SessionStep { session, sequence }));
+        let (rows, step) = (batch(&group(1), 0, 1, 1), |session, sequence| Some(SessionSequence { session, sequence }));
         let pack = Pack { writes: vec![Command::Write { stamp_us: 1, step: step(1, 1), batch: rows.clone() }] };
         for step in [None, step(1, 2), step(2, 1)] {
             assert_eq!(pack.accepts(&Command::Write { stamp_us: 1, step, batch: rows.clone() }), step.is_none());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use stoa_protocol::limits::WRITER_SESSIONS_MAX;
-use stoa_protocol::message::{SessionAnswer, SessionStep};
+use stoa_protocol::message::{SessionAnswer, SessionSequence};
 use stoa_protocol::{DecodeError, LogIndex, Reader, RowBatch, Wire};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
@@ -54,7 +54,7 @@ impl Sessions {
     /// Classifies a batch by its sequence number and content hash. Only the last batch's hash is stored, so an earlier
     /// number is a conflict: it could come from a second writer, whose rows must not be acknowledged. Only a sender
     /// whose numbers always identify the same rows, such as a load, can treat that as success.
-    pub fn check_sequence(&self, step: SessionStep, content: u64) -> SequenceCheck {
+    pub fn check_sequence(&self, step: SessionSequence, content: u64) -> SequenceCheck {
         let SessionAnswer { last, index } = self.answer(step.session);
         if step.sequence != 0 && step.sequence <= last {
             let known = self.step(step.session).map(|last| last.content);
@@ -70,7 +70,7 @@ impl Sessions {
     }
 
     /// Records that a batch was applied at `index`, which is higher than that of all other batches.
-    pub fn record(&mut self, step: SessionStep, index: LogIndex, content: u64) {
+    pub fn record(&mut self, step: SessionSequence, index: LogIndex, content: u64) {
         let entry = LastStep { sequence: step.sequence, index, content };
         self.digest = self.digest.wrapping_add(entry_digest(step.session, entry));
         if let Ok(at) = self.position(step.session) {
@@ -91,7 +91,7 @@ impl Sessions {
     /// Adds a session from another partition, with no batches and at index 0. Such sessions are evicted first.
     pub fn inherit(&mut self, session: u128) {
         if self.step(session).is_none() {
-            self.record(SessionStep { session, sequence: 0 }, LogIndex(0), 0);
+            self.record(SessionSequence { session, sequence: 0 }, LogIndex(0), 0);
         }
     }
 
@@ -169,7 +169,7 @@ impl Wire for Sessions {
         let mut sessions = Self::default();
         let mut indices = BTreeSet::new();
         for _ in 0..count {
-            let step = SessionStep::get(input)?;
+            let step = SessionSequence::get(input)?;
             let (index, content) = (LogIndex::get(input)?, u64::get(input)?);
             let after_last = sessions.last.last().is_none_or(|(last, _)| *last < step.session);
             if !after_last || !(indices.insert(index) || index.0 == 0) {
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn the_least_recently_used_session_is_evicted_and_sessions_round_trip() {
         let mut sessions = Sessions::default();
-        let step = |session, sequence| SessionStep { session, sequence };
+        let step = |session, sequence| SessionSequence { session, sequence };
         for at in 0..WRITER_SESSIONS_MAX as u64 {
             sessions.record(step(u128::from(at), 1), LogIndex(at + 1), 7);
         }
@@ -236,10 +236,10 @@ mod tests {
         let session = |upper: u64, lower: u64| u128::from(upper) << 64 | u128::from(lower);
         let mut sessions = Sessions::default();
         for (index, of) in [(1, (7, 2)), (2, (7, 9)), (3, (7, 0)), (4, (8, 5)), (5, (u64::MAX, 1))] {
-            sessions.record(SessionStep { session: session(of.0, of.1), sequence: 1 }, LogIndex(index), 0);
+            sessions.record(SessionSequence { session: session(of.0, of.1), sequence: 1 }, LogIndex(index), 0);
         }
         assert_eq!(sessions.newest_with(7), Some(session(7, 0)));
-        sessions.record(SessionStep { session: session(7, 9), sequence: 2 }, LogIndex(6), 0);
+        sessions.record(SessionSequence { session: session(7, 9), sequence: 2 }, LogIndex(6), 0);
         assert_eq!(sessions.newest_with(7), Some(session(7, 9)));
         assert_eq!([6, 9].map(|upper| sessions.newest_with(upper)), [None, None]);
         assert_eq!(sessions.newest_with(u64::MAX), Some(session(u64::MAX, 1)));

@@ -79,15 +79,15 @@ pub(crate) fn put_header(
 
 #[cfg(test)]
 mod tests {
-    use stoa_protocol::message::SessionStep;
+    use stoa_protocol::message::SessionSequence;
 
     use super::*;
 
     #[test]
     fn a_session_has_no_later_index_than_what_was_applied() {
         let mut sessions = Sessions::default();
-        sessions.record(SessionStep { session: 1, sequence: 1 }, LogIndex(7), 0);
-        sessions.record(SessionStep { session: 2, sequence: 4 }, LogIndex(3), 0);
+        sessions.record(SessionSequence { session: 1, sequence: 1 }, LogIndex(7), 0);
+        sessions.record(SessionSequence { session: 2, sequence: 4 }, LogIndex(3), 0);
         let header = |applied| {
             Header::get(&put_header(
                 1,

@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use loom::thread::{self, JoinHandle};
 use stoa_protocol::key::{KeyBlock, encode_key};
-use stoa_protocol::read::{Projection, RowStatus, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::read::{Projection, RowStatus, SubResponse};
+use stoa_protocol::row_block::{AnswerWriter, SubResponseRows, parse_answer};
 use stoa_protocol::{FeatureGroup, FeatureGroupId, FeatureType, KeyType, LogIndex, RowBatchBuilder, Value};
 
 use super::explore;
@@ -64,7 +64,7 @@ fn projection() -> Projection {
 }
 
 /// Checks that all values of a row are from one round, and returns that round, or `None` if the row is missing.
-fn round_of(rows: &SectionRows, at: usize, id: i64) -> Option<i64> {
+fn round_of(rows: &SubResponseRows, at: usize, id: i64) -> Option<i64> {
     let round = (rows.status(at) == RowStatus::Found).then(|| rows.event_time(at))?;
     let value = |feature, ty| Value::decode(ty, rows.value(feature, at).unwrap()).unwrap();
     assert_eq!(value(0, FeatureType::Int64), Value::Int(id * 100 + round));
@@ -116,9 +116,9 @@ fn a_read_of_two_partitions_keeps_the_rows_of_both() {
             };
             let mut answer = AnswerWriter::new(2);
             let heads = read_sub_requests(&projection(), &[source(&still), source(&changed)], &mut answer);
-            let results: Vec<_> = heads.into_iter().map(|head| SectionResult::Rows(head.unwrap())).collect();
-            let sections = parse_answer(answer.finish(&results).into_body().into()).unwrap();
-            for rows in sections {
+            let results: Vec<_> = heads.into_iter().map(|head| SubResponse::Rows(head.unwrap())).collect();
+            let sub_requests = parse_answer(answer.finish(&results).into_body().into()).unwrap();
+            for rows in sub_requests {
                 assert!(round_of(&rows.unwrap(), 0, 7).is_some(), "the row was there all the time");
             }
         });

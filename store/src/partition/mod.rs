@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use stoa_planted::planted;
 use stoa_protocol::key::check_key;
 use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
-use stoa_protocol::message::{SessionAnswer, SessionStep, WriteAnswer};
+use stoa_protocol::message::{SessionAnswer, SessionSequence, WriteAnswer};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, Wire};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -421,7 +421,7 @@ impl Partition {
         self.publish_tables(0);
     }
 
-    fn write(&mut self, index: LogIndex, step: Option<SessionStep>, batch: &RowBatch, rule: WriteRule) -> Outcome {
+    fn write(&mut self, index: LogIndex, step: Option<SessionSequence>, batch: &RowBatch, rule: WriteRule) -> Outcome {
         self.write_step(index, (step, step.map_or(0, |_| content_hash(batch))), Some(batch), rule)
     }
 
@@ -429,7 +429,7 @@ impl Partition {
     fn write_step(
         &mut self,
         index: LogIndex,
-        (step, content): (Option<SessionStep>, u64),
+        (step, content): (Option<SessionSequence>, u64),
         batch: Option<&RowBatch>,
         rule: WriteRule,
     ) -> Outcome {
@@ -477,8 +477,8 @@ impl Partition {
     }
 
     /// Returns the outcome for a batch that is not the next one in its session, or `None` if it is.
-    fn out_of_sequence_outcome(&self, step: SessionStep, content: u64) -> Option<Outcome> {
-        let SessionStep { session, sequence } = step;
+    fn out_of_sequence_outcome(&self, step: SessionSequence, content: u64) -> Option<Outcome> {
+        let SessionSequence { session, sequence } = step;
         let (code, message) = match self.sessions.check_sequence(step, content) {
             SequenceCheck::Next => return None,
             SequenceCheck::Repeated(index) => {

@@ -8,7 +8,7 @@
 use std::cell::OnceCell;
 
 use stoa_protocol::key::KeyRange;
-use stoa_protocol::read::{Projection, SectionHead};
+use stoa_protocol::read::{Projection, SubResponseHeader};
 use stoa_protocol::row_block::{AnswerWriter, BlockWriter};
 use stoa_protocol::{FeatureGroupId, LogIndex};
 
@@ -182,7 +182,7 @@ impl<'g> ReaderCache<'g> {
         (keys, partitions): (KeyRange<'_>, &[u16]),
         touched: &[u16],
         answer: &mut AnswerWriter,
-    ) -> Option<SectionHead> {
+    ) -> Option<SubResponseHeader> {
         assert_eq!((projection.group, keys.len()), (self.group, partitions.len()));
         let (common, (model, _)) = self.plans.iter().enumerate().max_by_key(|(_, (_, partitions))| *partitions)?;
         check_projection(projection, &model.table).ok()?;
@@ -197,7 +197,7 @@ impl<'g> ReaderCache<'g> {
         block.finish();
         // A reader that sees a row with a new schema also sees that schema, so one check at the end is enough.
         (failed.is_empty() && touched.iter().all(|partition| self.has_same_definitions(*partition))).then_some(
-            SectionHead {
+            SubResponseHeader {
                 schema_version: model.schema_version,
                 applied: LogIndex(0),
                 incarnation: self.incarnation?,

@@ -9,8 +9,8 @@ use stoa_planted::planted;
 use stoa_protocol::aggregate::Layout;
 use stoa_protocol::key::{KeyBlock, KeyRange};
 use stoa_protocol::message::DigestAnswer;
-use stoa_protocol::read::{Projection, SectionHead, SectionResult};
-use stoa_protocol::row_block::{AnswerWriter, SectionRows, parse_answer};
+use stoa_protocol::read::{Projection, SubResponse, SubResponseHeader};
+use stoa_protocol::row_block::{AnswerWriter, SubResponseRows, parse_answer};
 use stoa_protocol::row_count::CountPage;
 use stoa_protocol::types::Width;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, LogIndex, RowBatch, RowOp};
@@ -55,12 +55,17 @@ impl PartitionReader {
     ///
     /// # Errors
     /// See [`read_sub_requests`].
-    pub fn read(&self, projection: &Projection, keys: &KeyBlock, at_least: LogIndex) -> Result<SectionRows, ErrorBody> {
+    pub fn read(
+        &self,
+        projection: &Projection,
+        keys: &KeyBlock,
+        at_least: LogIndex,
+    ) -> Result<SubResponseRows, ErrorBody> {
         let source =
             SubRequestSource { reader: self, at_least, time_us: self.time_us(), keys: keys.range(0, keys.len()) };
         let mut answer = AnswerWriter::new(1);
         let result = read_sub_requests(projection, &[source], &mut answer).remove(0);
-        let result = result.map_or_else(SectionResult::Failed, SectionResult::Rows);
+        let result = result.map_or_else(SubResponse::Failed, SubResponse::Rows);
         parse_answer(answer.finish(&[result]).into_body().into()).expect("what was just written").remove(0)
     }
 
@@ -259,7 +264,7 @@ pub fn read_sub_requests(
     projection: &Projection,
     sources: &[SubRequestSource<'_>],
     answer: &mut AnswerWriter,
-) -> Vec<Result<SectionHead, ErrorBody>> {
+) -> Vec<Result<SubResponseHeader, ErrorBody>> {
     for _ in 0..SCHEMA_CHANGES_MAX {
         if let Some(results) = read_under_one_schema(projection, sources, answer) {
             return results;
@@ -281,7 +286,7 @@ fn read_under_one_schema(
     projection: &Projection,
     sources: &[SubRequestSource<'_>],
     answer: &mut AnswerWriter,
-) -> Option<Vec<Result<SectionHead, ErrorBody>>> {
+) -> Option<Vec<Result<SubResponseHeader, ErrorBody>>> {
     let guards = ReadGuards::pin(sources);
     let before: Vec<_> = guards.schemas(sources).collect();
     if sources.len() > 1 {
@@ -306,7 +311,7 @@ fn read_under_one_schema(
             batch.rows = rows;
             batch.sub_requests.push(at);
             batch.targets.push(Target::new(shared, entry, guard, source.time_us, first_row));
-            Ok(SectionHead {
+            Ok(SubResponseHeader {
                 schema_version: entry.schema_version,
                 applied,
                 incarnation: shared.incarnation,

@@ -1,8 +1,8 @@
 //! Statistics about a feature group's rows: count, recency and null ratios. They are not replicated state.
 
 use stoa_protocol::FeatureGroupId;
-use stoa_protocol::facts::RowFacts;
 use stoa_protocol::key::KeyBlock;
+use stoa_protocol::statistics::RowStatistics;
 
 use super::reader::PartitionReader;
 use crate::layout::row::RowBuffer;
@@ -14,8 +14,8 @@ const EXAMINED_PER_ROW_MAX: usize = 16;
 impl PartitionReader {
     /// Returns the statistics of a feature group. Nulls are counted in up to `sample` rows with the lowest hashes,
     /// which is independent of their values. Rows that are not hydrated yet are counted but not sampled.
-    pub fn statistics(&self, id: FeatureGroupId, sample: usize) -> RowFacts {
-        let Some(published) = self.shared.published().groups.get(&id).copied() else { return RowFacts::default() };
+    pub fn statistics(&self, id: FeatureGroupId, sample: usize) -> RowStatistics {
+        let Some(published) = self.shared.published().groups.get(&id).copied() else { return RowStatistics::default() };
         let (mut sampled, mut nulls) = (0, Vec::new());
         self.visit_sample(id, sample, |Table { plan, definition, .. }, version| {
             nulls.resize(definition.features.len(), None);
@@ -27,7 +27,7 @@ impl PartitionReader {
             }
             sampled += 1;
         });
-        RowFacts {
+        RowStatistics {
             rows: published.memory.rows,
             written_us: published.latest.written_us,
             newest_event_us: published.latest.event_us,
@@ -106,7 +106,7 @@ mod tests {
         let (_partition, reader, id) = filled();
         let nulls = vec![Some(1_000), Some(0), Some(4_000)];
         let whole =
-            RowFacts { rows: 4_000, written_us: Some(9_000), newest_event_us: Some(ROWS), sampled: 4_000, nulls };
+            RowStatistics { rows: 4_000, written_us: Some(9_000), newest_event_us: Some(ROWS), sampled: 4_000, nulls };
         assert_eq!(reader.statistics(id, 10_000), whole);
         let sample = reader.statistics(id, 500);
         assert!(sample.sampled == 500 && (0.18..0.32).contains(&sample.null_share(0).unwrap()), "{sample:?}");
@@ -119,6 +119,9 @@ mod tests {
             partition.snapshot().filter_map(|part| part.map(SnapshotPart::into_chunk).unwrap()).collect();
         let (mut partition, restored) = Partition::restore(StoreOptions::default(), chunks).unwrap();
         while partition.hydrate(1_000).unwrap() {}
-        assert_eq!(restored.statistics(id, 10_000), RowFacts { written_us: None, ..reader.statistics(id, 10_000) });
+        assert_eq!(
+            restored.statistics(id, 10_000),
+            RowStatistics { written_us: None, ..reader.statistics(id, 10_000) }
+        );
     }
 }

@@ -149,7 +149,7 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use stoa_protocol::key::encode_number;
-    use stoa_protocol::message::SessionStep;
+    use stoa_protocol::message::SessionSequence;
     use stoa_protocol::{FeatureGroup, FeatureType, KeyType, LogIndex, RowBatch, RowBatchBuilder, Value};
 
     use super::*;
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn a_session_recognizes_a_batch_whichever_rows_an_erasure_has_dropped() {
         let (mut partition, batch) = partition_and_batch(3);
-        let step = |sequence| Some(SessionStep { session: 9, sequence });
+        let step = |sequence| Some(SessionSequence { session: 9, sequence });
         let commands = [
             (Command::rewritten(0, step(1), &batch, batch.select(&[]), None), (0, false)),
             (Command::Write { stamp_us: 0, step: step(1), batch: batch.clone() }, (0, true)),
